@@ -27,7 +27,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::content::fetch::asking::Request;
-use crate::content::fetch::contents::Waiting;
+use crate::content::fetch::queue::Waiting;
 use crate::content::fetch::source::Source;
 use crate::content::fetch::sources::Liar;
 use crate::content::fetch::transfer::Transfer;
@@ -44,6 +44,7 @@ mod choice;
 mod contents;
 mod homes;
 mod pace;
+mod queue;
 mod source;
 mod sources;
 mod transfer;

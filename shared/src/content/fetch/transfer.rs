@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::content::bits::{Bits, next_around, words_of};
-use crate::content::fetch::contents::Ticket;
 use crate::content::fetch::homes::Homes;
+use crate::content::fetch::queue::Ticket;
 use crate::content::io::{SourceId, State};
 use crate::content::manifest::Manifest;
 use crate::ids::{ContentHash, PeerId};
