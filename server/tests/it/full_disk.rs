@@ -21,8 +21,8 @@ const RESERVE: StoreConfig =
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs on a small disk.
-fn on_small_disk<F: Future<Output = ()>>(test: &str, mib: u32, run: impl FnOnce(std::path::PathBuf) -> F) {
-    if let Some(dir) = small_disk(&format!("full_disk::{test}"), mib) {
+fn on_small_disk<F: Future<Output = ()>>(mib: u32, run: impl FnOnce(std::path::PathBuf) -> F) {
+    if let Some(dir) = small_disk(mib) {
         tokio::runtime::Runtime::new().unwrap().block_on(run(dir));
     }
 }
@@ -71,7 +71,7 @@ async fn answer_to_head(app: &App, announced: u64) -> String {
 
 #[test]
 fn on_a_full_disk_uploads_are_refused_at_once_and_all_else_goes_on() {
-    on_small_disk("on_a_full_disk_uploads_are_refused_at_once_and_all_else_goes_on", 16, async |dir| {
+    on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         let (kept, second) = (app.upload("alice", "a", "kept").await, app.upload("alice", "b", "second").await);
         // More than there is room for: refused before anything of it has come.
@@ -105,7 +105,7 @@ fn on_a_full_disk_uploads_are_refused_at_once_and_all_else_goes_on() {
 
 #[test]
 fn a_disk_that_fills_meanwhile_costs_an_upload_and_not_the_reserve() {
-    on_small_disk("a_disk_that_fills_meanwhile_costs_an_upload_and_not_the_reserve", 16, async |dir| {
+    on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         // Of a body whose length isn't announced nobody knows before that it is too large.
         let pieces = (0..64 * 16).map(|_| Ok::<_, std::io::Error>(bytes::Bytes::from_static(&[7; 16 * 1024])));
@@ -135,7 +135,7 @@ fn a_disk_that_fills_meanwhile_costs_an_upload_and_not_the_reserve() {
 
 #[test]
 fn announced_sizes_keep_nobody_out() {
-    on_small_disk("announced_sizes_keep_nobody_out", 16, async |dir| {
+    on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         let mut slow = Vec::new();
         for _ in 0..10 {
@@ -160,7 +160,7 @@ fn announced_sizes_keep_nobody_out() {
 
 #[test]
 fn when_the_reserve_is_used_up_too_it_is_said_and_no_fault_of_the_server() {
-    on_small_disk("when_the_reserve_is_used_up_too_it_is_said_and_no_fault_of_the_server", 16, async |dir| {
+    on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         let _full = Full::fill(&dir);
         eventually("the reserve is given up", async || !dir.join("reserve").exists()).await;
@@ -180,7 +180,7 @@ fn when_the_reserve_is_used_up_too_it_is_said_and_no_fault_of_the_server() {
 
 #[test]
 fn a_start_without_any_room_serves_what_it_has() {
-    on_small_disk("a_start_without_any_room_serves_what_it_has", 8, async |dir| {
+    on_small_disk(8, async |dir| {
         let app = App::start_in(&dir, 1 << 30).await;
         let kept = app.upload("alice", "a", "kept").await;
         app.state.store.close(LIMIT).await;
@@ -199,7 +199,7 @@ fn a_start_without_any_room_serves_what_it_has() {
 
 #[test]
 fn a_whole_server_starts_on_a_full_disk() {
-    on_small_disk("a_whole_server_starts_on_a_full_disk", 16, async |dir| {
+    on_small_disk(16, async |dir| {
         let data = dir.join("data").display().to_string();
         let words =
             ["serve", "--port", "0", "--peer-port", "0", "--data-dir", &data, "--disk-reserve-bytes", "2000000"];
@@ -232,7 +232,7 @@ fn a_whole_server_starts_on_a_full_disk() {
 
 #[test]
 fn peers_that_find_no_room_start_once_there_is_some() {
-    on_small_disk("peers_that_find_no_room_start_once_there_is_some", 16, async |dir| {
+    on_small_disk(16, async |dir| {
         let mut server = Server::at(tempfile::tempdir_in(&dir).unwrap(), 2, &["--disk-reserve-bytes", "0"]);
         server.kill();
         std::fs::remove_dir_all(server.dir().join("peers")).unwrap();
@@ -250,7 +250,7 @@ fn peers_that_find_no_room_start_once_there_is_some() {
 
 #[test]
 fn contents_that_do_not_fit_wait_and_come_when_there_is_room() {
-    on_small_disk("contents_that_do_not_fit_wait_and_come_when_there_is_room", 32, async |dir| {
+    on_small_disk(32, async |dir| {
         let server = Server::start(0, &[]);
         let ballast = dir.join("ballast");
         std::fs::write(&ballast, vec![1; 20 << 20]).unwrap();

@@ -8,6 +8,7 @@ use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Method};
 
 use crate::support::app::{App, UPLOAD_MAX, assert_problem, form};
+use crate::support::rerun::rerun_current_test;
 
 /// A body whose length isn't announced.
 fn streamed(bytes: u64) -> Form {
@@ -44,11 +45,7 @@ fn a_large_upload_is_not_held_in_memory() {
         return tokio::runtime::Runtime::new().unwrap().block_on(upload_a_lot());
     }
     // A process of its own, so that other tests' memory isn't counted.
-    let this = ["--exact", "limits::a_large_upload_is_not_held_in_memory", "--nocapture"];
-    let done = Command::new(std::env::current_exe().unwrap()).args(this).env(ALONE, "1").output().unwrap();
-    let said = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "{said}");
-    eprintln!("{said}");
+    rerun_current_test(Command::new(std::env::current_exe().unwrap()).env(ALONE, "1"));
 }
 
 async fn upload_a_lot() {

@@ -10,4 +10,5 @@ pub(crate) mod process;
 pub(crate) mod rabbit;
 pub(crate) mod raw;
 pub(crate) mod recorder;
+pub(crate) mod rerun;
 pub(crate) mod stranger;

@@ -5,33 +5,32 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::support::rerun::{current_test, rerun_current_test};
+
 /// Set in the process that has the disk, to where it is.
 const DISK: &str = "GRAPEVINE_TEST_DISK";
 
 /// Runs the test with this name again, in a process that has a disk of `mib` MiB, and passes on what it says. There,
 /// gives where the disk is. Where this machine doesn't allow that it is said, and is a failure in CI.
-pub(crate) fn small_disk(test: &str, mib: u32) -> Option<PathBuf> {
+pub(crate) fn small_disk(mib: u32) -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(DISK) {
         return Some(dir.into());
     }
     let Some(unshare) = own_mounts() else {
+        let test = current_test();
         assert!(std::env::var_os("CI").is_none(), "{test} needs a mount namespace, and mustn't be skipped in CI");
         eprintln!("SKIPPED {test}: this process may not mount a small disk in a namespace of its own");
         return None;
     };
     let dir = tempfile::tempdir().unwrap();
     let script = format!("mount -t tmpfs -o size={mib}m tmpfs \"${DISK}\" && exec \"$@\"");
-    let done = Command::new("unshare")
-        .args(unshare)
-        .args(["sh", "-c", &script, "sh"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
-        .env(DISK, dir.path())
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "{said}");
-    eprintln!("{said}");
+    rerun_current_test(
+        Command::new("unshare")
+            .args(unshare)
+            .args(["sh", "-c", &script, "sh"])
+            .arg(std::env::current_exe().unwrap())
+            .env(DISK, dir.path()),
+    );
     None
 }
 
