@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use server::bridge::{self, BridgeConfig};
@@ -22,19 +22,20 @@ use shared::wire::peer::{Fingerprint, Hello, MAJOR, MINOR, Partner, PeerMessage}
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{advance, timeout};
 use uuid::Uuid;
 
 use crate::encryption::Printed;
 use crate::support::app::eventually;
+use crate::support::clock::ManualClock;
 use crate::support::ports::free_ports;
 use crate::support::process::Process;
 use crate::support::rabbit::Rabbit;
 
 /// Far beyond what one step takes, even on a busy machine.
 const LIMIT: Duration = Duration::from_secs(30);
-/// What must not take the 5 s after which a silent entry peer is given up.
-const SOON: Duration = Duration::from_secs(4);
+/// Just over the 1 s after which the bridge tries a second entry peer, and well below its 5 s response timeout.
+const HEDGE_DELAY: Duration = Duration::from_millis(1100);
 const CLUSTER: &str = "test";
 
 #[tokio::test]
@@ -77,19 +78,19 @@ async fn what_one_entry_peer_did_not_answer_goes_to_the_next() {
     rig.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_one_entry_peer_is_slow_with_another_gets_within_a_second_and_the_first_answer_counts() {
+    let clock = ManualClock::start();
     let (slow, second) = (Entry::listen().await, Entry::listen().await);
     let mut rig = Rig::start(&[&slow, &second]).await;
-    let begun = Instant::now();
     rig.send(Uuid::new_v4(), file("f1")).await;
     let mut held = slow.accept().await;
     let (late, _) = held.submitted().await;
+    advance(HEDGE_DELAY).await;
     let mut link = second.accept().await;
     let (request, _) = link.submitted().await;
     link.send(&PeerMessage::Accepted { request }).await;
     assert_eq!(rig.settled().await, Outcome::Taken);
-    assert!(begun.elapsed() < SOON, "{:?}", begun.elapsed());
     // The slow one's answer comes when nobody waits for it any more; the quick one is asked first from now on.
     held.send(&PeerMessage::Accepted { request: late }).await;
     rig.send(Uuid::new_v4(), file("f2")).await;
@@ -98,10 +99,12 @@ async fn what_one_entry_peer_is_slow_with_another_gets_within_a_second_and_the_f
     assert_eq!((id.as_str(), rig.settled().await), ("f2", Outcome::Taken));
     assert_eq!(rig.broker.dead_letters().await.unwrap(), 0);
     rig.stop().await;
+    clock.finish().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_deadline_follows_the_answers_that_were_measured() {
+    let clock = ManualClock::start();
     let (quick, second) = (Entry::listen().await, Entry::listen().await);
     let mut rig = Rig::start(&[&quick, &second]).await;
     let mut link = quick.accept().await;
@@ -111,28 +114,31 @@ async fn the_deadline_follows_the_answers_that_were_measured() {
         link.send(&PeerMessage::Accepted { request }).await;
         assert_eq!(rig.settled().await, Outcome::Taken);
     }
-    let begun = Instant::now();
     rig.send(Uuid::new_v4(), file("late")).await;
     link.submitted().await;
+    // Less than the initial delay of 1 s.
+    advance(Duration::from_millis(900)).await;
     let mut other = second.accept().await;
     other.submitted().await;
-    assert!(begun.elapsed() < Duration::from_millis(900), "{:?}", begun.elapsed());
     rig.stop().await;
+    clock.finish().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dial_that_hangs_does_not_hold_up_the_next_entry() {
+    let clock = ManualClock::start();
     let (hanging, second) = (Entry::listen().await, Entry::listen().await);
-    let begun = Instant::now();
     let mut rig = Rig::start(&[&hanging, &second]).await;
     rig.send(Uuid::new_v4(), file("f1")).await;
-    // The system accepts the connection; nobody says hello on it.
+    // Accept the connection but never send `Hello`.
+    let _silent = timeout(LIMIT, hanging.listener.accept()).await.unwrap().unwrap();
+    advance(HEDGE_DELAY).await;
     let mut link = second.accept().await;
     let (request, _) = link.submitted().await;
     link.send(&PeerMessage::Accepted { request }).await;
     assert_eq!(rig.settled().await, Outcome::Taken);
-    assert!(begun.elapsed() < SOON, "{:?}", begun.elapsed());
     rig.stop().await;
+    clock.finish().await;
 }
 
 #[tokio::test]

@@ -150,11 +150,10 @@ async fn rabbitmq_loses_nothing_when_it_is_killed_and_errs_in_time_when_it_hangs
     }
 
     rabbit.freeze();
-    let begun = Instant::now();
     soon(publisher.send(vec![message(0)])).await;
+    // `TimedOut` shows that the confirm timeout fired before missed heartbeats closed the connection.
     let error = soon_or_not(publisher.settled()).await.unwrap_err();
     assert!(matches!(error, BrokerError::TimedOut { .. }), "{error}");
-    assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
     for _ in 0..2 {
         let error = soon_or_not(broker.publisher()).await.unwrap_err();
         assert!(matches!(error, BrokerError::TimedOut { .. }), "{error}");

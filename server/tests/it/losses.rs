@@ -431,9 +431,7 @@ async fn what_a_server_can_ask_is_said_and_the_rest_is_null(rabbit: &Rabbit) {
     let unread = |ready: &ReadyOut| ready.conditions.iter().any(|raised| raised.name == Condition::QueueUnread);
     eventually("it says that nobody reads the queue", async || unread(&ready().await)).await;
     rabbit.freeze();
-    let begun = std::time::Instant::now();
-    ready().await;
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    assert_eq!(ready().await.queue, Some(1), "/ready must use the cached depth without waiting for the broker");
     eventually("it knows no more", async || ready().await.queue.is_none()).await;
     assert_eq!(ready().await.dead_letters, None);
     rabbit.thaw();

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use reqwest::StatusCode;
 use reqwest::multipart::{Form, Part};
@@ -292,9 +292,8 @@ async fn separate_processes_follow_the_originals_instructions_and_survive_kills(
     bridge.says(Line::Forwarding(at(&one)));
     first_peer.freeze();
     let file = server.upload("frozen".to_owned(), b"three".to_vec()).await.unwrap();
-    let begun = Instant::now();
     bridge.says(forwarded(&file.id));
-    assert!(begun.elapsed() < Duration::from_secs(4), "a stopped entry peer holds it up: {:?}", begun.elapsed());
+    assert_eq!(bridge.count("[Bridge] forward failed"), 0, "the bridge waited for the frozen peer to time out");
     second_peer.says(applied(&file.id));
     first_peer.thaw();
     first_peer.kill();
