@@ -33,38 +33,15 @@ use crate::bridge::{Entry, config, file};
 use crate::pipeline::Server;
 use crate::support::app::eventually;
 use crate::support::process::applied;
-use crate::support::rabbit::Rabbit;
+use crate::support::rabbit::{Access, Rabbit, SharedRabbit};
 
 /// Far beyond what one step takes, even on a busy machine.
 const LIMIT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_rabbitmq_confirms_and_can_lose_is_published_again_or_told() {
-    let rabbit = Rabbit::start().await;
-    an_earlier_versions_exchange_is_replaced_and_what_went_astray_is_told(&rabbit).await;
-    an_earlier_versions_exchange_that_others_use_stays(&rabbit).await;
-    a_message_for_a_deleted_queue_is_not_taken(&rabbit).await;
-    a_message_that_only_another_queue_got_is_not_taken(&rabbit).await;
-    a_deleted_queue_ends_its_subscription(&rabbit).await;
-    what_a_bridge_holds_of_a_deleted_queue_is_forwarded(&rabbit).await;
-    an_expired_message_is_a_dead_letter_and_can_be_delivered_again(&rabbit).await;
-    a_dead_letter_goes_to_the_bridge_where_its_queue_is_gone_and_stays_one_where_it_is_full(&rabbit).await;
-    a_full_queue_takes_nothing(&rabbit).await;
-    a_dead_letter_waits_for_its_queue(&rabbit).await;
-    a_queue_of_somebody_elses_is_told_with_its_remedy(&rabbit).await;
-    a_purge_is_told(&rabbit).await;
-    a_purge_before_a_restart_is_told(&rabbit).await;
-    what_another_reader_takes_is_told_and_bridges_that_stand_in_for_each_other_are_no_fault(&rabbit).await;
-    two_servers_of_one_queue_say_so_and_become_one_network(&rabbit).await;
-    a_former_queue_is_told_until_it_is_gone(&rabbit).await;
-    an_alarm_is_named_while_it_lasts(&rabbit).await;
-    what_a_server_can_ask_is_said_and_the_rest_is_null(&rabbit).await;
-    what_nobody_can_forward_and_the_broker_has_lost_is_told(&rabbit).await;
-    others_queue_that_takes_nothing_holds_up_no_change(&rabbit).await;
-}
-
-async fn others_queue_that_takes_nothing_holds_up_no_change(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("beside_stuck"));
+async fn others_queue_that_takes_nothing_holds_up_no_change() {
+    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("beside_stuck"));
     drop(broker.publisher().await.unwrap());
     hand.declares_a_quorum_queue_for_copies("stuck").await;
     // As without a majority: it confirms nothing.
@@ -76,10 +53,14 @@ async fn others_queue_that_takes_nothing_holds_up_no_change(rabbit: &Rabbit) {
         assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
     }
     assert_eq!(hand.depth("beside_stuck").await, 3);
+    // Unbind the stuck queue so that it does not affect other tests.
+    hand.deletes_exchange("grapevine.files").await;
 }
 
-async fn an_earlier_versions_exchange_is_replaced_and_what_went_astray_is_told(rabbit: &Rabbit) {
-    let hand = Hand::on(rabbit).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn an_earlier_versions_exchange_is_replaced_and_what_went_astray_is_told() {
+    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+    let hand = Hand::on(&rabbit).await;
     hand.deletes_exchange("grapevine.files").await;
     hand.declares_as_an_earlier_version().await;
     hand.publishes("grapevine.files", "file.uploaded").await;
@@ -94,8 +75,10 @@ async fn an_earlier_versions_exchange_is_replaced_and_what_went_astray_is_told(r
     hand.deletes("upgraded").await;
 }
 
-async fn an_earlier_versions_exchange_that_others_use_stays(rabbit: &Rabbit) {
-    let hand = Hand::on(rabbit).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn an_earlier_versions_exchange_that_others_use_stays() {
+    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+    let hand = Hand::on(&rabbit).await;
     hand.deletes_exchange("grapevine.files").await;
     hand.declares_as_an_earlier_version().await;
     hand.declares_a_queue_for_copies("others").await;
@@ -109,8 +92,10 @@ async fn an_earlier_versions_exchange_that_others_use_stays(rabbit: &Rabbit) {
     hand.deletes_exchange("grapevine.files").await;
 }
 
-async fn a_message_for_a_deleted_queue_is_not_taken(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("deleted"));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_for_a_deleted_queue_is_not_taken() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("deleted"));
     let mut publisher = broker.publisher().await.unwrap();
     hand.deletes("deleted").await;
     let sent = message();
@@ -122,8 +107,10 @@ async fn a_message_for_a_deleted_queue_is_not_taken(rabbit: &Rabbit) {
     assert_eq!(hand.depth("deleted").await, 1);
 }
 
-async fn a_message_that_only_another_queue_got_is_not_taken(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("alone"));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_only_another_queue_got_is_not_taken() {
+    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("alone"));
     let mut publisher = broker.publisher().await.unwrap();
     hand.declares_a_queue_for_copies("listener").await;
     hand.deletes("alone").await;
@@ -134,8 +121,10 @@ async fn a_message_that_only_another_queue_got_is_not_taken(rabbit: &Rabbit) {
     hand.deletes("listener").await;
 }
 
-async fn a_deleted_queue_ends_its_subscription(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("read"));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_queue_ends_its_subscription() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("read"));
     let mut deliveries = broker.subscribe().await.unwrap();
     hand.deletes("read").await;
     let ended = timeout(LIMIT, deliveries.next()).await.expect("nobody says that the queue is gone");
@@ -144,8 +133,10 @@ async fn a_deleted_queue_ends_its_subscription(rabbit: &Rabbit) {
     assert_eq!(hand.depth("read").await, 0, "it was declared anew");
 }
 
-async fn what_a_bridge_holds_of_a_deleted_queue_is_forwarded(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("held"));
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_bridge_holds_of_a_deleted_queue_is_forwarded() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("held"));
     let (entry, tasks, hub) = (Entry::listen().await, Tasks::default(), Hub::new(10, true));
     let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
     tasks.spawn(bridge::run(broker.clone(), receiver, Some(hub.clone()), config(), tasks.token().clone()));
@@ -170,8 +161,10 @@ async fn what_a_bridge_holds_of_a_deleted_queue_is_forwarded(rabbit: &Rabbit) {
     tasks.shut_down(LIMIT).await;
 }
 
-async fn what_nobody_can_forward_and_the_broker_has_lost_is_told(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("lost"));
+#[tokio::test(flavor = "multi_thread")]
+async fn what_nobody_can_forward_and_the_broker_has_lost_is_told() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("lost"));
     let (entry, tasks, hub) = (Entry::listen().await, Tasks::default(), Hub::new(10, true));
     let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
     tasks.spawn(bridge::run(broker.clone(), receiver, Some(hub.clone()), config(), tasks.token().clone()));
@@ -193,23 +186,26 @@ async fn what_nobody_can_forward_and_the_broker_has_lost_is_told(rabbit: &Rabbit
     tasks.shut_down(LIMIT).await;
 }
 
-async fn an_expired_message_is_a_dead_letter_and_can_be_delivered_again(rabbit: &Rabbit) {
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_message_is_a_dead_letter_and_can_be_delivered_again() {
+    let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
     let broker = rabbit.broker_on("expiring");
-    let before = broker.dead_letters().await.unwrap();
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "ttl", "^expiring$", r#"{"message-ttl":1}"#]).await;
     publishes_one(&broker).await;
     let lookout = Lookout::on(broker.clone()).await;
-    lookout.finds(|depths| depths.dead_letters == before + 1).await;
+    lookout.finds(|depths| depths.dead_letters == 1).await;
     lookout.raises(Condition::DeadLetters, &["grapevine.dead", "POST /requeue"]).await;
     rabbit.ctl(&["clear_policy", "ttl"]).await;
-    assert_eq!(broker.requeue().await.unwrap(), before + 1);
+    assert_eq!(broker.requeue().await.unwrap(), 1);
     lookout.finds(|depths| depths.dead_letters == 0 && depths.bridge.messages > 0).await;
     lookout.clears(Condition::DeadLetters).await;
     lookout.stop().await;
 }
 
-async fn a_dead_letter_goes_to_the_bridge_where_its_queue_is_gone_and_stays_one_where_it_is_full(rabbit: &Rabbit) {
-    let (hand, own) = (Hand::on(rabbit).await, rabbit.broker_on("own"));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_goes_to_the_bridge_where_its_queue_is_gone_and_stays_one_where_it_is_full() {
+    let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
+    let (hand, own) = (Hand::on(&rabbit).await, rabbit.broker_on("own"));
     let rejects_one = async |broker: &Amqp| {
         publishes_one(broker).await;
         let mut deliveries = broker.subscribe().await.unwrap();
@@ -233,8 +229,10 @@ async fn a_dead_letter_goes_to_the_bridge_where_its_queue_is_gone_and_stays_one_
     assert_eq!(own.requeue().await.unwrap(), 1);
 }
 
-async fn a_full_queue_takes_nothing(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("full"));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_queue_takes_nothing() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("full"));
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "length", "^full$", r#"{"max-length":1}"#]).await;
     let taken = fills(&mut broker.publisher().await.unwrap()).await;
     assert_eq!(hand.depth("full").await, taken, "what was taken is there");
@@ -253,8 +251,10 @@ async fn fills(publisher: &mut AmqpPublisher) -> u32 {
     panic!("it takes everything");
 }
 
-async fn a_dead_letter_waits_for_its_queue(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("poisoned"));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_waits_for_its_queue() {
+    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("poisoned"));
     // It tries again after 3 minutes else.
     let sooner = "application:set_env(rabbit, dead_letter_worker_publisher_confirm_timeout, 500).";
     rabbit.ctl(&["eval", sooner]).await;
@@ -267,10 +267,14 @@ async fn a_dead_letter_waits_for_its_queue(rabbit: &Rabbit) {
     let lookout = Lookout::on(broker).await;
     lookout.finds(|depths| depths.dead_letters == 1).await;
     lookout.stop().await;
+    // Restore the default: fast retries could duplicate the dead letters of other tests.
+    rabbit.ctl(&["eval", &sooner.replace("500", "180000")]).await;
 }
 
-async fn a_queue_of_somebody_elses_is_told_with_its_remedy(rabbit: &Rabbit) {
-    let hand = Hand::on(rabbit).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_of_somebody_elses_is_told_with_its_remedy() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let hand = Hand::on(&rabbit).await;
     let options = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
     hand.channel.queue_declare("foreign".into(), options, FieldTable::default()).await.unwrap();
     for _ in 0..2 {
@@ -281,8 +285,10 @@ async fn a_queue_of_somebody_elses_is_told_with_its_remedy(rabbit: &Rabbit) {
     }
 }
 
-async fn a_purge_is_told(rabbit: &Rabbit) {
-    let (hand, broker) = (Hand::on(rabbit).await, rabbit.broker_on("purged"));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_is_told() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("purged"));
     publishes_one(&broker).await;
     let lookout = Lookout::on(broker.clone()).await;
     lookout.hub.emit(Event::FilePublished { file: "f".parse().unwrap(), version: Version::FIRST, owner: None });
@@ -301,7 +307,9 @@ async fn a_purge_is_told(rabbit: &Rabbit) {
     lookout.stop().await;
 }
 
-async fn a_purge_before_a_restart_is_told(rabbit: &Rabbit) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_before_a_restart_is_told() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let broker = rabbit.broker_on("purged_before");
     drop(broker.publisher().await.unwrap());
     let (dir, hub) = (tempfile::tempdir().unwrap(), Hub::new(10, true));
@@ -327,7 +335,9 @@ async fn a_purge_before_a_restart_is_told(rabbit: &Rabbit) {
     lookout.stop().await;
 }
 
-async fn what_another_reader_takes_is_told_and_bridges_that_stand_in_for_each_other_are_no_fault(rabbit: &Rabbit) {
+#[tokio::test(flavor = "multi_thread")]
+async fn what_another_reader_takes_is_told_and_bridges_that_stand_in_for_each_other_are_no_fault() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let broker = rabbit.broker_on("taken");
     let mut readers = [broker.subscribe().await.unwrap(), broker.subscribe().await.unwrap()];
     let lookout = Lookout::on(broker.clone()).await;
@@ -369,7 +379,9 @@ async fn what_another_reader_takes_is_told_and_bridges_that_stand_in_for_each_ot
     lookout.stop().await;
 }
 
-async fn two_servers_of_one_queue_say_so_and_become_one_network(rabbit: &Rabbit) {
+#[tokio::test(flavor = "multi_thread")]
+async fn two_servers_of_one_queue_say_so_and_become_one_network() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let url = rabbit.url();
     let words = ["--amqp-url", &url, "--queue", "shared"];
     let (server, other) = (Server::start(1, &words), Server::start(1, &words));
@@ -386,8 +398,10 @@ async fn two_servers_of_one_queue_say_so_and_become_one_network(rabbit: &Rabbit)
     }
 }
 
-async fn a_former_queue_is_told_until_it_is_gone(rabbit: &Rabbit) {
-    let hand = Hand::on(rabbit).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_queue_is_told_until_it_is_gone() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let hand = Hand::on(&rabbit).await;
     let lookout = Lookout::on(rabbit.broker_on("one")).await;
     lookout.finds(|_| true).await;
     let (store, dir) = lookout.stop().await;
@@ -398,7 +412,9 @@ async fn a_former_queue_is_told_until_it_is_gone(rabbit: &Rabbit) {
     lookout.stop().await;
 }
 
-async fn an_alarm_is_named_while_it_lasts(rabbit: &Rabbit) {
+#[tokio::test(flavor = "multi_thread")]
+async fn an_alarm_is_named_while_it_lasts() {
+    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let broker = rabbit.broker_on("alarmed");
     let lookout = Lookout::on(broker.clone()).await;
     let mut publisher = broker.publisher().await.unwrap();
@@ -417,15 +433,18 @@ async fn an_alarm_is_named_while_it_lasts(rabbit: &Rabbit) {
     lookout.stop().await;
 }
 
-async fn what_a_server_can_ask_is_said_and_the_rest_is_null(rabbit: &Rabbit) {
-    let dead_letters = rabbit.broker().dead_letters().await.unwrap();
-    assert!(dead_letters > 0, "the tests before left some");
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_server_can_ask_is_said_and_the_rest_is_null() {
+    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+    let hand = Hand::on(&rabbit).await;
+    hand.publishes("", "grapevine.dead").await;
+    eventually("the dead letter is queued", async || hand.depth("grapevine.dead").await == 1).await;
     let server = Server::start(0, &["--no-bridge", "--amqp-url", &rabbit.url(), "--queue", "ready"]);
     let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
     assert_eq!(file.peers_reached, None);
     let ready = async || server.get::<ReadyOut>("/ready").await;
     eventually("it knows of the message", async || ready().await.queue == Some(1)).await;
-    assert_eq!(ready().await.dead_letters, Some(dead_letters));
+    assert_eq!(ready().await.dead_letters, Some(1));
     let topology: TopologyOut = server.get("/topology").await;
     assert_eq!((topology.peers.len(), topology.links.len()), (1, 0), "nobody but the server itself");
     let unread = |ready: &ReadyOut| ready.conditions.iter().any(|raised| raised.name == Condition::QueueUnread);

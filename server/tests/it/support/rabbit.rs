@@ -4,15 +4,19 @@
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
+use std::ops::Deref;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::Duration;
 
+use lapin::options::QueuePurgeOptions;
+use lapin::{Connection, ConnectionProperties};
 use rustix::process::{Pid, Signal, kill_process_group};
 use server::broker::Broker as _;
 use server::broker::amqp::{Amqp, DEFAULT_QUEUE};
 use tempfile::TempDir;
+use tokio::sync::{Mutex, MutexGuard, OnceCell, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -191,16 +195,97 @@ impl Rabbit {
     pub(crate) fn thaw(&self) {
         self.node.as_ref().unwrap().signal(Signal::CONT);
     }
-}
 
-impl Drop for Rabbit {
-    /// Shows what the node had to say when a test failed.
-    fn drop(&mut self) {
+    async fn purge_dead_letters(&self) {
+        // Connecting also declares any exchange or queue that an earlier test deleted.
+        if self.broker().dead_letters().await.unwrap() > 0 {
+            let connection = Connection::connect(&self.url(), ConnectionProperties::default()).await.unwrap();
+            let channel = connection.create_channel().await.unwrap();
+            channel.queue_purge("grapevine.dead".into(), QueuePurgeOptions::default()).await.unwrap();
+        }
+    }
+
+    fn print_logs_if_panicking(&self) {
         let Ok(logs) = std::fs::read_dir(self.dir.path().join("log")) else { return };
         for log in logs.flatten().filter(|_| std::thread::panicking()) {
             println!("{}:\n{}", log.path().display(), std::fs::read_to_string(log.path()).unwrap_or_default());
         }
     }
+}
+
+impl Drop for Rabbit {
+    fn drop(&mut self) {
+        self.print_logs_if_panicking();
+    }
+}
+
+/// The parts of the shared node that a test needs for itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Only queues whose names no other test uses.
+    OwnQueues,
+    /// Also the dead-letter queue, which starts empty.
+    DeadLetters,
+    /// The whole node, for example to freeze it or change an exchange. The dead-letter queue starts empty.
+    Exclusive,
+}
+
+/// A test's lease on a shared node, which starts on first use and is killed when the test process exits.
+pub(crate) struct SharedRabbit {
+    rabbit: &'static Rabbit,
+    _dead_letters: Option<MutexGuard<'static, ()>>,
+    _shared: Option<RwLockReadGuard<'static, ()>>,
+    _exclusive: Option<RwLockWriteGuard<'static, ()>>,
+}
+
+impl SharedRabbit {
+    pub(crate) async fn lease(access: Access) -> Self {
+        static NODE: OnceCell<(Rabbit, Child)> = OnceCell::const_new();
+        static NODE_LOCK: RwLock<()> = RwLock::const_new(());
+        static DEAD_LETTER_LOCK: Mutex<()> = Mutex::const_new(());
+
+        let (rabbit, _) = NODE.get_or_init(|| Box::pin(start_shared())).await;
+        let lease = Self {
+            rabbit,
+            _dead_letters: if access == Access::DeadLetters { Some(DEAD_LETTER_LOCK.lock().await) } else { None },
+            _shared: if access == Access::Exclusive { None } else { Some(NODE_LOCK.read().await) },
+            _exclusive: if access == Access::Exclusive { Some(NODE_LOCK.write().await) } else { None },
+        };
+        // A failed test may have left the node frozen.
+        rabbit.thaw();
+        if access != Access::OwnQueues {
+            Box::pin(rabbit.purge_dead_letters()).await;
+        }
+        lease
+    }
+}
+
+impl Deref for SharedRabbit {
+    type Target = Rabbit;
+
+    fn deref(&self) -> &Rabbit {
+        self.rabbit
+    }
+}
+
+impl Drop for SharedRabbit {
+    fn drop(&mut self) {
+        self.rabbit.print_logs_if_panicking();
+    }
+}
+
+/// Starts a node and a process that deletes its directory after this process exits, since statics are never dropped.
+async fn start_shared() -> (Rabbit, Child) {
+    let rabbit = Rabbit::start().await;
+    let cleaner = Command::new("sh")
+        .args(["-c", r#"read -r _; sleep 1; rm -rf -- "$1""#, "cleaner"])
+        .arg(rabbit.dir.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn();
+    (rabbit, cleaner.unwrap())
 }
 
 fn environment(dir: &Path, [port, distribution, names]: [u16; 3]) -> Vec<(&'static str, String)> {
