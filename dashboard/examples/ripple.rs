@@ -1,5 +1,6 @@
-//! Draws how the last file of a recording went round, as an SVG that moves: `ripple < recording.json > ripple.svg`. What it shows, and
-//! when, is what the recorded events say; only the time is stretched, and by its logarithm, as on the page.
+//! Renders the propagation of a recording's latest file as an animated SVG: `ripple < recording.json > ripple.svg`.
+//!
+//! Timings come from the recorded events, stretched on the same logarithmic scale as in the dashboard.
 
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
@@ -13,12 +14,12 @@ use dashboard::picture;
 use dashboard::place::Ripple;
 use dashboard::replay::Replay;
 
-/// The picture's size, in pixels.
+/// Image size in pixels.
 const SIZE: Size = Size { width: 760.0, height: 430.0 };
-/// How long the news is on its way in the picture, and how long all of it stands still after that, in seconds.
+/// Durations of the animation and of the pause before it repeats, in seconds.
 const WAY_S: f64 = 3.5;
 const REST_S: f64 = 2.5;
-/// In which direction rings are named: a share of a full turn.
+/// Angle of the ring labels, as a fraction of a full turn.
 const NAMES_AT: f64 = 0.12;
 
 const STYLE: &str = "<style>
@@ -35,7 +36,7 @@ text { font: 600 12px system-ui, sans-serif; fill: var(--soft); text-anchor: mid
 .told { fill: var(--news) }
 </style>";
 
-/// Returns what makes something visible from so many seconds on, again and again.
+/// Returns an `<animate>` element that reveals its parent at `second` in each loop.
 fn from(second: f64) -> String {
     let whole = WAY_S + REST_S;
     let share = (second / whole).clamp(0.0001, 0.97);

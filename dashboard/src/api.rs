@@ -1,44 +1,42 @@
-//! Where the REST API is, seen from the page, and what its answers mean.
+//! Helpers for REST calls: the API's base URL, pagination links and error responses.
 
 use shared::wire::rest::Problem;
 
 use crate::json;
 
-/// Why a call failed.
+/// Error from a REST request or the browser operation around it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestError {
-    /// The server refused it.
+    /// The server returned an error status.
     #[error("{detail}")]
     Refused {
-        /// The HTTP status.
         status: u16,
-        /// What was wrong, as the server says.
+        /// The server's error message.
         detail: String,
     },
-    /// No answer came.
-    #[error("the server can't be reached")]
+    #[error("cannot reach the server")]
     Unreachable,
-    /// The answer can't be understood.
-    #[error("the server's answer can't be understood: {0}")]
+    /// The response body could not be parsed.
+    #[error("invalid response from the server: {0}")]
     Answer(String),
-    /// What a person chose isn't what it ought to be.
+    /// The file that the user selected is invalid.
     #[error("{0}")]
     File(String),
-    /// The browser refused to do it.
-    #[error("the browser can't do that: {0}")]
+    /// A browser API call failed.
+    #[error("browser operation failed: {0}")]
     Browser(String),
 }
 
-/// Returns what the server says is wrong: its problem's detail, or what can be said without one.
+/// Converts an HTTP error response to a [`RestError`], using the body's problem detail if it has one.
 pub fn refusal(status: u16, body: &str) -> RestError {
     let detail = match json::read::<Problem>(body) {
         Ok(problem) => problem.detail,
-        Err(_not_a_problem) => format!("the server answered with status {status}"),
+        Err(_not_a_problem) => format!("the server returned status {status}"),
     };
     RestError::Refused { status, detail }
 }
 
-/// Returns the API's address, without a slash at its end, for a page at `page`: the API is where the page's folder `ui/` is.
+/// Derives the API's base URL, without a trailing slash, from the page URL: the parent of the `ui/` directory.
 pub fn address(page: &str) -> Option<String> {
     let page = page.split(['?', '#']).next()?;
     let (folder, _page) = page.rsplit_once('/')?;
@@ -46,8 +44,9 @@ pub fn address(page: &str) -> Option<String> {
     Some(api.to_owned())
 }
 
-/// Returns the path of the link with `rel="next"` in a `Link` header (RFC 8288): its query, for behind a proxy the rest of it may
-/// not be what this page has to call.
+/// Returns the path of the next page of files from a `Link` header (RFC 8288).
+///
+/// Only the link's query is used, because its path may be wrong behind a reverse proxy.
 pub fn next_page(header: &str) -> Option<String> {
     let next = header.split(',').find(|link| link.contains("rel=\"next\"") || link.contains("rel=next"))?;
     let (_, rest) = next.split_once('<')?;
@@ -61,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_api_is_beside_the_page_wherever_a_proxy_puts_both() {
+    fn base_url_keeps_proxy_prefix() {
         for (page, api) in [
             ("http://127.0.0.1:8000/ui/", "http://127.0.0.1:8000"),
             ("https://example.org/tools/grapevine/ui/", "https://example.org/tools/grapevine"),
@@ -73,16 +72,16 @@ mod tests {
     }
 
     #[test]
-    fn the_next_page_is_found_among_links() {
+    fn next_page_is_parsed_from_link_header() {
         let header = r#"</files?limit=5>; rel="first", </vine/files?limit=5&after=x>; rel="next""#;
         assert_eq!(next_page(header).as_deref(), Some("/files?limit=5&after=x"));
         assert_eq!(next_page(r#"</files>; rel="first""#), None);
     }
 
     #[test]
-    fn a_refusal_says_what_the_server_said() {
+    fn error_uses_problem_detail_or_status() {
         let problem = r#"{"type":"urn:x","title":"t","status":412,"detail":"version 2 is the latest"}"#;
         assert_eq!(refusal(412, problem).to_string(), "version 2 is the latest");
-        assert_eq!(refusal(502, "<html>").to_string(), "the server answered with status 502");
+        assert_eq!(refusal(502, "<html>").to_string(), "the server returned status 502");
     }
 }

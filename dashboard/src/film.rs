@@ -1,24 +1,25 @@
-//! What can be watched at any speed and from any moment on: a run of the simulator, or what a server has recorded.
+//! Playback interface shared by simulations and server recordings.
 
 use std::time::Duration;
 
 use crate::model::Model;
 
-/// It begins at its first moment and stands there until it is told to go on.
+/// A seekable source of events. The position starts at zero and moves only when the caller advances it.
 pub trait Film {
-    /// Returns how much of it has been shown.
+    /// Returns the playback position.
     fn now(&self) -> Duration;
 
-    /// Returns how long it is.
+    /// Returns the total duration.
     fn end(&self) -> Duration;
 
-    /// Goes back to its first moment.
+    /// Resets the playback position to zero.
     fn rewind(&mut self);
 
-    /// Goes on until `until`, or as long as `may_go_on` says.
+    /// Advances the position to `until`, stopping early if the callback returns `false`.
     fn advance(&mut self, until: Duration, may_go_on: &dyn Fn() -> bool);
 
-    /// Tells `model` what has happened since this was called the last time; after [`Film::rewind`] it is to be a new one.
-    /// `watched` as for [`Model::apply`]. Returns whether there was something to tell.
+    /// Applies the events since the previous call to `model`, and returns whether there were any.
+    ///
+    /// Pass a fresh model after [`Film::rewind`]. See [`Model::apply`] for `watched`.
     fn tell(&mut self, model: &mut Model, watched: bool) -> bool;
 }

@@ -1,9 +1,9 @@
-//! Sizes, durations, times and short names as text. Pure.
+//! Formats sizes, durations, times and file IDs for display.
 
 use shared::ids::FileId;
 pub use shared::words::{bytes, counted};
 
-/// A duration given in milliseconds: `7 ms`, `1.3 s`, `2 min 5 s`.
+/// Formats milliseconds: `7 ms`, `1.3 s`, `2 min 5 s`.
 pub fn millis(ms: u64) -> String {
     match ms {
         0..1000 => format!("{ms} ms"),
@@ -12,12 +12,12 @@ pub fn millis(ms: u64) -> String {
     }
 }
 
-/// A duration given in microseconds: `240 µs`, `7 ms`.
+/// Formats microseconds: `240 µs`, `7 ms`.
 pub fn micros(us: u64) -> String {
     if us < 1000 { format!("{us} µs") } else { millis(us / 1000) }
 }
 
-/// A duration in whole seconds: `7 s`, `2 min 5 s`, `1 h 3 min`.
+/// Formats seconds: `7 s`, `2 min 5 s`, `1 h 3 min`.
 pub fn seconds(count: u64) -> String {
     match count {
         0..60 => format!("{count} s"),
@@ -26,7 +26,7 @@ pub fn seconds(count: u64) -> String {
     }
 }
 
-/// The time of day of `at_ms` (milliseconds since 1970) where local time is `ahead_min` minutes ahead of UTC.
+/// Formats Unix milliseconds as `HH:MM:SS.mmm` in a time zone `ahead_min` minutes ahead of UTC.
 pub fn clock(at_ms: u64, ahead_min: i32) -> String {
     let shifted = i64::try_from(at_ms).unwrap_or(0) + i64::from(ahead_min) * 60_000;
     let of_day = shifted.rem_euclid(86_400_000);
@@ -34,12 +34,12 @@ pub fn clock(at_ms: u64, ahead_min: i32) -> String {
     format!("{:02}:{:02}:{:02}.{ms:03}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
-/// A time of day without its milliseconds.
+/// Strips the milliseconds from a formatted time of day.
 pub fn whole_seconds(clock: &str) -> &str {
     clock.split_once('.').map_or(clock, |(seconds, _milliseconds)| seconds)
 }
 
-/// The end of a file id: ids made close together differ there. Short names stay whole.
+/// Abbreviates a long file ID to its suffix, because IDs created close together share a prefix.
 pub fn short_file(file: &FileId) -> String {
     let text = file.as_str();
     let length = text.chars().count();
@@ -50,13 +50,13 @@ pub fn short_file(file: &FileId) -> String {
     format!("…{tail}")
 }
 
-/// What share of `whole` is `part`, in per cent, rounded down, at most 100. Nothing of nothing is all of it.
+/// Returns `part` as a percentage of `whole`, rounded down and capped at 100. Returns 100 if `whole` is zero.
 pub fn percent(part: u64, whole: u64) -> u64 {
     let scaled = u128::from(part) * 100 / u128::from(whole.max(1));
     if whole == 0 { 100 } else { u64::try_from(scaled).unwrap_or(100).min(100) }
 }
 
-/// A whole number with a thin space between groups of three digits.
+/// Formats an integer with thin spaces as thousands separators.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let first = digits.len() % 3;
@@ -70,7 +70,7 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// `text` as one word of a shell command.
+/// Quotes `text` as a single shell argument.
 pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
@@ -80,41 +80,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_grow_from_milliseconds_to_minutes() {
+    fn durations_scale_to_minutes() {
         assert_eq!([7, 1_340, 125_000].map(millis), ["7 ms", "1.3 s", "2 min 5 s"]);
         assert_eq!([240, 7_900].map(micros), ["240 µs", "7 ms"]);
     }
 
     #[test]
-    fn whole_seconds_grow_to_minutes_and_hours() {
+    fn seconds_scale_to_hours() {
         assert_eq!([7, 125, 3_780].map(seconds), ["7 s", "2 min 5 s", "1 h 3 min"]);
     }
 
     #[test]
-    fn a_time_of_day_follows_the_readers_clock() {
+    fn clock_applies_utc_offset() {
         assert_eq!(clock(3_723_004, 0), "01:02:03.004");
         assert_eq!(clock(3_723_004, -120), "23:02:03.004");
     }
 
     #[test]
-    fn a_short_file_id_keeps_the_end_that_differs() {
+    fn short_file_id_keeps_suffix() {
         assert_eq!(short_file(&"track_a".parse().unwrap()), "track_a");
         assert_eq!(short_file(&"0198c0de-0000-7000-8000-00000000beef".parse().unwrap()), "…00beef");
     }
 
     #[test]
-    fn a_share_is_never_more_than_all() {
+    fn percent_is_capped_at_100() {
         assert_eq!([percent(0, 0), percent(1, 3), percent(9, 3)], [100, 33, 100]);
     }
 
     #[test]
-    fn a_name_in_a_command_stays_one_word() {
+    fn shell_arguments_are_quoted() {
         assert_eq!(quoted("a b"), "'a b'");
         assert_eq!(quoted("it's"), r"'it'\''s'");
     }
 
     #[test]
-    fn digits_are_grouped_by_three_from_the_right() {
+    fn digits_are_grouped_in_thousands() {
         let shown = [0, 999, 1000, 1_234_567].map(|number| grouped(number).replace('\u{202f}', " "));
         assert_eq!(shown, ["0", "999", "1 000", "1 234 567"]);
     }

@@ -1,13 +1,12 @@
-//! All orders in which two threads can do the two steps of adding one to the same number, and what comes of each: load it, and store
-//! one more.
+//! Interleavings of two threads that each increment a shared counter with a separate load and store.
 
-/// Which thread does each step.
+/// Index of the thread that runs at each of the four steps.
 pub type Order = [usize; 4];
 
-/// All orders that there are.
+/// All possible interleavings.
 pub const ORDERS: [Order; 6] = [[0, 0, 1, 1], [0, 1, 0, 1], [0, 1, 1, 0], [1, 0, 0, 1], [1, 0, 1, 0], [1, 1, 0, 0]];
 
-/// Returns what each step does, in words, and the number at the end: 2, or less where an addition is lost.
+/// Returns a description of each step and the final counter value: 2, or 1 if an increment was lost.
 pub fn run(order: Order) -> ([String; 4], u32) {
     let (mut number, mut loaded) = (0, [None; 2]);
     let steps = order.map(|thread| match loaded.get_mut(thread) {
@@ -24,7 +23,7 @@ pub fn run(order: Order) -> ([String; 4], u32) {
     (steps, number)
 }
 
-/// Returns whether a thread has a step left after these.
+/// Returns whether `thread` has a step left after the steps in `taken`.
 pub fn may_go_on(taken: &[usize], thread: usize) -> bool {
     taken.iter().filter(|taken| **taken == thread).count() < 2
 }
@@ -34,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_where_one_is_done_before_the_other_begins_nothing_is_lost() {
+    fn only_serial_orders_keep_both_increments() {
         let ends = ORDERS.map(|order| run(order).1);
         assert_eq!(ends, [2, 1, 1, 1, 1, 2]);
         assert_eq!(run([0, 1, 1, 0]).0, ["1 loads 0", "2 loads 0", "2 stores 1", "1 stores 1"]);

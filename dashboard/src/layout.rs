@@ -1,6 +1,7 @@
-//! Where to draw peers: pure geometry, in CSS pixels. Each peer has a slot in a sunflower, an angle and a distance from the
-//! middle that it keeps: who comes later moves nobody (H. Vogel, "A better way to construct the sunflower head",
-//! Mathematical Biosciences 44, 1979).
+//! Geometry of the topology graph, in CSS pixels.
+//!
+//! Each peer keeps a fixed slot on a sunflower spiral, so adding a peer does not rearrange the others (H. Vogel, "A
+//! better way to construct the sunflower head", Mathematical Biosciences 44, 1979).
 
 pub mod axis;
 pub mod scene;
@@ -8,69 +9,64 @@ pub mod scene;
 use std::collections::BinaryHeap;
 use std::f64::consts::TAU;
 
-/// Of a full turn, what lies between a slot and the next: the golden angle.
+/// Angle between consecutive slots (the golden angle), as a fraction of a full turn.
 const GOLDEN: f64 = 0.381_966_011_250_105;
-/// The same, where a full turn is 2^32.
+/// The golden angle in fixed point, where a full turn is 2^32.
 const GOLDEN_TURN: u32 = 1_640_531_527;
-/// So many slots are missing in the middle, where they would be too near each other.
+/// Number of slots skipped at the centre of the spiral, where they would be too close together.
 const HOLE: f64 = 2.5;
 
-/// How much of a way each of its curves is.
+/// Fraction of a link's path covered by one Bézier segment.
 const CURVE: f64 = 0.25;
-/// Where the curves begin that a way is drawn with, as shares of it: each goes round an eighth of a turn at most.
+/// Start of each Bézier segment, as a fraction of the path. A segment spans at most an eighth of a turn.
 const CURVES: [f64; 4] = [0.0, 0.25, 0.5, 0.75];
 
-/// A place on the canvas.
+/// A position on the canvas, measured from the top left corner.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Point {
-    /// From the left edge.
     pub x: f64,
-    /// From the top edge.
     pub y: f64,
 }
 
 impl Point {
-    /// Returns how far it is from here to `other`.
     pub fn distance(self, other: Self) -> f64 {
         (self.x - other.x).hypot(self.y - other.y)
     }
 }
 
-/// The canvas's width and height.
+/// Canvas dimensions.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Size {
-    /// Its width.
     pub width: f64,
-    /// Its height.
     pub height: f64,
 }
 
 impl Size {
-    /// Its middle.
     pub fn middle(self) -> Point {
         Point { x: self.width / 2.0, y: self.height / 2.0 }
     }
 }
 
-/// A place seen from the middle of the picture.
+/// Polar coordinates relative to the centre of the graph.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Polar {
-    /// In which direction: a share of a full turn, from the top clockwise.
+    /// Angle as a fraction of a full turn, clockwise from the top.
     pub turn: f64,
-    /// How far away.
+    /// Distance from the centre.
     pub reach: f64,
 }
 
 impl Polar {
-    /// Where that is, seen from `middle`.
+    /// Converts to canvas coordinates, with `middle` as the centre.
     pub fn from(self, middle: Point) -> Point {
         Point { x: middle.x + self.reach * sine(self.turn), y: middle.y - self.reach * cosine(self.turn) }
     }
 
-    /// The same way as a chain of cubic curves: of each the two points that it bends towards, and its end.
+    /// Approximates the spiral to `other` with cubic Bézier segments, each given as two control points and an end
+    /// point.
     pub fn curves_to(self, other: Self, middle: Point) -> [[Point; 3]; CURVES.len()] {
         let (out, along) = ((other.reach - self.reach) * CURVE / 3.0, self.round_to(other) * CURVE * TAU / 3.0);
-        // Where a third of its speed leads from a place of the way: outwards, and across that.
+        // A control point is offset by a third of the velocity, radially and tangentially.
         let bent = |at: Self, sign: f64| {
             let outwards = Self { reach: out * sign, ..at }.from(at.from(middle));
             Self { turn: (at.turn + 0.25).fract(), reach: at.reach * along * sign }.from(outwards)
@@ -81,13 +77,13 @@ impl Polar {
         })
     }
 
-    /// The short way round to `other`: a share of a full turn, clockwise.
+    /// Returns the shortest signed angle to `other`, in turns. Clockwise is positive.
     fn round_to(self, other: Self) -> f64 {
         (other.turn - self.turn + 1.5).fract() - 0.5
     }
 
-    /// The place `share` of the way from here to `other`, along the spiral between them: the short way round, evenly in or
-    /// out. So no way leads through the middle.
+    /// Interpolates angle and radius towards `other` by the fraction `share`. The resulting spiral takes the shorter
+    /// direction and never crosses the centre.
     #[must_use]
     pub fn towards(self, other: Self, share: f64) -> Self {
         let turn = (self.turn + self.round_to(other) * share + 1.0).fract();
@@ -95,47 +91,46 @@ impl Polar {
     }
 }
 
-/// Returns which of these slots come first, second and so on, clockwise from the top.
+/// Returns the indices of `slots`, sorted clockwise from the top.
 pub fn clockwise(slots: impl Iterator<Item = u32>) -> Vec<usize> {
     let turn = |(number, slot): (u32, u32)| u64::from(slot.wrapping_mul(GOLDEN_TURN)) << 32 | u64::from(number);
     let turns = (0..).zip(slots).map(turn).collect::<BinaryHeap<u64>>().into_sorted_vec();
     turns.into_iter().filter_map(|turn| usize::try_from(turn & u64::from(u32::MAX)).ok()).collect()
 }
 
-/// How far apart neighbouring slots are.
+/// The positions available to peers on the sunflower spiral.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Slots {
-    /// The distance of the first from the middle, as it were: others are as far as the square root of their numbers.
+    /// Scale factor: a slot's radius is this times the square root of its offset index.
     unit: f64,
     count: u32,
 }
 
 impl Slots {
-    /// Slots for so many peers, in a disc of this radius.
+    /// Fits at least `peers` slots into a disc of the given radius.
     pub fn fit(peers: u32, radius: f64) -> Self {
         let count = capacity(peers);
         Self { unit: radius / (f64::from(count) + HOLE).sqrt(), count }
     }
 
-    /// How many there are, taken or not.
+    /// Returns the number of slots, including empty ones.
     pub fn count(self) -> u32 {
         self.count
     }
 
-    /// Where a slot is.
+    /// Returns the position of `slot`.
     pub fn place(self, slot: u32) -> Polar {
         let slot = f64::from(slot);
         Polar { turn: (slot * GOLDEN).fract(), reach: self.unit * (slot + HOLE).sqrt() }
     }
 
-    /// How far the nearest two are apart.
+    /// Returns the minimum distance between two slots.
     pub fn distance(self) -> f64 {
         self.unit * 1.6
     }
 }
 
-/// How many slots there are for so many peers: 8, 12, 16, 24, 32 and so on. Only when the next number is needed all move closer
-/// together.
+/// Rounds a peer count up to a slot count (8, 12, 16, 24, 32, …), so that the graph rarely rescales.
 fn capacity(peers: u32) -> u32 {
     let mut count = 8;
     while count < peers {
@@ -144,8 +139,8 @@ fn capacity(peers: u32) -> u32 {
     count
 }
 
-/// The sine of a share of a full turn, from 0 to 1; by Bhaskara's formula, which is wrong by a pixel where the ring has a
-/// radius of 600 of them, and takes less room in the page than the exact one.
+/// Approximates the sine of an angle of 0 to 1 turns with Bhaskara's formula. The error is one pixel at a radius of
+/// 600, and the WASM code is smaller than `f64::sin`.
 fn sine(turn: f64) -> f64 {
     let half = (turn * 2.0).fract();
     let product = half * (1.0 - half);
@@ -168,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn every_peer_has_a_place_of_its_own_on_the_canvas() {
+    fn slots_fit_canvas_without_overlap() {
         for count in [0, 1, 8, 9, 60, 320, 1000] {
             let slots = Slots::fit(count, SIZE.height / 2.0 - 20.0);
             let all = capacity(count);
@@ -183,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_moves_nobody() {
+    fn adding_a_peer_keeps_positions() {
         let (before, after) = (Slots::fit(20, 180.0), Slots::fit(21, 180.0));
         assert_eq!(before, after);
         assert_eq!([8, 9, 12, 13, 16, 17, 24, 25].map(capacity), [8, 12, 12, 16, 16, 24, 24, 32]);
     }
 
     #[test]
-    fn the_sine_is_right_within_a_pixel() {
+    fn sine_is_accurate_to_a_pixel() {
         for percent in 0..100 {
             let turn = f64::from(percent) / 100.0;
             assert!((sine(turn) - (std::f64::consts::TAU * turn).sin()).abs() < 0.0017, "{percent}");
@@ -198,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn clockwise_is_the_order_of_the_places() {
+    fn clockwise_sorts_by_angle() {
         let slots = Slots::fit(300, 100.0);
         let turns: Vec<f64> = clockwise((0..300).rev())
             .into_iter()
@@ -208,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn ways_go_round_the_middle() {
+    fn paths_avoid_the_centre() {
         let middle = SIZE.middle();
         let places = [0.0, 0.1, 0.45, 0.5, 0.9].map(|turn| Polar { turn, reach: 50.0 + 100.0 * turn });
         for (one, other) in places.iter().flat_map(|one| places.iter().map(move |other| (*one, *other))) {

@@ -1,5 +1,4 @@
-//! Lessons: things to do with the real system. A step is done when what the server tells says so, not when somebody presses a
-//! button.
+//! Guided lessons on the running system. A step completes when the server's events show its result.
 
 use shared::ids::PeerId;
 use shared::wire::event::{Event, PartState, PeerState};
@@ -11,50 +10,45 @@ use shared::wire::queue::ChangeKind;
 use crate::model::Model;
 use crate::place::Place;
 
-/// A lesson.
 #[derive(Debug, Clone, Copy)]
 pub struct Lesson {
-    /// What it is about.
     pub name: &'static str,
-    /// What to do, one after the other.
     pub steps: &'static [Step],
 }
 
-/// A step of a lesson.
+/// One instruction in a lesson, with its completion check.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
-    /// What to do, and what there is to see.
+    /// Instruction shown to the user.
     pub words: &'static str,
-    /// Where.
+    /// The dashboard tab on which the step is performed.
     pub place: Place,
     is_done: fn(&Seen<'_>, &Overview, u64) -> bool,
 }
 
-/// What somebody sees who learns.
+/// Dashboard state against which lesson steps are checked.
 #[derive(Debug, Clone, Copy)]
 pub struct Seen<'a> {
-    /// What is known.
     pub model: &'a Model,
-    /// Whether the picture shows the way of a file.
+    /// Whether the graph shows a file's propagation rings.
     pub has_rings: bool,
 }
 
-/// How far somebody is in a lesson.
+/// The user's progress through a lesson.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// How many steps are done.
+    /// Number of completed steps.
     pub done: usize,
-    /// When the present step began, in milliseconds since 1970 by the server's clock.
+    /// Start of the current step, in Unix milliseconds on the server's clock.
     since_ms: u64,
 }
 
-/// How long news is on its way at most where nothing is wrong, in milliseconds. Far more than a second has never been seen.
+/// Time allowed for an update to reach every peer in a healthy overlay. The slowest observed took about a second.
 const SOON_MS: u64 = 1500;
 
-/// All lessons.
 pub const LESSONS: [Lesson; 5] = [
     Lesson {
-        name: "News spreads by gossip",
+        name: "Updates spread by gossip",
         steps: &[
             Step {
                 words: "Upload a file: drop it anywhere on the page.",
@@ -62,8 +56,8 @@ pub const LESSONS: [Lesson; 5] = [
                 is_done: |_, known, since_ms| latest(known, since_ms).is_some(),
             },
             Step {
-                words: "Press Ripple. The further out a peer stands, the later it learned of the file. The news begins at the large \
-                        square, this server; the peers tell each other. It is done when every peer knows.",
+                words: "Press Ripple. The update starts at this server (the large square) and passes from peer to \
+                 peer. Peers further from the centre received it later. Wait until every peer has it.",
                 place: Place::Live,
                 is_done: |seen, known, _| {
                     seen.has_rings && latest(known, 0).is_some_and(|view| is_everywhere(known, view))
@@ -72,10 +66,11 @@ pub const LESSONS: [Lesson; 5] = [
         ],
     },
     Lesson {
-        name: "Kill who knew first",
+        name: "Kill the first-hop peer",
         steps: &[
             Step {
-                words: "Press Hops, and kill a peer on the first ring, which heard first: without a goodbye. One further out doesn't count.",
+                words: "Press Hops, then kill a peer on the first ring. These peers received the update first; \
+                 killing one further out does not complete this step.",
                 place: Place::Live,
                 is_done: |_, known, since_ms| {
                     has_happened(
@@ -86,14 +81,15 @@ pub const LESSONS: [Lesson; 5] = [
                 },
             },
             Step {
-                words: "Upload another file. The others find a way without the dead one.",
+                words: "Upload another file. The remaining peers route the update around the killed peer.",
                 place: Place::Live,
                 is_done: |_, known, since_ms| {
                     latest(known, since_ms).is_some_and(|view| view.reach(&known.peers).behind == 0)
                 },
             },
             Step {
-                words: "Let it rejoin. It compares catalogues with its neighbours, and gets what it missed.",
+                words: "Restart the killed peer. It compares catalogues with its neighbours and fetches the updates \
+                 it missed.",
                 place: Place::Live,
                 is_done: |_, known, _| {
                     count(known, PeerState::Killed) == 0
@@ -106,7 +102,7 @@ pub const LESSONS: [Lesson; 5] = [
         name: "Partition and heal",
         steps: &[
             Step {
-                words: "Choose two peers (tick them in the list, or click them with Shift held) and cut them off from all others.",
+                words: "Select two peers (tick them in the list or Shift-click them) and isolate them from the others.",
                 place: Place::Live,
                 is_done: |_, known, since_ms| {
                     has_happened(known, since_ms, |event| match event {
@@ -116,7 +112,7 @@ pub const LESSONS: [Lesson; 5] = [
                 },
             },
             Step {
-                words: "Upload a file. One side knows it, the other doesn't. The links across the cut go as the peers give each other up.",
+                words: "Upload a file. Only one side receives it. Links across the partition time out.",
                 place: Place::Live,
                 is_done: |_, known, since_ms| {
                     let parted = |view: &FileView| {
@@ -127,7 +123,7 @@ pub const LESSONS: [Lesson; 5] = [
                 },
             },
             Step {
-                words: "Heal. The peers find each other again, and all know the same.",
+                words: "Heal the partition. The peers reconnect and their catalogues converge.",
                 place: Place::Live,
                 is_done: |_, known, _| {
                     known.faults.is_empty() && latest(known, 0).is_some_and(|view| is_everywhere(known, view))
@@ -136,20 +132,21 @@ pub const LESSONS: [Lesson; 5] = [
         ],
     },
     Lesson {
-        name: "The broker dies in mid-upload (needs RabbitMQ)",
+        name: "Upload during a broker outage (needs RabbitMQ)",
         steps: &[
             Step {
-                words: "Start the server with RabbitMQ (grapevine serve --amqp-url URL), and then stop that: rabbitmqctl stop_app.",
+                words: "Start the server with RabbitMQ (grapevine serve --amqp-url URL), then stop the broker: \
+                 rabbitmqctl stop_app.",
                 place: Place::Live,
                 is_done: |_, known, _| matches!(known.broker, Some(PartState::Down { .. })),
             },
             Step {
-                words: "Upload a file all the same. It is safe: the outbox keeps the news of it.",
+                words: "Upload a file. The server stores it and keeps the update in its outbox.",
                 place: Place::Live,
                 is_done: |seen, _, _| seen.model.outbox().is_some_and(|outbox| outbox.waiting > 0),
             },
             Step {
-                words: "Start the broker again: rabbitmqctl start_app. The file goes its way.",
+                words: "Restart the broker: rabbitmqctl start_app. The queued update reaches the peers.",
                 place: Place::Live,
                 is_done: |seen, known, _| {
                     let is_empty = seen.model.outbox().is_some_and(|outbox| outbox.waiting == 0);
@@ -159,17 +156,18 @@ pub const LESSONS: [Lesson; 5] = [
         ],
     },
     Lesson {
-        name: "A race and its cure",
+        name: "A race condition and its fixes",
         steps: &[
             Step {
-                words: "Run the lab. Threads add one to the same number; with load and store, additions get lost.",
+                words: "Run the lab. Threads increment a shared counter; with a separate load and store, some \
+                 increments are lost.",
                 place: Place::Lab,
                 is_done: |seen, _, since_ms| {
                     seen.model.lab().began_ms > since_ms && seen.model.lab().race.iter().any(|race| race.lost > 0)
                 },
             },
             Step {
-                words: "Wait for the other methods: each is a cure, and loses nothing. The steps below show why.",
+                words: "Wait for the other methods, which lose no increments. The steps below show why.",
                 place: Place::Lab,
                 is_done: |seen, _, _| {
                     let lab = seen.model.lab();
@@ -181,7 +179,7 @@ pub const LESSONS: [Lesson; 5] = [
 ];
 
 impl Progress {
-    /// Returns how far it is with what is known now. A step is done once; what follows doesn't undo it.
+    /// Advances to the next step if the current one is complete. Completed steps are never undone.
     #[must_use]
     pub fn go_on(self, lesson: &Lesson, seen: &Seen<'_>) -> Self {
         let (Some(known), Some(step)) = (seen.model.overview(), lesson.steps.get(self.done)) else { return self };
@@ -195,17 +193,17 @@ impl Progress {
     }
 }
 
-/// Returns who keeps a lesson from its end, for all have to know the same then: it is to rejoin, too.
+/// Returns a hint naming the killed peers that block a lesson's final step, which needs all peers to converge.
 pub fn still_down(progress: Progress, lesson: &Lesson, model: &Model) -> Option<String> {
     let is_last = progress.done + 1 == lesson.steps.len();
     let step = lesson.steps.get(progress.done).filter(|step| is_last && step.place == Place::Live);
     let peers = &step.and(model.overview())?.peers;
     let down = peers.iter().filter(|(_, view)| view.state == PeerState::Killed).map(|(peer, _)| model.peer_label(peer));
     let down = down.collect::<Vec<_>>().join(", ");
-    (!down.is_empty()).then(|| format!("Still down: {down}. It takes all peers."))
+    (!down.is_empty()).then(|| format!("Restart {down} to continue."))
 }
 
-/// When the last thing happened that is known.
+/// Returns the timestamp of the latest event.
 fn now_ms(known: &Overview) -> u64 {
     known.log.back().map_or(0, |entry| entry.at_ms)
 }
@@ -217,18 +215,19 @@ fn latest(known: &Overview, since_ms: u64) -> Option<&FileView> {
     stored.max_by_key(|view| view.stored_ms)
 }
 
-/// Whether one of the last events is such a one, after `since_ms`.
+/// Returns whether the recent log has a matching event after `since_ms`.
 fn has_happened(known: &Overview, since_ms: u64, is_it: impl Fn(&Event) -> bool) -> bool {
     known.log.iter().any(|entry| entry.at_ms > since_ms && is_it(&entry.event))
 }
 
-/// Whether a peer is dead that had the last news over one link at most, as far as that is known.
+/// Returns whether `peer` is killed and received the latest update within one hop. Any killed peer qualifies if no
+/// update has been traced.
 fn died_first(known: &Overview, peer: PeerId) -> bool {
     let is_dead = known.peers.get(&peer).is_some_and(|view| view.state == PeerState::Killed);
     is_dead && known.trails.last().is_none_or(|trail| trail.hops(peer).is_some_and(|hops| hops <= 1))
 }
 
-/// Whether all peers of this server know it.
+/// Returns whether all local peers have received the file's latest update.
 fn is_everywhere(known: &Overview, view: &FileView) -> bool {
     let reach = view.reach(&known.peers);
     reach.have > 0 && reach.behind == 0 && reach.down == 0
@@ -247,7 +246,7 @@ mod tests {
 
     use super::*;
 
-    /// A model that is told events, one a second.
+    /// Feeds events to a model, with timestamps one second apart.
     struct Told(Model, u64);
 
     impl Told {
@@ -288,34 +287,34 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_done_when_the_peers_say_so() {
+    fn steps_complete_on_peer_events() {
         let (lesson, mut told) = (&LESSONS[0], with_two_peers());
         let old = told.upload("old");
         told.learns(1, &old);
         let begun = Progress::default().go_on(lesson, &told.seen());
-        assert_eq!(begun.go_on(lesson, &told.seen()).done, 0, "what was there before doesn't count");
+        assert_eq!(begun.go_on(lesson, &told.seen()).done, 0, "uploads before the lesson do not count");
         let file = told.upload("new");
         told.learns(1, &file);
         let uploaded = begun.go_on(lesson, &told.seen());
         assert_eq!((uploaded.done, uploaded.go_on(lesson, &told.seen()).done), (1, 1));
         told.learns(2, &file);
         let map = Seen { has_rings: false, ..told.seen() };
-        assert_eq!(uploaded.go_on(lesson, &map).done, 1, "nobody has looked at the rings");
-        let known = uploaded.go_on(lesson, &told.seen());
-        assert_eq!((known.done, known.go_on(lesson, &told.seen())), (2, known));
+        assert_eq!(uploaded.go_on(lesson, &map).done, 1, "the ripple view is not open");
+        let finished = uploaded.go_on(lesson, &told.seen());
+        assert_eq!((finished.done, finished.go_on(lesson, &told.seen())), (2, finished));
     }
 
     #[test]
-    fn who_keeps_a_lesson_from_its_end_is_named() {
+    fn hint_names_peers_blocking_final_step() {
         let (lesson, mut told) = (&LESSONS[1], with_two_peers());
         told.tell(Event::PeerStopped { peer: PeerId([2; 32]), state: PeerState::Killed });
         let at = |done| still_down(Progress { done, since_ms: 1 }, lesson, &told.0);
-        assert_eq!((at(1), at(3)), (None, None), "it is dead on purpose, or all is done");
-        assert_eq!(at(2).unwrap(), "Still down: :9002. It takes all peers.");
+        assert_eq!((at(1), at(3)), (None, None), "only the final step has a hint");
+        assert_eq!(at(2).unwrap(), "Restart :9002 to continue.");
     }
 
     #[test]
-    fn a_partition_is_seen_only_once_the_news_should_have_come() {
+    fn partition_step_waits_for_propagation_timeout() {
         let (lesson, mut told) = (&LESSONS[2], with_two_peers());
         let mut progress = Progress::default().go_on(lesson, &told.seen());
         let (peers, kind) = ([1, 3].map(|n| PeerId([n; 32])).into(), FaultKind::Cut);
@@ -325,7 +324,7 @@ mod tests {
         let file = told.upload("f");
         told.learns(2, &file);
         progress = progress.go_on(lesson, &told.seen());
-        assert_eq!(progress.done, 1, "it may still be on its way");
+        assert_eq!(progress.done, 1, "the update may still be in flight");
         told.tell(Event::PeerLearned { peer: PeerId([1; 32]), addr: ([127, 0, 0, 1], 1).into() });
         progress = progress.go_on(lesson, &told.seen());
         assert_eq!(progress.done, 2);

@@ -1,4 +1,4 @@
-//! All that can happen to the dashboard: a pure reducer over the frames of the event stream. No leptos, no browser.
+//! Dashboard state: a pure reducer over event stream frames, independent of Leptos and the browser.
 
 pub mod connection;
 pub mod headline;
@@ -20,52 +20,44 @@ use lab::LabView;
 
 use crate::small_map::SmallMap;
 
-/// How many hops wait to be drawn; beyond it the oldest aren't drawn. A guess: more can't be told apart on the canvas.
+/// Maximum number of hops queued for animation; the oldest are dropped. An estimate of how many a viewer can
+/// distinguish.
 const HOP_LIMIT: usize = 256;
 
-/// A peer's port where nobody chose another one.
 const USUAL_PORT: u16 = 9001;
 
 /// A message that travelled over a link, waiting to be drawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hop {
-    /// Who sent it.
     pub from: PeerId,
-    /// Who received it.
     pub to: PeerId,
-    /// Over how many links it had come then; absent for a catalogue exchange.
+    /// Number of links the update had crossed. `None` if it arrived through anti-entropy.
     pub hops: Option<u16>,
-    /// Whether it was news to the receiver.
+    /// Whether the update was new to the receiver.
     pub fresh: bool,
 }
 
-/// Why a frame can't be taken over. Nothing was changed.
+/// Error from applying a stream frame. None of the frame's entries were applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// The server speaks another version of the format than this page.
-    #[error("the server speaks version {found} of the event stream, this page version {VERSION}")]
+    /// The server and the dashboard use different stream format versions.
+    #[error("the server uses event stream version {found}, but this dashboard requires version {VERSION}")]
     Format {
         /// The server's version.
         found: u32,
     },
     /// Entries are missing: a new snapshot is needed.
-    #[error("expected entry {expected} of the stream, got {found}")]
-    Gap {
-        /// The number that should have come.
-        expected: u64,
-        /// The number that came.
-        found: u64,
-    },
-    /// Something came before any snapshot.
-    #[error("something came before the first snapshot")]
+    #[error("gap in the event stream: expected entry {expected}, got {found}")]
+    Gap { expected: u64, found: u64 },
+    #[error("received an event stream frame before the first snapshot")]
     NoSnapshot,
 }
 
-/// What the page knows from the event stream.
+/// Dashboard state derived from the event stream.
 #[derive(Debug, Clone, Default)]
 pub struct Model {
     overview: Option<Overview>,
-    /// When the server began to number entries; `None` where the next connection has to begin anew.
+    /// Start time of the server's entry sequence. `None` if the next connection needs a fresh snapshot.
     began_ms: Option<u64>,
     lab: LabView,
     hops: VecDeque<Hop>,
@@ -75,15 +67,16 @@ pub struct Model {
     outbox: Option<OutboxView>,
     heard_ms: u64,
     file_changes: u64,
-    told: u64,
+    event_count: u64,
 }
 
 impl Model {
-    /// Takes over one frame. `watched`: whether anybody can see the page now; what moves while nobody does isn't kept, for
-    /// it would be shown later as if it moved then.
+    /// Applies one frame. `watched` is whether the page is visible: a hidden page discards hop animations, which would
+    /// otherwise play later as if they were live.
     ///
     /// # Errors
-    /// When the frame doesn't follow from what is known; the caller asks for a new snapshot by connecting anew.
+    ///
+    /// Fails if the frame is out of sequence or has another format version. Reconnect to get a new snapshot.
     pub fn apply(&mut self, frame: StreamFrame, watched: bool) -> Result<(), ApplyError> {
         let applied = self.take(frame);
         self.frames += 1;
@@ -100,10 +93,10 @@ impl Model {
         match frame {
             StreamFrame::Snapshot { format, .. } if format != VERSION => Err(ApplyError::Format { found: format }),
             StreamFrame::Snapshot { format: _, began_ms, missed: _, mut overview } => {
-                // A server that has started anew counts from 1 again.
+                // Sequence numbers start from 1 again after a server restart.
                 let known = self.overview.as_ref().map_or(0, |known| known.seq);
                 let is_another = self.began_ms.is_some_and(|before| before != began_ms);
-                self.told += overview.seq.checked_sub(known).filter(|_| !is_another).unwrap_or(overview.seq);
+                self.event_count += overview.seq.checked_sub(known).filter(|_| !is_another).unwrap_or(overview.seq);
                 if let Some(before) = self.overview.take().filter(|_| is_another) {
                     overview.recall(before);
                 }
@@ -124,77 +117,76 @@ impl Model {
         }
     }
 
-    /// The state of everything; `None` before the first snapshot.
+    /// Returns the system state, or `None` before the first snapshot.
     pub fn overview(&self) -> Option<&Overview> {
         self.overview.as_ref()
     }
 
-    /// Where the stream can go on with another connection; `None` where it has to begin anew.
+    /// Returns the position from which to resume the stream, or `None` if a new snapshot is needed.
     pub fn place(&self) -> Option<Place> {
         Some(Place { began_ms: self.began_ms?, seq: self.overview.as_ref()?.seq })
     }
 
-    /// Whether it is known that there are no peers; `false` before the first snapshot.
+    /// Returns whether the server reports no peers. `false` before the first snapshot.
     pub fn is_without_peers(&self) -> bool {
         self.overview.as_ref().is_some_and(|overview| !overview.has_peers())
     }
 
-    /// Returns the file that was changed here last, and isn't deleted.
+    /// Returns the file most recently stored on this server, ignoring deleted files.
     pub fn latest_file(&self) -> Option<&FileId> {
         let files = self.overview.iter().flat_map(|overview| &overview.files);
         let changed = files.filter(|(_, view)| view.stored_ms.is_some() && view.change != Some(ChangeKind::Deleted));
         changed.max_by_key(|(_, view)| view.stored_ms).map(|(file, _)| file)
     }
 
-    /// Whether nothing can be changed here: a peer tells of itself, and no server.
+    /// Returns whether the stream comes from a standalone peer, whose dashboard is read-only.
     pub fn is_a_peers(&self) -> bool {
         self.overview.as_ref().is_some_and(|overview| overview.broker.is_none())
     }
 
-    /// The lab's last run.
+    /// Returns the concurrency lab's latest run.
     pub fn lab(&self) -> &LabView {
         &self.lab
     }
 
-    /// Grows whenever the list of files may have changed.
+    /// Returns a counter that increases whenever the file list may have changed.
     pub fn file_changes(&self) -> u64 {
         self.file_changes
     }
 
-    /// What lies in the server's outbox; `None` until it was told.
+    /// Returns the outbox counts from the latest heartbeat, if any.
     pub fn outbox(&self) -> Option<OutboxView> {
         self.outbox
     }
 
-    /// How long the broker has been away, or the bridge where the broker works, in whole seconds, when the server last said that it is
-    /// there; `None` while both work.
+    /// Returns how many seconds the broker (or else the bridge) had been unavailable at the latest heartbeat. `None`
+    /// while both are up.
     pub fn away_s(&self) -> Option<u64> {
         let since_ms = self.overview()?.away_since_ms.into_iter().flatten().next()?;
         Some(self.heard_ms.saturating_sub(since_ms) / 1000)
     }
 
-    /// How much has happened since the server started that this page heard first, over the restarts that it saw.
+    /// Returns the total number of events, summed over all server runs that this page has observed.
     pub fn told(&self) -> u64 {
-        self.told
+        self.event_count
     }
 
-    /// The hops that haven't been drawn yet, oldest first.
+    /// Drains the hops queued for animation, oldest first.
     pub fn take_hops(&mut self) -> VecDeque<Hop> {
         std::mem::take(&mut self.hops)
     }
 
-    /// How many frames have come: with each of them anything may be another.
+    /// Returns the number of frames received, for use as a change counter for the whole model.
     pub fn frames(&self) -> u64 {
         self.frames
     }
 
-    /// The peers, in the order in which all of the page shows them.
+    /// Returns the peers sorted by address, the display order throughout the dashboard.
     pub fn peers_by_address(&self) -> &[PeerId] {
         &self.by_address
     }
 
-    /// Returns `limit` peers in their order. If there are more, those that were `chosen` are among them, and then those that
-    /// something is wrong with.
+    /// Returns up to `limit` peers in display order, preferring those in `chosen` and then unhealthy ones.
     pub fn foremost(&self, limit: usize, chosen: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let peers = &self.by_address;
         if peers.len() <= limit {
@@ -217,7 +209,7 @@ impl Model {
         peers.iter().filter(|peer| foremost.contains(peer)).copied().collect()
     }
 
-    /// Grows whenever peers, what they are called, how they are, or their links may have changed.
+    /// Returns a counter that increases whenever peers or their labels, states or links may have changed.
     pub fn peer_changes(&self) -> u64 {
         self.peer_changes
     }
@@ -231,8 +223,8 @@ impl Model {
         self.peer_changes += 1;
     }
 
-    /// A peer as people call it: the server's own is the server. Of others it is the port where they run on this machine, else the address,
-    /// without the port that peers have unless told otherwise; the start of the id where one is no longer known.
+    /// Returns a peer's display name: `server` for the origin, `:PORT` for a loopback peer, otherwise its address
+    /// without the default port. An unknown peer gets its short ID.
     pub fn peer_label(&self, peer: &PeerId) -> String {
         match self.overview.as_ref().and_then(|overview| overview.peers.get(peer)) {
             Some(view) if view.state == PeerState::Origin => "server".to_owned(),
@@ -255,7 +247,7 @@ impl Model {
         self.note_peers();
     }
 
-    /// The server is there; it must have sent all that this page has, and no more.
+    /// Applies a heartbeat, whose sequence number must match the last applied entry.
     fn beat(&mut self, seq: u64, outbox: Option<OutboxView>) -> Result<(), ApplyError> {
         let known = self.overview.as_ref().ok_or(ApplyError::NoSnapshot)?.seq;
         if seq != known {
@@ -273,7 +265,7 @@ impl Model {
         }
         let concerns_peers = news().any(|entry| changes_peers(&entry.event));
         for entry in entries.into_iter().filter(|entry| entry.seq > known) {
-            self.told += 1;
+            self.event_count += 1;
             self.note(&entry);
             if let Some(overview) = &mut self.overview {
                 overview.apply(entry);
@@ -285,7 +277,7 @@ impl Model {
         Ok(())
     }
 
-    /// What the page keeps beside the overview.
+    /// Updates the state kept outside the overview: the lab, the file change counter and the hop queue.
     fn note(&mut self, entry: &Entry) {
         self.lab.apply(entry);
         match &entry.event {
@@ -304,7 +296,7 @@ impl Model {
     }
 }
 
-/// Whether other peers are there after it, or they are in another state, or linked otherwise.
+/// Returns whether `event` may change the set of peers, their states or their links.
 fn changes_peers(event: &Event) -> bool {
     match event {
         Event::PeerLearned { .. } => false,
@@ -346,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_and_its_batches_agree_with_the_servers_overview() {
+    fn snapshot_and_batches_reproduce_server_overview() {
         let (mut model, mut server) = (Model::default(), Overview::new(10, true));
         model.apply(snapshot(0), true).unwrap();
         for entries in [vec![stored(1), received(2)], vec![received(3)]] {
@@ -359,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn before_the_first_snapshot_nobody_says_that_there_are_no_peers() {
+    fn no_peers_is_reported_only_after_snapshot() {
         let mut model = Model::default();
         assert!(!model.is_without_peers());
         model.apply(snapshot(0), true).unwrap();
@@ -367,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_asks_for_a_new_snapshot_and_changes_nothing() {
+    fn gap_rejects_batch_and_requires_snapshot() {
         let mut model = Model::default();
         assert_eq!(model.place(), None);
         model.apply(snapshot(4), true).unwrap();
@@ -379,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_are_in_the_snapshot_already_count_once() {
+    fn entries_covered_by_snapshot_are_skipped() {
         let mut model = Model::default();
         model.apply(snapshot(4), true).unwrap();
         model.apply(batch([received(3), received(4), received(5)]), true).unwrap();
@@ -388,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reached_before_the_servers_restart_is_still_known() {
+    fn propagation_results_survive_server_restart() {
         let mut model = Model::default();
         let (a, at) = (PeerId([1; 32]), |seq| entry(seq, stored(seq).event));
         let (file, version) = ("f".parse::<FileId>().unwrap(), Version(1));
@@ -409,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_starts_again_from_nothing_replaces_everything() {
+    fn server_restart_resets_sequence() {
         let mut model = Model::default();
         let anew = |began_ms, seq| {
             let overview = Box::new(Overview { seq, ..Overview::new(10, true) });
@@ -422,11 +414,11 @@ mod tests {
         assert_eq!((model.file_changes(), model.told()), (3, 903));
         model.apply(anew(3, 1000), true).unwrap();
         model.apply(anew(3, 1001), true).unwrap();
-        assert_eq!(model.told(), 1904, "what it knows already counts once");
+        assert_eq!(model.told(), 1904, "known entries are counted once");
     }
 
     #[test]
-    fn another_format_and_a_batch_without_snapshot_are_refused() {
+    fn rejects_wrong_format_and_batch_before_snapshot() {
         let mut model = Model::default();
         assert_eq!(model.apply(batch([stored(1)]), true), Err(ApplyError::NoSnapshot));
         let overview = Box::new(Overview::new(1, false));
@@ -435,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_peers_those_are_shown_that_somebody_looks_for() {
+    fn peer_limit_prefers_selected_and_unhealthy_peers() {
         let mut model = Model::default();
         model.apply(snapshot(0), true).unwrap();
         let [a, b, c, d] = [1, 2, 3, 4].map(|n| PeerId([n; 32]));
@@ -451,11 +443,11 @@ mod tests {
         assert_eq!(model.foremost(2, &[d].into()), [c, d]);
         assert_eq!(model.foremost(3, &[d].into()), [a, c, d]);
         model.apply(batch([stored(6), received(7)]), true).unwrap();
-        assert_eq!(model.peer_changes(), 2, "it wasn't about them");
+        assert_eq!(model.peer_changes(), 2, "file events do not change peers");
     }
 
     #[test]
-    fn hops_that_nobody_draws_are_bounded() {
+    fn hop_queue_is_bounded() {
         let mut model = Model::default();
         model.apply(snapshot(0), true).unwrap();
         model.apply(batch((1..=1000).map(received)), true).unwrap();
@@ -463,17 +455,17 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_nobody_could_see_arent_played_later() {
+    fn hops_are_discarded_while_hidden() {
         let mut model = Model::default();
         model.apply(snapshot(0), true).unwrap();
         model.apply(batch((1..=30).map(received)), false).unwrap();
         model.apply(batch([received(31)]), true).unwrap();
-        assert_eq!(model.take_hops().len(), 1, "only the one that came while the page was seen");
-        assert_eq!(model.overview().unwrap().seq, 31, "yet all of them count");
+        assert_eq!(model.take_hops().len(), 1, "only the hop received while visible is queued");
+        assert_eq!(model.overview().unwrap().seq, 31, "all entries are applied");
     }
 
     #[test]
-    fn a_heartbeat_tells_what_waits_and_shows_what_is_missing() {
+    fn heartbeat_updates_outbox_and_detects_gaps() {
         let mut model = Model::default();
         let outbox = Some(OutboxView { waiting: 13, set_aside: 0 });
         let beat = |seq| StreamFrame::Heartbeat { at_ms: 0, seq, outbox };
@@ -483,6 +475,6 @@ mod tests {
         assert_eq!(model.outbox(), outbox);
         assert_eq!(model.apply(beat(5), true), Err(ApplyError::Gap { expected: 4, found: 5 }));
         model.apply(snapshot(9), true).unwrap();
-        assert_eq!(model.outbox(), None, "what was told before isn't what is now");
+        assert_eq!(model.outbox(), None, "a snapshot clears stale outbox counts");
     }
 }

@@ -1,5 +1,4 @@
-//! What the picture of the network shows: of all that is known, the server's parts, the peers, their links, and the way of a
-//! version.
+//! Builds the topology graph from the model: server components, peers, links and the propagation of a file version.
 
 use shared::ids::PeerId;
 use shared::wire::copy_view::{CopyState, CopyView};
@@ -14,7 +13,7 @@ use crate::model::Model;
 use crate::place::Ripple;
 use crate::small_map::SmallMap;
 
-/// Returns what there is to draw, with the way of a file if one is given.
+/// Builds the graph, including a file's propagation if `ripple` is given.
 pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
     let Some(overview) = model.overview() else { return Topology::default() };
     let shown = ripple.and_then(|ripple| Some((ripple, overview.files.get(&ripple.file)?)));
@@ -25,13 +24,13 @@ pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
     let peers = peers.filter_map(|peer| {
         let view = overview.peers.get(peer)?;
         let label = model.peer_label(peer);
-        // Beyond the rings are those that don't know of it, too.
+        // Mark peers whose delivery time is unknown: they share the outer edge with peers that lack the update.
         let told = wave.as_ref().and_then(|wave| wave.told.get(peer));
         let is_unknown = told.is_some_and(|told| told.after.is_none());
         let is_off = |fault: &Fault| fault.kind == FaultKind::Cut && fault.others.is_none();
         let is_cut = overview.faults.values().any(|fault| is_off(fault) && fault.peers.contains(peer));
         let more = if is_cut {
-            " cut off"
+            " isolated"
         } else if is_unknown {
             " ?"
         } else {
@@ -43,8 +42,8 @@ pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
     Topology { peers, links: links(overview), parts: parts(model, timed), wave }
 }
 
-/// Returns the server's parts in the order of a change's way, each with what waits there or is wrong with it, and when it had done
-/// its share of the way of `file`; none before they are known, and where there is no server.
+/// Returns the server components in pipeline order, each with its status and the time at which it handled `file`. Empty
+/// before the first snapshot or without a server.
 pub fn parts(model: &Model, file: Option<&FileView>) -> Vec<Part> {
     let Some((overview, broker)) = model.overview().and_then(|overview| Some((overview, overview.broker.as_ref()?)))
     else {
@@ -61,8 +60,8 @@ pub fn parts(model: &Model, file: Option<&FileView>) -> Vec<Part> {
     let part = |name: &str, state: &PartState, at_ms| {
         let (more, tone) = match state {
             PartState::Up => ("", "ink"),
-            PartState::Starting => (" starts", "wait"),
-            PartState::Down { .. } => (" is away", "bad"),
+            PartState::Starting => (" starting", "wait"),
+            PartState::Down { .. } => (" unreachable", "bad"),
         };
         Part { words: format!("{name}{more}"), tone, after_ms: after_ms(at_ms) }
     };
@@ -77,13 +76,15 @@ pub fn parts(model: &Model, file: Option<&FileView>) -> Vec<Part> {
     parts
 }
 
-/// When the bridge had surely handed a version to the peers: it hears that only once one has it on its disk, and others may know of it by then.
+/// Returns the earliest time at which the bridge is known to have submitted the version. Peers may receive the update
+/// before the entry peer has persisted and acknowledged it.
 fn handed_on(file: &FileView) -> Option<u64> {
     let knows = file.holders.values().filter(|held| held.version >= file.version);
     knows.filter_map(|held| held.since_ms).chain(file.forwarded_ms).min()
 }
 
-/// The links, each once, the smaller id first. Where both ends tell of theirs, both have to: who is cut off believes in its links for long.
+/// Returns each link once, smaller ID first. A link between local peers must be reported by both, because a partitioned
+/// peer keeps stale links until they time out.
 fn links(overview: &Overview) -> Vec<(PeerId, PeerId)> {
     let says =
         |peer: &PeerId, other: &PeerId| overview.peers.get(peer).is_some_and(|view| view.neighbours.contains(other));
@@ -93,8 +94,8 @@ fn links(overview: &Overview) -> Vec<(PeerId, PeerId)> {
     ends.filter(is_link).map(|(peer, other)| (*peer.min(other), *peer.max(other))).collect()
 }
 
-/// Returns whether anybody has told when the peers learned of the latest version of a file, or over how many links: before the server started,
-/// or on another one, nobody did.
+/// Returns whether the timings or hop counts needed to draw `ripple` are available. They are missing for versions
+/// stored before this server started or by another server.
 pub fn is_told(overview: &Overview, ripple: &Ripple, view: &FileView) -> bool {
     let mut knows = view.holders.values().filter(|held| held.version >= view.version).peekable();
     let is_on_its_way = knows.peek().is_none();
@@ -116,7 +117,7 @@ fn wave(ripple: &Ripple, overview: &Overview, view: &FileView) -> Wave {
         let after = if is_by_hops { trail.and_then(|trail| trail.hops(*peer)) } else { after_ms };
         told.put(*peer, Told { after, held_percent: percent(view, view.copies.get(peer)) });
     }
-    // The server has it from the first moment.
+    // The origin has the version from the start.
     for (peer, _) in overview.peers.iter().filter(|(_, peer)| peer.state == PeerState::Origin) {
         told.put(*peer, Told { after: Some(0), held_percent: 100 });
     }
@@ -128,12 +129,12 @@ fn percent(view: &FileView, copy: Option<&CopyView>) -> u64 {
     match copy.map(|copy| &copy.state) {
         Some(CopyState::Whole) => 100,
         Some(CopyState::Coming { held_bytes, .. }) if view.size_bytes > 0 => {
-            // A ring is full only when the peer holds the file: all bytes may be there and not yet be kept.
+            // Reserve 100% for committed content: all bytes may have arrived without being stored yet.
             format::percent(*held_bytes, view.size_bytes).min(99)
         }
-        // Nothing is there to be fetched of an empty file, nor of one that is simulated.
+        // Empty and simulated files have nothing to download, so they count as complete.
         Some(CopyState::Waits { .. }) | None if view.stored_ms.is_some() => format::percent(0, view.size_bytes),
-        // How large it is isn't known here.
+        // The file size is unknown.
         Some(_) | None => 0,
     }
 }
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_way_of_a_version_is_what_the_events_told() {
+    fn propagation_matches_events() {
         let file = || -> FileId { "f".parse().unwrap() };
         let (version, owner) = (Version(1), None);
         let [server, a, b, c] = [1, 2, 3, 4].map(|n| PeerId([n; 32]));
@@ -195,12 +196,12 @@ mod tests {
         assert_eq!(acted, [Some(0), Some(0), None, Some(2)]);
         assert_eq!(topology(&model, None).wave, None);
         let by_hops = ripple(true);
-        assert!(by_hops.parts.iter().all(|part| part.after_ms.is_none()), "they are no hops");
+        assert!(by_hops.parts.iter().all(|part| part.after_ms.is_none()), "server components have no hop count");
         assert_eq!(by_hops.wave.unwrap().told.entries(), [(server, told(0, 100)), (a, told(0, 100)), (b, told(1, 0))]);
     }
 
     #[test]
-    fn there_are_no_rings_where_nobody_told_when_peers_learned_of_it() {
+    fn no_rings_without_delivery_data() {
         let (version, [a, b]) = (Version(1), [1, 2].map(|n| PeerId([n; 32])));
         let file: FileId = "f".parse().unwrap();
         let mut overview = Overview::new(10, true);

@@ -1,27 +1,26 @@
-//! The places of the page, each with an address of its own: what follows the `#`.
+//! Dashboard routing: maps URL fragments to tabs and view options.
 
 use shared::ids::FileId;
 
-/// One of the places.
+/// A top-level tab of the dashboard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// The picture of the network, and uploading.
+    /// Topology graph and uploads.
     Live,
-    /// The list of files.
     Files,
-    /// What happened.
+    /// Event history and replay.
     Time,
     /// The concurrency lab.
     Lab,
-    /// Peers in virtual time, in the browser.
+    /// In-browser simulation of peers in virtual time.
     Simulator,
 }
 
 impl Place {
-    /// All of them, in the order in which they are named.
+    /// All tabs in navigation order.
     pub const ALL: [Self; 5] = [Self::Live, Self::Files, Self::Time, Self::Lab, Self::Simulator];
 
-    /// Returns what people call it.
+    /// Returns the tab's label.
     pub fn name(self) -> &'static str {
         match self {
             Self::Live => "Live",
@@ -32,7 +31,7 @@ impl Place {
         }
     }
 
-    /// Returns its address.
+    /// Returns the tab's URL fragment.
     pub fn address(self) -> &'static str {
         match self {
             Self::Live => "#live",
@@ -43,44 +42,43 @@ impl Place {
         }
     }
 
-    /// Returns the address of a moment in what was recorded, in milliseconds since 1970, and of a file whose way is shown then.
+    /// Returns the URL fragment that opens the recording at `at_ms` (Unix milliseconds), optionally tracing `file`.
     pub fn moment(at_ms: u64, file: Option<&FileId>) -> String {
         let file = file.map(|file| format!("/{file}")).unwrap_or_default();
         format!("{}/{at_ms}{file}", Self::Time.address())
     }
 }
 
-/// What the page shows.
+/// The tab and view options parsed from a URL fragment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    /// The place.
     pub place: Place,
-    /// The file that is chosen, if one is: its way is in the picture, or its page is shown.
+    /// The selected file, traced in the graph or shown in detail.
     pub file: Option<FileId>,
-    /// The moment that is shown of what was recorded, in milliseconds since 1970; absent where it isn't over.
+    /// Position in the recording, in Unix milliseconds. `None` for the present.
     pub at_ms: Option<u64>,
-    /// Whether the picture shows the way of a file: of the newest one, where none is chosen.
+    /// Whether the graph shows propagation rings, for `file` or else the newest file.
     pub has_rings: bool,
-    /// Whether the rings of the picture are hops, and not time.
+    /// Whether the rings show hop count instead of time.
     pub is_by_hops: bool,
 }
 
-/// Whose way is shown, and how.
+/// Options for the ripple view, which draws a file's propagation as concentric rings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ripple {
-    /// The file; of its versions it is the latest one.
+    /// The file whose latest version is traced.
     pub file: FileId,
-    /// Whether the rings are hops, and not time.
+    /// Whether the rings show hop count instead of time.
     pub is_by_hops: bool,
 }
 
-/// The address of the first place, where its picture shows the way of the newest file.
+/// URL fragment of the Live tab, tracing the newest file by time.
 pub const RIPPLE: &str = "#ripple";
-/// The same, where the rings are hops.
+/// URL fragment of the Live tab, tracing the newest file by hop count.
 pub const HOPS: &str = "#hops";
 
 impl View {
-    /// Returns what an address leads to; one that leads nowhere, to the first place.
+    /// Parses a URL fragment. Unknown fragments open the Live tab.
     pub fn at(address: &str) -> Self {
         let (place, file) = address.split_once('/').unwrap_or((address, ""));
         let (is_by_hops, is_of_newest) = (place == HOPS, place == RIPPLE || place == HOPS);
@@ -100,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_place_and_a_files_way_have_an_address() {
+    fn fragments_parse_to_views() {
         for place in Place::ALL {
             let view = View { place, file: None, at_ms: None, has_rings: false, is_by_hops: false };
             assert_eq!(View::at(place.address()), view);

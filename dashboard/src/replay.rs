@@ -1,4 +1,4 @@
-//! What a server has recorded, to be watched again: the frames of its event stream, each at its time. It can go on as more happens.
+//! Timed playback of a recorded event stream, which live frames can extend.
 
 use std::time::Duration;
 
@@ -10,56 +10,57 @@ use crate::film::Film;
 use crate::json;
 use crate::model::Model;
 
-/// Why something isn't a recording that this page can show.
+/// Error from loading or extending a recording.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// It isn't what `GET /recording` answers.
-    #[error("this isn't a recording: {0}")]
+    /// The input is not a valid `GET /recording` response.
+    #[error("invalid recording: {0}")]
     Json(#[from] serde_json::Error),
-    /// It begins with something else than a snapshot of this page's version.
-    #[error("this recording is of another version of Grapevine, or nothing is in it")]
+    /// The recording does not start with a snapshot in the supported format version.
+    #[error("the recording is empty or from an incompatible version of Grapevine")]
     Format,
-    /// Entries aren't there, or not in their order.
-    #[error("a part of this recording is missing")]
+    /// Entries are missing or out of order.
+    #[error("the recording has missing or out-of-order events")]
     Gap,
 }
 
-/// The longest time in which nothing happens: a server is idle for hours, and nobody wants to watch that.
+/// Idle periods, which can last hours, are shortened to this during playback.
 const LONGEST_PAUSE_MS: u64 = 1000;
-/// How many moments are kept of one that goes on, and at most twice as many: as many as the server records.
+/// Frames kept when a live recording is trimmed, which happens at twice this length. Matches the server's limit.
 const KEPT: usize = 20_000;
-/// How many snapshots it may have, which are large: the server's recording does without. A guess.
+/// Untuned limit on snapshots in a live recording. Snapshots are large, and the server's own recording avoids them.
 const SNAPSHOTS: usize = 10;
 
-/// A recording, and how much of it has been shown.
+/// A recording and its playback position.
 #[derive(Debug, Default)]
 pub struct Replay {
     moments: Vec<Moment>,
-    /// When the server began to number entries, in milliseconds since 1970; 0 where nobody said.
+    /// Start of the server's entry sequence, in Unix milliseconds. 0 if unknown.
     began_ms: u64,
-    /// The number of the last entry in it.
+    /// Sequence number of the last entry.
     seq: u64,
     now: Duration,
-    /// How many of the moments the model was told.
+    /// Number of frames already applied to the model.
     told: usize,
 }
 
-/// Something that happened.
+/// A recorded frame with its timestamps.
 #[derive(Debug)]
 struct Moment {
-    /// When it is shown.
+    /// Offset from the start of playback.
     shown_at: Duration,
-    /// When it happened, in milliseconds since 1970.
+    /// Original time, in Unix milliseconds.
     at_ms: u64,
     /// A snapshot, or a single entry.
     frame: StreamFrame,
 }
 
 impl Replay {
-    /// Returns what `GET /recording` answered.
+    /// Parses a `GET /recording` response.
     ///
     /// # Errors
-    /// When it isn't a recording that this page can show.
+    ///
+    /// Fails if the recording is malformed, has gaps or uses another format version.
     pub fn read(text: &str) -> Result<Self, ReplayError> {
         if format(text).is_some_and(|format| format != VERSION) {
             return Err(ReplayError::Format);
@@ -83,17 +84,18 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Returns one that begins with this state, and with the last entries before it.
+    /// Starts a recording from `overview`, including the recent entries in its log.
     pub fn after_state(overview: Overview) -> Self {
         let mut replay = Self { seq: overview.seq, ..Self::default() };
         replay.push(overview.log.back().map(|last| last.at_ms), StreamFrame::snapshot(overview));
         replay
     }
 
-    /// Adds what has come since, frames with a comma behind each. What it has already is passed over.
+    /// Appends live JSON frames, each followed by a comma. Entries already recorded are skipped.
     ///
     /// # Errors
-    /// When something is missing between; then what comes behind that isn't added.
+    ///
+    /// Fails on invalid JSON or a gap in the sequence. Frames after a gap are not added.
     pub fn hear(&mut self, frames: &str) -> Result<(), ReplayError> {
         let frames: Vec<StreamFrame> = json::read(&format!("[{}]", frames.trim_end_matches(',')))?;
         for frame in frames {
@@ -120,8 +122,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Returns it as that of a server that began to number entries then, in milliseconds since 1970, behind what is known from `before`
-    /// where that was another run of the server.
+    /// Tags the recording with the server's start time (Unix milliseconds), and prepends `before` if that recording is
+    /// from a different server run.
     #[must_use]
     pub fn of_run(mut self, began_ms: u64, mut before: Self) -> Self {
         self.began_ms = began_ms;
@@ -135,7 +137,7 @@ impl Replay {
         Self { began_ms, seq: self.seq, ..before }
     }
 
-    /// Returns the number of the last entry in it.
+    /// Returns the sequence number of the last entry.
     pub fn seq(&self) -> u64 {
         self.seq
     }
@@ -156,12 +158,12 @@ impl Replay {
         Ok(())
     }
 
-    /// All but the last [`KEPT`] moments become the state before them.
+    /// Folds all but the last [`KEPT`] frames into one initial snapshot.
     fn forget_oldest(&mut self) {
         let oldest = self.moments.len() - KEPT;
         let mut before = Model::default();
         for moment in self.moments.drain(..oldest) {
-            // What `read` and `extend` took has no gaps.
+            // Cannot fail: `read` and `extend` reject gaps.
             before.apply(moment.frame, false).unwrap_or_default();
         }
         let (first, at_ms) = self.moments.first().map_or((Duration::ZERO, 0), |first| (first.shown_at, first.at_ms));
@@ -173,7 +175,7 @@ impl Replay {
         (self.now, self.told) = (self.now.saturating_sub(first), (self.told + 1).saturating_sub(oldest));
     }
 
-    /// What has no time of its own is of the moment before it.
+    /// Appends a frame. Without `at_ms`, it takes the previous frame's timestamp.
     fn push(&mut self, at_ms: Option<u64>, frame: StreamFrame) {
         let before = self.moments.last().map_or((Duration::ZERO, 0), |last| (last.shown_at, last.at_ms));
         let at_ms = at_ms.unwrap_or(before.1);
@@ -181,24 +183,23 @@ impl Replay {
         self.moments.push(Moment { shown_at: before.0 + Duration::from_millis(passed_ms), at_ms, frame });
     }
 
-    /// Returns when that happened which is shown now, in milliseconds since 1970.
+    /// Returns the original time of the last played frame, in Unix milliseconds.
     pub fn clock_ms(&self) -> u64 {
         self.told.checked_sub(1).and_then(|last| self.moments.get(last)).map_or(0, |last| last.at_ms)
     }
 
-    /// Returns when it is shown what happened until `at_ms`, in milliseconds since 1970; `None` where that was before the
-    /// recording.
+    /// Converts Unix milliseconds to a playback position. Returns `None` for a time before the recording.
     pub fn moment(&self, at_ms: u64) -> Option<Duration> {
         let entries = self.moments.iter().filter(|moment| moment.entry().is_some());
         entries.take_while(|moment| moment.at_ms <= at_ms).last().map(|moment| moment.shown_at)
     }
 
-    /// Returns when the last of it happened, in milliseconds since 1970.
+    /// Returns the time of the last frame, in Unix milliseconds.
     pub fn last_ms(&self) -> u64 {
         self.moments.last().map_or(0, |last| last.at_ms)
     }
 
-    /// Returns how much that `is_wanted` happened in each of so many parts of its time.
+    /// Returns a histogram of matching events over playback time, with `parts` buckets.
     pub fn counts(&self, parts: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
         let mut counts = vec![0_usize; parts];
         let wanted = self.moments.iter().filter(|moment| moment.entry().is_some_and(|entry| is_wanted(&entry.event)));
@@ -211,7 +212,7 @@ impl Replay {
         counts
     }
 
-    /// Returns what has been shown of it that `is_wanted`, the newest first.
+    /// Returns the matching entries played so far, newest first.
     pub fn newest_first(&self, is_wanted: impl Fn(&Event) -> bool) -> impl Iterator<Item = &Entry> {
         let told = self.moments.iter().take(self.told);
         let before = told.clone().take(1).flat_map(|first| match &first.frame {
@@ -255,14 +256,14 @@ impl Film for Replay {
         let before = self.told;
         for moment in self.moments.iter().skip(self.told).take_while(|moment| moment.shown_at <= self.now) {
             self.told += 1;
-            // What `read` took has no gaps.
+            // Cannot fail: `read` rejects gaps.
             model.apply(moment.frame.clone(), watched).unwrap_or_default();
         }
         self.told > before
     }
 }
 
-/// Which version a recording says that it is of: what is in one of another version may have another shape.
+/// Extracts the format version without parsing the recording, since other versions may have a different schema.
 fn format(recording: &str) -> Option<u32> {
     let (_, rest) = recording.split_once("\"format\":")?;
     rest.trim_start().split(|mark: char| !mark.is_ascii_digit()).next()?.parse().ok()
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn at_each_moment_the_model_is_as_it_was_then_and_long_pauses_are_short() {
+    fn seeking_restores_state_and_shortens_pauses() {
         let mut replay = Replay::read(&recording()).unwrap();
         assert_eq!((replay.end(), replay.counts(4, |_| true)), (Duration::from_millis(1010), vec![2, 0, 0, 1]));
         assert_eq!(replay.counts(4, |event| event.topic() == "file"), [0; 4]);
@@ -309,8 +310,11 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_as_more_happens_and_forgets_the_oldest() {
-        assert!(matches!(Replay::default().extend(vec![started(1, 1)]), Err(ReplayError::Gap)), "before what?");
+    fn live_recording_grows_and_trims_oldest_frames() {
+        assert!(
+            matches!(Replay::default().extend(vec![started(1, 1)]), Err(ReplayError::Gap)),
+            "a snapshot must come first"
+        );
         let mut overview = Overview::new(10, true);
         overview.apply(started(1, 5000));
         let mut heard = Replay::after_state(overview);
@@ -336,7 +340,7 @@ mod tests {
         let many = u64::try_from(2 * KEPT).unwrap() + 3;
         let again = |seq| Entry { seq, ..started(2, 9002) };
         replay.extend((5..=many).map(again).collect()).unwrap();
-        assert_eq!((replay.moments.len(), replay.told), (KEPT + 1, 0), "what was shown is over");
+        assert_eq!((replay.moments.len(), replay.told), (KEPT + 1, 0), "the played frames were trimmed");
         assert_eq!(shown(&mut replay, &mut model).1.len(), KEPT + LOG_LIMIT);
         assert_eq!(model.overview().map(|overview| (overview.seq, overview.peers.len())), Some((many, 4)));
         replay.rewind();
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happened_before_the_servers_restart_stays() {
+    fn history_survives_server_restart() {
         let mut film = Replay::read(&recording()).unwrap().of_run(7, Replay::default());
         let snapshot = |began_ms, last| {
             let mut overview = Overview::new(10, true);
@@ -354,10 +358,10 @@ mod tests {
             let overview = Box::new(overview);
             serde_json::to_string(&StreamFrame::Snapshot { format: VERSION, began_ms, missed: 0, overview }).unwrap()
         };
-        // The same run tells of all, as when a peer comes back with what it kept.
+        // A second snapshot from the same run, as sent when a peer restarts with stored state.
         film.hear(&snapshot(7, 5)).unwrap();
         assert_eq!((film.seq(), film.counts(1, |_| true)), (5, vec![5]));
-        assert!(matches!(film.hear(&snapshot(8, 6)), Err(ReplayError::Gap)), "another run");
+        assert!(matches!(film.hear(&snapshot(8, 6)), Err(ReplayError::Gap)), "different server run");
 
         let mut film = Replay::read(&recording()).unwrap().of_run(8, film);
         assert_eq!((film.seq(), film.counts(1, |_| true)), (3, vec![8]));
@@ -368,8 +372,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_recording_is_refused_in_words() {
-        for (text, why) in [("", "isn't a recording"), ("[]", "nothing is in it"), ("{}", "isn't a recording")] {
+    fn invalid_recordings_are_rejected() {
+        for (text, why) in [("", "invalid recording"), ("[]", "is empty"), ("{}", "invalid recording")] {
             assert!(Replay::read(text).unwrap_err().to_string().contains(why), "{text}");
         }
         let older = format!("[{{\"type\":\"snapshot\",\"format\":{},\"overview\":{{}}}}]", VERSION - 1);

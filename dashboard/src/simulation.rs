@@ -1,5 +1,5 @@
-//! A run of the simulator that somebody watches and disturbs: the peers' own protocol code in virtual time, told of as the
-//! server tells of its peers.
+//! Interactive simulation: runs the real protocol code in virtual time, accepts injected faults and emits the same
+//! events as a server.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -23,25 +23,23 @@ use crate::layout::clockwise;
 use crate::model::Model;
 use crate::place::Place;
 
-/// How many peers can be simulated here. At most, because more can't be told apart; `grapevine simulate` takes any number.
+/// Peer counts allowed in the browser. A larger graph is unreadable; `grapevine simulate` has no such limit.
 pub const PEERS: RangeInclusive<usize> = 2..=2000;
-/// How much virtual time passes at most between two looks at whether there is time to go on.
+/// Maximum virtual time simulated between checks of the caller's time budget.
 const STEP: Duration = Duration::from_millis(2);
-/// How much later all comes at a peer that was slowed down, in milliseconds. A guess: long enough to be seen as late.
+/// Latency added to a slowed peer, chosen to be clearly visible.
 const SLOW_MS: u32 = 500;
-/// How many files the model remembers. A guess: more than a scenario has, and as many by hand.
+/// Number of files the model tracks: enough for any scenario plus as many manual publishes.
 const FILES: u32 = 300;
-/// The first number of the files that are published by hand: the scenarios' begin with 0.
+/// First file number for manual publishes. Scenarios number their files from 0.
 const BY_HAND: u32 = 1_000_000;
 
-/// What is simulated: what the page's address names.
+/// Simulation parameters, as encoded in the URL fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setting {
-    /// What happens.
     pub scenario: Name,
-    /// How many peers there are.
     pub peers: usize,
-    /// What all chance follows from.
+    /// Seed for all randomness in the run.
     pub seed: u64,
 }
 
@@ -52,8 +50,7 @@ impl Default for Setting {
 }
 
 impl Setting {
-    /// Returns what an address of the page leads to, like `#simulator/churn/32/1`. What it doesn't say, or what can't be, is
-    /// as in [`Setting::default`].
+    /// Parses a URL fragment such as `#simulator/churn/32/1`. Missing or invalid values come from [`Setting::default`].
     pub fn at(address: &str) -> Self {
         let mut parts = address.split('/').skip(1);
         let default = Self::default();
@@ -67,67 +64,66 @@ impl Setting {
         }
     }
 
-    /// Returns its address.
+    /// Returns the URL fragment for these parameters.
     pub fn address(self) -> String {
         format!("{}/{}/{}/{}", Place::Simulator.address(), self.scenario, self.peers, self.seed)
     }
 
-    /// Returns the same for the terminal.
+    /// Returns the equivalent `grapevine simulate` command.
     pub fn command(self) -> String {
         let Self { scenario, peers, seed } = self;
         format!("grapevine simulate --scenario {scenario} --peers {peers} --seed {seed}")
     }
 }
 
-/// What somebody who watches can do to the peers.
+/// An action that the user can apply to a running simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deed {
-    /// A new file is published: at this peer, or at any.
+    /// Publishes a new file at the given peer, or at a random one.
     Publish(Option<PeerId>),
-    /// This peer stops without goodbye.
+    /// Crashes the peer.
     Kill(PeerId),
-    /// So many of 100 do.
+    /// Crashes this percentage of the running peers.
     KillSome(u32),
-    /// All that don't run start again, with what their disks have.
+    /// Restarts all stopped peers from their persisted state.
     StartAll,
-    /// This peer loses all others but those that were cut off before it.
+    /// Partitions the peer from all others, except those isolated earlier.
     CutOff(PeerId),
-    /// This peer stands still until all is healed; what comes for it waits.
+    /// Pauses the peer until [`Self::Heal`]. Its incoming messages are queued.
     Freeze(PeerId),
-    /// All that this peer says and hears comes later, until all is healed.
+    /// Delays messages to and from the peer until [`Self::Heal`].
     Slow(PeerId),
-    /// Two halves lose each other.
+    /// Partitions the network into two halves.
     Part,
-    /// All find each other again, and nobody is frozen or slow.
+    /// Removes all partitions, pauses and added latency.
     Heal,
-    /// So many messages of 1,000 never arrive.
+    /// Sets the message loss rate, per thousand.
     Lose(u64),
 }
 
-/// A run.
+/// A simulation run that can be rewound and replayed, including the user's actions.
 #[derive(Debug)]
 pub struct Simulation {
     setting: Setting,
-    /// How many peers may exist: what the scenario makes of the setting.
+    /// Maximum number of peers in the scenario.
     hosts: usize,
-    /// The shortest time that a message takes over a link.
+    /// Minimum link latency.
     shortest_link: Duration,
     world: World,
     now: Duration,
     end: Duration,
-    /// What was done by hand, and when.
+    /// The user's actions and their virtual times.
     by_hand: Vec<(Duration, Action)>,
-    /// How much of it has been done in this run; less than all of it after time was turned back.
+    /// Number of manual actions applied since the last rewind.
     done_again: usize,
     is_told: bool,
     broken: Option<Violation>,
-    /// Whether all faults are over, and it goes on only until the peers agree.
+    /// Whether all faults have ended and the run is only waiting for convergence.
     is_healed: bool,
     outcome: Option<Outcome>,
 }
 
 impl Simulation {
-    /// The run of a setting, before its first step.
     pub fn new(setting: Setting) -> Self {
         let scenario = Scenario::named(setting.scenario, setting.peers, setting.seed);
         let (end, hosts, shortest_link) = (scenario.faults_end, scenario.hosts, scenario.network.latency.0);
@@ -147,39 +143,39 @@ impl Simulation {
         }
     }
 
-    /// What it came to; `None` before its end.
+    /// Returns the results, or `None` until the run finishes.
     pub fn outcome(&self) -> Option<&Outcome> {
         self.outcome.as_ref()
     }
 
-    /// Returns over how many links an update goes at least until the last of the peers has it, and how long that takes; `None`
-    /// where peers die or lose each other.
+    /// Returns lower bounds on the hops and time an update needs to reach every peer. `None` if the run has faults or
+    /// manual actions.
     pub fn least(&self) -> Option<(u32, Duration)> {
         let is_calm = matches!(self.setting.scenario, Name::OneSender | Name::RandomSenders) && self.by_hand.is_empty();
         let hops = least_hops(self.hosts);
         is_calm.then_some((hops, self.shortest_link * hops))
     }
 
-    /// Returns what disturbs the peers now, in words; nothing where all is well.
+    /// Describes the active network faults. Empty if there are none.
     pub fn faults(&self) -> String {
         let Faults { parted, slow, lost_per_mille } = self.world.faults();
         let counted = |count: usize| {
             format!("{count} of {}", format::counted(u64::try_from(self.hosts).unwrap_or(u64::MAX), "peer"))
         };
         let words = [
-            (parted > 0).then(|| format!("{} parted from the others", counted(parted))),
+            (parted > 0).then(|| format!("{} partitioned from the others", counted(parted))),
             (slow > 0).then(|| format!("{} slow", counted(slow))),
-            (lost_per_mille > 0).then(|| format!("{} % of all messages lost", lost_per_mille / 10)),
+            (lost_per_mille > 0).then(|| format!("{}% message loss", lost_per_mille / 10)),
         ];
         words.into_iter().flatten().collect::<Vec<_>>().join(" · ")
     }
 
-    /// Whether somebody has done something by hand, or will again in this run.
+    /// Returns whether the run includes manual actions, whether applied or awaiting replay.
     pub fn is_disturbed(&self) -> bool {
         !self.by_hand.is_empty()
     }
 
-    /// Returns the file that somebody published last, if somebody did until now.
+    /// Returns the last file that the user published before the current position.
     pub fn published(&self) -> Option<FileId> {
         let done = self.by_hand.iter().take(self.done_again).rev();
         let mut files =
@@ -187,12 +183,12 @@ impl Simulation {
         file_id(files.next()?)
     }
 
-    /// Which promise was broken, if one was: then it doesn't go on.
+    /// Returns the invariant violation that stopped the run, if any.
     pub fn broken(&self) -> Option<&Violation> {
         self.broken.as_ref()
     }
 
-    /// Does something to the peers now. What was done later, before time was turned back, won't be done again.
+    /// Applies a manual action now, discarding any later actions left over from before a rewind.
     pub fn act(&mut self, deed: Deed) {
         if self.is_healed || self.broken.is_some() {
             return;
@@ -206,7 +202,7 @@ impl Simulation {
         }
     }
 
-    /// Goes on for at most a step, or until something was done by hand.
+    /// Advances by at most [`STEP`], stopping at the next manual action.
     fn step(&mut self, until: Duration) -> Result<(), Violation> {
         if self.is_healed {
             let converged = self.world.agree(CONVERGE_LIMIT)?;
@@ -225,7 +221,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Does all that was done by hand at this moment.
+    /// Replays the manual actions that are due.
     fn do_again(&mut self) -> Result<(), Violation> {
         while let Some((_, action)) = self.by_hand.get(self.done_again).copied().filter(|(at, _)| *at <= self.now) {
             self.done_again += 1;
@@ -261,7 +257,7 @@ impl Simulation {
                 let contact = awake.first().copied().unwrap_or(0);
                 hosts.filter(|host| !alive.contains(host)).map(|host| Action::Start(host, contact)).collect()
             }
-            // The right one and the left one of the picture, so that it is seen.
+            // Split into the graph's left and right halves, so that the partition is visible.
             Deed::Part => {
                 let round = clockwise((0..).take(self.hosts)).into_iter().enumerate();
                 round.map(|(number, host)| Action::Partition(host, u8::from(number * 2 >= self.hosts))).collect()
@@ -275,18 +271,18 @@ impl Simulation {
 }
 
 impl Film for Simulation {
-    /// Its last moment comes when all agree.
+    /// Stays just short of the end until the peers converge.
     fn now(&self) -> Duration {
         let is_over = self.outcome.is_some() || self.broken.is_some();
         if is_over { self.now } else { self.now.min(self.end.saturating_sub(Duration::from_nanos(1))) }
     }
 
-    /// When the last thing of its own happens; where a promise was broken, it is over.
+    /// Returns the end of the scenario, or the time of an invariant violation.
     fn end(&self) -> Duration {
         if self.broken.is_some() { self.now } else { self.end }
     }
 
-    /// Begins anew. What was done by hand will be done again at its time.
+    /// Restarts the run. Manual actions are replayed at their original times.
     fn rewind(&mut self) {
         let by_hand = std::mem::take(&mut self.by_hand);
         *self = Self { by_hand, ..Self::new(self.setting) };
@@ -323,14 +319,13 @@ impl Film for Simulation {
     }
 }
 
-/// A story begins with a snapshot and has no gaps, so that it can always be taken over.
+/// Applies a simulator frame. Cannot fail, because the stream starts with a snapshot and has no gaps.
 fn take(model: &mut Model, frame: StreamFrame, watched: bool) {
     let taken = model.apply(frame, watched);
     debug_assert_eq!(taken, Ok(()));
 }
 
-/// Over how many links an update must go at least until the last of so many peers has it, if each passes it on to all neighbours
-/// that it may have.
+/// Returns the minimum hops needed to reach `peers` peers if each forwards to a full active view.
 fn least_hops(peers: usize) -> u32 {
     let neighbours = Config::default().views.active_max;
     let (mut hops, mut reached, mut newest) = (0, 1_usize, 1_usize);
@@ -363,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_has_an_address_and_a_wrong_one_leads_to_a_run_all_the_same() {
+    fn fragment_round_trips_and_falls_back_to_defaults() {
         let setting = Setting { scenario: Name::Kill(80), peers: 64, seed: 7 };
         assert_eq!(setting.address(), "#simulator/kill-80/64/7");
         assert_eq!(Setting::at(&setting.address()), setting);
@@ -373,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_is_watched_in_small_steps_comes_to_the_same_as_in_the_terminal() {
+    fn stepped_run_matches_batch_run() {
         let setting = Setting { scenario: Name::Churn, peers: 8, seed: 3 };
         let mut run = Simulation::new(setting);
         while run.outcome().is_none() {
@@ -383,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_by_hand_is_seen_and_done_again_when_time_is_turned_back() {
+    fn manual_actions_replay_after_rewind() {
         let mut run = Simulation::new(Setting { peers: 20, ..Setting::default() });
         run.advance(12 * SECOND, &|| true);
         assert_eq!(count(&told(&mut run), PeerState::Up), 20);
@@ -393,7 +388,7 @@ mod tests {
         let digest = run.world.digest();
         run.rewind();
         run.advance(12 * SECOND, &|| true);
-        assert_eq!(count(&told(&mut run), PeerState::Killed), 10, "at once, and all of them");
+        assert_eq!(count(&told(&mut run), PeerState::Killed), 10, "all kills replay at the same instant");
         run.rewind();
         run.advance(14 * SECOND, &|| true);
         let model = told(&mut run);
@@ -409,13 +404,13 @@ mod tests {
     }
 
     #[test]
-    fn two_halves_know_different_things_until_they_are_healed() {
+    fn partitioned_halves_diverge_until_healed() {
         let mut run = Simulation::new(Setting { peers: 10, ..Setting::default() });
         run.advance(11 * SECOND, &|| true);
         assert_eq!(run.faults(), "");
         run.act(Deed::Part);
         run.act(Deed::Lose(200));
-        assert_eq!(run.faults(), "5 of 10 peers parted from the others · 20 % of all messages lost");
+        assert_eq!(run.faults(), "5 of 10 peers partitioned from the others · 20% message loss");
         run.act(Deed::Lose(0));
         run.act(Deed::Publish(Some(peer_id(0))));
         run.advance(15 * SECOND, &|| true);
@@ -430,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_frozen_or_slow_learns_of_a_file_later() {
+    fn paused_and_slow_peers_receive_updates_later() {
         let mut run = Simulation::new(Setting { peers: 10, ..Setting::default() });
         run.advance(11 * SECOND, &|| true);
         run.act(Deed::Freeze(peer_id(3)));
@@ -452,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_to_its_end_however_slowly_it_is_played() {
+    fn slow_playback_reaches_the_end() {
         let mut run = Simulation::new(Setting { scenario: Name::OneSender, peers: 3, seed: 1 });
         run.advance(run.end().saturating_sub(Duration::from_millis(5)), &|| true);
         for _ in 0..100 {
@@ -462,14 +457,14 @@ mod tests {
     }
 
     #[test]
-    fn it_stops_where_there_is_no_time_to_go_on() {
+    fn advance_stops_when_budget_is_exhausted() {
         let mut run = Simulation::new(Setting::default());
         run.advance(SECOND, &|| false);
         assert_eq!(run.now(), Duration::ZERO);
     }
 
     #[test]
-    fn in_few_hops_many_are_reached() {
+    fn minimum_hops_grow_logarithmically() {
         assert_eq!([1, 2, 9, 10, 65, 66, 2000].map(least_hops), [0, 1, 1, 2, 2, 3, 4]);
     }
 }

@@ -1,4 +1,4 @@
-//! The way of a file as text, for terminals.
+//! Plain-text rendering of a file's propagation trace.
 
 use shared::ids::{FileId, Version};
 use shared::wire::overview::Overview;
@@ -6,7 +6,8 @@ use shared::wire::overview::Overview;
 use crate::lane::Lane;
 use crate::model::way::Way;
 
-/// Returns the way of a version of a file that people call `name`: a sentence, its bytes, and who acted when, where that is known.
+/// Renders the trace of a file version under the display name `name`: update delivery, content replication and, if
+/// known, a timeline.
 pub fn way(overview: &Overview, file: &FileId, version: Version, name: &str) -> String {
     let way = Way::of(overview, file, version);
     let view = overview.files.get(file).filter(|view| view.version == version);

@@ -1,9 +1,8 @@
-//! What the distance from the middle is, and how far along a way is drawn: time, logarithmic, from the moment at which a version was
-//! stored; or links, one after the other.
+//! Axis for propagation views: logarithmic time since a version was stored, or linear hop count.
 
 use crate::format;
 
-/// An axis of milliseconds that ends at a round number, or of hops.
+/// A scale in milliseconds or hops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Axis {
     end: u32,
@@ -11,7 +10,7 @@ pub struct Axis {
 }
 
 impl Axis {
-    /// Returns the shortest that has room for `last_ms` milliseconds; at least 100.
+    /// Returns a time axis that covers `last_ms` and ends at a round number, at least 100 ms.
     pub fn until(last_ms: u64) -> Self {
         let mut decade: u32 = 100;
         loop {
@@ -24,12 +23,12 @@ impl Axis {
         }
     }
 
-    /// Returns the one of so many hops.
+    /// Returns an axis from 0 to `most` hops.
     pub fn of_hops(most: u64) -> Self {
         Self { end: u32::try_from(most).unwrap_or(u32::MAX).max(1), is_of_hops: true }
     }
 
-    /// Returns where a moment or a hop is: 0 at the beginning, 1 at the end and beyond.
+    /// Maps a time or hop count to a position from 0 to 1, clamping at the end of the axis.
     pub fn share(self, at: u64) -> f64 {
         let at = u32::try_from(at).unwrap_or(u32::MAX).min(self.end);
         if self.is_of_hops {
@@ -38,19 +37,19 @@ impl Axis {
         log2(at.saturating_add(1)) / log2(self.end.saturating_add(1))
     }
 
-    /// Returns what is named on it: each hop; or of the milliseconds the powers of ten, and its end.
+    /// Returns the tick values: every hop, or for a time axis the powers of ten and the end value.
     pub fn marks(self) -> Vec<u64> {
         if self.is_of_hops {
             return (1..=self.end.into()).collect();
         }
         let mut marks: Vec<u64> = (0..10).map(|power| 10_u64.pow(power)).collect();
-        // One that is too near the end would be covered by its name.
+        // Drop ticks that would overlap the end label.
         marks.retain(|mark| mark * 3 <= u64::from(self.end));
         marks.push(self.end.into());
         marks
     }
 
-    /// Returns how one of them is called.
+    /// Returns the label for a tick.
     pub fn name(self, mark: u64) -> String {
         match self.is_of_hops {
             true if mark == u64::from(self.end) => format::counted(mark, "hop"),
@@ -60,8 +59,8 @@ impl Axis {
     }
 }
 
-/// The binary logarithm, from 1 on; straight between powers of two, which is wrong by a twelfth at most and takes less room in the
-/// page than the exact one.
+/// Approximates log2 for `number >= 1` by interpolating between powers of two. The error is at most about 1/12, and the
+/// WASM code is smaller than `f64::log2`.
 fn log2(number: u32) -> f64 {
     let whole = number.max(1).ilog2();
     f64::from(whole) + f64::from(number) / f64::from(1_u32 << whole) - 1.0
@@ -72,13 +71,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_ends_at_the_next_round_number() {
+    fn time_axis_ends_at_round_number() {
         let ends = [0, 100, 101, 480, 2001, u64::MAX].map(|last| Axis::until(last).end);
         assert_eq!(ends, [100, 100, 200, 500, 5000, u32::MAX]);
     }
 
     #[test]
-    fn each_power_of_ten_takes_as_much_room() {
+    fn decades_are_evenly_spaced() {
         let axis = Axis::until(10_000);
         assert_eq!((axis.share(0), axis.share(10_000), axis.share(99_999)), (0.0, 1.0, 1.0));
         let steps = [10, 100, 1000].map(|ms| axis.share(ms * 10) - axis.share(ms));
@@ -88,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn each_hop_takes_as_much_room() {
+    fn hops_are_evenly_spaced() {
         let axis = Axis::of_hops(4);
         assert_eq!((axis.share(0), axis.share(1), axis.share(4), axis.share(9)), (0.0, 0.25, 1.0, 1.0));
         assert_eq!(axis.marks().into_iter().map(|mark| axis.name(mark)).collect::<Vec<_>>(), ["1", "2", "3", "4 hops"]);

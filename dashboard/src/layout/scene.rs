@@ -1,5 +1,4 @@
-//! The picture of the overlay in motion: nodes that glide to their places and messages on their way along links.
-//! Time comes in, places go out.
+//! Animation state of the topology graph: computes node and message positions from the current time.
 
 use std::f64::consts::TAU;
 
@@ -10,168 +9,160 @@ use crate::layout::axis::Axis;
 use crate::layout::{Point, Polar, Size, Slots};
 use crate::small_map::SmallMap;
 
-/// How long one message is shown on one link, in milliseconds. Real links take less than one: slowed down to be seen.
+/// Duration of a message's animation along one link. Real hops take under a millisecond, too fast to see.
 pub const HOP_MS: f64 = 550.0;
-/// How many messages are in the picture at once; more aren't drawn. A guess: more can't be told apart.
+/// Maximum number of messages animated at once. An estimate of how many a viewer can distinguish.
 const PARTICLE_LIMIT: usize = 400;
-/// How much of what is left of its way a node glides in a millisecond: nine tenths in about a third of a second.
+/// Fraction of its remaining distance that a node moves per millisecond: 90% in about a third of a second.
 const GLIDE: f64 = 0.007;
-/// Nearer than this a node has arrived (CSS pixels).
+/// A node snaps to its target within this distance, in CSS pixels.
 const ARRIVED: f64 = 0.3;
-/// The first and the last ring of time, as shares of the picture's radius: between them is the axis.
+/// Radii at which the axis starts and ends, as fractions of the graph's radius.
 const INNER_RING: f64 = 0.18;
 const OUTER_RING: f64 = 0.88;
-/// From how far a peer can be pointed at: half of what a fingertip covers (WCAG 2.2, 2.5.8: 24 pixels).
+/// Hit-test radius: half of the 24-pixel minimum target size in WCAG 2.2, 2.5.8.
 const TOUCH: f64 = 12.0;
-/// At how many places of a link it is looked how near it is: less than a fingertip apart.
+/// Number of points sampled when hit-testing a link, enough to keep them less than a touch target apart.
 const PLACES: u32 = 64;
-/// Room at each side for a node and its label (CSS pixels).
+/// Margin for a node and its label, in CSS pixels.
 const MARGIN: f64 = 30.0;
-/// Room for the server's parts: beside the peers, with what is written at their side, or below them.
+/// Space reserved for server components and their labels, when drawn beside or below the peers.
 const BESIDE: f64 = 70.0;
 const BELOW: f64 = 36.0;
-/// How far the server's parts are from the outermost peers, and from each other.
+/// Distance of server components from the outermost peers, and from each other.
 const STEM: f64 = 30.0;
 const PARTS_APART: f64 = 72.0;
-/// And where they stand on rings without their names.
+/// Spacing of server components when they are drawn unlabelled on the rings.
 const NAMELESS_APART: f64 = 22.0;
-/// In how many directions room for the names of the rings is looked for. A guess: they are closer than a name is high.
+/// Number of candidate angles for the ring labels. Chosen so that candidates are less than a label's height apart.
 const DIRECTIONS: u32 = 32;
 
 /// A peer to draw.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
-    /// Its state.
     pub state: PeerState,
-    /// What to write beside it.
     pub label: String,
-    /// Which place is its own.
+    /// Index of the peer's position in [`Slots`].
     pub slot: u32,
-    /// What it has of the version whose way is shown.
+    /// The peer's progress on the traced file version, if it has received the update.
     pub told: Option<Told>,
-    /// Where it is now.
+    /// Current animated position.
     pub at: Polar,
     goal: Polar,
 }
 
-/// What a peer has of a version.
+/// A peer's progress in receiving a file version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Told {
-    /// How long after it was stored the peer learned of it, in milliseconds, or over how many links, as the axis says; absent where
-    /// that isn't known.
+    /// Delivery delay in milliseconds since the version was stored, or hop count, depending on the axis. `None` if
+    /// unknown.
     pub after: Option<u64>,
-    /// How much of its bytes it holds, in per cent.
+    /// Percentage of the content that the peer has downloaded.
     pub held_percent: u64,
 }
 
-/// How a version came to the peers.
+/// Propagation of one file version through the overlay.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Wave {
-    /// Those that know of it.
+    /// Peers that have received the update.
     pub told: SmallMap<PeerId, Told>,
-    /// The links that carried it, from who sent it to who received it.
+    /// Links that delivered the update, as (sender, receiver).
     pub links: Vec<(PeerId, PeerId)>,
-    /// Whom the bridge handed it to.
+    /// The peer to which the bridge submitted the update.
     pub entry: Option<PeerId>,
-    /// Whether the rings are hops, and not time.
+    /// Whether the rings show hop count instead of time.
     pub is_by_hops: bool,
 }
 
-/// A part of the server, on the way of a change to the peers.
+/// A server component in the publishing pipeline: API, outbox, broker or bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// What to write beside it.
+    /// Label text.
     pub words: String,
-    /// `ink` if all is well, `wait` or `bad`.
+    /// Colour name: `ink` (healthy), `wait` or `bad`.
     pub tone: &'static str,
-    /// When it had done its share, in milliseconds since the version was stored; absent where it hasn't, or none is shown.
+    /// Milliseconds from storing the traced version until this component handled it. `None` if it has not yet, or no
+    /// version is traced.
     pub after_ms: Option<u64>,
 }
 
-/// A part in the picture.
+/// A server component and its position in the graph.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Station {
-    /// The part.
     pub part: Part,
-    /// Where it is now.
+    /// Current animated position.
     pub at: Polar,
     goal: Polar,
 }
 
-/// What it was that somebody pointed at last.
+/// The kind of graph element that the user last selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Pointed {
-    /// Peers, or nothing.
+    /// Zero or more peers.
     #[default]
     Peers,
-    /// The link between the two peers that are chosen.
+    /// The link between the two selected peers.
     Link,
-    /// This one of the server's parts.
+    /// The server component with this index.
     Part(usize),
 }
 
-/// A message to draw.
+/// A message animated along a link.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Particle {
-    /// From whom.
     pub from: PeerId,
-    /// To whom.
     pub to: PeerId,
-    /// Whether it was news to the receiver.
+    /// Whether the update was new to the receiver.
     pub fresh: bool,
     starts_ms: f64,
 }
 
 impl Particle {
-    /// How much of its way is done, from 0 to 1; `None` before it starts.
+    /// Returns the animation's progress from 0 to 1, or `None` before it starts.
     pub fn progress(&self, now_ms: f64) -> Option<f64> {
         let share = (now_ms - self.starts_ms) / HOP_MS;
         (share >= 0.0).then_some(share.min(1.0))
     }
 }
 
-/// What there is to draw.
+/// The peers, links and server components to lay out.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Topology {
-    /// The peers, with the place of each and what to write beside it.
+    /// Each peer's ID, slot, state and label.
     pub peers: Vec<(PeerId, u32, PeerState, String)>,
-    /// Links between two of them.
     pub links: Vec<(PeerId, PeerId)>,
-    /// The server's parts in the order of a change's way; none where a single peer tells.
+    /// Server components in pipeline order. Empty on a standalone peer's dashboard.
     pub parts: Vec<Part>,
-    /// How a version came to them, if that is to be shown: then each peer stands as far out as it learned of it late.
+    /// The propagation to display, if any. Peers that received the update later are drawn further from the centre.
     pub wave: Option<Wave>,
 }
 
-/// The picture.
+/// The laid-out topology graph and its running animations.
 #[derive(Debug, Clone, Default)]
 pub struct Scene {
-    /// The peers.
     pub nodes: SmallMap<PeerId, Node>,
-    /// Links between two of them.
     pub links: Vec<(PeerId, PeerId)>,
-    /// Messages on their way.
+    /// Messages in flight.
     pub particles: Vec<Particle>,
-    /// The server's parts.
+    /// Server components.
     pub stations: Vec<Station>,
-    /// Whom the last of them handed the version to whose way is shown.
+    /// The peer to which the bridge submitted the traced version.
     pub entry: Option<PeerId>,
-    /// The places that there are, taken or not.
     pub slots: Slots,
-    /// What the distance from the middle is, where the way of a version is shown.
+    /// Radial axis, present while a version is traced.
     pub axis: Option<Axis>,
-    /// Whether the server's parts stand below the peers, and not beside them.
+    /// Whether server components are drawn below the peers instead of beside them.
     pub is_tall: bool,
-    /// In which direction the rings are named, a share of a full turn: where the fewest peers are in the way.
+    /// Angle of the ring labels in turns, chosen to avoid peers.
     pub names_at: f64,
-    /// How far out the outermost peers are.
+    /// Distance from the centre to the outermost peers.
     radius: f64,
     size: Size,
     last_ms: f64,
 }
 
 impl Scene {
-    /// Shows these peers and links. With `still`, nodes jump to their places.
+    /// Lays out `topology`. If `still` is set, nodes move to their positions without animation.
     pub fn arrange(&mut self, topology: &Topology, size: Size, still: bool) {
         let still = still || self.size != size || self.nodes.entries().is_empty();
         self.size = size;
@@ -201,8 +192,8 @@ impl Scene {
         self.links = wave.map_or(&topology.links, |wave| &wave.links).iter().filter(shown).copied().collect();
     }
 
-    /// A row beside the peers, from top to bottom, or below them, from left to right. Who had a share in the way that is shown stands on
-    /// the ring of that moment.
+    /// Positions the server components in a column beside the peers or a row below them. A component that handled the
+    /// traced version moves to the ring for that time.
     fn place_parts(&mut self, parts: &[Part], still: bool) {
         let reach = self.radius + STEM;
         let middle = if self.is_tall { 0.5 } else { 0.75 };
@@ -219,7 +210,7 @@ impl Scene {
         self.stations = stations;
     }
 
-    /// The direction from which the nearest peer or part is the furthest round the middle.
+    /// Returns the angle furthest from any peer or server component.
     fn widest_gap(&self) -> f64 {
         let nodes = self.nodes.entries().iter().map(|(_, node)| node.goal);
         let taken: Vec<Polar> = nodes.chain(self.stations.iter().map(|station| station.goal)).collect();
@@ -236,13 +227,13 @@ impl Scene {
         found
     }
 
-    /// How far from the middle something is on the axis; what isn't known, or hasn't come, is outside of all rings.
+    /// Maps an axis value to a radius. `None` maps to the edge of the graph, outside all rings.
     pub fn ring(&self, axis: Axis, after: Option<u64>) -> f64 {
         let (inner, outer) = (self.radius * INNER_RING, self.radius * OUTER_RING);
         after.map_or(self.radius, |after| inner + (outer - inner) * axis.share(after))
     }
 
-    /// Returns who stands there, or so near that it is meant.
+    /// Returns the peer nearest to `at`, if it is within the hit-test radius.
     pub fn peer_at(&self, at: Point) -> Option<PeerId> {
         let distance = |node: &Node| node.at.from(self.middle()).distance(at);
         let near = self.nodes.entries().iter().map(|(peer, node)| (*peer, distance(node)));
@@ -250,12 +241,12 @@ impl Scene {
         nearest.filter(|(_, distance)| *distance <= TOUCH).map(|(peer, _)| peer)
     }
 
-    /// Returns which of the server's parts stands there.
+    /// Returns the index of the server component at `at`.
     pub fn part_at(&self, at: Point) -> Option<usize> {
         self.stations.iter().position(|station| station.at.from(self.middle()).distance(at) <= TOUCH)
     }
 
-    /// Returns the two whose link runs there, or so near that it is meant.
+    /// Returns the endpoints of the link nearest to `at`, if it is within half the hit-test radius.
     pub fn link_at(&self, at: Point) -> Option<(PeerId, PeerId)> {
         let distance = |(from, to): &(PeerId, PeerId)| {
             let (from, to) = (self.nodes.get(from)?.at, self.nodes.get(to)?.at);
@@ -267,9 +258,9 @@ impl Scene {
         nearest.filter(|(_, distance)| *distance <= TOUCH / 2.0).map(|(link, _)| link)
     }
 
-    /// Returns who stands inside of a line that ends where it begins.
+    /// Returns the peers inside the polygon `line`.
     pub fn peers_within(&self, line: &[Point]) -> Vec<PeerId> {
-        // Inside is where a ray to the right crosses the line an odd number of times.
+        // Ray casting: a point is inside if a ray to its right crosses an odd number of edges.
         let inside = |at: Point| {
             let (mut is_inside, mut from) = (false, line.last().copied().unwrap_or_default());
             for to in line {
@@ -283,12 +274,11 @@ impl Scene {
         peers.map(|(peer, _)| *peer).collect()
     }
 
-    /// The middle of the picture.
     pub fn middle(&self) -> Point {
         self.size.middle()
     }
 
-    /// A message went from `from` to `to`; the later its hop, the later it starts.
+    /// Starts animating a message, delayed by its hop count so that hops play in order.
     pub fn launch(&mut self, now_ms: f64, (from, to): (PeerId, PeerId), hops: u16, fresh: bool) {
         if self.particles.len() < PARTICLE_LIMIT && self.nodes.has(&from) && self.nodes.has(&to) {
             let starts_ms = now_ms + f64::from(hops.saturating_sub(1).min(8)) * HOP_MS;
@@ -296,17 +286,17 @@ impl Scene {
         }
     }
 
-    /// Whether a peer is still on its way to its place.
+    /// Returns whether any node is still moving to its target position.
     pub fn glides(&self) -> bool {
         self.nodes.entries().iter().any(|(_, node)| node.at != node.goal)
             || self.stations.iter().any(|station| station.at != station.goal)
     }
 
-    /// Moves everything to where it is at `now_ms`; whether anything still moves.
+    /// Advances the animations to `now_ms` and returns whether any is still running.
     pub fn step(&mut self, now_ms: f64) -> bool {
         let elapsed_ms = (now_ms - self.last_ms).clamp(0.0, 50.0);
         self.last_ms = now_ms;
-        // Never past the goal, however long the step was.
+        // Always below 1, so a long frame cannot overshoot the target.
         let share = GLIDE * elapsed_ms / (1.0 + GLIDE * elapsed_ms);
         let mut moving = false;
         let nodes = self.nodes.values_mut().map(|node| (&mut node.at, node.goal));
@@ -326,7 +316,7 @@ impl Scene {
     }
 }
 
-/// How far out peers may be, and whether the server's parts are below them, where there are any: wherever that leaves more room.
+/// Returns the largest graph radius that fits, and whether it requires placing server components below the peers.
 fn room(size: Size, has_parts: bool) -> (f64, bool) {
     let (width, height) = (size.width / 2.0 - MARGIN, size.height / 2.0 - MARGIN);
     let (beside, below) = if has_parts { (BESIDE, BELOW) } else { (0.0, 0.0) };
@@ -351,17 +341,17 @@ mod tests {
     }
 
     #[test]
-    fn the_picture_comes_to_rest() {
+    fn animation_settles() {
         let mut scene = Scene::default();
         scene.arrange(&topology(5, &[]), SIZE, false);
-        assert_eq!(run(&mut scene, 1000, 2), Some(0), "the first picture doesn't move");
+        assert_eq!(run(&mut scene, 1000, 2), Some(0), "the initial layout is not animated");
         scene.arrange(&topology(6, &[]), SIZE, false);
         assert!(scene.step(1100.0));
         assert!(run(&mut scene, 1116, 120).is_some());
     }
 
     #[test]
-    fn who_goes_moves_nobody() {
+    fn removing_a_peer_keeps_positions() {
         let mut scene = Scene::default();
         scene.arrange(&topology(7, &[]), SIZE, true);
         let before = scene.nodes.clone();
@@ -371,7 +361,7 @@ mod tests {
         let is_where_it_was =
             |(peer, node): &(PeerId, Node)| before.get(peer).is_none_or(|before| before.at == node.at);
         assert!(scene.nodes.entries().iter().all(is_where_it_was));
-        // The last one has the last place, though there are few.
+        // A high slot must fit on the canvas even when few peers remain.
         let mut last = topology(7, &[]);
         last.peers.drain(..6);
         scene.arrange(&last, SIZE, true);
@@ -379,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn who_learned_later_is_further_out_in_the_same_direction() {
+    fn later_delivery_increases_radius_and_keeps_angle() {
         let mut scene = Scene::default();
         let [a, b, c, d] = [1, 2, 3, 4].map(|n| PeerId([n; 32]));
         let mut shown = topology(4, &[(a, b), (b, c)]);
@@ -395,12 +385,15 @@ mod tests {
         assert!(at(a).reach < at(b).reach && at(b).reach < at(c).reach && at(c).reach <= at(d).reach);
         assert!(before.entries().iter().all(|(peer, node)| (at(*peer).turn - node.at.turn).abs() < 1e-9));
         let names = Polar { turn: scene.names_at, reach: 0.0 };
-        assert!(before.entries().iter().all(|(_, node)| names.round_to(node.at).abs() > 0.1), "no peer covers them");
-        assert_eq!(scene.links, [(a, b)], "only what carried it");
+        assert!(
+            before.entries().iter().all(|(_, node)| names.round_to(node.at).abs() > 0.1),
+            "ring labels avoid peers"
+        );
+        assert_eq!(scene.links, [(a, b)], "only links that delivered the update are shown");
     }
 
     #[test]
-    fn the_servers_parts_stand_outside_and_slide_to_the_moment_at_which_they_acted() {
+    fn server_components_move_to_their_time_ring() {
         let part = |after_ms| Part { words: "broker".to_owned(), tone: "ink", after_ms };
         for size in [SIZE, Size { width: 300.0, height: 420.0 }] {
             let mut scene = Scene::default();
@@ -422,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn who_points_at_a_peer_gets_it_and_beside_all_of_them_nobody() {
+    fn hit_test_finds_nearby_peer() {
         let mut scene = Scene::default();
         scene.arrange(&topology(5, &[]), SIZE, true);
         for (peer, node) in scene.nodes.entries() {
@@ -433,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_inside_of_a_line_is_found_and_nobody_else() {
+    fn lasso_selects_enclosed_peers() {
         let mut scene = Scene::default();
         scene.arrange(&topology(9, &[]), SIZE, true);
         let left = [(0.0, 0.0), (300.0, 0.0), (300.0, 400.0), (0.0, 400.0)].map(|(x, y)| Point { x, y });
@@ -445,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_travels_once_and_later_hops_follow() {
+    fn messages_animate_once_in_hop_order() {
         let mut scene = Scene::default();
         let (a, b) = (PeerId([1; 32]), PeerId([2; 32]));
         scene.arrange(&topology(2, &[(a, b)]), SIZE, true);
@@ -460,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_can_see_is_not_kept() {
+    fn dangling_links_and_excess_particles_are_dropped() {
         let mut scene = Scene::default();
         let (a, b) = (PeerId([1; 32]), PeerId([9; 32]));
         scene.arrange(&topology(2, &[(a, b)]), SIZE, true);

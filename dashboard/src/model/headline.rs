@@ -1,4 +1,4 @@
-//! What matters most now, in one sentence: what is wrong comes first.
+//! One-line system status, with problems listed first.
 
 use shared::ids::PeerId;
 use shared::wire::event::{PartState, PeerState};
@@ -9,21 +9,20 @@ use shared::wire::peer_view::PeerView;
 use crate::format::{self, counted};
 use crate::model::Model;
 
-/// The sentence at the top of the page.
+/// The status line at the top of the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Headline {
-    /// What it says.
     pub words: String,
-    /// Whether something is wrong, or waits.
+    /// Whether the status reports a problem.
     pub is_alarm: bool,
 }
 
 impl Headline {
-    /// Returns what there is to say; `None` before anything is known.
+    /// Summarises the model. Returns `None` before the first snapshot.
     pub fn of(model: &Model) -> Option<Self> {
         let overview = model.overview()?;
         let by_hand = u64::try_from(overview.faults.len()).unwrap_or(u64::MAX);
-        let by_hand = (by_hand > 0).then(|| format!("{} made by hand", counted(by_hand, "fault")));
+        let by_hand = (by_hand > 0).then(|| format!("{} injected", counted(by_hand, "fault")));
         let alarm = |words: String| {
             let words = [Some(words), by_hand.clone()].into_iter().flatten().collect::<Vec<_>>().join(" · ");
             Self { words, is_alarm: true }
@@ -33,9 +32,9 @@ impl Headline {
             (Some(part), _) => {
                 let time =
                     model.away_s().filter(|count| *count > 0).map(|count| format!(" for {}", format::seconds(count)));
-                let away = format!("{part} away{}", time.unwrap_or_default());
+                let away = format!("{part} unreachable{}", time.unwrap_or_default());
                 alarm(match waiting {
-                    0 => format!("{away}; uploads are safe all the same"),
+                    0 => format!("{away}; uploads are still accepted"),
                     count => format!("{away}; {} safe in the outbox", changes_are(count)),
                 })
             }
@@ -49,7 +48,7 @@ impl Headline {
     }
 }
 
-/// Who is killed, stands still or is cut off: the one, or how many of each.
+/// Describes killed, paused and isolated peers: by name if there is one, otherwise as counts.
 fn out(model: &Model, overview: &Overview) -> Option<String> {
     let is_cut = |peer: &PeerId| {
         overview
@@ -59,8 +58,8 @@ fn out(model: &Model, overview: &Overview) -> Option<String> {
     };
     let how = |(peer, view): (&PeerId, &PeerView)| match view.state {
         PeerState::Killed => Some((*peer, "down")),
-        PeerState::Frozen => Some((*peer, "frozen")),
-        _ if is_cut(peer) => Some((*peer, "cut off")),
+        PeerState::Frozen => Some((*peer, "paused")),
+        _ if is_cut(peer) => Some((*peer, "isolated")),
         _ => None,
     };
     let out: Vec<(PeerId, &str)> = overview.peers.iter().filter_map(how).collect();
@@ -68,7 +67,7 @@ fn out(model: &Model, overview: &Overview) -> Option<String> {
         return Some(format!("{} is {how}", model.peer_label(only)));
     }
     let mut words = String::new();
-    for how in ["down", "frozen", "cut off"] {
+    for how in ["down", "paused", "isolated"] {
         match out.iter().filter(|(_, other)| *other == how).count() {
             0 => {}
             count if !words.is_empty() => words = format!("{words}, {count} {how}"),
@@ -83,7 +82,7 @@ fn changes_are(count: u64) -> String {
     format!("{} {}", counted(count, "change"), if count == 1 { "is" } else { "are" })
 }
 
-/// The part of the server that doesn't work, if one doesn't.
+/// Returns the name of the first unavailable server component.
 fn away(overview: &Overview) -> Option<&'static str> {
     let is_down = |state: &PartState| matches!(state, PartState::Down { .. });
     let parts = [(overview.broker.as_ref(), "Broker"), (overview.bridge.as_ref(), "Bridge")];
@@ -97,14 +96,14 @@ fn peers(overview: &Overview) -> Headline {
     if up + down + elsewhere == 0 {
         return Headline { words: "No peers yet".to_owned(), is_alarm: false };
     }
-    // Who is down, or stands still, may know of files that are gone.
+    // Killed and paused peers may still count deleted files.
     let running = overview.peers.values().filter(|view| view.state == PeerState::Up);
     let files = running.filter_map(|view| view.files).max();
     let files = files.map(|files| format!(" · {}", counted(files.into(), "file"))).unwrap_or_default();
     let peer = |count| counted(u64::try_from(count).unwrap_or(u64::MAX), "peer");
     let mut words = format!("{up} of {} up", peer(up + down));
     if elsewhere > 0 {
-        words = format!("{words}, {elsewhere} elsewhere");
+        words = format!("{words}, {elsewhere} remote");
     }
     Headline { words: format!("{words}{files}"), is_alarm: down > 0 }
 }
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_comes_first() {
+    fn problems_are_listed_first() {
         let started = |n: u8| Event::PeerStarted {
             peer: PeerId([n; 32]),
             addr: ([127, 0, 0, 1], 9000 + u16::from(n)).into(),
@@ -164,7 +163,7 @@ mod tests {
         assert_eq!(
             said([started(2), killed()], 0),
             says(":9002 is down · 0 of 1 peer up", true),
-            "nobody says how many files there are"
+            "no running peer reports a file count"
         );
         let cut = |others| Event::FaultMade {
             number: 1,
@@ -179,17 +178,17 @@ mod tests {
         let [off, link] =
             [None, Some([PeerId([2; 32])].into())].map(|others| said([started(1), started(2), cut(others)], 0));
         assert!(
-            off.0.starts_with(":9001 is cut off · ") && link.0.starts_with("2 of 2 peers up · "),
+            off.0.starts_with(":9001 is isolated · ") && link.0.starts_with("2 of 2 peers up · "),
             "{off:?} {link:?}"
         );
         let both = said([started(1), started(2), started(3), killed(), cut(None)], 0).0;
-        assert!(both.starts_with("1 peer is down, 1 cut off · 2 of 3 peers up"), "{both}");
-        let frozen = says(":9002 is frozen · 1 of 2 peers up · 3 files · 1 fault made by hand", true);
+        assert!(both.starts_with("1 peer is down, 1 isolated · 2 of 3 peers up"), "{both}");
+        let frozen = says(":9002 is paused · 1 of 2 peers up · 3 files · 1 fault injected", true);
         assert_eq!(said([started(1), started(2), freeze()], 0), frozen);
         assert_eq!(said([killed(), fault()], 0), says("Disk full", true));
-        assert_eq!(said([freeze(), fault()], 0), says("Disk full · 1 fault made by hand", true));
-        assert_eq!(said([fault(), away()], 0), says("Broker away for 11 s; uploads are safe all the same", true));
-        assert_eq!(said([away()], 2), says("Broker away for 11 s; 2 changes are safe in the outbox", true));
+        assert_eq!(said([freeze(), fault()], 0), says("Disk full · 1 fault injected", true));
+        assert_eq!(said([fault(), away()], 0), says("Broker unreachable for 11 s; uploads are still accepted", true));
+        assert_eq!(said([away()], 2), says("Broker unreachable for 11 s; 2 changes are safe in the outbox", true));
         assert_eq!(Headline::of(&Model::default()), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The concurrency lab's last run, as its events told it.
+//! State of the concurrency lab's latest run, rebuilt from its events.
 
 use std::collections::VecDeque;
 
@@ -7,41 +7,40 @@ use shared::wire::lab::{LabStep, LabThread, RaceOut};
 
 use crate::small_map::SmallMap;
 
-/// How many log lines are kept: the largest run (8 producers, 100 packets) makes 1,600; the last screens are enough.
+/// Number of log lines kept: the last few screens. The largest run (8 producers, 100 packets) logs 1,600.
 const LINE_LIMIT: usize = 500;
 
-/// A run as seen so far.
+/// Current state of a concurrency lab run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LabView {
-    /// Its id; absent before the first run.
+    /// Run ID. `None` before the first run.
     pub run: Option<String>,
-    /// Whether it is over.
     pub finished: bool,
-    /// When it began, and when a thread last did something, in milliseconds since 1970 by the server's clock.
+    /// Start of the run, in Unix milliseconds on the server's clock.
     pub began_ms: u64,
-    /// See `began_ms`.
+    /// Time of the latest thread step, in Unix milliseconds on the server's clock.
     pub now_ms: u64,
-    /// What each thread does, and did.
+    /// Current and past activity of each thread.
     pub lanes: SmallMap<LabThread, Lane>,
-    /// What the threads said, oldest first.
+    /// The threads' log lines, oldest first.
     pub lines: VecDeque<String>,
-    /// Packets in the queue, as last told.
+    /// Last reported number of packets in the queue.
     pub depth: u32,
-    /// The variants of the race that are done.
+    /// Results of the counter race variants that have finished.
     pub race: Vec<RaceOut>,
 }
 
-/// What one thread does.
+/// Activity timeline of one lab thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lane {
-    /// Its last step.
+    /// The thread's latest step.
     pub step: LabStep,
-    /// When its [`mood`] changed, and to what, oldest first. No run has more than some thousand steps.
+    /// Time and new value of each change of [`mood`], oldest first. A run has at most a few thousand steps.
     pub past: Vec<(u64, &'static str)>,
 }
 
 impl LabView {
-    /// Takes over one entry; those that aren't about the lab change nothing.
+    /// Applies a lab event. Other events are ignored.
     pub fn apply(&mut self, entry: &Entry) {
         match &entry.event {
             Event::Lab { run, thread, step } => {
@@ -69,7 +68,7 @@ impl LabView {
         producers.filter(|(_, lane)| holds(&&lane.step)).map(|(thread, _)| *thread).collect()
     }
 
-    /// Returns who has the lock now.
+    /// Returns the thread that holds the lock.
     pub fn with_lock(&self) -> Option<LabThread> {
         let has_it = |(_, lane): &&(LabThread, Lane)| lane.step == LabStep::Writes;
         self.lanes.entries().iter().find(has_it).map(|(thread, _)| *thread)
@@ -103,12 +102,12 @@ impl LabView {
     }
 }
 
-/// What a thread does, in the log's words, without what it wrote.
+/// Describes a step as the log does, omitting the text of a logged message.
 pub fn words(step: &LabStep) -> String {
     if let LabStep::Logged { .. } = step { "logged message".to_owned() } else { step.to_string() }
 }
 
-/// What kind of moment a step is, for its colour: `wait`, `work`, `lock` or `done`.
+/// Returns the category that sets a step's colour: `wait`, `work`, `lock` or `done`.
 pub fn mood(step: &LabStep) -> &'static str {
     match step {
         LabStep::WaitsForPermit | LabStep::WaitsForPacket | LabStep::WaitsForLock => "wait",
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_lines_and_permits_follow_the_threads() {
+    fn thread_steps_update_view() {
         let mut view = LabView::default();
         let (first, second) = (LabThread::Producer(0), LabThread::Producer(1));
         feed(
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_run_starts_from_nothing() {
+    fn new_run_resets_view() {
         let mut view = LabView::default();
         feed(&mut view, "a", [(LabThread::Consumer(0), LabStep::Finished)]);
         view.apply(&Entry { seq: 9, at_ms: 0, event: Event::LabFinished { run: "a".to_owned() } });

@@ -1,68 +1,65 @@
-//! How far an upload is, and how fast.
+//! Upload progress and speed measurement.
 
 use std::collections::VecDeque;
 
 use shared::ids::{FileId, Version};
 use shared::wire::rest::FileOut;
 
-/// Over how many milliseconds the speed is measured: long enough to be calm, short enough to follow a change. A guess.
+/// Sliding window for the upload speed. An untuned compromise between a steady and a responsive reading.
 const WINDOW_MS: u64 = 2000;
 
-/// How far one upload is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UploadPhase {
-    /// Others are sent first.
+    /// Queued behind other uploads.
     Waiting,
-    /// Its bytes are on their way.
     Sending {
         /// Bytes sent.
         sent: u64,
-        /// Bytes to send.
+        /// Total size in bytes.
         total: u64,
-        /// Bytes a second; absent until it can be told.
+        /// Bytes per second. `None` until enough time has passed to measure it.
         speed: Option<u64>,
     },
-    /// Every byte is sent; the server writes it to stable storage.
+    /// All bytes are sent and the server is writing them to stable storage.
     Storing,
-    /// It was acknowledged.
+    /// The server acknowledged the upload.
     Stored(Box<FileOut>),
-    /// It failed. Where the server's answer is missing, it may have been stored.
+    /// The request failed. If only the response was lost, the file may still have been stored.
     Failed {
-        /// Why, in the server's words.
+        /// Error message.
         detail: String,
-        /// Whether somebody else has changed the file meanwhile.
+        /// Whether another client changed the file in the meantime.
         conflict: bool,
     },
-    /// It was cancelled here.
+    /// The user cancelled the upload.
     Cancelled {
-        /// Whether any of it may have been sent. How much has arrived browsers don't tell: it may have been stored.
+        /// Whether sending had started. If so, the file may have been stored: browsers do not report how much arrived.
         has_begun: bool,
     },
 }
 
 impl UploadPhase {
-    /// Whether nothing more will happen to it.
+    /// Returns whether the upload has succeeded, failed or been cancelled.
     pub fn is_over(&self) -> bool {
         matches!(self, Self::Stored(_) | Self::Failed { .. } | Self::Cancelled { .. })
     }
 
-    /// Returns the version that it has become, once the server has it.
+    /// Returns the file ID and version that the server assigned, once stored.
     pub fn stored(&self) -> Option<(FileId, Version)> {
         let Self::Stored(file) = self else { return None };
         Some((file.id.parse().ok()?, Version(file.version)))
     }
 
-    /// Whether the server has it.
     pub fn is_stored(&self) -> bool {
         matches!(self, Self::Stored(_))
     }
 
-    /// Whether it failed because somebody else has changed the file meanwhile.
+    /// Returns whether the upload failed because another client changed the file.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::Failed { conflict: true, .. })
     }
 
-    /// What trying once more is called; `None` where there is nothing to be tried.
+    /// Returns the retry button's label, or `None` if the upload cannot be retried.
     pub fn retry_words(&self) -> Option<&'static str> {
         match self {
             Self::Failed { conflict: true, .. } => Some("Replace the newer version"),
@@ -72,7 +69,7 @@ impl UploadPhase {
     }
 }
 
-/// How many seconds the rest takes at `speed` bytes a second, rounded up; `None` where nothing moves.
+/// Estimates the seconds remaining at `speed` bytes per second, rounded up. `None` if `speed` is zero.
 pub fn left_s(sent: u64, total: u64, speed: u64) -> Option<u64> {
     (speed > 0).then(|| total.saturating_sub(sent).div_ceil(speed))
 }
@@ -80,17 +77,17 @@ pub fn left_s(sent: u64, total: u64, speed: u64) -> Option<u64> {
 /// Measures the speed of one upload from its progress.
 #[derive(Debug, Clone)]
 pub struct Meter {
-    /// When (in milliseconds) how many bytes had been sent.
+    /// Pairs of (time in milliseconds, total bytes sent).
     samples: VecDeque<(u64, u64)>,
 }
 
 impl Meter {
-    /// Of an upload that begins at `now_ms`.
+    /// Creates a meter for an upload that starts at `now_ms`.
     pub fn new(now_ms: u64) -> Self {
         Self { samples: [(now_ms, 0)].into() }
     }
 
-    /// Notes that `sent` bytes were sent at `now_ms`; the speed in bytes a second where it can be told.
+    /// Records the total bytes sent and returns the speed in bytes per second, once the samples span 100 ms.
     pub fn note(&mut self, now_ms: u64, sent: u64) -> Option<u64> {
         while self.samples.len() > 1 && self.samples.get(1).is_some_and(|(at, _)| at + WINDOW_MS <= now_ms) {
             self.samples.pop_front();
@@ -107,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_speed_follows_the_last_two_seconds() {
+    fn speed_uses_two_second_window() {
         let mut meter = Meter::new(0);
         assert_eq!(meter.note(1000, 5000), Some(5000));
         let speeds: Vec<_> = (2..10).map(|s| meter.note(s * 1000, 5000 + (s - 1) * 1000)).collect();
@@ -116,16 +113,16 @@ mod tests {
     }
 
     #[test]
-    fn the_time_left_follows_the_speed() {
+    fn remaining_time_follows_speed() {
         assert_eq!(
             [left_s(0, 1000, 100), left_s(950, 1000, 100), left_s(1000, 1000, 100)],
             [Some(10), Some(1), Some(0)]
         );
-        assert_eq!(left_s(0, 1000, 0), None, "nobody knows");
+        assert_eq!(left_s(0, 1000, 0), None, "a stalled upload has no estimate");
     }
 
     #[test]
-    fn no_speed_is_told_from_too_short_a_time() {
+    fn short_interval_gives_no_speed() {
         let mut meter = Meter::new(0);
         assert_eq!(meter.note(20, 1_000_000), None);
     }

@@ -1,5 +1,6 @@
-//! The way of one version of a file: stored, published, on an entry peer's disk, at the peers. What this page wasn't told
-//! is unknown, and what was reached stays as it was reached.
+//! Propagation trace of a file version: stored, published, persisted by the entry peer, delivered to peers.
+//!
+//! A stage without events is unknown. A completed stage keeps its original result.
 
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::copy_view::{CopyState, CopyView};
@@ -9,58 +10,56 @@ use shared::wire::queue::ChangeKind;
 
 use crate::format;
 
-/// One step of the way.
+/// Status of one stage in a propagation trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Step {
-    /// Nobody told whether it has happened.
+    /// The event stream has no information about this stage.
     #[default]
     Unknown,
-    /// It hasn't happened yet.
     NotYet,
-    /// It is done.
     Done {
-        /// Milliseconds since the version was stored, where both times are known.
+        /// Milliseconds since the version was stored, if both times are known.
         after_ms: Option<u64>,
     },
 }
 
-/// That a version had reached all peers that could be reached, when it first had.
+/// Peer counts and latency at the moment a version first reached all reachable peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
-    /// The peers that had it.
+    /// Number of peers that had the version.
     pub peers: u32,
-    /// The peers that there were, those that were down included.
+    /// Total number of peers, including offline ones.
     pub members: u32,
-    /// Milliseconds since it was stored, where that is known.
+    /// Milliseconds since the version was stored, if known.
     pub after_ms: Option<u64>,
 }
 
-/// How far a version has come.
+/// Propagation trace of one file version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Way {
-    /// On stable storage.
+    /// Written to the server's stable storage.
     pub stored: Step,
     /// Confirmed by the broker.
     pub published: Step,
-    /// On the disk of the peer through which it entered the overlay. That peer answers when it is; the news spreads
-    /// meanwhile, so this is no step before `arrival`.
+    /// Persisted by the entry peer. That peer gossips the update while writing it, so this may complete after
+    /// `arrival`.
     pub entered: Step,
-    /// That all peers that could be reached had it.
+    /// Set once all reachable peers have received the update.
     pub arrival: Option<Arrival>,
-    /// Where it is now; absent where this page isn't told.
+    /// Current counts of peers with and without the update, if known.
     pub reach: Option<Reach>,
-    /// That all peers that could be reached had its whole content, verified.
+    /// Set once all reachable peers have downloaded and verified the content.
     pub held: Option<Arrival>,
-    /// Where the whole content is now; absent where this page isn't told.
+    /// Current counts of peers with and without the full content, if known.
     pub copies: Option<Reach>,
-    /// The newer version that has taken its place.
+    /// The newer version that superseded this one.
     pub successor: Option<Version>,
-    /// Whether that is the file's deletion.
+    /// Whether `successor` deletes the file.
     pub is_deleted: bool,
 }
 
 impl Way {
-    /// The way of `version` of `file`, which the server has acknowledged.
+    /// Builds the trace of a file version that the server has acknowledged.
     pub fn of(overview: &Overview, file: &FileId, version: Version) -> Self {
         let stored = Step::Done { after_ms: None };
         match overview.files.get(file) {
@@ -72,7 +71,7 @@ impl Way {
                 let is_deleted = view.change == Some(ChangeKind::Deleted);
                 Self { stored, successor: Some(view.version), is_deleted, ..Self::default() }
             }
-            // The stream doesn't tell of it: not yet, or no longer.
+            // The version is not in the overview yet, or has been evicted.
             Some(_) | None => Self { stored, ..Self::default() },
         }
     }
@@ -81,10 +80,10 @@ impl Way {
         let after = |at_ms: u64| view.stored_ms.map(|stored_ms| at_ms.saturating_sub(stored_ms));
         let arrival = |Reached { peers, members, at_ms }| Arrival { peers, members, after_ms: after(at_ms) };
         let done = |at_ms: Option<u64>| at_ms.map(|at_ms| Step::Done { after_ms: after(at_ms) });
-        // Who was told of the first step is told of the others. The bridge may be another process, which tells nobody.
+        // A stream that reported the store also reports later stages, except those of a bridge in another process.
         let open = |tells: bool| if tells && view.stored_ms.is_some() { Step::NotYet } else { Step::Unknown };
         let entered = done(view.forwarded_ms).unwrap_or(open(bridge));
-        // What the bridge got, it got from the broker.
+        // The bridge consumes from the broker, so forwarded implies published.
         let published = match entered {
             Step::Done { .. } => Step::Done { after_ms: None },
             Step::Unknown | Step::NotYet => open(true),
@@ -98,11 +97,12 @@ impl Way {
         }
     }
 
-    /// The same with what was known `before` of the same version and isn't told any more, as after the server's restart.
+    /// Merges in an earlier trace of the same version, keeping results that the server no longer reports (for example
+    /// after a restart).
     #[must_use]
     pub fn after(self, before: Option<&Self>) -> Self {
         let Some(before) = before else { return self };
-        // What is done stays done, and its first time stays.
+        // A completed stage keeps its first recorded time.
         let step = |now: Step, before: Step| {
             if let Step::Done { after_ms: Some(_) } = before { before } else { now.max(before) }
         };
@@ -117,35 +117,35 @@ impl Way {
         }
     }
 
-    /// The result in words: what was reached, or how far it is.
+    /// Describes delivery of the update: the final result, or the progress so far.
     pub fn result(&self) -> String {
         arrived(self.arrival, self.reach)
     }
 
-    /// The same of its bytes.
+    /// Describes replication of the content: the final result, or the progress so far.
     pub fn bytes(&self) -> String {
-        format!("bytes: {}", arrived(self.held, self.copies))
+        format!("content: {}", arrived(self.held, self.copies))
     }
 
-    /// The step that they are there.
+    /// Returns the status of the content replication stage.
     pub fn bytes_step(&self) -> Step {
         step_of(self.held, self.copies)
     }
 
-    /// What has changed since the result was reached.
+    /// Describes any change since delivery completed: a deletion, a newer version or different peer counts.
     pub fn since(&self) -> Option<String> {
         if self.is_deleted {
-            return Some("it was deleted".to_owned());
+            return Some("since deleted".to_owned());
         }
         if let Some(version) = self.successor {
-            return Some(format!("v{version} has taken its place"));
+            return Some(format!("superseded by v{version}"));
         }
         let (arrival, reach) = (self.arrival?, self.reach?);
         let same = (reach.have, reach.members()) == (arrival.peers, arrival.members);
         (!same).then(|| format!("now {}", reach_words(&reach)))
     }
 
-    /// Whether every peer that there was had it, those that were down included, or every one has it now.
+    /// Returns whether every peer, including offline ones, had the update when delivery completed or has it now.
     pub fn is_whole(&self) -> bool {
         match (self.arrival, self.reach) {
             (Some(arrival), reach) => arrival.peers == arrival.members || reach.is_some_and(|reach| reach.is_whole()),
@@ -153,7 +153,7 @@ impl Way {
         }
     }
 
-    /// The step to the peers: done when all that could be reached had it.
+    /// Returns the status of the gossip stage, which completes when all reachable peers have the update.
     pub fn spread(&self) -> Step {
         step_of(self.arrival, self.reach)
     }
@@ -174,17 +174,17 @@ fn arrived(arrival: Option<Arrival>, reach: Option<Reach>) -> String {
     };
     let time = after_ms.map(|ms| format!(", {} after it was stored", format::millis(ms))).unwrap_or_default();
     let down = members.saturating_sub(peers);
-    let missing = if down > 0 { format!("; {down} down then") } else { String::new() };
+    let missing = if down > 0 { format!("; {down} offline at the time") } else { String::new() };
     format!("{peers} of {}{time}{missing}", format::counted(members.into(), "peer"))
 }
 
-/// How far the bytes of a file are that don't lie at all peers yet: a line for each of these, by its name.
+/// Returns a progress line for each peer that is downloading or waiting for the file's content.
 pub fn copies_on_their_way(view: &FileView, name: impl Fn(&PeerId) -> String) -> Vec<String> {
     let line = |(peer, copy): (&PeerId, &CopyView)| match &copy.state {
         CopyState::Whole => None,
         CopyState::Coming { held_bytes, bytes_per_second, from } => {
             let from: Vec<_> = from.iter().map(&name).collect();
-            // How large a file is isn't known where somebody else stored it.
+            // The size is unknown if another server stored the file.
             let share = match view.size_bytes {
                 0 => format::bytes(*held_bytes),
                 size_bytes => format!("{} %", format::percent(*held_bytes, size_bytes)),
@@ -192,18 +192,18 @@ pub fn copies_on_their_way(view: &FileView, name: impl Fn(&PeerId) -> String) ->
             let speed = format::bytes(*bytes_per_second);
             Some(format!("{} has {share}, {speed}/s from {}", name(peer), from.join(", ")))
         }
-        CopyState::Waits { reason } => Some(format!("{} waits: {reason}", name(peer))),
+        CopyState::Waits { reason } => Some(format!("{} is waiting: {reason}", name(peer))),
     };
     view.copies.iter().filter_map(line).collect()
 }
 
-/// Where a version is, in words.
+/// Formats peer counts, such as `2 of 5 peers, 1 behind, 2 down`.
 pub fn reach_words(reach: &Reach) -> String {
     let all = match reach.members() {
-        0 => "no peers here".to_owned(),
+        0 => "no local peers".to_owned(),
         members => format!("{} of {}", reach.have, format::counted(members.into(), "peer")),
     };
-    let others = [(reach.behind, "behind"), (reach.down, "down"), (reach.elsewhere, "elsewhere not known")];
+    let others = [(reach.behind, "behind"), (reach.down, "down"), (reach.elsewhere, "remote (status unknown)")];
     let others = others.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
     std::iter::once(all).chain(others).collect::<Vec<_>>().join(", ")
 }
@@ -272,23 +272,23 @@ mod tests {
     const STORED: Step = Step::Done { after_ms: None };
 
     #[test]
-    fn an_acknowledged_upload_is_stored_while_the_broker_is_away() {
+    fn upload_is_stored_while_broker_is_down() {
         let way = way(&after([(1, started(1)), (10, stored())]));
         assert_eq!((way.stored, way.published, way.entered), (STORED, Step::NotYet, Step::NotYet));
         assert_eq!((way.spread(), way.result().as_str()), (Step::NotYet, "0 of 1 peer, 1 behind"));
     }
 
     #[test]
-    fn an_acknowledged_upload_is_stored_where_there_are_no_peers() {
+    fn upload_is_stored_without_peers() {
         let way = way(&after([(10, stored()), (12, published())]));
         assert_eq!((way.stored, way.published), (STORED, Step::Done { after_ms: Some(2) }));
-        assert_eq!((way.spread(), way.result().as_str()), (Step::NotYet, "no peers here"));
+        assert_eq!((way.spread(), way.result().as_str()), (Step::NotYet, "no local peers"));
     }
 
     #[test]
-    fn an_older_upload_is_stored_and_the_rest_unknown_after_a_restart() {
+    fn later_stages_are_unknown_after_restart() {
         let mut overview = Overview::new(10, true);
-        assert_eq!(way(&overview), Way { stored: STORED, ..Way::default() }, "nobody tells of it");
+        assert_eq!(way(&overview), Way { stored: STORED, ..Way::default() }, "the overview has no entry for the file");
         overview.load_catalogue(peer(1), [(file(), V1)]);
         feed(&mut overview, [(5, started(1))]);
         let way = way(&overview);
@@ -296,19 +296,19 @@ mod tests {
         assert_eq!(
             (way.spread(), way.result().as_str()),
             (STORED, "1 of 1 peer"),
-            "who has it is known, not since when"
+            "holders are known but delivery times are not"
         );
     }
 
     #[test]
-    fn where_the_bridge_is_another_process_its_step_is_unknown() {
+    fn external_bridge_stage_is_unknown() {
         let mut overview = Overview::new(10, false);
         feed(&mut overview, [(10, stored()), (12, published())]);
         assert_eq!(way(&overview).entered, Step::Unknown);
     }
 
     #[test]
-    fn the_entry_peers_answer_comes_beside_the_spread_and_not_before_it() {
+    fn entry_acknowledgement_may_follow_delivery() {
         let mut overview = after([(1, started(1)), (10, stored()), (11, published()), (12, applied(1))]);
         assert_eq!((way(&overview).spread(), way(&overview).entered), (Step::Done { after_ms: Some(2) }, Step::NotYet));
         feed(&mut overview, [(87, forwarded())]);
@@ -317,13 +317,13 @@ mod tests {
     }
 
     #[test]
-    fn what_the_bridge_got_was_published() {
+    fn forwarded_implies_published() {
         let overview = after([(10, stored()), (20, forwarded())]);
         assert_eq!(way(&overview).published, Step::Done { after_ms: None });
     }
 
     #[test]
-    fn a_result_is_frozen_when_it_is_reached() {
+    fn completed_result_does_not_change() {
         let mut overview =
             after([(1, started(1)), (1, started(2)), (10, stored()), (11, applied(1)), (12, applied(2))]);
         let result = "2 of 2 peers, 2 ms after it was stored";
@@ -340,12 +340,12 @@ mod tests {
     }
 
     #[test]
-    fn dead_peers_stay_in_the_number_of_members() {
+    fn killed_peers_count_as_members() {
         let mut overview = after((1..=5).map(|n| (1, started(n))));
         feed(&mut overview, [(2, killed(4)), (2, killed(5)), (10, stored())]);
         feed(&mut overview, (1..=3).map(|n| (12, applied(n))));
         let way = way(&overview);
-        assert_eq!(way.result(), "3 of 5 peers, 2 ms after it was stored; 2 down then");
+        assert_eq!(way.result(), "3 of 5 peers, 2 ms after it was stored; 2 offline at the time");
         assert!(!way.is_whole());
         assert_eq!(
             way.reach.map(|reach| (reach_words(&reach), reach.is_whole())),
@@ -354,13 +354,13 @@ mod tests {
     }
 
     #[test]
-    fn up_behind_gone_and_unknown_are_told_apart() {
+    fn summary_lists_each_peer_category() {
         let reach = Reach { have: 2, behind: 1, down: 2, elsewhere: 3 };
-        assert_eq!(reach_words(&reach), "2 of 5 peers, 1 behind, 2 down, 3 elsewhere not known");
+        assert_eq!(reach_words(&reach), "2 of 5 peers, 1 behind, 2 down, 3 remote (status unknown)");
     }
 
     #[test]
-    fn what_the_page_saw_outlives_a_restart_of_the_server() {
+    fn trace_survives_server_restart() {
         let seen = way(&after([(1, started(1)), (10, stored()), (11, published()), (12, applied(1))]));
         let restarted = way(&Overview::new(10, true)).after(Some(&seen));
         assert_eq!(restarted.published, Step::Done { after_ms: Some(1) });
@@ -368,14 +368,14 @@ mod tests {
     }
 
     #[test]
-    fn the_way_of_a_version_isnt_that_of_its_successor() {
+    fn superseded_version_keeps_its_trace() {
         let mut overview = after([(1, started(1)), (10, stored()), (12, applied(1))]);
         let seen = way(&overview);
         feed(&mut overview, [(50, changed(Version(2), ChangeKind::Updated))]);
         let replaced = way(&overview).after(Some(&seen));
         assert_eq!(replaced.result(), "1 of 1 peer, 2 ms after it was stored");
-        assert_eq!(replaced.since().as_deref(), Some("v2 has taken its place"));
+        assert_eq!(replaced.since().as_deref(), Some("superseded by v2"));
         feed(&mut overview, [(60, changed(Version(3), ChangeKind::Deleted))]);
-        assert_eq!(way(&overview).after(Some(&replaced)).since().as_deref(), Some("it was deleted"));
+        assert_eq!(way(&overview).after(Some(&replaced)).since().as_deref(), Some("since deleted"));
     }
 }
