@@ -73,11 +73,7 @@ pub fn untold(model: &Model, ripple: &Ripple) -> &'static str {
     let is_told = |overview: &Overview| {
         overview.files.get(&ripple.file).is_some_and(|view| picture::is_told(overview, ripple, view))
     };
-    if model.overview().is_none_or(is_told) {
-        ""
-    } else {
-        "How this file came to the peers isn't known any more: this is the map."
-    }
+    if model.overview().is_none_or(is_told) { "" } else { "This file's trace is no longer available. Showing the map." }
 }
 
 /// Returns where the latest version of a file is among the peers, and its bytes: a cell for each peer, and words.
@@ -86,8 +82,8 @@ pub fn spread(model: &Model, file: &FileOut) -> String {
     let view = overview.and_then(|overview| Some((overview, overview.files.get(&file.id.parse().ok()?)?)));
     // The list may be older than the stream, which tells of the latest version. Somebody else's isn't this file's.
     let Some((overview, view)) = view.filter(|(_, view)| !view.is_foreign(Version(file.version))) else {
-        let reached = file.peers_reached.map(|reached| format::counted(reached.into(), "peer"));
-        let words = reached.map_or_else(|| "not known".to_owned(), |reached| format!("{reached} when last asked"));
+        let reached = file.peers_reached.map(|reached| format::counted(reached.into(), "replica"));
+        let words = reached.unwrap_or_else(|| "unknown".to_owned());
         return format!("<small data-testid=\"file-reach\">{words}</small>");
     };
     let reach = view.reach(&overview.peers);
@@ -98,7 +94,7 @@ pub fn spread(model: &Model, file: &FileOut) -> String {
     }
     let mut bytes = copies_on_their_way(view, |peer| model.peer_label(peer));
     if spread != reach || !bytes.is_empty() {
-        bytes.insert(0, format!("bytes: {}", reach_words(&spread)));
+        bytes.insert(0, format!("content: {}", reach_words(&spread)));
     }
     let cells = cells(overview, view);
     format!("{cells}{words}<small class=\"muted\">{}</small>", escaped(&bytes.join("; ")))
@@ -198,7 +194,7 @@ pub fn ledger(model: &Model) -> String {
         Some(format!("{} acknowledged", format::counted(acknowledged, "change"))),
         // A bridge elsewhere doesn't tell.
         overview.bridge.is_some().then(|| format!("{} delivered", format::grouped(delivered))),
-        Some(format!("{} absorbed", format::counted(repeated, "duplicate"))),
+        Some(format!("{} dropped", format::counted(repeated, "duplicate"))),
         (!losses.iter().any(|loss| overview.conditions.contains_key(loss))).then(|| "0 lost".to_owned()),
     ];
     counts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
@@ -365,6 +361,8 @@ mod tests {
         assert_eq!(faults(&model, 0), item);
         assert_eq!(way(&model, &"g".parse().unwrap(), evil, true), "");
         let ripple = |file: &str| Ripple { file: file.parse().unwrap(), is_by_hops: true };
-        assert!(untold(&model, &ripple("f")).is_empty() && untold(&model, &ripple("g")).contains("isn't known"));
+        assert!(
+            untold(&model, &ripple("f")).is_empty() && untold(&model, &ripple("g")).contains("no longer available")
+        );
     }
 }

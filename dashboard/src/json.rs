@@ -1,13 +1,13 @@
-//! Reading JSON.
+//! JSON parsing.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Error, Value};
 
-/// Returns what `text` says. By way of a [`Value`]: so each type's reader is compiled for one source only, of the texts as of what
-/// stands in them.
+/// Parses `text` through a [`Value`], so that each type's `Deserialize` code is compiled for one deserializer only.
 ///
 /// # Errors
-/// When it says something else.
+///
+/// Fails if `text` is not valid JSON for `T`.
 pub fn read<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     T::deserialize(serde_json::from_str::<Value>(text)?)
 }

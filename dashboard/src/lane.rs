@@ -1,4 +1,4 @@
-//! The way of one version on a true axis of time: who acted when, then how many peers know of it and how many hold its bytes.
+//! The propagation timeline of a file version: server stages, then metadata and content arriving at peers.
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Write as _;
@@ -11,31 +11,31 @@ use shared::wire::peer_view::PeerView;
 use crate::format;
 use crate::layout::axis::Axis;
 
-/// How wide and how high the curves are drawn; they are stretched to the room that there is.
+/// Size of the SVG view box. The browser stretches it to fit.
 const WIDTH: u32 = 1000;
 const HEIGHT: usize = 100;
 
-/// How wide the curves are in a terminal, and what stands beside them: with the last mark they have room in 80 columns.
+/// Widths of the terminal chart and its row labels. With the last axis label they fit in 80 columns.
 const LAST_COLUMN: u32 = 53;
 const NAMES: usize = 19;
-/// From none of the peers to all, in eighths.
+/// Bar glyphs for the fraction of peers reached, in eighths.
 const LEVELS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// The way of a version. All times are milliseconds since it was stored.
+/// The propagation timeline of a file version. Times are milliseconds since the version was stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Lane {
-    /// When parts of the server acted, and what they are called.
+    /// The time and name of each server stage.
     pub parts: Vec<(u64, &'static str)>,
-    /// When each peer learned of it, in order.
+    /// When each peer received the metadata, in ascending order.
     pub knows: Vec<u64>,
-    /// When each peer had all of its bytes, verified, in order.
+    /// When each peer had the complete, verified content, in ascending order.
     pub holds: Vec<u64>,
-    /// How many peers it ought to reach.
+    /// The number of peers the version should reach.
     pub members: usize,
 }
 
 impl Lane {
-    /// Returns the way of a file's latest version; `None` where it isn't known when that was stored.
+    /// Returns the timeline of a file's latest version, or `None` if the time it was stored is unknown.
     pub fn of(view: &FileView, peers: &BTreeMap<PeerId, PeerView>) -> Option<Self> {
         let stored_ms = view.stored_ms?;
         let after = |at_ms: u64| at_ms.saturating_sub(stored_ms);
@@ -60,16 +60,16 @@ impl Lane {
         Axis::until(last.into_iter().flatten().copied().max().unwrap_or(0))
     }
 
-    /// Returns it as lines for a terminal: who acted when, and how many of the peers know of it and hold its bytes by then.
+    /// Renders the timeline as a text chart for a terminal.
     pub fn text(&self) -> String {
         let axis = self.axis();
         let mut text = String::new();
-        // Writing to a text doesn't fail.
+        // Writing to a `String` cannot fail.
         for (ms, name) in &self.parts {
             let column = column(axis, *ms);
             writeln!(text, "{name:<NAMES$}{:<column$}■ {}", "", format::millis(*ms)).unwrap_or_default();
         }
-        for (name, moments) in [("know", &self.knows), ("hold", &self.holds)] {
+        for (name, moments) in [("metadata", &self.knows), ("content", &self.holds)] {
             let members = self.members.max(moments.len()).max(1);
             let columns: Vec<usize> = moments.iter().map(|ms| column(axis, *ms)).collect();
             let level = |at: usize| {
@@ -90,7 +90,7 @@ impl Lane {
         text + "\n"
     }
 
-    /// Returns it as HTML, of numbers and words of its own only.
+    /// Renders the timeline as HTML.
     pub fn html(&self) -> String {
         let axis = self.axis();
         let (holds, knows) = (self.curve(axis, &self.holds), self.curve(axis, &self.knows));
@@ -98,7 +98,6 @@ impl Lane {
             "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" preserveAspectRatio=\"none\"><path class=\"holds\" d=\"{holds}V{HEIGHT}Z\"/>\
              <path class=\"knows\" d=\"{knows}\"/></svg>"
         );
-        // Writing to a text doesn't fail.
         for ms in axis.marks() {
             write!(html, "<i style=\"left:{}%\">{}</i>", place(axis, ms) / 10, format::millis(ms)).unwrap_or_default();
         }
@@ -108,12 +107,12 @@ impl Lane {
         html
     }
 
-    /// A step up for each of these moments.
+    /// Returns an SVG path that rises by one step at each of the given times.
     fn curve(&self, axis: Axis, moments: &[u64]) -> String {
         let mut path = format!("M0 {HEIGHT}");
         let mut steps = moments.iter().map(|ms| place(axis, *ms)).enumerate().peekable();
         while let Some((number, x)) = steps.next() {
-            // Of those at one place the last is the highest.
+            // Of several steps at the same x, draw only the last, which is the highest.
             if steps.peek().is_none_or(|(_, next)| *next != x) {
                 let height = HEIGHT * (number + 1) / self.members.max(moments.len()).max(1);
                 write!(path, "H{x}V{}", HEIGHT - height).unwrap_or_default();
@@ -123,18 +122,17 @@ impl Lane {
     }
 }
 
-/// By a heap: the page has no other sort.
 fn in_order(moments: impl Iterator<Item = u64>) -> Vec<u64> {
     moments.collect::<BinaryHeap<u64>>().into_sorted_vec()
 }
 
-/// In which of a terminal's columns a moment is.
+/// Returns the terminal column for a time.
 fn column(axis: Axis, ms: u64) -> usize {
     usize::try_from(place(axis, ms) * LAST_COLUMN / WIDTH).unwrap_or(0)
 }
 
 fn place(axis: Axis, ms: u64) -> u32 {
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "from 0 to 1000")]
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the value is between 0 and 1000")]
     let place = (axis.share(ms) * f64::from(WIDTH)) as u32;
     place
 }
@@ -149,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_curves_rise_with_each_peer() {
+    fn curves_rise_with_each_peer() {
         let (file, version) = ("f".parse().unwrap(), Version(1));
         let peer = |n: u8| PeerId([n; 32]);
         let mut overview = Overview::new(10, true);
@@ -181,15 +179,15 @@ mod tests {
         let (none, half, all) = (" ".repeat(8), "▄".repeat(19), "█".repeat(27));
         let lines = [
             format!("{:19}■ 0 ms", "stored"),
-            format!("{:19}{none}{half}{all}", "know"),
-            format!("{:71}▄▄", "hold"),
+            format!("{:19}{none}{half}{all}", "metadata"),
+            format!("{:71}▄▄", "content"),
             format!("{:27}1 ms{:15}10 ms{:21}100 ms", "", "", ""),
         ];
         assert_eq!(lane.text().lines().collect::<Vec<_>>(), lines);
     }
 
     #[test]
-    fn before_anybody_has_it_there_is_an_axis_all_the_same() {
+    fn empty_timeline_has_a_flat_curve() {
         assert!(Lane::default().html().contains("d=\"M0 100H1000\""));
     }
 }

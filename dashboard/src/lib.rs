@@ -1,8 +1,7 @@
-//! What the dashboard knows, and where it draws it: everything that needs no browser, so that it is tested without one. The
-//! crate `web` turns it into pixels.
+//! The browser-independent half of the dashboard, which can be tested natively. The `web` crate runs it in a browser.
 //!
-//! Read in this order: [`model`] (what happened), [`picture`] and [`lane`] (what is drawn of it), [`layout`] (where), [`place`] (the
-//! page's addresses), [`api`] (what the server's answers mean).
+//! Start with [`model`] (state built from the event stream), then [`picture`] and [`lane`] (the topology graph and
+//! timeline), [`layout`] (geometry), [`place`] (routing) and [`api`] (REST responses).
 
 pub mod api;
 pub mod film;

@@ -1,28 +1,24 @@
-//! A map for few entries, in the order of their keys: a sorted list. The standard one brings more than a kilobyte of code
-//! to the page for each pair of types, compressed.
+//! An ordered map for a small number of entries.
 
-/// The entries, in the order of their keys.
+/// A map backed by a `Vec` sorted by key, so that its entries can be borrowed as a slice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SmallMap<K, V>(Vec<(K, V)>);
 
 impl<K: Ord, V> SmallMap<K, V> {
-    /// Returns an empty map.
     pub const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// Returns the value of `key`.
     pub fn get(&self, key: &K) -> Option<&V> {
         let index = self.find(key).ok()?;
         self.0.get(index).map(|(_, value)| value)
     }
 
-    /// Whether there is a value of `key`.
     pub fn has(&self, key: &K) -> bool {
         self.find(key).is_ok()
     }
 
-    /// Puts `value` in the place of the one that `key` had.
+    /// Inserts `value`, replacing any previous value of `key`.
     pub fn put(&mut self, key: K, value: V) {
         drop(self.take(&key));
         let (Ok(index) | Err(index)) = self.find(&key);
@@ -35,12 +31,11 @@ impl<K: Ord, V> SmallMap<K, V> {
         Some(self.0.remove(index).1)
     }
 
-    /// Returns the entries.
+    /// Returns the entries in key order.
     pub fn entries(&self) -> &[(K, V)] {
         &self.0
     }
 
-    /// Returns the values, to be changed.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.0.iter_mut().map(|(_, value)| value)
     }
@@ -61,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_stand_in_the_order_of_their_keys_each_once() {
+    fn keys_are_sorted_and_unique() {
         let mut map = SmallMap::new();
         for (key, value) in [(3, 'a'), (1, 'b'), (2, 'c'), (3, 'd')] {
             map.put(key, value);

@@ -1,4 +1,4 @@
-//! The frame of the page: the rail with its places, the header, and the place that is shown. Opens the event stream.
+//! The application shell: navigation, header and current view. Opens the event stream.
 
 use dashboard::model::Model;
 use dashboard::place::Place;
@@ -19,7 +19,7 @@ use crate::pages::uploads::Uploads;
 use crate::parts;
 use crate::session::Session;
 
-/// The whole page. What isn't shown goes on all the same, so that nobody loses a place in a list.
+/// The root component. Hidden views stay mounted so that they keep their state.
 #[component]
 pub fn App() -> impl IntoView {
     let session = Session::new()?;
@@ -36,8 +36,8 @@ pub fn App() -> impl IntoView {
             class:presented=flag(move || session.presents.get())
             data-testid="page"
         >
-            <a class="skip" href="#content">"Skip to the content"</a>
-            <nav class="rail" aria-label="Places">
+            <a class="skip" href="#content">"Skip to content"</a>
+            <nav class="rail" aria-label="Views">
                 {Place::ALL.map(|place| link(session, place)).into_iter().collect_view()}
                 <button
                     type="button"
@@ -51,7 +51,7 @@ pub fn App() -> impl IntoView {
                 <button
                     type="button"
                     class="quiet"
-                    title="All larger, for a room (P)"
+                    title="Presentation mode (P)"
                     aria-pressed=text(move || session.presents.get().to_string())
                     on:click=click(move |_| session.presents.update(|presents| *presents = !*presents))
                 >
@@ -73,7 +73,7 @@ pub fn App() -> impl IntoView {
     })
 }
 
-/// A place whose code is fetched when somebody first goes there.
+/// Renders a view whose code is loaded on the first visit.
 fn later(session: Session, place: Place, fetch: Fetch) -> impl IntoView {
     let is_shown = move || session.view().place == place;
     view! {

@@ -1,4 +1,4 @@
-//! What the sections of the page draw with: signals in, callbacks out; nothing is fetched here.
+//! Reusable components. They take signals and callbacks and make no API requests.
 
 pub mod badge;
 pub mod changing;

@@ -1,21 +1,21 @@
-//! What was heard of the server, and when.
+//! A buffer of recently received stream frames.
 
 use shared::wire::stream::StreamFrame;
 
-/// How much is kept for who adds it to a recording, in bytes: about as much as the server has recorded, which is asked for more.
+/// Buffer limit in bytes, roughly the size of the server's recording. After an overflow the recording is fetched again.
 const LATEST_LIMIT: usize = 5_000_000;
 
-/// What was heard.
+/// Recently received frames and the time of the last one.
 #[derive(Debug, Default)]
 pub struct Heard {
-    /// When it was last heard, in milliseconds since 1970 by this browser's clock.
+    /// When the last frame arrived, in Unix milliseconds by the browser's clock.
     pub at_ms: Option<u64>,
-    /// What has come since that was taken last, for who adds it to a recording; `None` where some of it is missing.
+    /// The JSON of the frames received since the buffer was last taken, or `None` if any are missing.
     pub latest: Option<String>,
 }
 
 impl Heard {
-    /// A frame came, which is this text.
+    /// Records a received frame and its JSON `text`.
     pub fn note(&mut self, frame: &StreamFrame, text: &str) {
         self.at_ms = Some(now_ms());
         match (frame, &mut self.latest) {
@@ -29,7 +29,7 @@ impl Heard {
     }
 }
 
-/// Returns the time by this browser's clock, in milliseconds since 1970.
+/// Returns the browser's wall clock in Unix milliseconds.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "whole milliseconds since 1970")]
 pub fn now_ms() -> u64 {
     js_sys::Date::now() as u64

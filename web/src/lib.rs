@@ -1,8 +1,7 @@
-//! Grapevine's dashboard: what the event stream tells, drawn; what the REST API can do, as buttons.
+//! Grapevine's dashboard, a Leptos application that displays the event stream and calls the REST API.
 //!
-//! Read in this order: the crate [`dashboard`] (what happened, and where it is drawn, without a browser), [`socket`] and [`rest`]
-//! (the server, at its [`address`]), [`session`] (what the whole page shares), [`pages`] (its sections), [`components`] (what they
-//! draw with).
+//! Start with the [`dashboard`] crate (browser-independent state and layout), then [`socket`] and [`rest`] (server
+//! access), [`session`] (shared state), [`pages`] and [`components`].
 
 pub mod address;
 pub mod app;

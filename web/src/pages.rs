@@ -1,4 +1,4 @@
-//! The sections of the page: each owns its data and its calls; components draw it.
+//! The dashboard's views and panels. Each owns its data and API requests.
 
 pub mod calls;
 pub mod concurrency;

@@ -1,5 +1,5 @@
-//! The parts of the page that aren't in its first load: `scripts/pack` makes a module of its own of what only the function called
-//! like it needs. Each returns what makes the part.
+//! Entry points of the lazily loaded views. `scripts/pack` moves the code that only one of them uses into a WASM module
+//! of the same name.
 
 use leptos::prelude::{IntoAny, view};
 use wasm_split_helpers::SplitLoaderError;
@@ -13,13 +13,14 @@ use crate::pages::lessons::Lessons;
 use crate::pages::simulator::Simulator;
 use crate::pages::time::Time;
 
-/// While the page is worked on, all is in its first load: to take parts out takes longer than to compile a change.
+/// Defines the entry points. Debug builds are not split, because splitting takes longer than an incremental compile.
 macro_rules! parts {
     ($($(#[$doc:meta])* $name:ident: $make:expr;)*) => {$(
         $(#[$doc])*
         ///
         /// # Errors
-        /// When its code can't be fetched.
+        ///
+        /// Fails if the WASM module cannot be loaded.
         #[cfg(not(debug_assertions))]
         #[wasm_split_helpers::wasm_split($name, fallible)]
         pub fn $name() -> Result<Make, SplitLoaderError> {
@@ -29,7 +30,8 @@ macro_rules! parts {
         $(#[$doc])*
         ///
         /// # Errors
-        /// When its code can't be fetched.
+        ///
+        /// Never fails in debug builds.
         #[cfg(debug_assertions)]
         pub async fn $name() -> Result<Make, SplitLoaderError> {
             Ok($make)
@@ -38,16 +40,16 @@ macro_rules! parts {
 }
 
 parts! {
-    /// The concurrency lab.
+    /// Loads the Lab view.
     lab: |session| view! { <Concurrency session=session /> }.into_any();
-    /// What a part of the server, a peer or a link is, and what is done to peers and their links by hand.
+    /// Loads the fault injection and inspector panels.
     faults: |session| view! { <ServerPart session=session /><Faults session=session /><Inspector session=session /> }.into_any();
-    /// The list of files.
+    /// Loads the Files view.
     files: |session| view! { <Files session=session /> }.into_any();
-    /// The lessons.
+    /// Loads the lessons panel.
     lessons: |session| view! { <Lessons session=session /> }.into_any();
-    /// The simulator.
+    /// Loads the Simulator view.
     simulator: |session| view! { <Simulator session=session /> }.into_any();
-    /// What happened, and how it goes on.
+    /// Loads the Time view.
     time: |session| view! { <Time session=session /> }.into_any();
 }

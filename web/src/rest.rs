@@ -1,4 +1,4 @@
-//! Calls to the REST API that the page belongs to, typed by `shared::wire::rest`.
+//! The dashboard's REST client, using the types in `shared::wire::rest`.
 
 mod call;
 pub mod upload;
@@ -19,97 +19,105 @@ use crate::rest::call::{Call, decode, text};
 /// One page of the list of files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilePage {
-    /// The files, in the order that was asked for.
     pub files: Vec<FileOut>,
     /// The path of the next page.
     pub next: Option<String>,
 }
 
-/// The path of the first `limit` files whose names have `name` in them, in the order that the server calls `order`.
+/// Returns the request path for the first `limit` files whose names contain `name`, sorted by `order`.
 pub fn first_page(limit: usize, name: &str, order: &str) -> String {
     let name = if name.is_empty() { String::new() } else { format!("&name={}", js_sys::encode_uri_component(name)) };
     format!("/files?limit={limit}&sort={order}{name}")
 }
 
-/// What happened lately, as far as `wanted` (parameters of `GET /events`) says; the newest first.
+/// Fetches recent events, newest first. `wanted` is the query string for `GET /events`.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn events(user: &UserId, wanted: &str) -> Result<Vec<Entry>, RestError> {
     decode(&Call::new("GET", &format!("/events?{wanted}"), user).send().await?).await
 }
 
-/// The path of a file. Its id is one path segment, whatever is in it.
+/// Returns a file's API path, with the ID percent-encoded.
 pub fn file_path(id: &str) -> String {
     format!("/files/{}", js_sys::encode_uri_component(id))
 }
 
-/// One page of the files that `user` may see; `path` from [`first_page`] or [`FilePage::next`].
+/// Fetches a page of the files visible to `user`. `path` comes from [`first_page`] or [`FilePage::next`].
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn list_files(user: &UserId, path: &str) -> Result<FilePage, RestError> {
     let answer = Call::new("GET", path, user).send().await?;
     let next = answer.headers().get("link").ok().flatten().as_deref().and_then(next_page);
     Ok(FilePage { files: decode(&answer).await?, next })
 }
 
-/// Deletes version `version` of a file, if it is the latest.
+/// Deletes a file, provided `version` is still its latest version.
 ///
 /// # Errors
-/// When the server refuses (somebody was faster) or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn delete_file(user: &UserId, id: &str, version: Version) -> Result<(), RestError> {
     let call = Call::new("DELETE", &file_path(id), user).with("if-match", format!("\"{version}\""));
     call.send().await.map(drop)
 }
 
-/// Lets `target` see a file.
+/// Shares a file with `target`.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn share_file(user: &UserId, id: &str, target: &UserId) -> Result<(), RestError> {
     let path = format!("/shares/{}", js_sys::encode_uri_component(id));
     let body = ShareIn { target_user_id: target.to_string() };
     Call::new("POST", &path, user).with_json(&body).send().await.map(drop)
 }
 
-/// The last versions of a file, newest first.
+/// Fetches a file's retained versions, newest first.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn history(user: &UserId, id: &str) -> Result<Vec<FileOut>, RestError> {
     decode(&Call::new("GET", &format!("{}/history", file_path(id)), user).send().await?).await
 }
 
-/// Which peers have how much of a file, as they say themselves.
+/// Queries how much of a file's content each peer holds.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
     decode(&Call::new("GET", &format!("{}/holders", file_path(id)), user).send().await?).await
 }
 
-/// With whom a file is shared.
+/// Lists the shares of a file that `user` owns.
 ///
 /// # Errors
-/// When it isn't the user's, or the server can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn shares(user: &UserId, id: &str) -> Result<Vec<ShareOut>, RestError> {
     decode(&Call::new("GET", &format!("/shares/{}", js_sys::encode_uri_component(id)), user).send().await?).await
 }
 
-/// `target` sees a file no longer.
+/// Revokes `target`'s access to a file.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn unshare(user: &UserId, id: &str, target: &str) -> Result<(), RestError> {
     let (id, target) = (js_sys::encode_uri_component(id), js_sys::encode_uri_component(target));
     Call::new("DELETE", &format!("/shares/{id}/{target}"), user).send().await.map(drop)
 }
 
-/// Fetches the content at `path` and hands it to the browser to save under `name`.
+/// Downloads the content at `path` and saves it as `name`.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn download(user: &UserId, path: &str, name: &str) -> Result<(), RestError> {
     let answer = Call::new("GET", path, user).send().await?;
     let blob = answer.blob().map_err(|error| browser(&error))?;
@@ -117,103 +125,113 @@ pub async fn download(user: &UserId, path: &str, name: &str) -> Result<(), RestE
     save(&blob.unchecked_into(), name)
 }
 
-/// Starts one more peer.
+/// Starts a temporary local peer.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn start_peer(user: &UserId) -> Result<PeerOut, RestError> {
     decode(&Call::new("POST", "/peers", user).send().await?).await
 }
 
-/// Lets a peer say goodbye and stop.
+/// Shuts a peer down gracefully.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn leave_peer(user: &UserId, peer: PeerId) -> Result<(), RestError> {
     Call::new("DELETE", &format!("/peers/{peer}"), user).send().await.map(drop)
 }
 
-/// Does `action` with a peer.
+/// Applies `action` to a local peer.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn act_on_peer(user: &UserId, peer: PeerId, action: PeerAction) -> Result<(), RestError> {
     let path = format!("/peers/{peer}/actions");
     Call::new("POST", &path, user).with_json(&PeerActionIn { action }).send().await.map(drop)
 }
 
-/// Makes a fault.
+/// Injects a fault.
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn make_fault(user: &UserId, fault: &Fault) -> Result<(), RestError> {
     Call::new("POST", "/faults", user).with_json(fault).send().await.map(drop)
 }
 
-/// Heals the fault of this number, or all of them.
+/// Heals the given fault, or all faults if `number` is `None`.
 ///
 /// # Errors
-/// When there is none, or the server can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn heal(user: &UserId, number: Option<u32>) -> Result<(), RestError> {
     let path = number.map_or_else(|| "/faults".to_owned(), |number| format!("/faults/{number}"));
     Call::new("DELETE", &path, user).send().await.map(drop)
 }
 
-/// What happened lately, as a text for [`dashboard::replay::Replay::read`].
+/// Fetches the server's event recording as JSON for [`dashboard::replay::Replay::read`].
 ///
 /// # Errors
-/// When the server refuses or can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn recording(user: &UserId) -> Result<String, RestError> {
     text(&Call::new("GET", "/recording", user).send().await?).await
 }
 
-/// Starts a run of the concurrency lab.
+/// Starts a concurrency lab run, unless one is in progress.
 ///
 /// # Errors
-/// When one runs already, or the server can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn start_lab(user: &UserId, config: &LabConfig) -> Result<LabRunOut, RestError> {
     decode(&Call::new("POST", "/lab/runs", user).with_json(config).send().await?).await
 }
 
-/// A run of the concurrency lab.
+/// Fetches the report of a concurrency lab run.
 ///
 /// # Errors
-/// When it is no longer known, or the server can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn lab_run(user: &UserId, id: &str) -> Result<LabRunOut, RestError> {
     let path = format!("/lab/runs/{}", js_sys::encode_uri_component(id));
     decode(&Call::new("GET", &path, user).send().await?).await
 }
 
-/// Ends a run of the concurrency lab early.
+/// Cancels a concurrency lab run.
 ///
 /// # Errors
-/// When it is no longer known, or the server can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn cancel_lab(user: &UserId, id: &str) -> Result<(), RestError> {
     let path = format!("/lab/runs/{}", js_sys::encode_uri_component(id));
     Call::new("DELETE", &path, user).send().await.map(drop)
 }
 
-/// What a peer says of itself; `None` where it doesn't run at this server, or doesn't answer.
+/// Fetches a peer's links and counters. Returns `None` if the peer is remote or does not respond.
 ///
 /// # Errors
-/// When the peer isn't known, or the server can't be reached.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn peer_says(user: &UserId, peer: PeerId) -> Result<Option<PeerSaysOut>, RestError> {
     let detail: PeerDetailOut = decode(&Call::new("GET", &format!("/peers/{peer}"), user).send().await?).await?;
     Ok(detail.says)
 }
 
-/// Whether a token is shown that counts, or none is needed; true as well where the server can't be reached.
+/// Checks the browser's credentials. Returns `false` only if the server responds with 401.
 pub async fn is_let_in(user: &UserId) -> bool {
-    /// Unauthorized: RFC 9110, section 15.5.2.
     const SIGN_IN: u16 = 401;
     let answer = Call::new("HEAD", "/files", user).send().await;
     !matches!(answer, Err(RestError::Refused { status: SIGN_IN, .. }))
 }
 
-/// Has the server put something right: `path` says what.
+/// Posts to a repair endpoint, such as `/requeue` or `/recover`.
 ///
 /// # Errors
-/// When the server refuses or can't be reached, or RabbitMQ can't.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn mend(path: &str, user: &UserId) -> Result<(), RestError> {
     Call::new("POST", path, user).send().await.map(drop)
 }
@@ -222,7 +240,7 @@ fn browser(error: &wasm_bindgen::JsValue) -> RestError {
     RestError::Browser(format!("{error:?}"))
 }
 
-/// Saves a blob as a download does: through a link that nobody sees.
+/// Saves a blob as a download by clicking a detached link.
 fn save(blob: &web_sys::Blob, name: &str) -> Result<(), RestError> {
     let document = web_sys::window().and_then(|window| window.document());
     let document = document.ok_or_else(|| RestError::Browser("no document".to_owned()))?;
@@ -232,6 +250,6 @@ fn save(blob: &web_sys::Blob, name: &str) -> Result<(), RestError> {
     link.set_href(&url);
     link.set_download(name);
     link.click();
-    // The browser has taken hold of the blob by the time the click returns.
+    // The browser holds its own reference to the blob once `click` returns.
     web_sys::Url::revoke_object_url(&url).map_err(|error| browser(&error))
 }

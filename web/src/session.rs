@@ -1,4 +1,4 @@
-//! What the whole page shares: who uses it, what is known and how old that is, how it is connected, what just went wrong.
+//! State shared by all views: the user, network model, connection, selection and notifications.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,80 +34,77 @@ use crate::socket::{self, Listener};
 use crate::tasks::{self, Task};
 use crate::user;
 
-/// Where the browser tab notes that it was loaded anew for another format.
+/// Session storage key for the stream format that last triggered a reload. Prevents reload loops.
 const RELOADED_KEY: &str = "grapevine.reloaded-for";
-/// How many names of files are remembered, those of deleted ones included. A guess: more than the event log tells of.
+/// Maximum number of cached file names, including those of deleted files.
 const NAME_LIMIT: usize = 2000;
 
-/// How many notices are shown at once. A guess: more would lie over what they are about.
+/// Maximum number of notifications shown at once.
 const NOTICES: usize = 3;
 
-/// The key that makes all larger, and as it was.
+/// The key that toggles presentation mode.
 const PRESENT_KEY: &str = "p";
-/// The address of the page's content.
+/// The target of the "Skip to content" link.
 const CONTENT: &str = "#content";
-/// How long what is written stays as it is at least, in milliseconds: nobody reads faster.
+/// Minimum interval between redraws, which keeps changing text readable.
 const READ_MS: u64 = 200;
-/// And so many times as long as the browser took to lay it out and draw it: so that takes a quarter of its time at most.
+/// Idle time after a redraw, as a multiple of its duration. Limits redrawing to a quarter of the browser's time.
 const REST: u64 = 3;
-/// But no longer than this, in milliseconds: the clock may have been set, or the machine have slept.
+/// Cap on the redraw delay, in case the clock changed or the machine slept.
 const LONGEST_REST_MS: u64 = 2000;
-/// How often the page looks how old what it shows is. Ages are told in whole seconds.
+/// How often the displayed age of the data is updated.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A short message to the user.
+/// A temporary notification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// The message.
     pub text: String,
-    /// Whether something went wrong.
     pub is_error: bool,
-    /// When it goes, in milliseconds since 1970.
+    /// The expiry time in Unix milliseconds.
     until_ms: u64,
 }
 
-/// The page's shared state; copies are the same session.
+/// State shared by all views. Copies refer to the same session.
 #[derive(Debug, Clone, Copy)]
 pub struct Session {
-    /// Who uses the page.
     pub user: RwSignal<UserId>,
-    /// What the event stream told. Readers are notified as often as somebody can read, and the browser has time for.
+    /// The state built from the event stream. Notifications to subscribers are throttled.
     pub model: RwSignal<Model>,
-    /// The event stream's state.
+    /// The event stream's connection state.
     pub connection: RwSignal<Connection>,
-    /// How many seconds ago the server was last heard; `None` before it was.
+    /// Seconds since the last stream frame, or `None` before the first.
     pub age_s: RwSignal<Option<u64>>,
-    /// Whether what is shown may no longer be so.
+    /// Whether the displayed data may be out of date.
     pub stale: Memo<bool>,
-    /// How the files that this page has seen are called, by id.
+    /// Cached file names by file ID.
     pub names: RwSignal<SmallMap<String, String>>,
-    /// What the page's address has behind the `#`, with it: it says what is shown.
+    /// The URL fragment, including the `#`, which selects the view.
     pub address: RwSignal<String>,
-    /// The peers that somebody pointed at.
+    /// The selected peers.
     pub chosen: RwSignal<BTreeSet<PeerId>>,
-    /// And whether it wasn't they.
+    /// Whether the selection is of peers, a link or a server component.
     pub pointed: RwSignal<Pointed>,
-    /// Whether the lessons are open.
+    /// Whether the lessons panel is open.
     pub learns: RwSignal<bool>,
-    /// Whether the page is shown to a room: all is written larger.
+    /// Whether presentation mode, which enlarges all text, is on.
     pub presents: RwSignal<bool>,
-    /// The last messages to the user, the oldest first.
+    /// The visible notifications, oldest first.
     pub notices: RwSignal<Vec<Notice>>,
     heard: StoredValue<Heard>,
     hurry: StoredValue<bool>,
     telling: StoredValue<Telling>,
 }
 
-/// When readers of the model are notified.
+/// Throttling state for notifying the model's subscribers.
 #[derive(Debug, Clone, Copy, Default)]
 struct Telling {
     is_due: bool,
-    /// Not again before that, in milliseconds since 1970.
+    /// The earliest time for the next notification, in Unix milliseconds.
     rests_until_ms: u64,
 }
 
 impl Session {
-    /// A session with the user that this browser remembers; `None` where not even the default is a name.
+    /// Creates a session for the user saved in this browser. Returns `None` only if the default user name is invalid.
     pub fn new() -> Option<Self> {
         let user = user::remembered()?;
         let (connection, age_s) = (RwSignal::new(Connection::default()), RwSignal::new(None));
@@ -130,7 +127,7 @@ impl Session {
         })
     }
 
-    /// Opens the event stream; it is closed when the owner that calls this goes.
+    /// Opens the event stream, which closes when the current reactive owner is disposed.
     pub fn connect(self) {
         self.grow_older();
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "any number is a good seed")]
@@ -139,8 +136,8 @@ impl Session {
         spawn_local_scoped_with_cancellation(stream);
     }
 
-    /// Tells how old what is shown is, each second and when the page comes back to somebody's eyes; the sooner the
-    /// connection is restored then, the better.
+    /// Installs the data age timer and the window listeners for navigation, shortcuts and reconnecting when the tab
+    /// becomes visible or goes online.
     fn grow_older(self) {
         if let Ok(timer) = set_interval_with_handle(move || self.tell_age(), TICK) {
             on_cleanup(move || timer.clear());
@@ -154,7 +151,7 @@ impl Session {
         let online = window_event_listener(ev::online, move |_| back());
         let moved = window_event_listener_untyped("hashchange", move |_| {
             let address = address::place();
-            // The link that leads past the header isn't to a place.
+            // The skip link does not change the view.
             if address != CONTENT {
                 self.address.set(address);
             }
@@ -169,7 +166,7 @@ impl Session {
                 self.point_at_nothing();
             }
         });
-        // It bubbles from the document up to here.
+        // This event bubbles from the document to the window.
         let seen = window_event_listener_untyped("visibilitychange", move |_| back());
         on_cleanup(move || {
             online.remove();
@@ -179,7 +176,7 @@ impl Session {
         });
     }
 
-    /// Nobody is chosen any more.
+    /// Clears the selection.
     pub fn point_at_nothing(self) {
         self.pointed.set(Pointed::Peers);
         self.chosen.update(BTreeSet::clear);
@@ -192,42 +189,43 @@ impl Session {
         }
     }
 
-    /// What the page's address leads to.
+    /// Returns the route parsed from the URL fragment.
     pub fn view(self) -> View {
         self.address.with(|address| View::at(address))
     }
 
-    /// When the server was last heard, in milliseconds since 1970.
+    /// Returns when the last stream frame arrived, in Unix milliseconds.
     pub fn heard_ms(self) -> Option<u64> {
         self.heard.with_value(|heard| heard.at_ms)
     }
 
-    /// Whether something can be asked of the server now; says so where it can't.
+    /// Returns whether the server is reachable, and shows an error if it is not.
     pub fn may_act(self) -> bool {
         let may = !self.stale.get_untracked();
         if !may {
-            self.show("The server can't be reached; nothing was done.".to_owned(), true);
+            self.show("Cannot reach the server. The request was not sent.".to_owned(), true);
         }
         may
     }
 
-    /// Takes the frames that have come since this was called last, a comma behind each; `None` where it wasn't, or some of them are missing.
+    /// Takes the JSON frames received since the last call, each followed by a comma. Returns `None` on the first call
+    /// or if frames are missing.
     pub fn take_latest(self) -> Option<String> {
         self.heard.try_update_value(|heard| heard.latest.replace(String::new())).flatten()
     }
 
-    /// Ends the wait before the next attempt to connect.
+    /// Skips the remaining reconnect delay.
     pub fn hurry(self) {
         self.hurry.set_value(true);
     }
 
-    /// Another user takes over; this browser remembers it.
+    /// Switches user and saves the choice in the browser.
     pub fn switch_user(self, user: UserId) {
         user::remember(&user);
         self.user.set(user);
     }
 
-    /// Remembers how files are called.
+    /// Caches the names of `files`.
     pub fn learn_names(self, files: &[FileOut]) {
         let known =
             self.names.with_untracked(|names| files.iter().all(|file| names.get(&file.id) == Some(&file.filename)));
@@ -243,18 +241,18 @@ impl Session {
         }
     }
 
-    /// Returns what people call a file, or the end of its id.
+    /// Returns a file's cached name, or else its shortened ID.
     pub fn called(self, file: &FileId) -> String {
         let name = self.names.with(|names| names.get(&file.to_string()).cloned());
         name.unwrap_or_else(|| format::short_file(file))
     }
 
-    /// Tells the user something.
+    /// Shows an informational notification.
     pub fn say(self, text: String) {
         self.show(text, false);
     }
 
-    /// Tells the user what went wrong, or `done` where nothing did.
+    /// Shows `done` as a notification on success, or the error on failure.
     pub fn report<T>(self, result: Result<T, RestError>, done: String) -> Option<T> {
         match result {
             Ok(value) => {
@@ -268,7 +266,7 @@ impl Session {
         }
     }
 
-    /// Shows a notice for as long as it takes to read it. What went wrong before isn't replaced until then.
+    /// Shows a temporary notification. It replaces earlier ones, except for errors.
     fn show(self, text: String, is_error: bool) {
         let long_ms = if is_error { 12_000 } else { 4_000 };
         let until_ms = now_ms() + u64::from(long_ms);
@@ -284,7 +282,7 @@ impl Session {
         });
     }
 
-    /// Leads to where people sign in, if this browser's token is of no use any more: so does the page itself then.
+    /// Reloads the page if the token is no longer valid, which redirects to the sign-in page.
     fn ask_for_token(self) {
         tasks::spawn(async move {
             if !rest::is_let_in(&self.user.get_untracked()).await {
@@ -293,7 +291,7 @@ impl Session {
         });
     }
 
-    /// Readers of the model learn of a change with the next animation frame, and of those that follow soon of many at once.
+    /// Notifies the model's subscribers on an animation frame, batching changes that arrive close together.
     fn notify_soon(self) {
         let Telling { is_due: false, rests_until_ms } = self.telling.get_value() else { return };
         self.telling.set_value(Telling { is_due: true, rests_until_ms });
@@ -302,7 +300,7 @@ impl Session {
             let begun_ms = now_ms();
             self.telling.try_set_value(Telling { is_due: false, rests_until_ms: begun_ms + READ_MS });
             self.model.notify();
-            // The next frame begins when this one is drawn.
+            // The next frame starts once this one is drawn, which measures the cost of the redraw.
             request_animation_frame(move || {
                 let took_ms = now_ms().saturating_sub(begun_ms);
                 let rests_until_ms = begun_ms + READ_MS.max((REST + 1) * took_ms);
@@ -330,7 +328,7 @@ impl Listener for Session {
     fn frame(&self, frame: StreamFrame, text: &str) -> Result<(), ApplyError> {
         self.heard.update_value(|heard| heard.note(&frame, text));
         self.tell_age();
-        // What came while there was no connection isn't shown as if it came now.
+        // Do not animate events that occurred while disconnected.
         let is_now = is_seen() && self.connection.get_untracked() == Connection::Connected;
         let applied = self.model.try_update_untracked(|model| model.apply(frame, is_now));
         self.notify_soon();
@@ -356,19 +354,19 @@ impl Listener for Session {
     }
 }
 
-/// How many minutes local time is ahead of UTC now.
+/// Returns the local UTC offset in minutes.
 pub fn ahead_min() -> i32 {
     #[expect(clippy::cast_possible_truncation, reason = "whole minutes, less than a day")]
     let behind = js_sys::Date::new_0().get_timezone_offset() as i32;
     -behind
 }
 
-/// Whether anybody can see the page: it isn't in a tab behind others.
+/// Whether the browser tab is visible.
 fn is_seen() -> bool {
     window().and_then(|window| window.document()).is_none_or(|document| !document.hidden())
 }
 
-/// Whether what is typed goes into a field.
+/// Whether a form field has keyboard focus.
 fn is_writing() -> bool {
     let focused = window().and_then(|window| window.document()).and_then(|document| document.active_element());
     focused.is_some_and(|element| matches!(element.tag_name().as_str(), "INPUT" | "SELECT" | "TEXTAREA"))

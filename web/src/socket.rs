@@ -1,5 +1,4 @@
-//! The event stream: connects, hands on frames, and connects again with growing delays when the connection is lost, or
-//! when nothing comes on it any more.
+//! The event stream's WebSocket client. Reconnects with backoff when the connection closes or goes silent.
 
 use std::time::Duration;
 
@@ -21,30 +20,30 @@ use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{Blob, Response};
 
-/// Delays between attempts: the page is to be right again within a second of the server being back, and what a thousand
-/// pages ask for in vain costs nobody anything.
+/// Reconnect delays. Attempts are cheap, and the dashboard should recover within a second of the server.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), longest: Duration::from_secs(1) };
-/// How often a wait looks whether it shall end early, and counts down.
+/// How often the reconnect delay updates its countdown and checks for a manual retry.
 const TICK_MS: u32 = 250;
 
-/// What the socket needs of the page.
+/// Callbacks from the WebSocket client to the application.
 pub trait Listener {
-    /// The connection's state changed.
+    /// Called when the connection state changes.
     fn connection(&self, state: Connection);
-    /// Where the stream is to go on; `None` from the beginning.
+    /// Returns the stream position to resume from, or `None` to start with a snapshot.
     fn place(&self) -> Option<Place>;
-    /// A frame came, which is this text.
+    /// Handles a frame and its JSON `text`.
     ///
     /// # Errors
-    /// When it doesn't follow from what is known.
+    ///
+    /// Fails if the frame cannot be applied to the current state.
     fn frame(&self, frame: StreamFrame, text: &str) -> Result<(), ApplyError>;
-    /// Whether somebody asked to try at once, since the last time this was called.
+    /// Whether an immediate retry was requested since the last call.
     fn hurried(&self) -> bool;
-    /// The server's format differs from the page's. Whether the page is being loaded anew.
+    /// Called when the server uses a different stream format. Returns whether the page is reloading.
     fn outdated(&self, found: u32) -> bool;
 }
 
-/// Keeps the page connected; ends only where the server is of another version. Dropping it closes the connection.
+/// Keeps the event stream connected, returning only if its format is incompatible. Dropping the future disconnects.
 pub async fn run(url: &str, seed: u64, listener: &impl Listener) {
     let mut rng = Rng::from_seed(seed);
     let mut failed = 0;
@@ -95,7 +94,7 @@ async fn attempt(url: &str, listener: &impl Listener) -> Lost {
             }
             Err(ApplyError::Format { found }) => return Lost::Outdated(found),
             Err(error @ (ApplyError::Gap { .. } | ApplyError::NoSnapshot)) => {
-                leptos::logging::warn!("{error}; asking for a new snapshot");
+                leptos::logging::warn!("{error}; requesting a new snapshot");
                 break;
             }
         }
@@ -103,7 +102,7 @@ async fn attempt(url: &str, listener: &impl Listener) -> Lost {
     if connected { Lost::AfterFrames } else { Lost::BeforeFrames }
 }
 
-/// The stream's address, from `place` on.
+/// Returns the URL that resumes the stream from `place`.
 fn address(url: &str, place: Option<Place>) -> String {
     let place = place.map(|place| format!("&began_ms={}&after={}", place.began_ms, place.seq)).unwrap_or_default();
     format!("{url}?compressed=true{place}")
@@ -111,7 +110,8 @@ fn address(url: &str, place: Option<Place>) -> String {
 
 #[wasm_bindgen]
 extern "C" {
-    /// In all browsers since 2023, as what the style sheet needs; web-sys counts it as unstable.
+    /// Bound here because web-sys marks it unstable. All browsers since 2023, which the style sheet requires, support
+    /// it.
     type DecompressionStream;
     #[wasm_bindgen(constructor, catch)]
     fn new(format: &str) -> Result<DecompressionStream, JsValue>;
@@ -125,8 +125,7 @@ async fn decompressed(bytes: &[u8]) -> Result<String, JsValue> {
     Ok(text.as_string().unwrap_or_default())
 }
 
-/// The next message; `None` at the connection's end, and when the server, which says something all the time, says nothing:
-/// it hangs, or the way to it is gone.
+/// Returns the next message, or `None` if the connection closes or heartbeats stop.
 async fn next(socket: &mut WebSocket) -> Option<Result<Message, WebSocketError>> {
     let silence = TimeoutFuture::new(u32::try_from(SILENCE.as_millis()).unwrap_or(u32::MAX));
     match select(socket.next(), silence).await {
@@ -135,13 +134,13 @@ async fn next(socket: &mut WebSocket) -> Option<Result<Message, WebSocketError>>
     }
 }
 
-/// A frame of another version may have another shape altogether; its version number stays where it is.
+/// Classifies a frame that failed to parse by reading only its `format` field, which is stable across versions.
 fn unreadable(text: &str, error: &serde_json::Error, connected: bool) -> Lost {
     #[derive(Deserialize)]
     struct Head {
         format: u32,
     }
-    leptos::logging::warn!("a frame can't be read: {error}");
+    leptos::logging::warn!("failed to parse a stream frame: {error}");
     match json::read::<Head>(text) {
         Ok(head) if head.format != shared::wire::stream::VERSION => Lost::Outdated(head.format),
         Ok(_) | Err(_) if connected => Lost::AfterFrames,
@@ -149,7 +148,7 @@ fn unreadable(text: &str, error: &serde_json::Error, connected: bool) -> Lost {
     }
 }
 
-/// Waits, counting down in whole seconds, until `delay` is over or somebody is in a hurry.
+/// Counts down until `delay` has elapsed or an immediate retry is requested.
 async fn wait(delay: Duration, listener: &impl Listener) {
     let ticks = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).div_ceil(TICK_MS);
     for left in (1..=ticks).rev() {

@@ -1,11 +1,10 @@
-//! Tasks of the page. One copy of the code for all of them, for the page is to be small.
+//! Spawns boxed futures, so that the executor code is compiled only once.
 
 use std::pin::Pin;
 
-/// What a task does.
 pub type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Runs `task` beside all else.
+/// Runs `task` in the background on the browser's event loop.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {
     let task: Task = Box::pin(task);
     leptos::task::spawn_local(task);

@@ -1,4 +1,4 @@
-//! Who uses the page, as far as this browser remembers.
+//! The current user, persisted in the browser's local storage.
 
 use std::str::FromStr;
 
@@ -6,41 +6,40 @@ use dashboard::format;
 use shared::ids::UserId;
 use web_sys::Storage;
 
-/// Where the browser keeps the user's name.
+/// Local storage key for the user name.
 const USER_KEY: &str = "grapevine.user";
-/// Where the sign-in page notes that it was used: this server believes tokens, and no names.
+/// Local storage key set by the sign-in page. Its presence means that the server requires tokens.
 const SIGNED_IN_KEY: &str = "grapevine.signed-in";
-/// Who uses the page before anybody said so.
 const DEFAULT_USER: &str = "alice";
 
-/// Returns the user that this browser remembers, or the first one; `None` where not even that is a name.
+/// Returns the saved user, or else the default. Returns `None` only if the default name is invalid.
 pub fn remembered() -> Option<UserId> {
     let stored = storage().and_then(|storage| storage.get_item(USER_KEY).ok().flatten());
     stored.and_then(|name| user_named(&name)).or_else(|| DEFAULT_USER.parse().ok())
 }
 
-/// Has this browser remember a user.
+/// Saves the user in local storage.
 pub fn remember(user: &UserId) {
     if let Some(storage) = storage()
         && let Err(error) = storage.set_item(USER_KEY, user.as_str())
     {
-        leptos::logging::warn!("the user's name can't be remembered: {error:?}");
+        leptos::logging::warn!("failed to save the user name: {error:?}");
     }
 }
 
-/// How a command line says that it is `user` who asks.
+/// Returns the curl options that authenticate as `user`.
 pub fn curl_who(user: &UserId) -> String {
     let name = format::quoted(&format!("X-User-Id: {user}"));
     let token = if is_signed_in() { "-H \"Authorization: Bearer $GRAPEVINE_TOKEN\" " } else { "" };
     format!("{token}-H {name}")
 }
 
-/// Whether somebody has signed in with this browser: the server believes tokens, and no names.
+/// Whether this browser has signed in with a token.
 pub fn is_signed_in() -> bool {
     storage().and_then(|storage| storage.get_item(SIGNED_IN_KEY).ok().flatten()).is_some()
 }
 
-/// The user called `text`; `None` where that is no name or can't stand in a header.
+/// Parses a user name. Returns `None` if it is invalid or cannot be sent in an HTTP header.
 pub fn user_named(text: &str) -> Option<UserId> {
     let text = text.trim();
     UserId::from_str(text).ok().filter(|_| text.is_ascii())

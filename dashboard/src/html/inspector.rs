@@ -32,23 +32,23 @@ pub fn part(model: &Model, number: usize) -> String {
     let (parts, outbox) = (picture::parts(model, None), model.outbox().unwrap_or_default());
     let Some((part, overview)) = parts.get(number).zip(model.overview()) else { return String::new() };
     let is_away = |state: &Option<PartState>| match state {
-        Some(PartState::Down { reason }) => format!(" It is away: {}", escaped(reason)),
+        Some(PartState::Down { reason }) => format!(" Unavailable: {}", escaped(reason)),
         _ => String::new(),
     };
     let ledger = overview.ledger;
     let words = match number {
         0 => format!(
-            "Takes files, and answers once they are on its disk. {} since the start.",
+            "Accepts uploads and responds once they are on disk. {} since startup.",
             format::counted(ledger.acknowledged, "change")
         ),
         1 => format!(
-            "Keeps what changed on the disk until the broker has taken it. {} now; {} set aside.",
+            "Keeps changes on disk until the broker confirms them. {} pending; {} dead-lettered.",
             format::counted(outbox.waiting, "change"),
             format::grouped(outbox.set_aside)
         ),
-        2 => format!("Hands changes on, from the outbox to the bridge.{}", is_away(&overview.broker)),
+        2 => format!("Carries changes from the outbox to the bridge.{}", is_away(&overview.broker)),
         _ => format!(
-            "Gives changes to a peer, and hears when that has them on its disk. {} since the start.{}",
+            "Forwards changes to an entry peer and waits until it has stored them. {} since startup.{}",
             format::counted(ledger.delivered, "change"),
             is_away(&overview.bridge)
         ),
@@ -63,13 +63,13 @@ pub fn files(model: &Model, peer: &PeerId, name: &dyn Fn(&FileId) -> String) -> 
         let held = view.holders.get(peer)?;
         let is_deleted = view.change == Some(ChangeKind::Deleted);
         let has = match view.copies.get(peer).map(|copy| &copy.state) {
-            _ if held.version < view.version && is_deleted => "hasn't heard that it was deleted".to_owned(),
-            _ if held.version < view.version => format!("hasn't heard of v{}", view.version),
-            _ if is_deleted => "knows that it was deleted".to_owned(),
-            Some(CopyState::Whole) => "has it".to_owned(),
-            Some(CopyState::Coming { held_bytes, .. }) => format!("has {} so far", format::bytes(*held_bytes)),
-            Some(CopyState::Waits { reason }) => format!("waits: {reason}"),
-            None => "knows of it".to_owned(),
+            _ if held.version < view.version && is_deleted => "deletion not received".to_owned(),
+            _ if held.version < view.version => format!("v{} not received", view.version),
+            _ if is_deleted => "deleted".to_owned(),
+            Some(CopyState::Whole) => "complete".to_owned(),
+            Some(CopyState::Coming { held_bytes, .. }) => format!("{} downloaded", format::bytes(*held_bytes)),
+            Some(CopyState::Waits { reason }) => format!("waiting: {reason}"),
+            None => "metadata only".to_owned(),
         };
         let (address, name, has) =
             (escaped(&format!("{}/{file}", Place::Files.address())), escaped(&name(file)), escaped(&has));
@@ -127,12 +127,12 @@ mod tests {
         model.apply(StreamFrame::snapshot(overview), true).unwrap();
         let name = |file: &FileId| format!("<{file}>");
         let item = |id, rest| format!("<li><a href=\"#files/{id}\">&lt;{id}></a> {rest}</li>");
-        let told = format!("{}{}", item(2, "v3: knows of it"), item(1, "v1: has it"));
+        let told = format!("{}{}", item(2, "v3: metadata only"), item(1, "v1: complete"));
         assert_eq!(files(&model, &peer, &name), told);
         let (file, version, change) = ("1".parse().unwrap(), Version(2), ChangeKind::Updated);
         let event = Event::FileStored { file, version, change, size_bytes: 1, audience: Audience::default() };
         model.apply(StreamFrame::Batch { entries: vec![Entry { seq: 1, at_ms: 1, event }] }, true).unwrap();
-        assert!(files(&model, &peer, &name).contains("</a> v1: hasn't heard of v2</li>"));
+        assert!(files(&model, &peer, &name).contains("</a> v1: v2 not received</li>"));
         assert_eq!(files(&model, &PeerId([2; 32]), &name), "");
     }
 
@@ -144,7 +144,7 @@ mod tests {
         let overview = Overview { broker, ..Overview::new(10, false) };
         model.apply(StreamFrame::snapshot(overview), true).unwrap();
         assert!(part(&model, 1).starts_with("<h2>outbox</h2><p>Keeps"), "{}", part(&model, 1));
-        assert!(part(&model, 2).ends_with("It is away: no &lt;route></p>"), "{}", part(&model, 2));
+        assert!(part(&model, 2).ends_with("Unavailable: no &lt;route></p>"), "{}", part(&model, 2));
         assert_eq!(part(&model, 3), "", "the bridge is elsewhere");
     }
 }

@@ -72,7 +72,7 @@ pub fn deadlocks(results: &[DeadlockOut]) -> String {
         let step = |step: &String| format!("<li>{}</li>", escaped(step));
         let steps = result.steps.iter().map(step).collect::<Vec<_>>().concat();
         let end = match &result.cycle {
-            Some(cycle) => format!("<p class=\"error\">A cycle: {}</p>", escaped(cycle)),
+            Some(cycle) => format!("<p class=\"error\">Deadlock: {}</p>", escaped(cycle)),
             None => "<p>No deadlock</p>".to_owned(),
         };
         format!("<div><h3>In {}</h3><ol>{steps}</ol>{end}</div>", escaped(&result.order))
@@ -90,7 +90,7 @@ pub fn interleavings(taken: &[usize]) -> String {
             format!("<td data-done=\"{is_done}\">{step}</td>")
         };
         let cells: String = steps.iter().enumerate().map(cell).collect();
-        let end = if number == 2 { "2" } else { "1: one is lost" };
+        let end = if number == 2 { "2" } else { "1 (lost update)" };
         format!("<tr data-possible=\"{may_be}\" data-lost=\"{}\">{cells}<td>{end}</td></tr>", number < 2)
     };
     ORDERS.into_iter().map(row).collect()

@@ -28,7 +28,7 @@ pub fn steps(way: &Way, lane: &str) -> String {
         .unwrap_or_default();
     };
     let is_everywhere = way.held.is_some() && way.is_whole();
-    let steps = [("Stored", way.stored), ("Broker", way.published), ("Entry peer's disk", way.entered)];
+    let steps = [("Stored", way.stored), ("Broker", way.published), ("Entry peer", way.entered)];
     for (name, step) in steps.into_iter().filter(|_| !is_everywhere) {
         let time = match step {
             Step::Done { after_ms: Some(ms) } => format!(" +{}", format::millis(ms)),
@@ -37,14 +37,14 @@ pub fn steps(way: &Way, lane: &str) -> String {
         item(mark(step), format!("{name}{time}"), "");
     }
     let reached = match way.spread() {
-        Step::Done { .. } if !way.is_whole() => Mark { state: "part", glyph: "◐", said: "not all" },
+        Step::Done { .. } if !way.is_whole() => Mark { state: "part", glyph: "◐", said: "partial" },
         step => mark(step),
     };
     item(reached, way.result(), "result");
     item(mark(way.bytes_step()), way.bytes(), "bytes");
     let since = way.since().map(|words| format!("<li>{words}</li>")).unwrap_or_default();
     format!(
-        "<ul class=\"way\" aria-label=\"The way of this upload, with the times since it was stored\">{html}{since}</ul>\
+        "<ul class=\"way\" aria-label=\"Propagation steps, timed from when the upload was stored\">{html}{since}</ul>\
          <div class=\"lane low\" aria-hidden=\"true\">{lane}</div>"
     )
 }
@@ -52,8 +52,8 @@ pub fn steps(way: &Way, lane: &str) -> String {
 fn mark(step: Step) -> Mark {
     match step {
         Step::Done { .. } => Mark { state: "done", glyph: "✓", said: "done" },
-        Step::NotYet => Mark { state: "open", glyph: "○", said: "not yet" },
-        Step::Unknown => Mark { state: "unknown", glyph: "?", said: "not known" },
+        Step::NotYet => Mark { state: "open", glyph: "○", said: "pending" },
+        Step::Unknown => Mark { state: "unknown", glyph: "?", said: "unknown" },
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
         for words in [
             "</span>Stored<span class=\"hidden\"> (done)",
             "</span>Broker +2 ms<",
-            "?</span>Entry peer's disk<span class=\"hidden\"> (not known)",
+            "?</span>Entry peer<span class=\"hidden\"> (unknown)",
             "\"part\" class=\"result\"",
             "3 of 4 peers, 7 ms after",
         ] {

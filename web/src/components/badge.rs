@@ -1,4 +1,4 @@
-//! The state of the connection, as coloured words.
+//! The connection status badge.
 
 use dashboard::model::connection::Connection;
 use leptos::prelude::{
@@ -8,12 +8,9 @@ use leptos::prelude::{
 
 use crate::components::changing::text;
 
-/// The state of the event stream, read out when it changes.
+/// Shows the event stream's connection state. Screen readers announce changes.
 #[component]
-pub fn ConnectionBadge(
-    /// The state.
-    connection: Signal<Connection>,
-) -> impl IntoView {
+pub fn ConnectionBadge(connection: Signal<Connection>) -> impl IntoView {
     let tone = text(move || match connection.get() {
         Connection::Connected | Connection::Connecting => "idle",
         Connection::Reconnecting | Connection::Waiting { .. } => "wait",

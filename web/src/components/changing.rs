@@ -1,5 +1,7 @@
-//! What changes, and what is done when something does. Leptos makes a copy of its code (10 kB for a list) for each type of
-//! closure that it is given; here closures of all types become one, so that the page has that code once.
+//! Type-erased wrappers for reactive closures.
+//!
+//! Leptos is monomorphised for each closure type (10 kB for a list). Boxing closures reduces compile time and WASM
+//! size.
 
 use std::sync::Arc;
 
@@ -10,60 +12,56 @@ use leptos::prelude::{AnyView, Effect, For, IntoAny, Memo, With, view};
 
 use crate::session::Session;
 
-/// Words that change.
+/// A reactive string.
 pub type Text = Box<dyn Fn() -> String + Send>;
-/// What is so or not.
+/// A reactive boolean.
 pub type Flag = Box<dyn Fn() -> bool + Send>;
-/// What is there or not, or not always the same.
+/// A reactive, optional view.
 pub type Part = Box<dyn Fn() -> Option<AnyView> + Send>;
 
-/// Returns words that change.
 pub fn text<W: Into<String>>(words: impl Fn() -> W + Send + 'static) -> Text {
     Box::new(move || words().into())
 }
 
-/// Returns what is so or not.
 pub fn flag(is_so: impl Fn() -> bool + Send + 'static) -> Flag {
     Box::new(is_so)
 }
 
-/// Returns what is there or not, or not always the same.
 pub fn part<V: IntoAny>(view: impl Fn() -> Option<V> + Send + 'static) -> Part {
     Box::new(move || view().map(IntoAny::into_any))
 }
 
-/// What is done at a click.
+/// A mouse event handler.
 pub type Click = Box<dyn FnMut(MouseEvent)>;
 
-/// Returns what is done at a click.
 pub fn click(done: impl FnMut(MouseEvent) + 'static) -> Click {
     Box::new(done)
 }
 
-/// Returns what follows from other values; it is told on only when it has changed.
+/// Creates a derived value that notifies subscribers only when it changes.
 pub fn memo<T: PartialEq + Send + Sync + 'static>(of: impl Fn() -> T + Send + Sync + 'static) -> Memo<T> {
     let of: Box<dyn Fn() -> T + Send + Sync> = Box::new(of);
     Memo::new(move |_| of())
 }
 
-/// Returns what changes with whatever comes as long as `place` is shown: what nobody sees needn't be made anew.
+/// Returns a counter of stream frames that stays at 0 while the given view is hidden, so hidden views do not redraw.
 pub fn news_at(session: Session, place: Place) -> Memo<u64> {
     memo(move || if session.view().place == place { session.model.with(Model::frames) } else { 0 })
 }
 
-/// Does something now, and again when what it read has changed.
+/// Runs a closure once, and again whenever a signal it read changes.
 pub fn effect(done: impl FnMut() + 'static) {
     let mut done: Box<dyn FnMut()> = Box::new(done);
     Effect::new(move |_| done());
 }
 
-/// One row of a list, and how to make it.
+/// A list row's key and view constructor.
 struct Row {
     key: String,
     make: Box<dyn FnOnce() -> AnyView + Send>,
 }
 
-/// Returns a list. A row stays as long as an item with its key is there; for a new key, `row` makes one.
+/// Renders a keyed list. `row` is called once per new key, and its DOM nodes are kept while the key is present.
 pub fn rows<T: Send + 'static, V: IntoAny>(
     items: impl Fn() -> Vec<T> + Send + 'static,
     key: fn(&T) -> String,

@@ -1,4 +1,4 @@
-//! A list to choose from.
+//! A drop-down filter.
 
 use leptos::callback::{Callable, Callback};
 use leptos::prelude::{
@@ -8,21 +8,21 @@ use leptos::prelude::{
 
 use crate::components::changing::{Text, part};
 
-/// One of several, or all.
+/// A drop-down that selects one option or "all".
 #[component]
 pub fn Choice(
-    /// What they are.
+    /// The accessible label.
     what: &'static str,
-    /// What all of them are called.
+    /// The label of the "all" option.
     all: Text,
-    /// The one that is chosen, or nothing.
+    /// The selected value; empty for "all".
     chosen: Signal<String>,
-    /// Another was chosen, or nothing.
+    /// Called with the newly selected value.
     choose: Callback<String>,
-    /// Each with what people call it.
+    /// The options as (value, label) pairs.
     options: Memo<Vec<(String, String)>>,
 ) -> impl IntoView {
-    // Each says whether it is chosen: they come and go, and the browser would keep the place and not the value.
+    // Set `selected` on each option: when options change, the browser keeps the index rather than the value.
     let option = move |(value, words): (String, String)| {
         let is_chosen = value.clone();
         view! { <option value=value prop:selected=move || chosen.get() == is_chosen>{words}</option> }

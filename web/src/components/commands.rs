@@ -1,4 +1,4 @@
-//! The same action as a line for the terminal.
+//! Copyable shell commands equivalent to dashboard actions.
 
 use leptos::html::Code;
 use leptos::prelude::{
@@ -13,21 +13,18 @@ use web_sys::{Element, HtmlDocument, Window};
 use crate::components::changing::{click, text};
 use crate::tasks;
 
-/// What became of a line.
+/// The state of a copy button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Copied {
     NotYet,
     Done,
-    /// The browser copies nothing for this page; the line is selected, so that the user can.
+    /// The browser denied clipboard access, so the command was selected for manual copying.
     Selected,
 }
 
-/// Lines to copy.
+/// A list of shell commands, each with a copy button.
 #[component]
-pub fn Commands(
-    /// The lines.
-    lines: Signal<Vec<String>>,
-) -> impl IntoView {
+pub fn Commands(lines: Signal<Vec<String>>) -> impl IntoView {
     let line = |command: String| {
         let (copied, code) = (RwSignal::new(Copied::NotYet), NodeRef::<Code>::new());
         let line_text = command.clone();
@@ -35,7 +32,7 @@ pub fn Commands(
             let (line, shown) = (line_text.clone(), code.get_untracked());
             tasks::spawn(async move {
                 let result = copy(&line, shown.as_ref().map(AsRef::as_ref)).await;
-                // The line may be gone by now.
+                // The component may have been unmounted by now.
                 copied.try_set(result);
             });
         };
@@ -54,12 +51,9 @@ pub fn Commands(
     view! { <ul class="commands">{move || lines.get().into_iter().map(line).collect::<Vec<_>>()}</ul> }.into_any()
 }
 
-/// Lines to copy, folded away.
+/// A collapsed list of curl commands.
 #[component]
-pub fn Curl(
-    /// The lines.
-    lines: Signal<Vec<String>>,
-) -> impl IntoView {
+pub fn Curl(lines: Signal<Vec<String>>) -> impl IntoView {
     view! {
         <details class="curl">
             <summary>"curl"</summary>
@@ -68,8 +62,8 @@ pub fn Curl(
     }
 }
 
-/// Copies `text`. Browsers give the clipboard only to pages from https or this machine, and may refuse it to these: then
-/// the older way is tried with what `shown` shows, which stays selected.
+/// Copies `text` to the clipboard. The Clipboard API needs a secure context and may be denied, so this falls back to
+/// selecting `shown` and calling `execCommand`.
 async fn copy(text: &str, shown: Option<&Element>) -> Copied {
     let Some(window) = web_sys::window() else { return Copied::NotYet };
     if has_clipboard(&window) && JsFuture::from(window.navigator().clipboard().write_text(text)).await.is_ok() {

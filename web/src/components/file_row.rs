@@ -1,4 +1,4 @@
-//! One file of the list: what it is, how many peers have it, and what can be done with it, there and on its own page.
+//! A row of the file list, and the file actions it shares with the file detail view.
 
 use dashboard::format;
 use dashboard::place::Place;
@@ -20,22 +20,20 @@ use crate::components::focus;
 use crate::components::upload::collect;
 use crate::user::curl_who;
 
-/// What can be done with a file.
+/// Callbacks for the actions on a file.
 #[derive(Debug, Clone, Copy)]
 pub struct FileActions {
-    /// Save it.
     pub download: Callback<FileOut>,
-    /// Put another content in its place.
+    /// Uploads a new version.
     pub replace: UnsyncCallback<(FileOut, File)>,
-    /// Let the user of that name see it.
+    /// Shares the file with the named user.
     pub share: Callback<(FileOut, String)>,
-    /// Delete it.
     pub delete: Callback<FileOut>,
-    /// Whether nothing can be asked of the server now.
+    /// Whether actions are disabled because the server is unreachable.
     pub off: Signal<bool>,
 }
 
-/// What is unfolded below a row.
+/// The panel expanded below a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Panel {
     Share,
@@ -43,7 +41,7 @@ enum Panel {
     Curl,
 }
 
-/// The buttons that unfold a panel: they get the focus back when it is folded, or the one that opens the menu which they are in.
+/// The buttons that regain focus when a panel closes: its toggle, or the button of the menu containing the toggle.
 #[derive(Debug, Clone, Copy)]
 struct Toggles {
     share: NodeRef<Button>,
@@ -51,18 +49,16 @@ struct Toggles {
     menu: NodeRef<Button>,
 }
 
-/// Two table rows: the file, and below it what is being done with it.
+/// A table row for a file, followed by a row for its expanded panel, if any.
 #[component]
 pub fn FileRow(
-    /// The file.
     file: Signal<FileOut>,
-    /// Who looks at it.
+    /// The current user.
     user: Signal<UserId>,
-    /// Where it is, as HTML.
+    /// The file's replication status.
     spread: Text,
-    /// The API's address, for curl lines.
+    /// The API's base URL, for curl commands.
     api: String,
-    /// What can be done with it.
     actions: FileActions,
 ) -> impl IntoView {
     let id = file.get().id;
@@ -73,7 +69,7 @@ pub fn FileRow(
     view! {
         <tr data-testid="file-row" data-file-id=id.clone()>
             <td class="wide">
-                <a class="name" href=way title="Its versions, who has it, and who may see it">{text(move || file.get().filename)}</a>
+                <a class="name" href=way title="Show versions, replicas and shares">{text(move || file.get().filename)}</a>
                 <small class="muted">{text(move || owner_words(&file.get(), mine.get()))}</small>
             </td>
             <td>{text(move || format!("v{}", file.get().version))}</td>
@@ -85,11 +81,11 @@ pub fn FileRow(
     }
 }
 
-/// A button that opens a menu with these. The browser closes it when somebody points elsewhere, and gives the focus back.
+/// Renders a popover menu and its button. The browser closes it on an outside click and restores focus.
 fn menu(file: Signal<FileOut>, id: String, opener: NodeRef<Button>, buttons: impl IntoView) -> impl IntoView {
     let list = NodeRef::<Div>::new();
     let close = move |_| {
-        // One that is closed already is fine.
+        // Ignore the error if the popover is already closed.
         drop(list.get_untracked().map(|list| list.hide_popover()));
     };
     view! {
@@ -109,7 +105,7 @@ fn menu(file: Signal<FileOut>, id: String, opener: NodeRef<Button>, buttons: imp
     }
 }
 
-/// Returns the buttons for what can be done with a file, and what they unfold. `menu` opens the menu that they are in, if they are in one.
+/// Returns a file's action buttons and the panel they expand. `menu` is the button of the enclosing menu, if any.
 pub fn deeds(
     file: Signal<FileOut>,
     user: Signal<UserId>,
@@ -118,7 +114,7 @@ pub fn deeds(
     menu: NodeRef<Button>,
 ) -> (impl IntoView, impl Fn() -> Option<AnyView> + 'static) {
     let panel = RwSignal::new(None);
-    // Kept until it changes: else each change of the file would put new buttons in the place of those that have the focus.
+    // Memoised so that changes to the file do not recreate a focused button.
     let mine = memo(move || file.get().owner_id == user.get().as_str());
     let toggles = Toggles { share: NodeRef::new(), delete: NodeRef::new(), menu };
     let unfolded = move || match panel.get()? {
@@ -137,7 +133,7 @@ pub fn deeds(
     (view! { <Buttons file=file mine=mine panel=panel toggles=toggles actions=actions /> }, unfolded)
 }
 
-/// Folds what is unfolded; the focus goes to the button that did that.
+/// Closes the panel and returns focus to the button that opened it.
 fn fold(panel: RwSignal<Option<Panel>>, toggles: Toggles, toggle: NodeRef<Button>) {
     panel.set(None);
     focus::when_lost(move || {
@@ -146,7 +142,7 @@ fn fold(panel: RwSignal<Option<Panel>>, toggles: Toggles, toggle: NodeRef<Button
     });
 }
 
-/// Returns what `find` finds, and after that has gone what it found last: a row outlives its file by a moment when it is deleted.
+/// Returns a signal of the last file that `find` returned, because a row briefly outlives a deleted file.
 pub fn kept(find: impl Fn() -> Option<FileOut> + Send + Sync + 'static) -> Option<Signal<FileOut>> {
     let first = untrack(&find)?;
     let latest = move |before: Option<&FileOut>| find().or_else(|| before.cloned()).unwrap_or_else(|| first.clone());
@@ -177,7 +173,7 @@ fn Buttons(
     }
 }
 
-/// What only the owner can do.
+/// Renders the owner-only actions.
 fn own_buttons(
     file: Signal<FileOut>,
     panel: RwSignal<Option<Panel>>,
@@ -185,7 +181,7 @@ fn own_buttons(
     actions: FileActions,
 ) -> impl IntoView {
     let input = NodeRef::<Input>::new();
-    // As it was when somebody decided that.
+    // Capture the version at the time of the click, so that a newer one causes a conflict.
     let meant = StoredValue::new(None);
     let chosen = move |_| {
         let Some(input) = input.get_untracked() else { return };
@@ -290,7 +286,7 @@ fn delete_panel(
     toggles: Toggles,
     actions: FileActions,
 ) -> impl IntoView {
-    // As it was when somebody was asked: a newer version is another question.
+    // The confirmation applies only to the version that was current when the panel opened.
     let meant = StoredValue::new(file.get_untracked());
     let keep = NodeRef::<Button>::new();
     keep.on_load(|keep| focus::focus(&keep));
@@ -319,7 +315,7 @@ fn delete_panel(
 fn owner_words(file: &FileOut, mine: bool) -> String {
     match file.owner_id.as_str() {
         _ if mine => "yours".to_owned(),
-        // It was never uploaded, only told to peers.
+        // The file was published directly to peers and has no owner.
         "" => String::new(),
         owner => format!("{owner}'s"),
     }
@@ -332,7 +328,7 @@ fn curl_lines(api: &str, user: &UserId, file: &FileOut, mine: bool) -> Vec<Strin
     let mut lines = vec![
         format!("curl {who} -o {name} {api}/files/{id}"),
         format!("curl {who} -o {name} {api}/peers/PEER/files/{id}"),
-        format!("curl {who} {api}/files/{id}/way"),
+        format!("curl {who} {api}/files/{id}/trace"),
     ];
     if mine {
         let edition = format!("-H 'If-Match: \"{version}\"'");

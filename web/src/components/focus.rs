@@ -1,15 +1,15 @@
-//! Where the keyboard goes when the element that had it is gone: to its successor, not to the page's beginning.
+//! Keyboard focus management, mainly for when the focused element is removed.
 
 use leptos::leptos_dom::helpers::request_animation_frame;
 use wasm_bindgen::JsCast;
 use web_sys::{Document, Element, FocusOptions, HtmlElement, ScrollIntoViewOptions, ScrollLogicalPosition};
 
-/// What can have the focus without being told so.
+/// Selector for focusable elements.
 const FOCUSABLE: &str = "button, input, select, summary, a[href], [tabindex]";
 
-/// Once the page has changed: if the focus was lost by that, `successor` gets it.
+/// Focuses `successor` if the pending DOM update removes the focused element.
 pub fn when_lost(successor: impl FnOnce() -> Option<Element> + 'static) {
-    // Changes are shown by effects, which have run by the time of the next frame but one.
+    // Effects update the DOM, and they have run after two animation frames.
     request_animation_frame(move || {
         request_animation_frame(move || {
             if is_lost() {
@@ -19,27 +19,27 @@ pub fn when_lost(successor: impl FnOnce() -> Option<Element> + 'static) {
     });
 }
 
-/// The element of this id.
+/// Returns the element with this ID.
 pub fn named(id: &str) -> Option<Element> {
     document()?.get_element_by_id(id)
 }
 
-/// The first thing in `element` that can have the focus.
+/// Returns the first focusable descendant of `element`.
 pub fn first_in(element: &Element) -> Option<Element> {
     element.query_selector(FOCUSABLE).ok().flatten()
 }
 
-/// Gives `element` the focus, and shows it.
+/// Focuses `element` and scrolls it into view.
 pub fn focus(element: &Element) {
     give(element, false);
 }
 
-/// Gives `element` the focus, while what is seen stays where it is: somebody points there.
+/// Focuses `element` without scrolling, so that nothing moves under the pointer.
 pub fn focus_unseen(element: &Element) {
     give(element, true);
 }
 
-/// Once the page has changed: scrolls as far as it takes to see the element of this id.
+/// Scrolls the element with this ID into view on the next animation frame.
 pub fn show_soon(id: String) {
     request_animation_frame(move || {
         let options = ScrollIntoViewOptions::new();
@@ -56,7 +56,7 @@ fn give(element: &Element, stays: bool) {
     if let Some(element) = element.dyn_ref::<HtmlElement>()
         && let Err(error) = element.focus_with_options(&options)
     {
-        leptos::logging::warn!("the focus can't be set: {error:?}");
+        leptos::logging::warn!("failed to set focus: {error:?}");
     }
 }
 

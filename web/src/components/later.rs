@@ -1,4 +1,4 @@
-//! A part of the page whose code the browser fetches when it is first shown.
+//! Lazy loading of components that live in separate WASM modules.
 
 use std::pin::Pin;
 
@@ -12,9 +12,9 @@ use crate::components::changing::{Flag, click, effect, part};
 use crate::session::Session;
 use crate::tasks;
 
-/// What makes the part, once its code is there.
+/// Builds a component once its code has loaded.
 pub type Make = fn(Session) -> AnyView;
-/// Fetches it: a function marked with `wasm_split`, whose name is that of the module.
+/// Loads a component's code. This is a `wasm_split` function named after its WASM module.
 pub type Fetch = fn() -> Pin<Box<dyn Future<Output = Result<Make, SplitLoaderError>>>>;
 
 #[derive(Debug, Clone, Copy)]
@@ -25,16 +25,9 @@ enum Code {
     Failed,
 }
 
-/// The part, or that it is coming or couldn't be fetched.
+/// Loads a component when it first becomes visible, showing a placeholder or a load error until then.
 #[component]
-pub fn Later(
-    /// The page's shared state.
-    session: Session,
-    /// Whether it is to be seen now.
-    is_shown: Flag,
-    /// How its code is fetched.
-    fetch: Fetch,
-) -> impl IntoView {
+pub fn Later(session: Session, is_shown: Flag, fetch: Fetch) -> impl IntoView {
     let code = RwSignal::new(Code::NotAskedFor);
     let ask = move || {
         code.set(Code::Coming);
@@ -50,10 +43,10 @@ pub fn Later(
     part(move || {
         Some(match code.get() {
             Code::Here(make) => make(session),
-            Code::NotAskedFor | Code::Coming => view! { <p class="muted" role="status">"Fetching…"</p> }.into_any(),
+            Code::NotAskedFor | Code::Coming => view! { <p class="muted" role="status">"Loading…"</p> }.into_any(),
             Code::Failed => view! {
                 <p role="alert" data-testid="not-fetched">
-                    "This couldn't be fetched. If the server was updated, reload the page. "
+                    "Failed to load this view. If the server was upgraded, reload the page. "
                     <button type="button" on:click=click(move |_| ask())>"Try again"</button>
                 </p>
             }

@@ -1,5 +1,5 @@
-//! The overlay as a picture: peers, their links, and the messages that travelled. It draws while something moves and
-//! rests otherwise; all it shows came with the event stream.
+//! The topology graph: peers, links and messages from the event stream, drawn on a canvas. Animation frames are
+//! requested only while something moves.
 
 pub mod paint;
 pub mod palette;
@@ -30,57 +30,57 @@ use crate::components::changing::{click, effect, memo, text};
 use crate::components::peer_graph::palette::Palette;
 use crate::components::peer_graph::pointing::{draw_lasso, peer_at, point_at, walk};
 
-/// A canvas, and what draws on it.
+/// A canvas and its drawing context.
 #[derive(Debug)]
 struct Layer {
     canvas: HtmlCanvasElement,
     context: CanvasRenderingContext2d,
 }
 
-/// What is drawn. Drawing thousands of links takes longer than a frame: messages move on a layer of their own.
+/// The graph's rendering state. Messages have their own layer because drawing thousands of links takes longer than a
+/// frame.
 #[derive(Debug)]
 struct Picture {
     ground: Layer,
     messages: Layer,
     palette: Option<Palette>,
-    /// Whether the ground is as it should be.
+    /// Whether the background layer is up to date.
     is_painted: bool,
-    /// Whether the user wants no motion.
+    /// Whether the user prefers reduced motion.
     still: bool,
-    /// As it was when it was fitted last: to ask for it has the browser lay out the whole page.
+    /// The canvas size, cached because reading it forces a page layout.
     size: Size,
     scene: Scene,
     topology: Topology,
     chosen: BTreeSet<PeerId>,
     pointed: Pointed,
-    /// The line that somebody is drawing around peers.
+    /// The points of the lasso selection in progress.
     lasso: Vec<Point>,
     requested: Option<AnimationFrameRequestHandle>,
 }
 
-/// Peers that somebody pointed at.
+/// The selected peers.
 pub type Chosen = RwSignal<BTreeSet<PeerId>>;
 
 type Slot = StoredValue<Option<Picture>, LocalStorage>;
 
-/// The picture. `data-peers` and `data-links` say what is drawn.
+/// The topology graph. Its `data-peers` and `data-links` attributes count the peers and links drawn.
 #[component]
 pub fn PeerGraph(
-    /// What is known of the peers.
     model: RwSignal<Model>,
-    /// Whose way is shown, if one's is.
+    /// The file whose propagation trace is shown, if any.
     ripple: Signal<Option<Ripple>>,
-    /// Whether all of it may be out of date: then it has no colour.
+    /// Whether the data may be out of date, in which case the graph is grey.
     stale: Signal<bool>,
-    /// The peers that somebody pointed at.
+    /// The selected peers.
     chosen: Chosen,
-    /// And whether it wasn't they.
+    /// Whether the selection is of peers, a link or a server component.
     pointed: RwSignal<Pointed>,
 ) -> impl IntoView {
     let (canvas, upper) = (NodeRef::<Canvas>::new(), NodeRef::<Canvas>::new());
     let slot: Slot = StoredValue::new_local(None);
     let drawn = RwSignal::new((0, 0));
-    // The way of a file changes with every entry; who is linked with whom, and what is said of the server's parts, rarely.
+    // A trace changes with every event, whereas links and server components rarely change.
     let changes = memo(move || {
         let is_way = ripple.with(Option::is_some);
         model.with(|model| {
@@ -122,7 +122,7 @@ pub fn PeerGraph(
         repaint(slot, drawn);
     });
     let point = click(move |event| point_at(slot, chosen, pointed, &event));
-    // The browser shows a title as soon as the pointer rests.
+    // Setting the canvas title gives the hovered peer a native tooltip.
     let hover = click(move |event| {
         if draw_lasso(slot, &event) {
             repaint(slot, drawn);
@@ -153,7 +153,7 @@ pub fn PeerGraph(
 }
 
 impl Picture {
-    /// Takes over what changed; whether there is something to draw.
+    /// Applies a topology and starts animating `hops`. Returns whether a redraw is needed.
     fn note(&mut self, topology: &Topology, hops: impl IntoIterator<Item = Hop>) -> bool {
         let changed = self.topology != *topology;
         if changed {
@@ -174,7 +174,7 @@ impl Picture {
         self.is_painted = false;
     }
 
-    /// Draws one frame; whether another is due.
+    /// Draws one frame and returns whether another is needed.
     fn draw(&mut self) -> bool {
         let now_ms = now_ms();
         let glides = self.scene.glides();
@@ -195,7 +195,7 @@ impl Picture {
         moves
     }
 
-    /// Gives the canvas as many pixels as it has on the screen, at most two for each CSS pixel.
+    /// Resizes the canvases to the screen's resolution, capped at two device pixels per CSS pixel.
     fn fit(&mut self) {
         let ratio = web_sys::window().map_or(1.0, |window| window.device_pixel_ratio()).clamp(1.0, 2.0);
         let shown = &self.ground.canvas;
@@ -205,7 +205,7 @@ impl Picture {
             canvas.set_width(whole(size.width * ratio));
             canvas.set_height(whole(size.height * ratio));
             if let Err(error) = context.set_transform(ratio, 0.0, 0.0, ratio, 0.0, 0.0) {
-                leptos::logging::warn!("the picture can't be scaled: {error:?}");
+                leptos::logging::warn!("failed to scale the canvas: {error:?}");
             }
         }
         self.arrange();
@@ -235,13 +235,13 @@ fn open(ground: HtmlCanvasElement, messages: HtmlCanvasElement) -> Option<Pictur
     Some(picture)
 }
 
-/// Draws all of it anew.
+/// Schedules a redraw of both layers.
 fn repaint(slot: Slot, drawn: RwSignal<(u64, u64)>) {
     slot.try_update_value(|slot| slot.as_mut().map(|picture| picture.is_painted = false));
     request(slot, drawn);
 }
 
-/// Asks for one animation frame, unless one is asked for already; goes on as long as something moves.
+/// Requests an animation frame unless one is pending, and repeats while anything moves.
 fn request(slot: Slot, drawn: RwSignal<(u64, u64)>) {
     let frame = move || {
         let moving = slot.try_update_value(|slot| {
@@ -265,10 +265,10 @@ fn request(slot: Slot, drawn: RwSignal<(u64, u64)>) {
     });
 }
 
-/// Draws anew when the canvas gets another size and when the colours change; until the component goes.
+/// Redraws on resize and on colour scheme changes until the component is unmounted.
 fn redraw_when_the_page_changes(slot: Slot, drawn: RwSignal<(u64, u64)>) {
     let resized = Closure::<dyn FnMut()>::new(move || {
-        // At once: a canvas that gets another size is empty until it is drawn on.
+        // Draw immediately, because resizing clears a canvas.
         slot.try_update_value(|slot| {
             slot.as_mut().map(|picture| {
                 picture.fit();
@@ -297,11 +297,12 @@ fn redraw_when_the_page_changes(slot: Slot, drawn: RwSignal<(u64, u64)>) {
     });
 }
 
-/// What the picture is for those who don't see it.
+/// Returns the graph's label for screen readers.
 fn label(peers: u64, links: u64) -> String {
     let (peers, links) = (format::counted(peers, "peer"), format::counted(links, "link"));
     format!(
-        "Picture of the overlay: {peers}, {links}. The arrow keys choose a peer or a part of the server, with Shift several peers"
+        "Topology graph: {peers}, {links}. Use the arrow keys to select a peer or server component; hold \
+         Shift for several peers"
     )
 }
 
@@ -309,7 +310,7 @@ fn media(query: &str) -> Option<MediaQueryList> {
     web_sys::window()?.match_media(query).ok().flatten()
 }
 
-/// The page's clock, in milliseconds.
+/// Returns the browser's monotonic clock in milliseconds.
 pub fn now_ms() -> f64 {
     web_sys::window().and_then(|window| window.performance()).map_or(0.0, |clock| clock.now())
 }

@@ -1,4 +1,4 @@
-//! One peer of the list: the text form of a node in the picture, with what can be done with it.
+//! A row of the peer table.
 
 use dashboard::html::state_word;
 use leptos::callback::{Callable, Callback};
@@ -17,35 +17,32 @@ use crate::components::focus;
 use crate::components::peer_graph::Chosen;
 use crate::components::peer_graph::pointing::choose;
 
-/// What can be done with a peer.
+/// Callbacks for the actions on a peer.
 #[derive(Debug, Clone, Copy)]
 pub struct PeerActions {
-    /// Let it say goodbye and stop.
+    /// Shuts the peer down gracefully.
     pub leave: Callback<PeerId>,
-    /// Stop it without goodbye.
+    /// Stops the peer without notifying its neighbours.
     pub kill: Callback<PeerId>,
-    /// Start it again.
+    /// Restarts the peer.
     pub rejoin: Callback<PeerId>,
-    /// Whether nothing can be asked of the server now.
+    /// Whether actions are disabled because the server is unreachable.
     pub off: Signal<bool>,
 }
 
-/// Two table rows: the peer, and below it the same actions as curl lines.
+/// A table row for a peer, followed by an expandable row of curl commands.
 #[component]
 pub fn PeerRow(
-    /// The peer.
     peer: PeerId,
-    /// Its state.
     state: Memo<PeerState>,
-    /// What the box says that chooses it.
+    /// The accessible label of the row's checkbox.
     choose_it: String,
-    /// What is known of it, as HTML.
+    /// The peer's name, state and neighbours.
     facts: Text,
-    /// The peers that somebody pointed at.
+    /// The selected peers.
     chosen: Chosen,
-    /// The API's address, for curl lines.
+    /// The API's base URL, for curl commands.
     api: String,
-    /// What can be done with it.
     actions: PeerActions,
 ) -> impl IntoView {
     let unfolded = RwSignal::new(false);
@@ -61,7 +58,7 @@ pub fn PeerRow(
                     prop:checked=move || chosen.with(|chosen| chosen.contains(&peer))
                     on:change=move |_| {
                         chosen.update(|chosen| choose(chosen, Some(peer), true));
-                        // What can be done to it comes up from below, and isn't to cover it.
+                        // Keep the row visible when the action tray opens below it.
                         focus::show_soon(peer.to_string());
                     }
                 />
@@ -75,8 +72,8 @@ pub fn PeerRow(
     }
 }
 
-/// Notes that a button of the row was pressed: when the peer's state changes because of that, other buttons come in the
-/// place of those in `cell`, and the first of them gets the focus.
+/// Returns a flag to set when a button in `cell` is pressed. If the peer's state then changes and the buttons are
+/// replaced, the first new button receives focus.
 fn pressed_in(cell: NodeRef<Td>, state: Memo<PeerState>) -> StoredValue<bool> {
     let pressed = StoredValue::new(false);
     Effect::new(move |before: Option<PeerState>| {
@@ -133,9 +130,9 @@ fn buttons(
                 (button("Leave", "peer-leave", leave), button("Kill", "peer-kill", kill), curl()).into_any()
             }
             PeerState::Left | PeerState::Killed => (button("Rejoin", "peer-rejoin", actions.rejoin), curl()).into_any(),
-            PeerState::Origin => view! { <small class="muted">"a peer too, but not counted"</small> }.into_any(),
+            PeerState::Origin => view! { <small class="muted">"Origin"</small> }.into_any(),
             PeerState::Remote | PeerState::Unknown => {
-                view! { <small class="muted">"not run by this server"</small> }.into_any()
+                view! { <small class="muted">"Not managed by this server"</small> }.into_any()
             }
         })
     })

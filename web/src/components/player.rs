@@ -1,4 +1,4 @@
-//! Plays a film: with each frame of the browser it goes on for as long as its speed says, or as there is time for.
+//! Plays a recording or simulation, advancing it on each animation frame within a time budget.
 
 use std::time::Duration;
 
@@ -13,47 +13,45 @@ use leptos::prelude::{
 use crate::components::changing::effect;
 use crate::components::peer_graph::now_ms;
 
-/// How long the film may take of a frame, in milliseconds: 60 frames a second are 16 apart, and some of it is for drawing.
+/// Playback's time budget per frame. At 60 fps a frame lasts 16 ms, and drawing needs the rest.
 const BUDGET_MS: f64 = 9.0;
-/// The same while a moment is to be reached: until then only the time is drawn.
+/// The time budget per frame while seeking, when only the clock is redrawn.
 const SEEKING_MS: f64 = 50.0;
-/// The most time that one frame stands for, in milliseconds: where the page was out of sight, the film isn't to leap.
+/// Cap on the elapsed time per frame, so that playback does not jump after the tab was hidden.
 const LONGEST_FRAME_MS: f64 = 100.0;
 
-/// What is shown of a film, and how it is played; copies are the same.
+/// Playback state and controls. Copies share state.
 #[derive(Debug, Clone, Copy)]
 pub struct Controls {
-    /// What is known of its peers.
+    /// The network state at the current position.
     pub model: RwSignal<Model>,
-    /// How much of it has been shown.
+    /// The current position.
     pub now: RwSignal<Duration>,
-    /// How long it is.
+    /// The total duration.
     pub end: RwSignal<Duration>,
-    /// Whether it goes on by itself.
+    /// Whether playback is running.
     pub plays: RwSignal<bool>,
-    /// How many thousandths of a second of it are shown in a second.
+    /// Playback speed in thousandths: 1000 is real time.
     pub speed: RwSignal<u32>,
-    /// A moment, past or to come, that is to be reached as soon as can be.
+    /// The position to seek to, if a seek is in progress.
     pub goal: RwSignal<Option<Duration>>,
-    /// Whether it isn't over yet, and somebody watches how it goes on.
+    /// Whether the player is following live events.
     pub is_live: RwSignal<bool>,
-    /// What comes at its end.
     pub at_end: RwSignal<AtEnd>,
 }
 
-/// What comes at the end of a film when somebody plays it there.
+/// The effect of pressing Play at the end of a recording.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AtEnd {
-    /// So much of it once more.
+    /// Rewind by this duration and play again.
     Again(Duration),
-    /// What happens now.
+    /// Follow live events.
     Now,
 }
 
-/// A film that is played; copies are the same.
+/// Plays a recording or simulation. Copies share state.
 #[derive(Debug)]
 pub struct Player<F: 'static> {
-    /// How.
     pub controls: Controls,
     film: StoredValue<F, LocalStorage>,
     last_frame_ms: StoredValue<f64>,
@@ -69,14 +67,14 @@ impl<F> Clone for Player<F> {
 impl<F> Copy for Player<F> {}
 
 impl<F: Film + Default> Player<F> {
-    /// Takes the film out.
+    /// Takes the playback source, leaving an empty one.
     pub fn take(self) -> F {
         self.film.try_update_value(std::mem::take).unwrap_or_default()
     }
 }
 
 impl<F: Film> Player<F> {
-    /// Plays `film` while `is_seen`.
+    /// Creates a player that advances only while `is_seen` is true.
     pub fn new(film: F, is_seen: Signal<bool>, at_end: AtEnd) -> Self {
         let controls = Controls {
             model: RwSignal::new(Model::default()),
@@ -93,7 +91,7 @@ impl<F: Film> Player<F> {
         effect(move || {
             if is_seen.get() && (controls.plays.get() || controls.goal.get().is_some()) {
                 if !player.frame_is_due.get_value() {
-                    player.last_frame_ms.set_value(now_ms()); // it stood still until now
+                    player.last_frame_ms.set_value(now_ms()); // exclude the time spent paused
                 }
                 player.request_frame(is_seen);
             }
@@ -101,7 +99,7 @@ impl<F: Film> Player<F> {
         player
     }
 
-    /// Plays another one.
+    /// Replaces the playback source and starts playing it.
     pub fn begin(self, film: F) {
         self.film.set_value(film);
         self.controls.model.set(Model::default());
@@ -109,13 +107,13 @@ impl<F: Film> Player<F> {
         self.controls.plays.set(true);
     }
 
-    /// Does something with the film, and shows what has come of it.
+    /// Modifies the playback source and refreshes the current position.
     pub fn update(self, change: impl FnOnce(&mut F)) {
         self.film.update_value(change);
         self.controls.goal.set(Some(self.controls.now.get_untracked()));
     }
 
-    /// Does something with the film, and shows all of it at once; `watched` as for [`Film::tell`].
+    /// Modifies the playback source and jumps to its end. See [`Film::tell`] for `watched`.
     pub fn show_all(self, watched: bool, change: impl FnOnce(&mut F)) {
         let Controls { model, now, end, .. } = self.controls;
         self.film.update_value(|film| {
@@ -127,7 +125,7 @@ impl<F: Film> Player<F> {
         });
     }
 
-    /// Reads something of the film.
+    /// Calls `read` with the playback source.
     pub fn read<T>(self, read: impl FnOnce(&F) -> T) -> T {
         self.film.with_value(read)
     }
@@ -138,7 +136,7 @@ impl<F: Film> Player<F> {
         }
         self.frame_is_due.set_value(true);
         request_animation_frame(move || {
-            // Nothing is left where the page's part is gone.
+            // Stop if the component has been unmounted.
             if self.frame_is_due.try_set_value(false).is_some() {
                 return;
             }

@@ -1,4 +1,4 @@
-//! Where a film is shown: the picture, its time, and the way of a file.
+//! The playback screen: transport controls, topology graph and propagation trace.
 
 use std::time::Duration;
 
@@ -16,35 +16,34 @@ use crate::components::changing::{Text, click, flag, memo, text};
 use crate::components::peer_graph::{Chosen, PeerGraph};
 use crate::components::player::{AtEnd, Controls};
 
-/// How many thousandths of a second pass in a second, and what that is called.
+/// Playback speeds in thousandths of real time, with their labels.
 const SPEEDS: [(u32, &str); 5] =
     [(1, "1/1000"), (10, "1/100"), (100, "1/10"), (1000, "real time"), (10_000, "10 times")];
-/// How far a single step goes: about as long as a message takes over a link.
+/// The duration of a single step: roughly one link's latency.
 const STEP: Duration = Duration::from_millis(10);
 
-/// The picture, and below it what it is played with.
+/// Shows a recording or simulation with its playback controls.
 #[component]
 pub fn Screen(
-    /// What is shown, and how.
     controls: Controls,
-    /// What people call a file.
+    /// Returns a file's display name.
     name: Callback<FileId, String>,
-    /// Whether peers also fetch what is in the files, which simulated ones don't.
+    /// Whether peers download file content. Simulated peers do not.
     has_bytes: bool,
-    /// Whose way is shown; where there is none, that of the file which was changed last.
+    /// The file to trace. Defaults to the most recently changed file.
     file: Signal<Option<FileId>>,
-    /// What time it is in it.
+    /// The formatted playback time.
     clock: Text,
-    /// Where in its time much happens, as HTML; nothing where that isn't known before.
+    /// An activity histogram to draw above the seek bar.
     #[prop(optional)]
     strip: Option<Text>,
-    /// What else can be done with it.
+    /// Additional controls.
     #[prop(optional)]
     more: Option<AnyView>,
-    /// The peers that somebody pointed at.
+    /// The selected peers.
     chosen: Chosen,
 ) -> impl IntoView {
-    // By hops or by time, where the way of the last change is shown.
+    // `None` shows the map, `Some(true)` a trace by hops and `Some(false)` a trace by time.
     let rings = RwSignal::new(None);
     let latest = memo(move || file.get().or_else(|| controls.model.with(|model| model.latest_file().cloned())));
     let way = memo(move || {
@@ -76,7 +75,7 @@ pub fn Screen(
             </div>
             <section
                 class="way-of-file"
-                aria-label="The way of a file"
+                aria-label="Propagation trace"
                 data-testid="shown-way"
                 hidden=flag(move || way.with(String::is_empty))
                 inner_html=text(move || way.get())
@@ -85,7 +84,7 @@ pub fn Screen(
     }
 }
 
-/// Playing, pausing, and going to any moment.
+/// The play, pause, step, speed and seek controls.
 #[component]
 fn Transport(controls: Controls, clock: Text, strip: Option<Text>, more: Option<AnyView>) -> impl IntoView {
     let Controls { now, end, plays, speed, goal, is_live, at_end, .. } = controls;
@@ -137,7 +136,7 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Text>, more: Option<
                 })}
                 <input
                     type="range"
-                    aria-label="Moment"
+                    aria-label="Playback position"
                     data-testid="moment"
                     min="0"
                     max=text(move || millis(end.get()).to_string())

@@ -1,4 +1,4 @@
-//! Choosing files to upload, and how far each upload is.
+//! The file picker and the upload progress list.
 
 use dashboard::model::upload::{UploadPhase, left_s};
 use dashboard::model::way::Way;
@@ -17,45 +17,43 @@ use web_sys::{DataTransfer, File, FileList};
 
 use crate::components::changing::{click, flag, part, rows, text};
 
-/// One upload as the page shows it.
+/// An entry in the upload list.
 #[derive(Debug, Clone)]
 pub struct UploadItem {
-    /// Its number on this page.
+    /// Unique within this browser tab.
     pub id: u32,
-    /// The file's name, with what is done to it.
+    /// The file name, and the name of the file it replaces, if any.
     pub title: String,
     /// The file's size in bytes.
     pub size: u64,
-    /// The id of the file that it takes the place of, if it does.
+    /// The ID of the file being replaced, if any.
     pub replaces: Option<String>,
-    /// How far it is.
     pub phase: ArcRwSignal<UploadPhase>,
-    /// How far the stored version has come, and the same over time, as HTML.
+    /// The stored version's propagation trace and timeline.
     pub way: ArcMemo<(Way, String)>,
 }
 
-/// What can be done with an upload.
+/// Callbacks for the actions on an upload, by upload ID.
 #[derive(Debug, Clone, Copy)]
 pub struct UploadActions {
-    /// Stop it.
     pub cancel: Callback<u32>,
-    /// Try once more what failed or was cancelled.
+    /// Retries a failed or cancelled upload.
     pub retry: Callback<u32>,
-    /// Store as a file of its own what somebody else was faster to replace.
+    /// Resolves a version conflict by uploading as a new file.
     pub keep_both: Callback<u32>,
-    /// No longer show it.
+    /// Removes the upload from the list.
     pub dismiss: Callback<u32>,
-    /// Whether nothing can be asked of the server now.
+    /// Whether actions are disabled because the server is unreachable.
     pub off: Signal<bool>,
 }
 
-/// A place to pick files from. The whole window takes files that are dropped: beside a box that alone did, the browser
-/// would leave the page for the file, and end the uploads that run.
+/// A file picker. The whole window is the drop target, because a drop that missed a smaller target would navigate to
+/// the file and abort running uploads.
 #[component]
 pub fn UploadPicker(
-    /// Files were chosen.
+    /// Called with the picked or dropped files.
     on_files: UnsyncCallback<Vec<File>>,
-    /// Whether nothing can be asked of the server now.
+    /// Whether the picker is disabled because the server is unreachable.
     off: Signal<bool>,
 ) -> impl IntoView {
     let input = NodeRef::<Input>::new();
@@ -74,7 +72,7 @@ pub fn UploadPicker(
         }
     });
     let leaves = window_event_listener(ev::dragleave, move |event: DragEvent| {
-        // From one element to another isn't out of the window.
+        // `dragleave` also fires when moving between elements inside the window.
         if event.related_target().is_none() {
             over.set(false);
         }
@@ -106,14 +104,9 @@ fn has_files(data: &DataTransfer) -> bool {
     data.types().includes(&"Files".into(), 0)
 }
 
-/// The uploads of this page, newest first.
+/// Lists this tab's uploads, newest first.
 #[component]
-pub fn UploadList(
-    /// The uploads.
-    uploads: Signal<Vec<UploadItem>>,
-    /// What can be done with them.
-    actions: UploadActions,
-) -> impl IntoView {
+pub fn UploadList(uploads: Signal<Vec<UploadItem>>, actions: UploadActions) -> impl IntoView {
     let row = move |item| view! { <UploadRow item=item actions=actions /> };
     view! {
         <ul class="uploads" aria-label="Uploads">
@@ -170,7 +163,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
             let keep = click(move |_| actions.keep_both.run(id));
             let theirs = replaces.as_ref().map(|file| format!("{}/{file}", Place::Files.address()));
             view! {
-                <a class="button quiet" href=theirs>"Look"</a>
+                <a class="button quiet" href=theirs>"View"</a>
                 <button type="button" class="quiet" data-testid="upload-keep" on:click=keep>"Keep both"</button>
             }
         });
@@ -208,7 +201,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
 fn phase_words(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {
     let failed = matches!(phase, UploadPhase::Failed { .. });
     let words = match phase {
-        UploadPhase::Waiting => "Waits for the others".to_owned(),
+        UploadPhase::Waiting => "Queued".to_owned(),
         UploadPhase::Sending { sent, total, speed } => {
             let left = speed.and_then(|speed| left_s(*sent, *total, speed));
             let left = left.map(|left| format!(", {} left", format::seconds(left))).unwrap_or_default();
@@ -216,19 +209,16 @@ fn phase_words(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {
             let (share, sent, total) = (format::percent(*sent, *total), format::bytes(*sent), format::bytes(*total));
             format!("{share} %, {sent} of {total}{speed}{left}")
         }
-        UploadPhase::Storing => format!("100 %, {} sent; the server stores it", format::bytes(size)),
+        UploadPhase::Storing => format!("100 %, {} sent; storing", format::bytes(size)),
         UploadPhase::Stored(_) => "Stored".to_owned(),
         UploadPhase::Failed { detail, .. } => format!("Failed: {detail}"),
         UploadPhase::Cancelled { has_begun: false } => "Cancelled; nothing was stored".to_owned(),
-        UploadPhase::Cancelled { has_begun: true } => {
-            "Cancelled; nothing was stored, unless all of it had arrived".to_owned()
-        }
+        UploadPhase::Cancelled { has_begun: true } => "Cancelled".to_owned(),
     };
     let role = failed.then_some("alert");
     view! { <span class="muted" class:error=failed role=role>{words}</span> }
 }
 
-/// The files of a browser's list.
 pub fn collect(list: &FileList) -> Vec<File> {
     (0..list.length()).filter_map(|index| list.get(index)).collect()
 }

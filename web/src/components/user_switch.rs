@@ -1,4 +1,4 @@
-//! Who uses the page.
+//! The field for switching users.
 
 use leptos::callback::{Callable, Callback};
 use leptos::prelude::{
@@ -8,12 +8,11 @@ use leptos::prelude::{
 use shared::ids::UserId;
 use web_sys::HtmlInputElement;
 
-/// A field for the user's name. A text that is no name is put back.
+/// An input for the current user's name. Invalid input is reverted.
 #[component]
 pub fn UserSwitch(
-    /// Who uses the page.
     user: Signal<UserId>,
-    /// Somebody entered a text.
+    /// Called with the entered name.
     on_switch: Callback<String>,
 ) -> impl IntoView {
     let changed = move |event| {

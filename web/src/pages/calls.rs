@@ -1,4 +1,4 @@
-//! The calls that a section of the page has under way: they end with it.
+//! Request cancellation and throttling, scoped to a component.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use leptos::prelude::{GetValue, LocalStorage, SetValue, StoredValue, UpdateValue
 
 use crate::tasks::{self, Task};
 
-/// Runs calls as long as the section that made this is shown; copies are the same.
+/// Runs requests and aborts them when the owning component is unmounted. Copies share state.
 #[derive(Debug, Clone, Copy)]
 pub struct Calls {
     running: StoredValue<(u32, SmallMap<u32, AbortHandle>), LocalStorage>,
 }
 
 impl Calls {
-    /// For the section that is being made.
+    /// Creates a scope owned by the current component.
     pub fn new() -> Self {
         let running = StoredValue::new_local((0, SmallMap::<u32, AbortHandle>::new()));
         on_cleanup(move || {
@@ -25,12 +25,11 @@ impl Calls {
         Self { running }
     }
 
-    /// Runs `call` until it ends or the section goes.
+    /// Runs `call` until it completes or the component is unmounted.
     pub fn run(self, call: impl Future<Output = ()> + 'static) {
         self.run_boxed(Box::pin(call));
     }
 
-    /// One copy of the code for all calls: the page is to be small.
     fn run_boxed(self, call: Task) {
         let (call, abort) = abortable(call);
         let number = self.running.try_update_value(|(last, running)| {
@@ -38,7 +37,7 @@ impl Calls {
             running.put(*last, abort);
             *last
         });
-        let Some(number) = number else { return }; // the section is gone
+        let Some(number) = number else { return }; // already unmounted
         tasks::spawn(async move {
             if call.await.is_ok() {
                 self.running.try_update_value(|(_, running)| running.take(&number));
@@ -47,7 +46,7 @@ impl Calls {
     }
 }
 
-/// Does something at once, and then no more often than so: what is asked for meanwhile is done once, in the end.
+/// Runs an action at most once per interval. Calls during the interval are coalesced into one run at its end.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
     pause: Duration,
@@ -58,17 +57,16 @@ pub struct Pace {
 enum Pausing {
     No,
     Yes,
-    /// It was asked for again.
+    /// Another run is due when the interval ends.
     AndDue,
 }
 
 impl Pace {
-    /// Nothing was done yet.
     pub fn new(pause: Duration) -> Self {
         Self { pause, state: StoredValue::new(Pausing::No) }
     }
 
-    /// Does it now, or at the end of the pause after the last time.
+    /// Runs `act` now, or when the current interval ends.
     pub fn run(self, act: impl Fn() + Copy + 'static) {
         match self.state.try_get_value() {
             Some(Pausing::No) => {
@@ -77,7 +75,7 @@ impl Pace {
                 set_timeout(move || self.go_on(act), self.pause);
             }
             Some(Pausing::Yes | Pausing::AndDue) => self.state.set_value(Pausing::AndDue),
-            None => {} // the page's part is gone
+            None => {} // already unmounted
         }
     }
 

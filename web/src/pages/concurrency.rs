@@ -20,12 +20,9 @@ use crate::pages::calls::Calls;
 use crate::rest;
 use crate::session::Session;
 
-/// The lab.
+/// The Lab view.
 #[component]
-pub fn Concurrency(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
+pub fn Concurrency(session: Session) -> impl IntoView {
     let lab = memo(move || session.model.with(|model| model.lab().clone()));
     let (calls, config) = (Calls::new(), RwSignal::new(LabConfig::default()));
     let running = memo(move || lab.with(|lab| lab.run.is_some() && !lab.finished));
@@ -36,19 +33,19 @@ pub fn Concurrency(
         }
         calls.run(async move {
             let result = rest::start_lab(&session.user.get_untracked(), &config.get_untracked()).await;
-            session.report(result, "The lab runs.".to_owned());
+            session.report(result, "Lab run started.".to_owned());
         });
     };
     let cancel = move |_| {
         if let Some(run) = lab.with_untracked(|lab| lab.run.clone()).filter(|_| session.may_act()) {
             calls.run(async move {
                 let ended = rest::cancel_lab(&session.user.get_untracked(), &run).await;
-                session.report(ended, "The run ends.".to_owned());
+                session.report(ended, "Stopping the lab run.".to_owned());
             });
         }
     };
     let result = result_of(session, lab, calls);
-    let words = text(move || if running.get() { "Runs…" } else { "Run" });
+    let words = text(move || if running.get() { "Running…" } else { "Run" });
     let command = Signal::derive(move || {
         let (api, config) = (address::api(), serde_json::to_string(&config.get()).unwrap_or_default());
         let run = lab.with(|lab| lab.run.clone()).filter(|_| running.get());
@@ -85,7 +82,7 @@ pub fn Concurrency(
     }
 }
 
-/// What a run takes.
+/// The input fields for a run's parameters.
 #[component]
 fn Numbers(config: RwSignal<LabConfig>) -> impl IntoView {
     type Number = fn(&mut LabConfig) -> &mut u32;
@@ -93,11 +90,11 @@ fn Numbers(config: RwSignal<LabConfig>) -> impl IntoView {
         ("Producers", LabConfig::THREADS, |config| &mut config.producers),
         ("Permits", LabConfig::THREADS, |config| &mut config.permits),
         ("Consumers", LabConfig::THREADS, |config| &mut config.consumers),
-        ("Packets of each", LabConfig::PACKETS, |config| &mut config.packets),
-        ("Queue holds", LabConfig::PACKETS, |config| &mut config.queue_capacity),
-        ("Work, ms", LabConfig::WORK_MS, |config| &mut config.work_ms),
-        ("Threads that race", LabConfig::THREADS, |config| &mut config.race_threads),
-        ("Race, ms", LabConfig::RACE_MS, |config| &mut config.race_ms),
+        ("Items per producer", LabConfig::PACKETS, |config| &mut config.packets),
+        ("Queue capacity", LabConfig::PACKETS, |config| &mut config.queue_capacity),
+        ("Work (ms)", LabConfig::WORK_MS, |config| &mut config.work_ms),
+        ("Race threads", LabConfig::THREADS, |config| &mut config.race_threads),
+        ("Race (ms)", LabConfig::RACE_MS, |config| &mut config.race_ms),
     ];
     let field = |(name, range, number): (&'static str, RangeInclusive<u32>, Number)| {
         let (least, most) = (*range.start(), *range.end());
@@ -122,17 +119,16 @@ fn Numbers(config: RwSignal<LabConfig>) -> impl IntoView {
     view! { <div class="fields">{numbers.map(field).into_iter().collect_view()}</div> }
 }
 
-/// What is in the columns of who had how many turns.
-const TURNS: &str = "<th scope=col>It goes to<th scope=col>Turns of each thread<th scope=col>Longest wait";
+const TURNS: &str = "<th scope=col>Policy<th scope=col>Turns per thread<th scope=col>Longest wait";
 
-/// What a run that is over came to, beside the race.
+/// The fairness and deadlock results of a finished run.
 #[component]
 fn Report(run: LabRunOut) -> impl IntoView {
     view! {
         <p class="muted">{outcome(&run)}</p>
         <div class="scroll" role="region" aria-label="Turns" tabindex="0">
             <table class="figures" data-testid="lab-turns">
-                <caption>"Turns: all threads want one permit all the time"</caption>
+                <caption>"Fairness: all threads compete for one permit"</caption>
                 <thead>
                     <tr inner_html=TURNS></tr>
                 </thead>
@@ -146,7 +142,7 @@ fn Report(run: LabRunOut) -> impl IntoView {
     }
 }
 
-/// Two threads, step by step, in any order.
+/// Lets the user step two threads through every interleaving of an increment.
 #[component]
 fn Interleavings() -> impl IntoView {
     let taken = RwSignal::new(Vec::<usize>::new());
@@ -161,14 +157,15 @@ fn Interleavings() -> impl IntoView {
     };
     view! {
         <section aria-labelledby="interleavings-title">
-            <h2 id="interleavings-title">"Why additions get lost"</h2>
+            <h2 id="interleavings-title">"Why updates get lost"</h2>
             <p class="muted">
-                "Two threads add one to 0 by loading the number and storing one more. These are all orders in which that can happen."
+                "Two threads each load a counter that starts at 0, add one and store the result. The table \
+                 lists every interleaving."
             </p>
             <div class="deeds">
-                {thread("Thread 1 goes on", 0)}
-                {thread("Thread 2 goes on", 1)}
-                <button type="button" class="quiet" on:click=click(move |_| taken.set(Vec::new()))>"Begin anew"</button>
+                {thread("Step thread 1", 0)}
+                {thread("Step thread 2", 1)}
+                <button type="button" class="quiet" on:click=click(move |_| taken.set(Vec::new()))>"Reset"</button>
             </div>
             <div class="scroll" role="region" aria-label="Interleavings" tabindex="0">
                 <table class="interleavings" data-testid="interleavings">
@@ -179,7 +176,7 @@ fn Interleavings() -> impl IntoView {
     }
 }
 
-/// The run's report, fetched when it is over.
+/// Returns a signal that receives the run's report when the run finishes.
 fn result_of(session: Session, lab: Memo<LabView>, calls: Calls) -> RwSignal<Option<LabRunOut>> {
     let result = RwSignal::new(None);
     let finished = memo(move || lab.with(|lab| lab.run.clone().filter(|_| lab.finished)));
@@ -189,7 +186,7 @@ fn result_of(session: Session, lab: Memo<LabView>, calls: Calls) -> RwSignal<Opt
         calls.run(async move {
             let found = rest::lab_run(&session.user.get_untracked(), &id).await;
             if finished.get_untracked().as_ref() == Some(&id) {
-                result.set(found.ok()); // a run that the server has forgotten needs no report
+                result.set(found.ok()); // the server may have discarded the run
             }
         });
     });
@@ -207,13 +204,13 @@ fn summary(lab: &LabView) -> String {
             let lock = lab.with_lock().map_or_else(|| "free".to_owned(), |thread| thread.to_string());
             format!("Permits: {}. Queue: {packets} {}. Lock: {lock}", permits.join(" "), lab.depth)
         }
-        (Some(_), true) => "The run is over.".to_owned(),
+        (Some(_), true) => "Run finished.".to_owned(),
     }
 }
 
 fn outcome(run: &LabRunOut) -> String {
     format!(
-        "{} lines in the shared log. Semaphore of {}: at most {} of {} producers were at work at once.",
+        "{} lines in the shared log. Semaphore of {}: at most {} of {} producers were active at once.",
         run.shared_log.len(),
         run.config.permits,
         run.max_active_producers,

@@ -1,4 +1,4 @@
-//! Faults that somebody makes by hand: what can be done to the chosen peers and their links, and what was.
+//! The fault injection panel.
 
 use std::collections::BTreeSet;
 
@@ -20,20 +20,20 @@ use crate::pages::calls::Calls;
 use crate::rest;
 use crate::session::Session;
 
-/// How late everything comes on a slow link unless somebody says otherwise, in milliseconds: as between continents.
+/// Default added latency, typical of an intercontinental link.
 const USUAL_LATENCY_MS: u32 = 100;
 
-/// What somebody wants to happen to links.
+/// The link fault settings entered in the form.
 #[derive(Debug, Clone, Copy)]
 struct Wish {
-    /// Those between the chosen peers, and not those with all others.
+    /// Whether the fault affects links among the selected peers, rather than their links to all others.
     is_between: RwSignal<bool>,
     latency_ms: RwSignal<u32>,
     lost_percent: RwSignal<u32>,
 }
 
 impl Wish {
-    /// Returns what is to happen to the peers that are chosen now.
+    /// Builds a fault for the selected peers.
     fn fault(self, session: Session, kind: FaultKind) -> Fault {
         let peers = chosen(session, PeerState::runs);
         let others = (self.is_between.get() && kind != FaultKind::Freeze && peers.len() > 1).then(|| peers.clone());
@@ -42,7 +42,7 @@ impl Wish {
     }
 }
 
-/// The chosen peers whose state `is_meant`.
+/// Returns the selected peers whose state satisfies `is_meant`.
 fn chosen(session: Session, is_meant: fn(PeerState) -> bool) -> BTreeSet<PeerId> {
     let mut peers = session.chosen.get();
     session.model.with(|model| {
@@ -55,18 +55,15 @@ fn chosen(session: Session, is_meant: fn(PeerState) -> bool) -> BTreeSet<PeerId>
     peers
 }
 
-/// The faults made by hand, and making them.
+/// Lists the injected faults, with controls to add and heal them.
 #[component]
-pub fn Faults(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
+pub fn Faults(session: Session) -> impl IntoView {
     let calls = Calls::new();
     let heal = move |number| {
         if session.may_act() {
             calls.run(async move {
                 let healed = rest::heal(&session.user.get_untracked(), number).await;
-                session.report(healed, "Healed. The peers find each other again by themselves.".to_owned());
+                session.report(healed, "Healed. Peers reconnect automatically.".to_owned());
             });
         }
     };
@@ -86,7 +83,7 @@ pub fn Faults(
             hidden=flag(move || made.with(Vec::is_empty) && session.chosen.with(BTreeSet::is_empty))
         >
             <div class="title">
-                <h2 id="faults-title">"Faults by hand"</h2>
+                <h2 id="faults-title">"Fault injection"</h2>
                 <button
                     type="button"
                     class="quiet"
@@ -102,13 +99,13 @@ pub fn Faults(
     }
 }
 
-/// The faults that aren't healed: their numbers, and what they are.
+/// Returns the ID and description of each active fault.
 fn made(model: &Model) -> Vec<(u32, String)> {
     let faults = model.overview().into_iter().flat_map(|overview| &overview.faults);
     faults.map(|(number, fault)| (*number, fault.words(&|peer| model.peer_label(peer)))).collect()
 }
 
-/// What can be done to the chosen peers.
+/// The form that injects faults into the selected peers.
 #[component]
 fn Making(session: Session, calls: Calls) -> impl IntoView {
     let wish = Wish {
@@ -116,7 +113,7 @@ fn Making(session: Session, calls: Calls) -> impl IntoView {
         latency_ms: RwSignal::new(USUAL_LATENCY_MS),
         lost_percent: RwSignal::new(0),
     };
-    // Who points at a link means it alone.
+    // Selecting a link limits the fault to that link.
     let is_link = memo(move || session.pointed.get() == Pointed::Link);
     effect(move || wish.is_between.set(is_link.get()));
     let button = move |name: &'static str, kind: FaultKind| {
@@ -125,7 +122,8 @@ fn Making(session: Session, calls: Calls) -> impl IntoView {
                 return;
             }
             let fault = wish.fault(session, kind);
-            let done = format!("Made: {}.", session.model.with(|model| fault.words(&|peer| model.peer_label(peer))));
+            let done =
+                format!("Injected: {}.", session.model.with(|model| fault.words(&|peer| model.peer_label(peer))));
             calls.run(async move {
                 session.report(rest::make_fault(&session.user.get_untracked(), &fault).await, done);
             });
@@ -155,7 +153,7 @@ fn Making(session: Session, calls: Calls) -> impl IntoView {
     let links = move || {
         view! {
             <label>
-                "Their links with"
+                "Links to"
                 <select
                     prop:value=move || if wish.is_between.get() { "each other" } else { "all others" }
                     on:change=move |event| wish.is_between.set(event_target_value(&event) == "each other")
@@ -175,11 +173,11 @@ fn Making(session: Session, calls: Calls) -> impl IntoView {
             </div>
             <div class="fields">
                 {part(move || are_several.get().then(links))}
-                {number("Later by, ms", MAX_LATENCY_MS, wish.latency_ms)}
-                {number("Lost, %", MAX_LOST_PERCENT, wish.lost_percent)}
+                {number("Latency (ms)", MAX_LATENCY_MS, wish.latency_ms)}
+                {number("Loss (%)", MAX_LOST_PERCENT, wish.lost_percent)}
             </div>
             <div class="deeds">
-                {button("Cut off", FaultKind::Cut)}
+                {button("Isolate", FaultKind::Cut)}
                 {button("Slow down", FaultKind::Slow)}
                 {button("Freeze", FaultKind::Freeze)}
                 {deed(session, calls, "Kill", PeerAction::Kill, PeerState::takes_part)}
@@ -187,12 +185,12 @@ fn Making(session: Session, calls: Calls) -> impl IntoView {
                     matches!(state, PeerState::Killed | PeerState::Left)
                 })}
             </div>
-            <p class="muted" hidden=flag(move || are_several.get())>"Shift and a click choose several peers."</p>
+            <p class="muted" hidden=flag(move || are_several.get())>"Shift-click to select several peers."</p>
         </div>
     }
 }
 
-/// A button that does something with those of the chosen peers whose state `is_meant`.
+/// Renders a button that applies `action` to the selected peers whose state satisfies `is_meant`.
 fn deed(
     session: Session,
     calls: Calls,

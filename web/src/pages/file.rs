@@ -1,4 +1,4 @@
-//! The page of one file: its way, its versions, which peers hold its bytes, and who else may see it.
+//! The file detail view: propagation trace, versions, replicas, shares and events.
 
 use std::time::Duration;
 
@@ -26,29 +26,29 @@ use crate::rest;
 use crate::session::{self, Session};
 use crate::tasks;
 
-/// How long the next question waits after the one before. A guess: nobody reads faster.
+/// Minimum interval between refreshes.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How many events are shown: as many as the server gives at once.
+/// The number of events shown, which is the server's page limit.
 const EVENTS: usize = 500;
 
-/// What is known of the file; copies are the same.
+/// The data fetched for the file. Copies share state.
 #[derive(Debug, Clone, Copy)]
 struct Known {
     session: Session,
     calls: Calls,
     id: StoredValue<String>,
     versions: RwSignal<Vec<FileOut>>,
-    /// `None` while the peers are asked.
+    /// `None` until the peers have responded.
     holders: RwSignal<Option<Result<HoldersOut, String>>>,
     shares: RwSignal<Vec<ShareOut>>,
     events: RwSignal<Vec<Entry>>,
-    /// How often the peers were asked, and the server itself: older answers are worthless then.
+    /// Request counters for replicas and for metadata, used to discard outdated responses.
     asked: StoredValue<u32>,
     fetched: StoredValue<u32>,
 }
 
 impl Known {
-    /// Asks the peers who has its bytes.
+    /// Fetches the peers that hold the file's content.
     fn fetch_holders(self) {
         let is_wanted = latest(self.asked);
         if self.is_all_known() {
@@ -63,7 +63,7 @@ impl Known {
         });
     }
 
-    /// Fetches what the server itself knows: what was recorded of the file last, its versions, and its shares.
+    /// Fetches the file's recent events, versions and shares.
     fn fetch_facts(self) {
         let is_wanted = latest(self.fetched);
         self.calls.run(async move {
@@ -71,7 +71,7 @@ impl Known {
             let events = rest::events(&user, &format!("limit={EVENTS}&file={id}")).await;
             let is_all_known = self.is_all_known();
             let versions = if self.is_deleted() { Ok(Vec::new()) } else { rest::history(&user, &id).await };
-            // Who may not see them sees none.
+            // Users who may not list shares see an empty list.
             let shares = if is_all_known { Ok(Vec::new()) } else { rest::shares(&user, &id).await };
             if !is_wanted() {
                 return;
@@ -80,7 +80,7 @@ impl Known {
                 self.events.set(events);
             }
             match &versions {
-                // It may have been shared until now, or from now on.
+                // Access may have just been revoked or granted.
                 Err(RestError::Refused { detail, .. }) => self.holders.set(Some(Err(detail.clone()))),
                 Ok(_) if matches!(self.holders.get_untracked(), Some(Err(_))) => self.fetch_holders(),
                 Ok(_) | Err(_) => {}
@@ -90,7 +90,8 @@ impl Known {
         });
     }
 
-    /// Whether nobody can be asked who has its bytes, or may see it.
+    /// Whether replicas and shares are unavailable because the file is deleted or a standalone peer serves the
+    /// dashboard.
     fn is_all_known(self) -> bool {
         self.session.model.with_untracked(Model::is_a_peers) || self.is_deleted()
     }
@@ -107,7 +108,7 @@ impl Known {
 
     fn name(self) -> String {
         let latest = self.versions.with(|versions| versions.first().map(|file| file.filename.clone()));
-        // Of a deleted one there are none any more.
+        // A deleted file has no versions, so fall back to the cached name.
         let listed = || self.session.names.with(|names| names.get(&self.id.get_value()).cloned());
         latest.or_else(listed).unwrap_or_else(|| self.id.get_value())
     }
@@ -115,7 +116,7 @@ impl Known {
     fn save(self, path: String) {
         if self.session.may_act() {
             let name = self.name();
-            // It goes on when people look at something else meanwhile.
+            // Not tied to this component, so the download survives navigation.
             tasks::spawn(async move {
                 let saved = rest::download(&self.session.user.get_untracked(), &path, &name).await;
                 self.session.report(saved, format!("Downloaded {name}."));
@@ -127,30 +128,23 @@ impl Known {
         if self.session.may_act() {
             self.calls.run(async move {
                 let ended = rest::unshare(&self.session.user.get_untracked(), &self.id.get_value(), &target).await;
-                self.session.report(ended, format!("{target} can no longer see it."));
+                self.session.report(ended, format!("Revoked access for {target}."));
                 self.fetch_facts();
             });
         }
     }
 }
 
-/// Begins another question. Returns what tells whether it is still the last one.
+/// Increments a request counter and returns a check for whether this request is still the latest.
 fn latest(asked: StoredValue<u32>) -> impl Fn() -> bool {
     let number = asked.get_value() + 1;
     asked.set_value(number);
     move || asked.try_get_value() == Some(number)
 }
 
-/// One file.
+/// The file detail view.
 #[component]
-pub fn OneFile(
-    /// The page's shared state.
-    session: Session,
-    /// Which.
-    file: FileId,
-    /// What can be done with it.
-    actions: FileActions,
-) -> impl IntoView {
+pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl IntoView {
     let known = Known {
         session,
         calls: Calls::new(),
@@ -166,7 +160,7 @@ pub fn OneFile(
     let file_of_way = file.clone();
     let way = memo(move || session.model.with(|model| html::way(model, &file_of_way, &known.name(), true)));
     let touched = file.clone();
-    // The stream tells when it is worth asking anew: there is another version, one more has its bytes, or a peer is gone or back.
+    // Refresh the replicas when the version, the number of holders or the number of running peers changes.
     let milestone = memo(move || {
         let of = |overview: &Overview| {
             let view = overview.files.get(&file)?;
@@ -186,7 +180,7 @@ pub fn OneFile(
     effect(move || {
         touched.get();
         session.user.get();
-        // And once more when the server is back.
+        // Also refreshes after a reconnect.
         if !session.stale.get() {
             pace.run(move || known.fetch_facts());
         }
@@ -202,7 +196,7 @@ pub fn OneFile(
         <section aria-labelledby="file-title" data-testid="file-page">
             <div class="title">
                 <h2 id="file-title">{text(move || known.name())}</h2>
-                <a class="button quiet" href=in_the_picture>"Show it in the picture"</a>
+                <a class="button quiet" href=in_the_picture>"Show in graph"</a>
                 <a class="button quiet" href=Place::Files.address()>"All files"</a>
             </div>
             <Deeds known=known actions=actions />
@@ -212,16 +206,16 @@ pub fn OneFile(
                 <Holders known=known />
                 <Shares known=known />
             </div>
-            <h3>"What happened to it"</h3>
-            <ol class="events" aria-label="What happened to it" data-testid="file-events" inner_html=events></ol>
+            <h3>"File events"</h3>
+            <ol class="events" aria-label="File events" data-testid="file-events" inner_html=events></ol>
             <p class="muted" hidden=flag(move || known.events.with(|events| events.len() < EVENTS))>
-                {format!("These are the last {EVENTS}; GET /events?file=ID has the others, as far as they are recorded.")}
+                {format!("Showing the last {EVENTS} events. Use GET /events?file=ID for older ones.")}
             </p>
         </section>
     }
 }
 
-/// What can be done with its latest version, as in the list.
+/// The action buttons for the file's latest version.
 #[component]
 fn Deeds(known: Known, actions: FileActions) -> impl IntoView {
     let is_there = memo(move || known.versions.with(|versions| !versions.is_empty()));
@@ -267,28 +261,28 @@ fn Holders(known: Known) -> impl IntoView {
         let peer = peer.map(|peer| known.session.model.with(|model| model.peer_label(&peer)));
         let is_whole = holder.held_bytes >= size_bytes;
         let percent = format::percent(holder.held_bytes, size_bytes);
-        let share = if is_whole { "all of it".to_owned() } else { format!("{percent} % of it") };
+        let share = if is_whole { "a full copy".to_owned() } else { format!("{percent} %") };
         let path = format!("/peers/{}{}", holder.peer_id, rest::file_path(&known.id.get_value()));
         view! {
             <li>
                 <span>{format!("{} has {share}", peer.unwrap_or_else(|| holder.addr.to_string()))}</span>
                 <button type="button" class="quiet" hidden=!is_whole on:click=click(move |_| known.save(path.clone()))>
-                    "Download from it"
+                    "Download from peer"
                 </button>
             </li>
         }
     };
     let peers = |asked| format::counted(u64::try_from(asked).unwrap_or(u64::MAX), "peer");
     let words = text(move || match known.holders.get() {
-        None if known.is_deleted() => "It was deleted.".to_owned(),
-        None => "Asking the peers…".to_owned(),
+        None if known.is_deleted() => "This file was deleted.".to_owned(),
+        None => "Querying peers…".to_owned(),
         Some(Err(why)) => why,
-        Some(Ok(HoldersOut { silent: 0, asked, .. })) => format!("{} asked, and all answered.", peers(asked)),
-        Some(Ok(HoldersOut { silent, asked, .. })) => format!("{} asked; {silent} didn't answer.", peers(asked)),
+        Some(Ok(HoldersOut { silent: 0, asked, .. })) => format!("{} queried; all responded.", peers(asked)),
+        Some(Ok(HoldersOut { silent, asked, .. })) => format!("{} queried; {silent} did not respond.", peers(asked)),
     });
     view! {
         <section aria-labelledby="holders-title">
-            <h3 id="holders-title">"Peers with its bytes"</h3>
+            <h3 id="holders-title">"Replicas"</h3>
             <ul class="made" data-testid="holders">
                 {rows(found, |holder| format!("{} {}", holder.peer_id, holder.held_bytes), row)}
             </ul>
@@ -304,7 +298,7 @@ fn Shares(known: Known) -> impl IntoView {
         view! {
             <li>
                 <span>{share.target_user_id}</span>
-                <button type="button" class="quiet" on:click=click(move |_| known.unshare(target.clone()))>"End"</button>
+                <button type="button" class="quiet" on:click=click(move |_| known.unshare(target.clone()))>"Revoke"</button>
             </li>
         }
     };
@@ -318,7 +312,7 @@ fn Shares(known: Known) -> impl IntoView {
     }
 }
 
-/// The server's moments are like 2026-12-20T07:03:37.123Z.
+/// Formats a timestamp such as `2026-12-20T07:03:37.123Z` to the minute.
 fn moment(at: &str) -> String {
     format!("{} UTC", at.get(..16).unwrap_or(at).replace('T', " "))
 }

@@ -1,4 +1,4 @@
-//! The list of the files that the user may see, joined with what the event stream tells.
+//! The Files view: the user's files, with replication status from the event stream.
 
 use std::time::Duration;
 
@@ -28,48 +28,45 @@ use crate::rest::upload::Target;
 use crate::session::Session;
 use crate::user::user_named;
 
-/// How many files one page of the list has.
+/// Files per page.
 const PAGE: usize = 50;
-/// The most files that one request may ask for; the server's limit.
+/// The server's limit on files per request.
 const LARGEST_PAGE: usize = 500;
-/// How long the list isn't fetched anew after it was. A guess: a burst costs a few requests, nobody waits.
+/// Minimum interval between refreshes, so that a burst of changes costs only a few requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What a single peer's list is called.
-const KNOWN: &str = "Files that this peer knows";
-/// In which order the files can be, as the server and as people call it.
+/// The list's title on a standalone peer's dashboard.
+const KNOWN: &str = "Files known to this peer";
+/// Sort orders as (API value, label) pairs.
 const ORDERS: [(&str, &str); 3] = [("newest", "newest first"), ("name", "by name"), ("largest", "largest first")];
 
-/// The list as far as it was fetched; copies are the same.
+/// The pages of the file list fetched so far. Copies share state.
 #[derive(Debug, Clone, Copy)]
 pub struct Listing {
     files: RwSignal<Vec<FileOut>>,
     next: RwSignal<Option<String>>,
     problem: RwSignal<Option<String>>,
     loaded: RwSignal<bool>,
-    /// What is looked for in the files' names.
+    /// The file name search text.
     wanted: RwSignal<String>,
-    /// In which order, as the server calls it.
+    /// The API's `sort` parameter.
     order: RwSignal<String>,
-    /// Grows with each request that makes older answers worthless.
+    /// A request counter, used to discard outdated responses.
     round: StoredValue<u32>,
     pace: Pace,
-    /// Whether an answer is under way, and whether another is to be asked for then.
+    /// Whether a request is in flight, and whether another should follow it.
     is_coming: StoredValue<bool>,
     is_due: StoredValue<bool>,
-    /// The next answer lacks a row whose button may have the focus.
+    /// Whether the next response may remove the focused button.
     row_goes: StoredValue<bool>,
     calls: Calls,
     session: Session,
 }
 
-/// The list of files. The page's [`Listing`] and its [`Uploads`] are in the context: other places use them, too.
+/// The Files view. Takes the [`Listing`] and [`Uploads`], which other views share, from the context.
 #[component]
-pub fn Files(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
-    // A new version is an upload, too.
+pub fn Files(session: Session) -> impl IntoView {
+    // Replacing a file goes through the upload queue.
     let (listing, uploads) = (use_context::<Listing>()?, use_context::<Uploads>()?);
     let actions = actions(&listing, uploads);
     let shown = memo(move || Some(session.view()).filter(|view| view.place == Place::Files)?.file);
@@ -88,7 +85,7 @@ pub fn Files(
     })
 }
 
-/// Which files are wanted, and in which order.
+/// The search and sort controls.
 #[component]
 fn Search(listing: Listing) -> impl IntoView {
     let find = move |event| {
@@ -123,19 +120,19 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
     let ids = memo(move || listing.files.with(|files| files.iter().map(|f| f.id.clone()).collect::<Vec<_>>()));
     let empty = part(move || {
         let user = listing.session.user.get();
-        // While the server is away, the list may be that of another search.
+        // While disconnected, the list may be the result of an earlier search.
         (ids.get().is_empty() && listing.loaded.get() && !listing.session.stale.get()).then(|| {
             let wanted = listing.wanted.get();
             let words = if wanted.trim().is_empty() {
                 let is_a_peers = listing.session.model.with_untracked(Model::is_a_peers);
                 if is_a_peers { "None yet.".to_owned() } else { format!("{user} has no files yet. Upload one.") }
             } else {
-                format!("No file's name has “{}” in it.", wanted.trim())
+                format!("No file names contain “{}”.", wanted.trim())
             };
             view! { <p class="muted">{words}</p> }
         })
     });
-    // Kept while there are more: else each page would put a new button in the place of the one with the focus.
+    // Memoised so that loading a page does not recreate the focused button.
     let has_more = memo(move || listing.next.with(Option::is_some));
     let more = part(move || {
         has_more.get().then(|| {
@@ -150,7 +147,7 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
                     <th scope="col">"Name"</th>
                     <th scope="col">"Version"</th>
                     <th scope="col">"Size"</th>
-                    <th scope="col">"At the peers"</th>
+                    <th scope="col">"Replication"</th>
                     <th scope="col"><span class="hidden">"Actions"</span></th>
                 </tr>
             </thead>
@@ -194,12 +191,12 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
             if !session.may_act() {
                 return;
             }
-            let title = format!("{} in place of {}", content.name(), file.filename);
+            let title = format!("{} (replaces {})", content.name(), file.filename);
             uploads.add(content, title, Target::Replace { id: file.id, version: Version(file.version) });
         }),
         share: Callback::new(move |(file, target): (FileOut, String)| {
             let Some(target) = user_named(&target) else {
-                session.say("A user's name is 1 to 128 plain characters.".to_owned());
+                session.say("User names must be 1 to 128 printable ASCII characters.".to_owned());
                 return;
             };
             if !session.may_act() {
@@ -227,7 +224,7 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
 }
 
 impl Listing {
-    /// A list that is fetched now, when the user changes and when the event stream tells of changes.
+    /// Creates a list that loads now and refreshes when the user or any file changes.
     pub fn new(session: Session) -> Self {
         let listing = Self {
             files: RwSignal::new(Vec::new()),
@@ -256,7 +253,7 @@ impl Listing {
                 listing.fetch_soon();
             }
         });
-        // What was asked for while the server was away hasn't come.
+        // Requests made while disconnected have failed, so refresh after a reconnect.
         effect(move || {
             if !session.stale.get() {
                 listing.is_coming.set_value(false);
@@ -266,8 +263,7 @@ impl Listing {
         listing
     }
 
-    /// A file that the server just acknowledged is shown at once; the list that is fetched next has it too. Not in the
-    /// list of another user, to whom the page belongs by now.
+    /// Shows a newly stored file without waiting for a refresh, provided the current user owns it.
     pub fn insert(self, file: FileOut) {
         self.session.learn_names(std::slice::from_ref(&file));
         if file.owner_id == self.session.user.get_untracked().as_str() {
@@ -279,7 +275,7 @@ impl Listing {
         self.fetch_soon();
     }
 
-    /// On a slow connection no answer would ever count if each change asked anew.
+    /// Schedules a refresh after any request in flight. Superseding that request could starve a slow connection.
     fn fetch_soon(self) {
         self.pace.run(move || {
             if self.is_coming.get_value() {
@@ -300,7 +296,7 @@ impl Listing {
 
     fn fetch_more(self) {
         let Some(next) = self.next.get_untracked().filter(|_| self.session.may_act()) else { return };
-        self.row_goes.set_value(true); // the button may
+        self.row_goes.set_value(true); // the "More" button may disappear
         self.load(next, |files, fetched| {
             for file in fetched {
                 if !files.iter().any(|known| known.id == file.id) {
@@ -318,7 +314,7 @@ impl Listing {
             let user = self.session.user.get_untracked();
             let answer = rest::list_files(&user, &path).await;
             if self.round.get_value() != round {
-                return; // a later request will tell more
+                return; // superseded by a later request
             }
             self.is_coming.set_value(false);
             if self.is_due.get_value() {
@@ -337,7 +333,7 @@ impl Listing {
                         focus::when_lost(|| focus::named("files-title"));
                     }
                 }
-                // The header says that the server is away; the list is fetched when it is back.
+                // The header reports the lost connection, and the list refreshes after a reconnect.
                 Err(RestError::Unreachable) => {}
                 Err(error) => self.problem.set(Some(error.to_string())),
             }

@@ -1,4 +1,4 @@
-//! The top of the page: what matters most now, in one sentence; who uses the page; and the faults that last.
+//! The header: status headline, active conditions, current user and notifications.
 
 use dashboard::format;
 use dashboard::html;
@@ -23,12 +23,8 @@ use crate::rest;
 use crate::session::{self, Session};
 use crate::user::{self, user_named};
 
-/// The header.
 #[component]
-pub fn Header(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
+pub fn Header(session: Session) -> impl IntoView {
     let headline = move || session.model.with(Headline::of);
     let tone = text(move || match headline() {
         _ if session.stale.get() => "lost",
@@ -37,7 +33,7 @@ pub fn Header(
     });
     let words = text(move || {
         let place = match session.view().place {
-            Place::Simulator => "The real network: ",
+            Place::Simulator => "Live network: ",
             Place::Time => "Now: ",
             Place::Live | Place::Files | Place::Lab => "",
         };
@@ -47,15 +43,15 @@ pub fn Header(
     let faults = text(move || session.model.with(|model| html::faults(model, session::ahead_min())));
     let age = move || {
         session.age_s.get().map(|age_s| match age_s {
-            0 => "heard just now".to_owned(),
-            age_s => format!("heard {} ago", format::seconds(age_s)),
+            0 => "updated just now".to_owned(),
+            age_s => format!("updated {} ago", format::seconds(age_s)),
         })
     };
     let switch = Callback::new(move |text: String| {
         if let Some(user) = user_named(&text) {
             session.switch_user(user);
         } else {
-            session.say("A user's name is 1 to 128 plain characters.".to_owned());
+            session.say("User names must be 1 to 128 printable ASCII characters.".to_owned());
         }
     });
     view! {
@@ -70,7 +66,7 @@ pub fn Header(
                     <ul
                         class="conditions"
                         role="list"
-                        aria-label="What is wrong now"
+                        aria-label="Active conditions"
                         aria-live="polite"
                         data-testid="conditions"
                         inner_html=faults
@@ -90,22 +86,19 @@ pub fn Header(
     }
 }
 
-/// Says that what is shown may be out of date, and how old it is.
+/// A banner that reports a lost connection and the age of the displayed data.
 #[component]
 fn Stale(session: Session) -> impl IntoView {
     let waits = memo(move || matches!(session.connection.get(), Connection::Waiting { .. }));
     let words = move || match (session.heard_ms(), session.age_s.get()) {
         (Some(heard_ms), Some(age_s)) => {
             let (clock, ago) = (format::clock(heard_ms, session::ahead_min()), format::seconds(age_s));
-            format!(
-                "The server isn't heard. What you see is what it last told, at {}, {ago} ago.",
-                format::whole_seconds(&clock)
-            )
+            format!("Connection lost. Showing data from {}, {ago} ago.", format::whole_seconds(&clock))
         }
-        _ => "The server isn't heard.".to_owned(),
+        _ => "Cannot reach the server.".to_owned(),
     };
     let hurried = StoredValue::new(false);
-    // The button goes when the server is back.
+    // Reconnecting removes the focused button.
     effect(move || {
         if !session.stale.get() && hurried.get_value() {
             hurried.set_value(false);
@@ -129,7 +122,7 @@ fn Stale(session: Session) -> impl IntoView {
                         aria-disabled=text(move || (!waits.get()).to_string())
                         on:click=click(hurry)
                     >
-                        "Try now"
+                        "Retry now"
                     </button>
                 </div>
             }
@@ -137,7 +130,7 @@ fn Stale(session: Session) -> impl IntoView {
     })
 }
 
-/// Buttons for faults that the server can put right when it is told to.
+/// Renders a button for each active condition that the server can repair on request.
 fn remedies(session: Session) -> impl IntoView {
     let calls = Calls::new();
     let remedy = move |is_needed: fn(&Model) -> bool, path: &'static str, name: &'static str, done: &'static str| {
@@ -156,19 +149,19 @@ fn remedies(session: Session) -> impl IntoView {
             is_needed.get().then(button)
         })
     };
-    let back = "What this server made is back, as far as peers know it.";
+    let back = "Recovered this server's files from peers.";
     (
-        remedy(has_dead_letters, "/requeue", "Deliver dead letters again", "They go their way again."),
-        remedy(is_behind, "/recover", "Take back what peers know", back),
+        remedy(has_dead_letters, "/requeue", "Requeue dead letters", "Requeued."),
+        remedy(is_behind, "/recover", "Recover files from peers", back),
     )
 }
 
-/// Whether messages were set aside, here or in RabbitMQ.
+/// Whether the outbox or RabbitMQ holds dead letters.
 fn has_dead_letters(model: &Model) -> bool {
     model.outbox().is_some_and(|outbox| outbox.set_aside > 0) || is_told(model, Condition::DeadLetters)
 }
 
-/// Whether peers know more of this server's files than it does.
+/// Whether peers have changes from this server that are missing from its catalogue.
 fn is_behind(model: &Model) -> bool {
     is_told(model, Condition::CatalogueBehind)
 }

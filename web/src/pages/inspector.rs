@@ -1,4 +1,4 @@
-//! What a peer says of itself: its links, what has happened to it in numbers, and its last events.
+//! The inspector panel for the selected peer, link or server component.
 
 use std::time::Duration;
 
@@ -19,23 +19,22 @@ use crate::pages::calls::{Calls, Pace};
 use crate::rest;
 use crate::session::{self, Session};
 
-/// How often it is asked, at most. The server says something that often.
+/// Minimum interval between refreshes. Matches the event stream's heartbeat.
 const PAUSE: Duration = Duration::from_secs(2);
-/// How many of its events are shown.
+/// The number of recent events shown.
 const EVENTS: usize = 20;
-/// What is in the columns of its links.
-const LINKS: &str = "<th scope=col>Neighbour<th scope=col>Round trip<th scope=col>News is";
+const LINKS: &str = "<th scope=col>Neighbour<th scope=col>Round trip<th scope=col>Mode";
 
-/// What is known of the peer; copies are the same.
+/// The data fetched for the selected peer. Copies share state.
 #[derive(Debug, Clone, Copy)]
 struct Known {
     session: Session,
     calls: Calls,
-    /// The peer that was pointed at, if exactly one was, or one with whom the link is that was.
+    /// The only selected peer, or one end of the selected link.
     peer: Memo<Option<PeerId>>,
-    /// With whom the link is that was pointed at, if one was.
+    /// The other end of the selected link.
     other: Memo<Option<PeerId>>,
-    /// `None` where it says nothing.
+    /// `None` if the peer has not responded.
     says: RwSignal<Option<PeerSaysOut>>,
     log: RwSignal<Vec<Entry>>,
 }
@@ -54,7 +53,6 @@ impl Known {
         });
     }
 
-    /// What it has said, as HTML.
     fn shown(self, html: fn(&Model, &PeerSaysOut) -> String) -> Text {
         text(move || {
             let html = |says: &PeerSaysOut| self.session.model.with_untracked(|model| html(model, says));
@@ -62,7 +60,7 @@ impl Known {
         })
     }
 
-    /// Its last events as items of a list, the newest first.
+    /// Renders the peer's recent events, newest first.
     fn events(self) -> String {
         let Self { session, log, .. } = self;
         let name = |file: &FileId| session.called(file);
@@ -71,7 +69,7 @@ impl Known {
             .with_untracked(|model| log.with(|log| html::entries(model, log.iter(), &name, session::ahead_min(), true)))
     }
 
-    /// The files that it knows as items of a list, the newest first.
+    /// Renders the peer's files, newest first.
     fn files(self) -> String {
         let Some(peer) = self.peer.get() else { return String::new() };
         let name = |file: &FileId| self.session.called(file);
@@ -85,19 +83,16 @@ impl Known {
     }
 }
 
-/// The server's part that was pointed at, if one was.
+/// Describes the selected server component, if any.
 #[component]
-pub fn ServerPart(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
+pub fn ServerPart(session: Session) -> impl IntoView {
     let told = memo(move || match session.pointed.get() {
         Pointed::Part(part) => session.model.with(|model| inspector::part(model, part)),
         Pointed::Peers | Pointed::Link => String::new(),
     });
     view! {
         <section
-            aria-label="A part of the server"
+            aria-label="Server component"
             aria-live="polite"
             data-testid="server-part"
             hidden=flag(move || told.with(String::is_empty))
@@ -106,12 +101,9 @@ pub fn ServerPart(
     }
 }
 
-/// The peer that was pointed at, or the link, if one was.
+/// Shows details of the selected peer or link, if any.
 #[component]
-pub fn Inspector(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
+pub fn Inspector(session: Session) -> impl IntoView {
     let is_link = move || session.pointed.get() == Pointed::Link;
     let other =
         memo(move || session.chosen.with(|chosen| chosen.last().copied().filter(|_| chosen.len() == 2 && is_link())));
@@ -144,7 +136,7 @@ fn Told(known: Known) -> impl IntoView {
     let is_silent = move || known.says.with(Option::is_none);
     let addresses = text(move || {
         let count = known.says.with(|says| says.as_ref().map(|says| says.known_addresses));
-        count.map(|count| format!("It knows {count} addresses.")).unwrap_or_default()
+        count.map(|count| format!("Known addresses: {count}")).unwrap_or_default()
     });
     let links = text(move || {
         let (other, says) = (known.other.get(), known.says.get());
@@ -153,10 +145,10 @@ fn Told(known: Known) -> impl IntoView {
         };
         says.as_ref().map(html).unwrap_or_default()
     });
-    // What else a peer says isn't about the link.
+    // Hide the peer's other details when a link is selected.
     let is_link = move || flag(move || known.other.get().is_some());
     view! {
-        <p class="muted" hidden=flag(move || !is_silent())>"It says nothing of itself now."</p>
+        <p class="muted" hidden=flag(move || !is_silent())>"No details available"</p>
         <table class="figures" hidden=flag(is_silent)>
             <thead>
                 <tr inner_html=LINKS></tr>
@@ -165,17 +157,17 @@ fn Told(known: Known) -> impl IntoView {
         </table>
         <p class="muted" hidden=is_link()>{addresses}</p>
         <details hidden=is_link()>
-            <summary>"Its files"</summary>
+            <summary>"Files"</summary>
             <ul data-testid="peer-files" inner_html=text(move || known.files())></ul>
         </details>
         <details hidden=is_link()>
-            <summary>"What has happened to it, in numbers"</summary>
+            <summary>"Counters"</summary>
             <table class="figures">
                 <tbody data-testid="peer-counters" inner_html=known.shown(|_, says| inspector::counters(says))></tbody>
             </table>
         </details>
         <details hidden=is_link()>
-            <summary>"Its last events"</summary>
+            <summary>"Recent events"</summary>
             <ol class="events" data-testid="peer-log" inner_html=text(move || known.events())></ol>
         </details>
     }

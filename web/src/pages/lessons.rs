@@ -1,4 +1,4 @@
-//! The lessons: a panel that leads through the other places, and sees by itself what was done.
+//! The lessons panel, which guides the user through the other views and detects completed steps.
 
 use std::cmp::Ordering;
 
@@ -12,13 +12,8 @@ use crate::components::changing::{click, effect, part, text};
 use crate::components::focus;
 use crate::session::Session;
 
-/// The lessons.
 #[component]
-pub fn Lessons(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
-    // Which one, and how far it is.
+pub fn Lessons(session: Session) -> impl IntoView {
     let (chosen, progress) = (RwSignal::new(0_usize), RwSignal::new(Progress::default()));
     effect(move || {
         let lesson = LESSONS.get(chosen.get());
@@ -34,7 +29,7 @@ pub fn Lessons(
         let begin = move |_| {
             progress.set(Progress::default());
             chosen.set(number);
-            // Whoever was chosen before isn't meant by the next steps.
+            // An earlier selection must not carry over into the new lesson.
             session.point_at_nothing();
         };
         let pressed = text(move || (chosen.get() == number).to_string());
@@ -43,7 +38,7 @@ pub fn Lessons(
     let steps = part(move || {
         let (lesson, done) = (LESSONS.get(chosen.get())?, progress.get().done);
         let end = (done == lesson.steps.len())
-            .then(|| view! { <p data-testid="lesson-done">"Done. Go on with another one."</p> });
+            .then(|| view! { <p data-testid="lesson-done">"Lesson complete. Choose another."</p> });
         let steps = lesson.steps.iter().enumerate().map(|(number, step)| item(step, number, done)).collect_view();
         Some(view! { <ol class="steps" data-testid="lesson" data-done=done.to_string()>{steps}</ol>{end} })
     });
@@ -53,7 +48,7 @@ pub fn Lessons(
             .and_then(|lesson| session.model.with(|model| still_down(progress.get(), lesson, model)))
             .unwrap_or_default()
     });
-    // The button that opened it may be far away.
+    // Move focus here, since the button that opened the panel is far away in the tab order.
     effect(|| {
         focus::named("lessons").as_ref().map(focus::focus);
     });
@@ -75,6 +70,6 @@ fn item(step: &Step, number: usize, done: usize) -> impl IntoView {
         Ordering::Greater => "later",
     };
     let (words, place) = (step.words, step.place);
-    // The panel is beside all places.
+    // The panel is visible in every view, so each step links to the view it needs.
     view! { <li data-state=state>{words}" "<a href=place.address()>{place.name()}</a></li> }
 }

@@ -1,4 +1,4 @@
-//! The network as it is now: the picture, the way of a file, uploading, and the peers.
+//! The Live view: topology graph, propagation trace, uploads and peers.
 
 use std::collections::BTreeSet;
 
@@ -19,14 +19,11 @@ use crate::pages::network::Peers;
 use crate::pages::uploads::{Uploading, Uploads};
 use crate::session::Session;
 
-/// The picture with the way of a file below it, and beside both what can be done.
 #[component]
 pub fn Live(
-    /// The page's shared state.
     session: Session,
-    /// The uploads of this page.
     uploads: Uploads,
-    /// How the code is fetched for what is done to peers by hand.
+    /// Loads the fault injection and inspector panels.
     faults: Fetch,
 ) -> impl IntoView {
     let way = memo(move || {
@@ -38,14 +35,14 @@ pub fn Live(
         let View { has_rings, is_by_hops, .. } = session.view();
         has_rings.then(|| shown(session).map(|file| Ripple { file, is_by_hops })).flatten()
     });
-    // Who points at a peer may want to do something to it.
+    // Open the tray when something is selected or a fault is active.
     let has_faults = memo(move || {
         let is_made = session.model.with(|model| model.overview().is_some_and(|known| !known.faults.is_empty()));
         let may_act = !session.model.with(Model::is_a_peers);
         let is_part = matches!(session.pointed.get(), Pointed::Part(_));
         may_act && (is_made || is_part || session.chosen.with(|chosen| !chosen.is_empty()))
     });
-    // Who chooses others in the list doesn't mean a part or a link any more.
+    // Changing the selection in the peer table deselects a link or server component.
     effect(move || {
         let count = session.chosen.with(BTreeSet::len);
         let is_meant = match session.pointed.get_untracked() {
@@ -68,12 +65,12 @@ pub fn Live(
                     chosen=session.chosen
                     pointed=session.pointed
                 />
-                <ol class="hidden" aria-label="The way of a change to the peers" data-testid="parts" inner_html=parts></ol>
+                <ol class="hidden" aria-label="Delivery pipeline" data-testid="parts" inner_html=parts></ol>
                 <Modes session=session ripple=ripple />
             </div>
             <section
                 class="way-of-file"
-                aria-label="The way of a file"
+                aria-label="Propagation trace"
                 data-testid="file-way"
                 hidden=flag(move || way.with(String::is_empty))
                 inner_html=text(move || way.get())
@@ -92,10 +89,10 @@ pub fn Live(
     }
 }
 
-/// What the distance from the middle is, and why it isn't where that is no longer known.
+/// The graph's mode switch, with a notice if the trace is no longer available.
 #[component]
 fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
-    // Who has chosen a file wants to see its way; else it is that of whichever comes.
+    // Keep tracing the selected file, if any. Otherwise follow the latest change.
     let leads_to = move |newest: &'static str, chosen: &'static str| {
         text(move || match session.view().file {
             Some(file) => format!("{chosen}/{}", String::from(js_sys::encode_uri_component(file.as_str()))),
@@ -114,7 +111,7 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
         })
     };
     view! {
-        <div class="modes" role="group" aria-label="What the distance from the middle is">
+        <div class="modes" role="group" aria-label="Graph mode">
             <a href=Place::Live.address() aria-current=is_current(None)>"Map"</a>
             <a
                 href=leads_to(RIPPLE, Place::Live.address())
@@ -132,7 +129,7 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
     }
 }
 
-/// The chosen file, or the one that was changed last.
+/// Returns the selected file, or else the most recently changed one.
 fn shown(session: Session) -> Option<FileId> {
     session.view().file.or_else(|| session.model.with(|model| model.latest_file().cloned()))
 }

@@ -1,4 +1,4 @@
-//! The peers as a table, which says what the picture shows, and what can be done with them.
+//! The peer table and its actions. It is also the text alternative to the topology graph.
 
 use dashboard::html;
 use dashboard::model::Model;
@@ -23,15 +23,11 @@ use crate::pages::calls::Calls;
 use crate::rest;
 use crate::session::Session;
 
-/// How many peers are shown at first, and how many more at a time.
+/// Peers per page.
 const PAGE: usize = 50;
 
-/// The table of peers.
 #[component]
-pub fn Peers(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
+pub fn Peers(session: Session) -> impl IntoView {
     let calls = Calls::new();
     let limit = RwSignal::new(PAGE);
     let changes = memo(move || session.model.with(Model::peer_changes));
@@ -39,7 +35,7 @@ pub fn Peers(
         changes.get();
         session.model.with_untracked(|model| session.chosen.with(|chosen| model.foremost(limit.get(), chosen)))
     });
-    // One that is forgotten can't be meant any more.
+    // Deselect peers that have been removed.
     effect(move || {
         changes.get();
         let gone = |peer: &&PeerId| session.model.with_untracked(|model| !model.peers_by_address().contains(peer));
@@ -55,7 +51,7 @@ pub fn Peers(
         calls.run(async move {
             let result = rest::start_peer(&session.user.get_untracked()).await;
             let peer = result.as_ref().map(|peer| peer.addr.to_string()).unwrap_or_default();
-            session.report(result, format!("Peer {peer} starts, until the server stops."));
+            session.report(result, format!("Started temporary peer {peer}."));
         });
     };
     let command = Signal::derive(|| vec![format!("curl -X POST {}/peers", address::api())]);
@@ -86,7 +82,7 @@ pub fn Peers(
             <table class="peers" class:empty=flag(move || peers.get().is_empty())>
                 <thead>
                     <tr>
-                        <th scope="col"><span class="hidden">"Choose"</span></th>
+                        <th scope="col"><span class="hidden">"Select"</span></th>
                         <th scope="col">"Peer"</th>
                         <th scope="col"><span class="hidden">"Actions"</span></th>
                     </tr>
@@ -103,12 +99,13 @@ pub fn Peers(
     }
 }
 
-/// While somebody points at the list, what is above it doesn't shrink: else another peer's "Kill" would come under the pointer.
+/// Stops the section above the table from shrinking during a hover, which could move another peer's "Kill" button under
+/// the pointer.
 fn hold_still(event: &PointerEvent, holds: bool) {
     let list = event.current_target().and_then(|list| list.dyn_into::<Element>().ok());
     if let Some(above) = list.and_then(|list| list.previous_element_sibling()) {
         let style = if holds { format!("min-height:{}px", above.client_height()) } else { String::new() };
-        // What the browser refuses changes nothing.
+        // A failure only affects layout.
         drop(above.set_attribute("style", &style));
     }
 }
@@ -118,8 +115,7 @@ fn row(session: Session, peer: PeerId, news: Memo<u64>, actions: PeerActions) ->
         news.get();
         session.model.with_untracked(|model| html::peer(model, &peer))
     });
-    // Kept until it changes: else whatever the peer learns would put new buttons in the place of those with the focus. A row
-    // outlives its peer by a moment.
+    // Memoised so that other changes to the peer do not recreate a focused button. A row briefly outlives its peer.
     let state = memo(move || {
         let view = session.model.with(|model| Some(model.overview()?.peers.get(&peer)?.state));
         view.unwrap_or(PeerState::Left)
@@ -129,7 +125,7 @@ fn row(session: Session, peer: PeerId, news: Memo<u64>, actions: PeerActions) ->
         <PeerRow
             peer=peer
             state=state
-            choose_it=format!("Choose {name}")
+            choose_it=format!("Select {name}")
             facts=facts
             chosen=session.chosen
             api=address::api()
@@ -157,12 +153,12 @@ fn actions(session: Session, calls: Calls) -> PeerActions {
             if !session.may_act() {
                 return;
             }
-            let done = format!("Peer {} said goodbye.", name(peer));
+            let done = format!("Peer {} left.", name(peer));
             calls.run(async move {
                 session.report(rest::leave_peer(&session.user.get_untracked(), peer).await, done);
             });
         }),
-        kill: act(PeerAction::Kill, "was killed without goodbye."),
-        rejoin: act(PeerAction::Rejoin, "starts again."),
+        kill: act(PeerAction::Kill, "was killed."),
+        rejoin: act(PeerAction::Rejoin, "is restarting."),
     }
 }

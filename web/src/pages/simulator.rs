@@ -1,4 +1,4 @@
-//! The simulator: the peers' own protocol code in virtual time, in the browser. It needs no server.
+//! The Simulator view, which runs the real protocol code in virtual time, entirely in the browser.
 
 use std::time::Duration;
 
@@ -23,14 +23,11 @@ use crate::components::player::{AtEnd, Controls, Player};
 use crate::components::screen::Screen;
 use crate::session::Session;
 
-/// The simulator. What it runs is in the page's address.
+/// The Simulator view. The URL fragment holds its settings.
 #[component]
-pub fn Simulator(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
+pub fn Simulator(session: Session) -> impl IntoView {
     let is_seen = memo(move || session.view().place == Place::Simulator);
-    // Who goes elsewhere and comes back finds the run as it was.
+    // Keep the run when the user navigates away and back.
     let setting = RwSignal::new(session.address.with(|address| Setting::at(address)));
     let player = Player::new(Simulation::new(setting.get_untracked()), is_seen.into(), AtEnd::Again(Duration::MAX));
     effect(move || {
@@ -41,7 +38,7 @@ pub fn Simulator(
         }
     });
     let chosen = Chosen::default();
-    // Whoever publishes something wants to see its way, though the scenario publishes more.
+    // Trace the file that the user published, even if the scenario publishes others later.
     let published = memo(move || {
         player.controls.now.get();
         player.read(Simulation::published)
@@ -70,7 +67,7 @@ pub fn Simulator(
     }
 }
 
-/// What is simulated.
+/// The form for the scenario, peer count and seed.
 #[component]
 fn Choice(setting: Signal<Setting>) -> impl IntoView {
     let go = move |change: &dyn Fn(&mut Setting)| {
@@ -78,7 +75,7 @@ fn Choice(setting: Signal<Setting>) -> impl IntoView {
         change(&mut setting);
         let moved = web_sys::window().map(|window| window.location().set_hash(&setting.address()));
         if let Some(Err(error)) = moved {
-            leptos::logging::warn!("the page's address can't be changed: {error:?}");
+            leptos::logging::warn!("failed to set the URL fragment: {error:?}");
         }
     };
     let scenario = move |event| {
@@ -99,7 +96,7 @@ fn Choice(setting: Signal<Setting>) -> impl IntoView {
     view! {
         <section aria-labelledby="simulator-title">
             <div class="title"><h2 id="simulator-title">"Simulator"</h2></div>
-            <p class="muted">"The peers' own code, in this browser and in virtual time. It needs no server."</p>
+            <p class="muted">"Runs the real protocol code in virtual time, entirely in this browser."</p>
             <div class="fields">
                 <label>
                     "Scenario"
@@ -128,7 +125,7 @@ fn Choice(setting: Signal<Setting>) -> impl IntoView {
     }
 }
 
-/// What can be done to the peers.
+/// The controls for publishing files and injecting faults.
 #[component]
 fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -> impl IntoView {
     let controls = player.controls;
@@ -148,7 +145,7 @@ fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -
         }
     };
     let change = move |event| share.set(event_target_value(&event).parse().unwrap_or(0).min(100));
-    // A peer that is frozen or dead publishes nothing.
+    // Frozen and killed peers cannot publish.
     let is_any_up = memo(move || {
         let is_up =
             |model: &Model, peer: &PeerId| model.overview()?.peers.get(peer).map(|view| view.state == PeerState::Up);
@@ -168,7 +165,7 @@ fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -
                 <div class="deeds">
                     <strong>{names.join(", ")}</strong>
                     {for_each("Publish here", |peer| Deed::Publish(Some(peer)))}
-                    {for_each("Cut off", Deed::CutOff)}
+                    {for_each("Isolate", Deed::CutOff)}
                     {for_each("Freeze", Deed::Freeze)}
                     {for_each("Slow down", Deed::Slow)}
                     {for_each("Kill", Deed::Kill)}
@@ -185,8 +182,8 @@ fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -
         is_disturbed.get().then(|| {
             view! {
                 <p class="muted">
-                    "The line above runs it without what you did here. "
-                    <button type="button" on:click=click(begin)>"Begin anew"</button>
+                    "The command above excludes manual actions. "
+                    <button type="button" on:click=click(begin)>"Reset"</button>
                 </p>
             }
         })
@@ -198,46 +195,45 @@ fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -
     view! {
         <section aria-labelledby="deeds-title">
             <div class="title">
-                <h2 id="deeds-title">"Act on the peers"</h2>
+                <h2 id="deeds-title">"Actions"</h2>
                 <span class="muted" data-testid="peers-up">{text(move || controls.model.with(|model| up(model, setting.get().peers)))}</span>
             </div>
             <p data-tone="wait" data-testid="sim-faults">{faults}</p>
             <div class="deeds">
                 {button("Publish a file", Deed::Publish(None))}
                 <label>
-                    "Share, % "
+                    "Percentage "
                     <input type="number" min="0" max="100" prop:value=move || share.get().to_string() on:change=change />
                 </label>
                 {of_share(|share| format!("Kill {share} %"), Deed::KillSome)}
-                {button("Restart all that were killed", Deed::StartAll)}
+                {button("Restart killed peers", Deed::StartAll)}
                 {button("Partition into halves", Deed::Part)}
                 {button("Heal the partition", Deed::Heal)}
-                {of_share(|share| format!("Lose {share} % of the messages"), |share| Deed::Lose(u64::from(share) * 10))}
-                {button("Lose no messages", Deed::Lose(0))}
+                {of_share(|share| format!("Drop {share} % of messages"), |share| Deed::Lose(u64::from(share) * 10))}
+                {button("Stop dropping messages", Deed::Lose(0))}
             </div>
             {to_the_chosen}
             {anew}
             <p class="muted" hidden=flag(move || !chosen.get().is_empty())>
-                "Click a peer in the picture, or choose it there with the arrow keys, to act on it alone; hold Shift for several."
+                "Select a peer in the graph by clicking it or with the arrow keys. Hold Shift to select several."
             </p>
         </section>
     }
 }
 
-/// How many peers run, and how many of `all` haven't joined yet.
+/// Describes how many peers are up and how many of `all` have yet to join.
 fn up(model: &Model, all: usize) -> String {
     let peers = || model.overview().into_iter().flat_map(|overview| overview.peers.values());
     let (up, known) = (peers().filter(|peer| peer.state == PeerState::Up).count(), peers().count());
     match all.saturating_sub(known) {
         0 => format!("{up} of {known} up"),
-        to_come => format!("{up} of {known} up, {to_come} to come"),
+        to_come => format!("{up} of {known} up, {to_come} yet to join"),
     }
 }
 
-/// What is in the columns of what a run came to.
-const HEADS: &str = "<th scope=col>Figure<th scope=col>Measured<th scope=col>Ideal";
+const HEADS: &str = "<th scope=col>Metric<th scope=col>Measured<th scope=col>Ideal";
 
-/// What the run came to.
+/// The results of the run.
 #[component]
 fn Outcome(player: Player<Simulation>) -> impl IntoView {
     let controls = player.controls;
@@ -251,16 +247,16 @@ fn Outcome(player: Player<Simulation>) -> impl IntoView {
     });
     part(move || {
         if let Some(violation) = broken.get() {
-            let words = format!("A promise was broken: {violation}");
+            let words = format!("Invariant violated: {violation}");
             return Some(view! { <p role="alert" class="error">{words}</p> }.into_any());
         }
         Some(match rows.get() {
             None => view! {
-                <section aria-label="The end"><RunOn controls=controls /></section>
+                <section aria-label="Finish the run"><RunOn controls=controls /></section>
             }
             .into_any(),
             Some(rows) => view! {
-                <section aria-label="What it came to">
+                <section aria-label="Results">
                     <table class="figures" data-testid="outcome">
                         <thead>
                             <tr inner_html=HEADS></tr>
@@ -268,10 +264,10 @@ fn Outcome(player: Player<Simulation>) -> impl IntoView {
                         <tbody inner_html=rows></tbody>
                     </table>
                     <p class="muted">
-                        "RMR: how many messages came in vain for each one that was needed. LDH: over how many links the last copy went. \
-                         The digest is the same wherever this run is run."
+                        "RMR: redundant messages per required message. LDH: hops travelled by the last \
+                         delivery. The same run produces the same digest on every machine."
                     </p>
-                    <p class="muted">"For the end all faults are healed, but who was killed stays down; the others go on until they agree."</p>
+                    <p class="muted">"At the end of a run, all faults are healed and the surviving peers run until they converge."</p>
                 </section>
             }
             .into_any(),
@@ -279,15 +275,15 @@ fn Outcome(player: Player<Simulation>) -> impl IntoView {
     })
 }
 
-/// Has the run go on to its end as fast as can be, and says how far it is.
+/// A button that fast-forwards to the end of the run, with a progress message.
 #[component]
 fn RunOn(controls: Controls) -> impl IntoView {
     let Controls { now, end, goal, .. } = controls;
     let runs = memo(move || goal.get() == Some(end.get()));
     let progress = text(move || match end.get().saturating_sub(now.get()) {
         _ if !runs.get() => String::new(),
-        left if left.as_millis() == 0 => "The faults are over; the peers go on until they agree.".to_owned(),
-        _ => format!("{} % of it is done.", now.get().as_millis() * 100 / end.get().as_millis()),
+        left if left.as_millis() == 0 => "Faults healed; waiting for peers to converge.".to_owned(),
+        _ => format!("{} % complete.", now.get().as_millis() * 100 / end.get().as_millis()),
     });
     view! {
         <button
@@ -295,7 +291,7 @@ fn RunOn(controls: Controls) -> impl IntoView {
             aria-disabled=text(move || runs.get().to_string())
             on:click=click(move |_| goal.set(Some(end.get_untracked())))
         >
-            {text(move || if runs.get() { "Running to its end…" } else { "Run it to its end" })}
+            {text(move || if runs.get() { "Running…" } else { "Run to end" })}
         </button>
         <p class="muted">{progress}</p>
     }

@@ -1,5 +1,5 @@
-//! What happened: as the server has recorded it and as it goes on, or from a file, which needs no server. The picture, the way of a
-//! file and the list show the same moment.
+//! The Time view, which replays the server's recording, live events or a saved recording. The graph, trace and event
+//! list share one playback position.
 
 mod past;
 
@@ -30,28 +30,24 @@ use crate::pages::calls::Pace;
 use crate::pages::time::past::Past;
 use crate::session::{self, Session};
 
-/// How long the names of files aren't asked for again. A guess: a burst costs a few requests.
+/// Minimum interval between requests for file names.
 const PAUSE: Duration = Duration::from_secs(3);
-/// Into how many parts the time of a recording is divided to show when much happened.
+/// The number of buckets in the activity histogram.
 const PARTS: usize = 200;
-/// How many events are listed: a few screens.
+/// Maximum number of events listed.
 const LISTED: usize = 200;
-/// Of how many files one can be chosen, the newest. A guess: those that people remember.
+/// The number of recent files offered in the file filter.
 const FILES: usize = 50;
 
-/// What happened, and how it goes on.
 #[component]
-pub fn Time(
-    /// The page's shared state.
-    session: Session,
-) -> impl IntoView {
+pub fn Time(session: Session) -> impl IntoView {
     let is_seen = memo(move || session.view().place == Place::Time);
     let past = Past::new(session, is_seen.into());
     let controls = past.player.controls;
     let led_to = StoredValue::new(None);
     effect(move || {
         let view = session.view();
-        // Who goes elsewhere and comes back finds the moment as it was.
+        // Keep the playback position when the user navigates away and back.
         if view.place == Place::Time && led_to.get_value().as_ref() != Some(&view) {
             led_to.set_value(Some(view.clone()));
             past.lead_to(view);
@@ -72,7 +68,7 @@ pub fn Time(
         }
     });
     let name = Callback::new(move |file: FileId| session.called(&file));
-    // Whatever is shown of it, the film is the same.
+    // The histogram depends on the recording's length, not on the playback position.
     let length = memo(move || (controls.end.get(), controls.model.with(|_| past.player.read(Replay::seq))));
     let strip = text(move || {
         length.get();
@@ -81,7 +77,7 @@ pub fn Time(
     let clock = text(move || {
         controls.now.get();
         match past.player.read(Replay::clock_ms) {
-            0 => String::new(), // nothing is there yet
+            0 => String::new(), // no recording loaded yet
             at_ms => format::clock(at_ms, session::ahead_min()),
         }
     });
@@ -102,7 +98,7 @@ pub fn Time(
                     <h2 id="events-title">"Events"</h2>
                     {past.choices()}
                 </div>
-                // Not read out: they come by the dozen.
+                // Not a live region: events arrive too fast for a screen reader.
                 <ol
                     class="events"
                     aria-label="Events"
@@ -116,7 +112,7 @@ pub fn Time(
 }
 
 impl Past {
-    /// The events until the moment that is shown, as items of a list.
+    /// Renders the filtered events up to the playback position.
     fn lines(self) -> String {
         let (topic, file, peers) = (self.topic.get(), self.file.get(), self.peers.get());
         let is_wanted = |event: &Event| {
@@ -134,7 +130,7 @@ impl Past {
         })
     }
 
-    /// What can be done with the recording.
+    /// Renders the controls to go live and to link to, save or open a recording.
     fn more(self) -> impl IntoView {
         let Controls { is_live, now, .. } = self.player.controls;
         let words = text(move || {
@@ -177,14 +173,14 @@ impl Past {
             </a>
             <a class="button quiet" href=recording download="recording.json">"Save"</a>
             <label class="button quiet">
-                "Open a file"
+                "Open recording"
                 <input type="file" class="hidden" accept=".json" data-testid="recording" on:change=open />
             </label>
             <Curl lines=Signal::stored(lines) />
         }
     }
 
-    /// What the list can be narrowed to.
+    /// Renders the topic, peer and file filters.
     fn choices(self) -> impl IntoView {
         let Self { topic, file, peers, player, .. } = self;
         let model = player.controls.model;
@@ -227,7 +223,7 @@ impl Past {
     }
 }
 
-/// Returns when much happened, and when something went wrong, as what is in an SVG.
+/// Renders a histogram of all events, with failures highlighted.
 fn strip(film: &Replay) -> String {
     html::strip(&[("idle", film.counts(PARTS, |_| true)), ("bad", film.counts(PARTS, is_bad))])
 }
@@ -241,7 +237,7 @@ fn is_bad(event: &Event) -> bool {
     }
 }
 
-/// Returns the day of a moment (milliseconds since 1970) by this browser's clock, like `Wed Dec 23 2026`.
+/// Formats Unix milliseconds as a local date, such as `Wed Dec 23 2026`.
 fn day(at_ms: u64) -> String {
     let seconds = u32::try_from(at_ms / 1000).unwrap_or(u32::MAX);
     js_sys::Date::new(&(f64::from(seconds) * 1000.0).into()).to_date_string().into()

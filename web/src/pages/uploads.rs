@@ -1,4 +1,4 @@
-//! The uploads of this page: a few at a time, each with its progress.
+//! The upload queue, with limited concurrency, progress and retries.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -34,14 +34,14 @@ use crate::session::Session;
 use crate::tasks;
 use crate::user::curl_who;
 
-/// How many uploads run at once. Browsers open six connections to a server; the page needs some itself.
+/// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
 const AT_ONCE: usize = 3;
-/// How many uploads are shown; the oldest that are stored go first. A guess: a few screens.
+/// The list length above which the oldest completed uploads are removed.
 const SHOWN: usize = 50;
-/// How long others wait when the server couldn't be reached: by then the page knows that it is away.
+/// Delay before the next upload after a network error, long enough to detect a lost connection.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// An upload that the server hasn't acknowledged: what is needed to make it, once more if need be.
+/// The data needed to send or retry an unacknowledged upload.
 #[derive(Clone)]
 struct Job {
     target: Target,
@@ -49,32 +49,27 @@ struct Job {
     file: File,
     title: String,
     phase: ArcRwSignal<UploadPhase>,
-    /// Whether it was being sent, now or before it was tried anew.
+    /// Whether any attempt has started sending.
     has_begun: bool,
 }
 
-/// The uploads; copies are the same.
+/// The upload queue. Copies share state.
 #[derive(Clone, Copy)]
 pub struct Uploads {
-    /// What to show, newest first.
+    /// The displayed uploads, newest first.
     pub list: RwSignal<Vec<UploadItem>>,
     session: Session,
     on_stored: Callback<FileOut>,
     jobs: StoredValue<SmallMap<u32, Job>, LocalStorage>,
-    /// Those that wait for others to leave room.
+    /// The IDs of queued uploads.
     waiting: StoredValue<VecDeque<u32>>,
     running: StoredValue<SmallMap<u32, Running>, LocalStorage>,
     last_id: StoredValue<u32>,
 }
 
-/// Where files are chosen, and how far each upload is.
+/// The upload panel: a file picker and the progress list.
 #[component]
-pub fn Uploading(
-    /// The page's shared state.
-    session: Session,
-    /// The uploads of this page.
-    uploads: Uploads,
-) -> impl IntoView {
+pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
     let add = UnsyncCallback::new(move |files: Vec<File>| {
         if !files.is_empty() && !session.may_act() {
             return;
@@ -130,7 +125,7 @@ impl std::fmt::Debug for Uploads {
 }
 
 impl Uploads {
-    /// None yet; `on_stored` hears of each file that the server acknowledged.
+    /// Creates an empty queue. `on_stored` is called for each file the server acknowledges.
     pub fn new(session: Session, on_stored: Callback<FileOut>) -> Self {
         let uploads = Self {
             list: RwSignal::new(Vec::new()),
@@ -146,7 +141,7 @@ impl Uploads {
                 uploads.start_next();
             }
         });
-        // The browser asks whether the page may go that has files which nobody else has.
+        // Ask for confirmation before leaving the page with unfinished uploads.
         let asked = window_event_listener_untyped("beforeunload", move |event| {
             let is_wanted =
                 |job: &Job| !job.phase.with_untracked(|phase| matches!(phase, UploadPhase::Cancelled { .. }));
@@ -158,10 +153,10 @@ impl Uploads {
         uploads
     }
 
-    /// Uploads `file` as soon as others leave room. `title` says what for.
+    /// Queues `file` for upload, listed as `title`.
     ///
-    /// Nothing that is made here may belong to an owner of reactive values: the row whose button called this may be gone
-    /// before the upload is over.
+    /// Signals created here must have no reactive owner, because the calling row may be unmounted before the upload
+    /// ends.
     pub fn add(self, file: File, title: String, target: Target) {
         let id = self.last_id.try_update_value(|last| {
             *last += 1;
@@ -187,7 +182,7 @@ impl Uploads {
         self.enqueue(id);
     }
 
-    /// Stops an upload; the server keeps nothing of it unless all was sent.
+    /// Cancels an upload. The server discards it unless the whole body was already sent.
     pub fn cancel(self, id: u32) {
         self.waiting.update_value(|waiting| waiting.retain(|waits| *waits != id));
         self.running.update_value(|running| drop(running.take(&id)));
@@ -197,7 +192,7 @@ impl Uploads {
         self.start_next();
     }
 
-    /// Tries once more what failed or was cancelled.
+    /// Retries a failed or cancelled upload.
     pub fn retry(self, id: u32) {
         if let Some(job) = self.job(id) {
             job.phase.set(UploadPhase::Waiting);
@@ -205,7 +200,7 @@ impl Uploads {
         }
     }
 
-    /// Uploads as a new file what was to replace one.
+    /// Retries a conflicting replacement as a new file.
     pub fn keep_both(self, id: u32) {
         if let Some(mut job) = self.job(id) {
             job.target = Target::New { key: upload::new_key() };
@@ -214,8 +209,7 @@ impl Uploads {
         }
     }
 
-    /// An upload failed. Where somebody else has replaced the version meanwhile, another try replaces theirs, as the button says: the one
-    /// that there was then, and none that came later.
+    /// Marks an upload as failed. After a conflict, a retry replaces the version that is current now, but no later one.
     fn fail(self, id: u32, error: &RestError) {
         let Some(mut job) = self.job(id) else { return };
         let phase = failed(error);
@@ -226,14 +220,16 @@ impl Uploads {
             *version = latest;
         }
         if self.session.view().place != Place::Live {
-            self.session
-                .report(Err::<(), _>(RestError::File(format!("{} failed; Live says why.", job.title))), String::new());
+            self.session.report(
+                Err::<(), _>(RestError::File(format!("Could not upload {}: {error}", job.title))),
+                String::new(),
+            );
         }
         job.phase.set(phase);
         self.jobs.update_value(|jobs| jobs.put(id, job));
     }
 
-    /// No longer shows an upload.
+    /// Removes an upload from the list.
     pub fn dismiss(self, id: u32) {
         self.jobs.update_value(|jobs| drop(jobs.take(&id)));
         self.list.update(|list| list.retain(|item| item.id != id));
@@ -243,7 +239,7 @@ impl Uploads {
         self.jobs.with_value(|jobs| jobs.get(&id).cloned())
     }
 
-    /// The latest version of a file that the stream told of.
+    /// Returns a file's latest version according to the event stream.
     fn latest(self, file: &str) -> Option<Version> {
         let file = file.parse::<FileId>().ok()?;
         self.session.model.with_untracked(|model| Some(model.overview()?.files.get(&file)?.version))
@@ -277,7 +273,7 @@ impl Uploads {
         }
     }
 
-    /// Turns what an upload tells into its phase.
+    /// Returns the progress callback that updates an upload's phase.
     fn reporter(self, id: u32, phase: ArcRwSignal<UploadPhase>, file: File) -> impl Fn(Progress) + Clone + 'static {
         let meter = Rc::new(RefCell::new(Meter::new(now_ms())));
         move |progress| match progress {
@@ -300,7 +296,7 @@ impl Uploads {
                 if is_cut_off {
                     tasks::spawn(Box::pin(blame_file(file.clone(), phase.clone())));
                 }
-                // Not now: this closure belongs to what is dropped.
+                // Defer the drop, because the upload owns this closure.
                 set_timeout(move || drop(self.running.try_update_value(|running| running.take(&id))), Duration::ZERO);
                 set_timeout(move || self.start_next(), pause);
             }
@@ -308,7 +304,7 @@ impl Uploads {
     }
 }
 
-/// An upload ended without an answer: to the browser that is the same where the file can't be read any more.
+/// Corrects the error message if the local file has become unreadable, which browsers report as a network error.
 async fn blame_file(file: File, phase: ArcRwSignal<UploadPhase>) {
     let first_byte = file.slice_with_f64_and_f64(0.0, 1.0).map(|first| JsFuture::from(first.array_buffer()));
     let is_readable = match first_byte {
@@ -316,25 +312,25 @@ async fn blame_file(file: File, phase: ArcRwSignal<UploadPhase>) {
         Err(_) => false,
     };
     if !is_readable && phase.with_untracked(|phase| matches!(phase, UploadPhase::Failed { .. })) {
-        let detail = "the file was moved, changed or removed since it was chosen; choose it anew".to_owned();
+        let detail = "the file was moved, changed or deleted after it was selected; select it again".to_owned();
         phase.set(UploadPhase::Failed { detail, conflict: false });
     }
 }
 
 fn failed(error: &RestError) -> UploadPhase {
-    /// Precondition Failed: the file isn't at the version that was to be replaced.
+    /// Precondition Failed: the version to replace is no longer the latest.
     const CONFLICT: u16 = 412;
     let conflict = matches!(error, RestError::Refused { status: CONFLICT, .. });
     let detail = match error {
         RestError::Unreachable => {
-            "no answer came. If it was stored all the same, another try changes nothing".to_owned()
+            "no response from the server. Retrying is safe and will not create a duplicate".to_owned()
         }
         error => error.to_string(),
     };
     UploadPhase::Failed { detail, conflict }
 }
 
-/// How far the stored version has come, and the same over time, as HTML. What was seen of it stays: a newer version may have taken its place.
+/// Tracks the stored version's propagation, keeping the last known state once a newer version supersedes it.
 fn way_of(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMemo<(Way, String)> {
     ArcMemo::new(move |before: Option<&(Way, String)>| {
         let Some((file, version)) = phase.with(UploadPhase::stored) else { return Default::default() };

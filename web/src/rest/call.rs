@@ -1,4 +1,4 @@
-//! One call through the browser's `fetch`.
+//! HTTP requests through the browser's `fetch`.
 
 use dashboard::api::{RestError, refusal};
 use dashboard::json;
@@ -15,22 +15,21 @@ use crate::rest::browser;
 
 use crate::address;
 
-/// How often is asked again, and after how many milliseconds: where the server is away for longer, the page knows it by then, and asks once it is back.
+/// Retry count and delay for GET requests. Longer outages are handled by refreshing after the event stream reconnects.
 const ASKED_AGAIN: u8 = 4;
 const PAUSE_MS: i32 = 1000;
 
-/// A call that is being made up.
+/// A request builder.
 #[derive(Debug)]
 pub(super) struct Call {
     path: String,
     init: RequestInit,
     headers: Vec<(&'static str, String)>,
-    /// Whether it changes nothing.
+    /// Whether the request is read-only and therefore safe to retry.
     is_question: bool,
 }
 
 impl Call {
-    /// Returns the call of `method` on `path`, by `user`.
     pub(super) fn new(method: &str, path: &str, user: &UserId) -> Self {
         let init = RequestInit::new();
         init.set_method(method);
@@ -42,20 +41,18 @@ impl Call {
         }
     }
 
-    /// Returns it with one more header.
     pub(super) fn with(mut self, name: &'static str, value: String) -> Self {
         self.headers.push((name, value));
         self
     }
 
-    /// Returns it with `body` as JSON.
     pub(super) fn with_json(self, body: &impl Serialize) -> Self {
-        // What is sent from here are structs of texts and numbers.
+        // Serialising these plain structs cannot fail.
         self.init.set_body(&JsValue::from_str(&serde_json::to_string(body).unwrap_or_default()));
         self.with("content-type", "application/json".to_owned())
     }
 
-    /// Makes the call; returns the answer when it is no error. Where none comes, who only asks for something asks again.
+    /// Sends the request, treating any status but 2xx as an error. GET requests are retried after network errors.
     pub(super) async fn send(self) -> Result<Response, RestError> {
         let mut answer = self.send_once().await;
         let mut left = if self.is_question { ASKED_AGAIN } else { 0 };
@@ -94,24 +91,24 @@ async fn pause() -> Result<(), RestError> {
         let timer = web_sys::window()
             .map(|window| window.set_timeout_with_callback_and_timeout_and_arguments_0(&resolve, PAUSE_MS));
         if let Some(Err(error)) = timer {
-            leptos::logging::warn!("the browser has no timer: {error:?}");
+            leptos::logging::warn!("failed to set the retry timer: {error:?}");
         }
     });
     JsFuture::from(waited).await.map(drop).map_err(|error| browser(&error))
 }
 
-/// Returns what an answer says.
+/// Parses a response body as JSON.
 pub(super) async fn decode<T: DeserializeOwned>(answer: &Response) -> Result<T, RestError> {
     let text = text(answer).await?;
     json::read(&text).map_err(|error| RestError::Answer(error.to_string()))
 }
 
-/// Returns an answer's text.
+/// Reads a response body as text.
 pub(super) async fn text(answer: &Response) -> Result<String, RestError> {
     let text = answer.text().map_err(unreachable_server)?;
     Ok(JsFuture::from(text).await.map_err(unreachable_server)?.as_string().unwrap_or_default())
 }
 
 fn unreachable_server(_why: JsValue) -> RestError {
-    RestError::Unreachable // the browser doesn't tell pages why
+    RestError::Unreachable // browsers do not expose the cause
 }

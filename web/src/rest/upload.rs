@@ -1,4 +1,4 @@
-//! Uploads through `XMLHttpRequest`: the one browser interface that tells how much of a body has been sent.
+//! Uploads through `XMLHttpRequest`, the only browser API that reports upload progress.
 
 use dashboard::api::{RestError, refusal};
 use dashboard::json;
@@ -12,40 +12,37 @@ use crate::rest::{browser, file_path};
 
 use crate::address;
 
-/// What an upload makes.
+/// Whether an upload creates or replaces a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// A new file: the same one, however often it is tried with this key.
+    /// Creates a file. Retries with the same key create no duplicates.
     New {
-        /// What `Idempotency-Key` says.
+        /// The `Idempotency-Key` header.
         key: String,
     },
-    /// The next version of a file, if `version` is the latest.
+    /// Adds a version to a file, provided `version` is still the latest.
     Replace {
-        /// Its id.
         id: String,
         /// The version to replace.
         version: Version,
     },
 }
 
-/// What an upload tells while it runs.
+/// A progress report from a running upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// So many bytes are sent.
     Sent {
         /// Bytes sent.
         sent: u64,
         /// Bytes to send.
         total: u64,
     },
-    /// All are sent; the server works.
+    /// The body has been sent and the response is pending.
     AllSent,
-    /// It is over.
     Ended(Result<Box<FileOut>, RestError>),
 }
 
-/// An upload that runs; it is cancelled when this is dropped.
+/// A running upload. Dropping it cancels the upload.
 #[derive(Debug)]
 pub struct Running {
     xhr: XmlHttpRequest,
@@ -59,15 +56,16 @@ impl Drop for Running {
         let _ended_already = self.xhr.upload().map(|upload| upload.set_onprogress(None));
         self.xhr.set_onloadend(None);
         if let Err(error) = self.xhr.abort() {
-            leptos::logging::warn!("an upload couldn't be aborted: {error:?}");
+            leptos::logging::warn!("failed to abort the upload: {error:?}");
         }
     }
 }
 
-/// Starts an upload. `report` hears of it until it ends; it must not drop the [`Running`] while it is called.
+/// Starts an upload. `report` receives its progress and must not drop the [`Running`] from within the callback.
 ///
 /// # Errors
-/// When the browser refuses to start it.
+///
+/// Fails if the browser cannot start the request.
 pub fn start(
     target: &Target,
     user: &UserId,
@@ -115,8 +113,8 @@ fn open(
     Ok(Running { xhr, _on_progress: on_progress, _on_sent: on_sent, _on_end: on_end })
 }
 
-/// Returns a key that no other upload of this user's has. The browser's usual chance will do: who guesses it learns
-/// nothing, and it is forgotten after a day.
+/// Returns a random idempotency key. `Math.random` is sufficient: keys are per user, not secret, and expire after a
+/// day.
 pub fn new_key() -> String {
     format!("{:016x}{:016x}", js_sys::Math::random().to_bits(), js_sys::Math::random().to_bits())
 }
@@ -131,8 +129,8 @@ fn outcome(xhr: &XmlHttpRequest) -> Progress {
     })
 }
 
-/// Returns a count of bytes as browsers give it: a float that is whole and exact below 2^53.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "whole, not negative, below 2^53")]
+/// Converts a JavaScript byte count, which is exact below 2^53, to an integer.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a non-negative integer below 2^53")]
 pub fn whole(count: f64) -> u64 {
     count as u64
 }

@@ -1,5 +1,5 @@
-//! Puts a scene on a canvas. Each state of a peer has a colour and a shape, so that neither is needed to tell it. Ink is what is;
-//! a hue is what moves or is wrong.
+//! Draws a scene on a canvas. Each peer state has both a colour and a shape. Colour is reserved for activity and
+//! faults.
 
 use std::collections::BTreeSet;
 use std::f64::consts::TAU;
@@ -15,40 +15,41 @@ use web_sys::CanvasRenderingContext2d;
 use crate::components::peer_graph::palette::Palette;
 use crate::components::peer_graph::room::Room;
 
-/// Half a node's width at most; among many it is less.
+/// Maximum node radius. Nodes shrink in crowded graphs.
 const RADIUS: f64 = 14.0;
-/// And at least, where something is wrong with the peer.
+/// Minimum radius of an unhealthy peer.
 const UNWELL_RADIUS: f64 = 8.0;
-/// Half the width of a part of the server.
+/// Half the width of a server component's square.
 const PART: f64 = 6.0;
-/// More links than this are only hinted at: drawn as others they would be one grey disc. Those of chosen peers stand out all the same.
+/// Above this count, links are drawn faintly so that they do not merge into a grey disc. Selected links still stand
+/// out.
 const MANY_LINKS: usize = 600;
-/// What a letter of a label takes, as a share of its height.
+/// Estimated width of a label character, as a fraction of its height.
 const LETTER_ROOM: f64 = 2.0 / 3.0;
-/// Where peers are nearer to each other than so many times the height of their names, only those have one that something is wrong with,
-/// or that are chosen.
+/// Minimum peer spacing, in label heights, for labelling every peer. Below it, only the origin and selected or
+/// unhealthy peers are labelled.
 const NAMES_APART: f64 = 3.0;
-/// How much less room there is on rings of time, where many may stand side by side. A guess.
+/// Estimated factor by which peers are closer together on trace rings than on the map.
 const CROWDED: f64 = 1.6;
 
-/// When and how large to paint.
+/// The parameters for drawing one frame.
 #[derive(Debug, Clone, Copy)]
 pub struct Moment<'a> {
-    /// Now, by the page's clock.
+    /// The browser's monotonic clock.
     pub now_ms: f64,
     /// The canvas's size in CSS pixels.
     pub size: Size,
-    /// Whether the user wants no motion: links light up instead of carrying dots.
+    /// Whether the user prefers reduced motion. Links then light up instead of carrying dots.
     pub still: bool,
-    /// Who was pointed at: their links stand out.
+    /// The selected peers, whose links are highlighted.
     pub chosen: &'a BTreeSet<PeerId>,
-    /// And whether it wasn't they.
+    /// Whether the selection is of peers, a link or a server component.
     pub pointed: Pointed,
-    /// The line that somebody is drawing around peers.
+    /// The points of the lasso selection in progress.
     pub lasso: &'a [Point],
 }
 
-/// Paints the messages on their way: what moves all the time, on a canvas of its own above the other.
+/// Draws the animated layer of messages in flight.
 pub fn messages(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, moment: Moment<'_>) {
     context.clear_rect(0.0, 0.0, moment.size.width, moment.size.height);
     let painter = Painter { context, scene, palette };
@@ -56,7 +57,7 @@ pub fn messages(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Pal
     painter.messages(moment, true);
 }
 
-/// Paints all that rests most of the time.
+/// Draws the background layer: rings, links, server components and peers.
 pub fn ground(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, moment: Moment<'_>) {
     let painter = Painter { context, scene, palette };
     context.clear_rect(0.0, 0.0, moment.size.width, moment.size.height);
@@ -70,7 +71,7 @@ pub fn ground(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palet
     painter.links();
     painter.parts();
     painter.chosen(moment.chosen, moment.pointed);
-    // A shape that can't be drawn (a negative radius) can't occur.
+    // Drawing fails only for a negative radius, which cannot occur.
     let taken = painter.nodes(moment.chosen).unwrap_or_default();
     if let Some(axis) = scene.axis {
         painter.names_of_rings(axis, &taken);
@@ -85,7 +86,7 @@ struct Painter<'a> {
 }
 
 impl Painter<'_> {
-    /// What the distance from the middle is.
+    /// Draws a ring for each mark on the radial axis.
     fn rings(&self, axis: Axis) {
         let middle = self.scene.middle();
         for mark in axis.marks() {
@@ -94,7 +95,7 @@ impl Painter<'_> {
         }
     }
 
-    /// Where no peer is in the way; the axis below the picture names them all.
+    /// Labels the rings, skipping labels that would overlap a peer.
     fn names_of_rings(&self, axis: Axis, taken: &[Room]) {
         for mark in axis.marks() {
             let place = Polar { turn: self.scene.names_at, reach: self.scene.ring(axis, Some(mark)) };
@@ -110,7 +111,7 @@ impl Painter<'_> {
         self.stroke(&self.palette.ink, 1.0, || line.iter().for_each(|at| self.context.line_to(at.x, at.y)));
     }
 
-    /// Where more peers would stand.
+    /// Draws a dot at each unoccupied peer position.
     fn free_slots(&self) {
         let taken = self.scene.nodes.entries();
         for slot in (0..self.scene.slots.count()).filter(|slot| !taken.iter().any(|(_, node)| node.slot == *slot)) {
@@ -120,7 +121,7 @@ impl Painter<'_> {
     }
 
     fn links(&self) {
-        // A line of one pixel is drawn ten times as fast as a wider one, and the map has thousands.
+        // One-pixel lines draw ten times faster than wider ones, and the map has thousands.
         let (colour, width) = match self.scene.axis {
             Some(_) => (&self.palette.news, 1.2),
             None if self.scene.links.len() > MANY_LINKS => (&self.palette.seed, 1.0),
@@ -135,7 +136,7 @@ impl Painter<'_> {
         });
     }
 
-    /// The server's parts, and the way of a change through them.
+    /// Draws the server components and the path that changes take through them.
     fn parts(&self) {
         let (palette, stations) = (self.palette, &self.scene.stations);
         let entry = self.scene.entry.and_then(|entry| self.scene.nodes.get(&entry)).map(|entry| entry.at);
@@ -153,7 +154,7 @@ impl Painter<'_> {
             };
             let Point { x, y } = at.from(self.scene.middle());
             self.fill(colour, || self.context.rect(x - PART, y - PART, 2.0 * PART, 2.0 * PART));
-            // On the rings they stand close to each other; the lane below names them there.
+            // Components on trace rings are too close together to label. The timeline names them instead.
             if !has_acted {
                 let below = self.room_of(&part.words, Point { x, y: y + PART + palette.size * 0.9 });
                 let is_below = self.scene.is_tall || below.width + 2.0 * PART > x;
@@ -165,7 +166,7 @@ impl Painter<'_> {
         self.context.set_text_align("center");
     }
 
-    /// Who or what was pointed at: peers with the links that are drawn of them, a link, or a part.
+    /// Highlights the selection: peers and their links, a single link or a server component.
     fn chosen(&self, chosen: &BTreeSet<PeerId>, pointed: Pointed) {
         let is_meant = |(from, to): &&(PeerId, PeerId)| match pointed {
             Pointed::Link => chosen.contains(from) && chosen.contains(to),
@@ -188,18 +189,18 @@ impl Painter<'_> {
         });
     }
 
-    /// Half a node's width.
+    /// Returns the node radius.
     fn radius(&self) -> f64 {
         (self.room() / 4.0).clamp(2.0, RADIUS)
     }
 
-    /// How much room there is for each peer.
+    /// Returns the spacing between peers.
     fn room(&self) -> f64 {
         let distance = self.scene.slots.distance();
         if self.scene.axis.is_some() { distance / CROWDED } else { distance }
     }
 
-    /// The way of a link, which goes round the middle.
+    /// Adds a link to the current path, curving around the centre.
     fn way(&self, from: Polar, to: Polar) {
         let middle = self.scene.middle();
         let start = from.from(middle);
@@ -209,7 +210,7 @@ impl Painter<'_> {
         }
     }
 
-    /// Those that are news to who gets them, or the others.
+    /// Draws first deliveries if `fresh` is set, and duplicates otherwise.
     fn messages(&self, moment: Moment<'_>, fresh: bool) {
         let (colour, radius) = if fresh { (&self.palette.news, 4.5) } else { (&self.palette.edge, 2.5) };
         let draw = || {
@@ -230,11 +231,11 @@ impl Painter<'_> {
         }
     }
 
-    /// Returns the room that the peers and their names take.
+    /// Draws the peers and their labels, and returns their bounding boxes.
     fn nodes(&self, chosen: &BTreeSet<PeerId>) -> Result<Vec<Room>, JsValue> {
         let (radius, mut taken) = (self.radius(), Vec::new());
         let has_room = !self.palette.names_few && self.scene.slots.distance() >= NAMES_APART * self.palette.size;
-        // Nobody covers those that something is wrong with.
+        // Draw unhealthy peers last, so that they are on top.
         for unwell in [false, true] {
             let radius = if unwell { radius.max(UNWELL_RADIUS) } else { radius };
             for (_, node) in self.scene.nodes.entries().iter().filter(|(_, node)| is_unwell(node.state) == unwell) {
@@ -245,7 +246,7 @@ impl Painter<'_> {
             }
         }
         let shapes = taken.len();
-        // Who is looked for first: the server, and those that something is wrong with.
+        // Label the origin and unhealthy peers first.
         let is_wanted = |node: &Node| is_unwell(node.state) || node.state == PeerState::Origin;
         for wanted in [true, false] {
             for (peer, node) in self.scene.nodes.entries().iter().filter(|(_, node)| is_wanted(node) == wanted) {
@@ -253,7 +254,7 @@ impl Painter<'_> {
                 let radius = if unwell { radius.max(UNWELL_RADIUS) } else { radius };
                 let at = node.at.from(self.scene.middle());
                 let room = self.room_of(&node.label, Point { y: at.y + radius + self.palette.size * 0.9, ..at });
-                // What is written over something else can't be read. Who is looked for is named even over others, but not over their names.
+                // Avoid overlaps. Priority labels may cover other nodes, but not other labels.
                 let is_free = |from: usize| !taken.iter().skip(from).any(|other| room.covers(other));
                 if chosen.contains(peer) || wanted && is_free(shapes) || has_room && is_free(0) {
                     self.write(&node.label, room.at, if unwell { &self.palette.ink } else { &self.palette.soft });
@@ -264,7 +265,7 @@ impl Painter<'_> {
         Ok(taken)
     }
 
-    /// The room that a text takes around its middle: there, or as near as it isn't cut off by the picture's sides.
+    /// Returns the bounding box of `text` centred on `at`, shifted sideways if needed to fit the canvas.
     fn room_of(&self, text: &str, at: Point) -> Room {
         let length = u32::try_from(text.len()).unwrap_or(u32::MAX);
         let width = f64::from(length) * LETTER_ROOM * self.palette.size;
@@ -272,8 +273,8 @@ impl Painter<'_> {
         Room { at: Point { x, ..at }, width, height: self.palette.size }
     }
 
-    /// Up: a disc. The server itself: a square. Left or standing by: a ring. Killed: a cross. Frozen: two bars. Elsewhere: a diamond, hollow where it may
-    /// be gone. In the way of a version the disc is filled as far as the peer holds the bytes.
+    /// Draws a peer: a disc (up), square (origin), ring (left or standby), cross (killed), two bars (frozen) or diamond
+    /// (remote; hollow if its state is unknown). In a trace, the disc's fill shows download progress.
     fn shape(&self, node: &Node, at: Point, radius: f64) -> Result<(), JsValue> {
         let (context, palette, Point { x, y }) = (self.context, self.palette, at);
         let shows_way = self.scene.axis.is_some();
@@ -339,7 +340,7 @@ impl Painter<'_> {
         Ok(())
     }
 
-    /// Fills so many per cent of a disc, from the top on.
+    /// Fills `percent` of a disc, clockwise from the top.
     fn level(&self, at: Point, radius: f64, percent: u64, colour: &str) -> Result<(), JsValue> {
         let share = f64::from(u32::try_from(percent).unwrap_or(100)) / 100.0;
         self.context.set_fill_style_str(colour);
@@ -353,7 +354,7 @@ impl Painter<'_> {
     fn circle(&self, at: Point, radius: f64) {
         self.context.move_to(at.x + radius, at.y);
         if let Err(error) = self.context.arc(at.x, at.y, radius, 0.0, TAU) {
-            leptos::logging::warn!("a circle can't be drawn: {error:?}");
+            leptos::logging::warn!("failed to draw a circle: {error:?}");
         }
     }
 
@@ -372,7 +373,7 @@ impl Painter<'_> {
         self.context.stroke();
     }
 
-    /// Writes a text with a halo, so that a line behind it disturbs nobody.
+    /// Draws text with a halo, which keeps it legible over links.
     fn write(&self, text: &str, at: Point, colour: &str) {
         self.context.set_line_width(4.0);
         self.context.set_line_join("round");
@@ -381,7 +382,7 @@ impl Painter<'_> {
         let written =
             self.context.stroke_text(text, at.x, at.y).and_then(|()| self.context.fill_text(text, at.x, at.y));
         if let Err(error) = written {
-            leptos::logging::warn!("a text can't be drawn: {error:?}");
+            leptos::logging::warn!("failed to draw a label: {error:?}");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The colours and letters that the picture is drawn with.
+//! The topology graph's colours and font.
 
 use web_sys::{CssStyleDeclaration, HtmlCanvasElement};
 
-/// How high the letters of labels are, as a share of those of other text.
+/// Label font size, relative to body text.
 const LABEL_SIZE: f64 = 6.0 / 7.0;
 
-/// The colours, from the style sheet.
+/// Colours and font read from the style sheet.
 #[derive(Debug)]
 pub struct Palette {
     pub(super) ink: String,
@@ -18,14 +18,14 @@ pub struct Palette {
     pub(super) wait: String,
     pub(super) dead: String,
     pub(super) font: String,
-    /// How high letters are, in CSS pixels.
+    /// Label font size in CSS pixels.
     pub(super) size: f64,
-    /// Whether only those have names that are chosen, or that something is wrong with.
+    /// Whether to label only the origin and selected or unhealthy peers.
     pub(super) names_few: bool,
 }
 
 impl Palette {
-    /// The colours that hold for `canvas` now.
+    /// Reads the palette from the computed style of `canvas`.
     pub fn of(canvas: &HtmlCanvasElement) -> Option<Self> {
         let style = web_sys::window()?.get_computed_style(canvas).ok().flatten()?;
         let colour = |name| colour(&style, name);

@@ -1,5 +1,4 @@
-//! Who or what is meant: peers, links and parts of the server are pointed at; peers and parts are walked to with the arrow keys, too, and
-//! peers have a line drawn around them.
+//! Selection in the topology graph by click, lasso and keyboard.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +12,10 @@ use shared::ids::PeerId;
 use crate::components::focus;
 use crate::components::peer_graph::{Chosen, Slot};
 
-/// With fewer points a line is a hand that wasn't still. A guess.
+/// Minimum number of points in a lasso. A shorter drag counts as a click.
 const LASSO_POINTS: usize = 6;
 
-/// Somebody pointed at something, or beside all of it, or has drawn a line around peers.
+/// Updates the selection after a click or a completed lasso.
 pub(super) fn point_at(slot: Slot, chosen: Chosen, pointed: RwSignal<Pointed>, event: &MouseEvent) {
     let (peer, adds) = (peer_at(slot, event), event.shift_key() || event.ctrl_key() || event.meta_key());
     let choose_all = |peers: &[PeerId]| {
@@ -24,7 +23,6 @@ pub(super) fn point_at(slot: Slot, chosen: Chosen, pointed: RwSignal<Pointed>, e
             if !adds {
                 chosen.clear();
             }
-            // One by one: to extend a set brings a whole sorting algorithm to the page.
             for peer in peers {
                 chosen.insert(*peer);
             }
@@ -45,7 +43,7 @@ pub(super) fn point_at(slot: Slot, chosen: Chosen, pointed: RwSignal<Pointed>, e
     go_to_row(peer);
 }
 
-/// A part of the server, or a link with its two peers, where the pointer is.
+/// Returns the server component, or the link and its two peers, under the pointer.
 fn beside_peers(slot: Slot, event: &MouseEvent) -> Option<(Pointed, Vec<PeerId>)> {
     slot.try_with_value(|slot| {
         let (scene, at) = (&slot.as_ref()?.scene, place(event));
@@ -54,14 +52,14 @@ fn beside_peers(slot: Slot, event: &MouseEvent) -> Option<(Pointed, Vec<PeerId>)
     })?
 }
 
-/// Where there is a list of the peers, it goes on there.
+/// Moves focus to the peer's row in the peer table, if there is one.
 fn go_to_row(peer: Option<PeerId>) {
     let row = peer.and_then(|peer| focus::named(&peer.to_string()));
     row.and_then(|row| focus::first_in(&row)).as_ref().map(focus::focus_unseen);
 }
 
-/// The arrow keys choose the next peer or the one before, in the order of the list, and behind them the server's parts; with Shift the other
-/// peers stay. Enter leads to what can be done to it, and Escape chooses nobody.
+/// Handles a key press. Arrow keys step through the peers in table order, then the server components. Shift extends the
+/// selection, Enter focuses the peer's row and Escape clears the selection.
 pub(super) fn walk(
     slot: Slot,
     model: RwSignal<Model>,
@@ -105,7 +103,7 @@ pub(super) fn walk(
     }
 }
 
-/// Somebody pointed at a peer, or at none. With `adds`, the others stay, and one that was there goes.
+/// Selects only `peer`, or toggles it in the existing selection if `adds` is set.
 pub fn choose(chosen: &mut BTreeSet<PeerId>, peer: Option<PeerId>, adds: bool) {
     if !adds {
         chosen.clear();
@@ -115,7 +113,7 @@ pub fn choose(chosen: &mut BTreeSet<PeerId>, peer: Option<PeerId>, adds: bool) {
     }
 }
 
-/// Who stands where the pointer is.
+/// Returns the peer under the pointer.
 pub(super) fn peer_at(slot: Slot, event: &MouseEvent) -> Option<PeerId> {
     slot.try_with_value(|slot| slot.as_ref()?.scene.peer_at(place(event)))?
 }
@@ -124,7 +122,7 @@ fn place(event: &MouseEvent) -> Point {
     Point { x: event.offset_x().into(), y: event.offset_y().into() }
 }
 
-/// The pointer moved: with its button down, a line grows that begins beside all peers. Whether there is one, or was.
+/// Extends the lasso during a drag that started outside any peer. Returns whether a redraw is needed.
 pub(super) fn draw_lasso(slot: Slot, event: &MouseEvent) -> bool {
     let is_down = event.buttons() == 1;
     let drawn = slot.try_update_value(|slot| {
@@ -140,7 +138,7 @@ pub(super) fn draw_lasso(slot: Slot, event: &MouseEvent) -> bool {
     drawn.flatten().unwrap_or(false)
 }
 
-/// Who is inside of the line that was drawn, which goes; `None` where there was none.
+/// Ends the lasso and returns the peers inside it, or `None` if there was no lasso.
 fn caught(slot: Slot) -> Option<Vec<PeerId>> {
     slot.try_update_value(|slot| {
         let picture = slot.as_mut()?;

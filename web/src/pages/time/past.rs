@@ -1,4 +1,4 @@
-//! What is shown of what happened: as the server has recorded it, with what comes since, or what was in a file.
+//! State of the Time view: loads a recording from the server or a file, and appends live events.
 
 use std::time::Duration;
 
@@ -21,31 +21,30 @@ use crate::pages::calls::{Calls, Pace};
 use crate::rest;
 use crate::session::Session;
 
-/// How long the next recording waits after the one before, where what came since wasn't enough. A guess.
+/// Minimum interval between downloads of the recording.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Of how many files the names are asked for: as many as one request may.
+/// The number of file names to fetch, which is the server's page limit.
 const NAMED: usize = 500;
-/// How much of the end of a file is played again. A guess: enough to see an upload go round.
+/// How much of the end of an opened recording is played: enough to watch an upload propagate.
 const AGAIN: Duration = Duration::from_secs(10);
-/// The status of an answer to somebody who may not have it.
 const FORBIDDEN: u16 = 403;
 
-/// What is shown of what happened; copies are the same.
+/// The Time view's player and filters. Copies share state.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Past {
     pub(super) session: Session,
     pub(super) player: Player<Replay>,
-    /// The topic that the list is narrowed to, or nothing.
+    /// The topic filter; empty for all topics.
     pub(super) topic: RwSignal<String>,
-    /// The id of the file whose events and way are shown, or nothing.
+    /// The ID of the file to filter by and trace; empty for all files.
     pub(super) file: RwSignal<String>,
-    /// The peers whose events are shown; all where none was pointed at.
+    /// The peer filter; empty for all peers.
     pub(super) peers: Chosen,
-    /// Whether the server has it: then others see the same by a link.
+    /// Whether the recording came from the server, so that links into it work for other users.
     pub(super) is_of_server: RwSignal<bool>,
-    /// How much had happened when somebody last watched how it goes on.
+    /// The event count when the user last followed live events.
     pub(super) seen: RwSignal<u64>,
-    /// How often something else was wanted: older answers are worthless then.
+    /// A request counter, used to discard outdated responses.
     turns: StoredValue<u32>,
     is_coming: StoredValue<bool>,
     pace: Pace,
@@ -53,7 +52,7 @@ pub(super) struct Past {
 }
 
 impl Past {
-    /// What is played while `is_seen`; nothing yet.
+    /// Creates an empty, paused player that advances only while `is_seen` is true.
     pub(super) fn new(session: Session, is_seen: Signal<bool>) -> Self {
         let past = Self {
             session,
@@ -72,7 +71,7 @@ impl Past {
         past
     }
 
-    /// Shows what an address leads to.
+    /// Shows the file and time given in the URL.
     pub(super) fn lead_to(self, view: View) {
         self.file.set(view.file.map(|file| file.to_string()).unwrap_or_default());
         let Some(at_ms) = view.at_ms else { return self.watch() };
@@ -89,7 +88,7 @@ impl Past {
         }
     }
 
-    /// Somebody pointed at the moment that the address names already, where the browser goes nowhere.
+    /// Handles a click on a link to the current URL, for which the browser fires no `hashchange`.
     pub(super) fn lead_again(self, event: &MouseEvent) {
         let pointed = event.target().and_then(|target| target.dyn_into::<Element>().ok());
         let link = pointed.and_then(|pointed| pointed.closest("a").ok().flatten());
@@ -98,7 +97,7 @@ impl Past {
         }
     }
 
-    /// Shows how it goes on.
+    /// Switches to following live events.
     pub(super) fn watch(self) {
         self.turn();
         let Controls { is_live, plays, goal, .. } = self.player.controls;
@@ -107,15 +106,15 @@ impl Past {
         is_live.set(true);
     }
 
-    /// Something else is wanted than what was asked for before. Returns a number for it.
+    /// Invalidates any request in flight and returns the next request number.
     fn turn(self) -> u32 {
         self.is_coming.set_value(false);
         self.turns.update_value(|turns| *turns += 1);
         self.turns.get_value()
     }
 
-    /// Adds what has happened since, or fetches all of it where some of that is missing. What wasn't `watched` isn't shown as if it happened
-    /// now.
+    /// Appends newly received frames, or fetches the recording again if any are missing. Animates them only if
+    /// `watched` is set.
     pub(super) fn go_on(self, watched: bool) {
         if self.is_coming.get_value() {
             return;
@@ -126,7 +125,7 @@ impl Past {
         if let Some(latest) = latest.filter(|latest| is_whole && (!latest.is_empty() || !is_at_end)) {
             self.player.show_all(is_at_end && watched, |film| is_whole = film.hear(&latest).is_ok());
         }
-        // A recording may be ahead of the stream, and is never to be behind it.
+        // The recording may be ahead of the stream, but must not fall behind it.
         let known = self.session.model.with_untracked(|model| model.place().map(|place| place.seq));
         if !is_whole || known > Some(self.player.read(Replay::seq)) {
             self.pace.run(move || {
@@ -142,7 +141,7 @@ impl Past {
         self.seen.set(self.session.model.with_untracked(Model::told));
     }
 
-    /// Fetches what the server has recorded, to show a moment of it, or how it goes on.
+    /// Fetches the server's recording, then seeks to `at_ms` or follows live events.
     fn fetch(self, at_ms: Option<u64>) {
         let turn = self.turn();
         self.is_coming.set_value(true);
@@ -154,7 +153,7 @@ impl Past {
             }
             self.is_coming.set_value(false);
             let read = match text {
-                // Who may not have all that was recorded has what this page was told.
+                // Users without access to the recording start from the state this tab has received.
                 Err(RestError::Refused { status: FORBIDDEN, .. }) => Ok(self.heard()),
                 text => text.and_then(|text| Replay::read(&text).map_err(|error| RestError::Answer(error.to_string()))),
             };
@@ -168,7 +167,7 @@ impl Past {
         let Controls { is_live, goal, .. } = self.player.controls;
         let is_reading = !is_live.get_untracked() && self.player.read(Replay::seq) > 0;
         if at_ms.is_none() && is_reading {
-            return; // somebody has stopped there meanwhile
+            return; // the user paused in the meantime
         }
         let before = Some(self.player.take()).filter(|_| self.is_of_server.get_untracked()).unwrap_or_default();
         let began_ms = self.session.model.with_untracked(Model::place).map_or(0, |place| place.began_ms);
@@ -180,13 +179,13 @@ impl Past {
             return;
         }
         if at_ms.is_some() {
-            self.session.say("That moment isn't among what the server has recorded. This is now.".to_owned());
+            self.session.say("That time is outside the server's recording. Showing live events.".to_owned());
             is_live.set(true);
         }
         self.player.show_all(false, |_| ());
     }
 
-    /// Asks how the newest files are called: events have only their ids.
+    /// Fetches the names of the newest files, since events carry only IDs.
     pub(super) fn ask_names(self) {
         self.calls.run(async move {
             let path = rest::first_page(NAMED, "", "newest");
@@ -211,7 +210,7 @@ impl Past {
         self.note_seen();
     }
 
-    /// Plays what is in a file.
+    /// Plays a saved recording.
     pub(super) fn open(self, file: File) {
         let turn = self.turn();
         self.calls.run(async move {
@@ -219,7 +218,7 @@ impl Past {
             let opened = self.told(text_of(&file).await.and_then(read));
             if let Some(film) = opened.filter(|_| self.turns.get_value() == turn) {
                 let first = film.end().saturating_sub(AGAIN);
-                // What was said of another file.
+                // Clear errors about a previously opened file.
                 self.session.notices.set(Vec::new());
                 self.begin(film, false);
                 let Controls { is_live, plays, goal, .. } = self.player.controls;
@@ -230,7 +229,7 @@ impl Past {
         });
     }
 
-    /// The recording; where there is none, the user is told why.
+    /// Returns the recording, or shows the error to the user.
     fn told(self, read: Result<Replay, RestError>) -> Option<Replay> {
         match read {
             Ok(film) => Some(film),
