@@ -1,11 +1,11 @@
-//! How long to wait before trying again: for peers, the broker and the browser's socket alike.
+//! Retry delays for peer, broker and dashboard connections.
 
 use std::time::Duration;
 
 use crate::rng::Rng;
 
-/// Doubling delays with full jitter between half and whole ("Exponential Backoff and Jitter", AWS Architecture Blog,
-/// 2015, "equal jitter"): never zero, never in step with others, bounded.
+/// Capped exponential backoff. Each delay is drawn between half and all of its nominal value ("equal jitter" in
+/// "Exponential Backoff and Jitter", AWS Architecture Blog, 2015).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     /// The first delay, before jitter.
@@ -15,7 +15,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The delay before attempt number `attempt + 1`, where `attempt` attempts have failed so far.
+    /// Returns the delay before the next retry, after `attempt` failed attempts.
     pub fn delay(&self, attempt: u32, rng: &mut Rng) -> Duration {
         let doubled = self.first.saturating_mul(1_u32.checked_shl(attempt).unwrap_or(u32::MAX));
         let whole = doubled.min(self.longest);
@@ -31,7 +31,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn delays_stay_between_half_the_first_and_the_longest(attempt: u32, seed: u64) {
+        fn delays_stay_within_bounds(attempt: u32, seed: u64) {
             let backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
             let delay = backoff.delay(attempt, &mut Rng::from_seed(seed));
             prop_assert!(delay >= backoff.first / 2 && delay <= backoff.longest);

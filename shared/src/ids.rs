@@ -1,4 +1,4 @@
-//! Names of things: peers, files, users, versions, contents. Each is parsed and printed here and nowhere else.
+//! Validated identifiers for peers, files, users, versions and blobs, with their parsing and formatting.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -8,40 +8,17 @@ use std::sync::Arc;
 use serde::de::Visitor;
 use serde::{Deserialize, Serialize};
 
-/// Why a text is not a valid name.
+/// An error parsing an identifier. The `what` fields name the kind of identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    /// The text is empty.
     #[error("{what} must not be empty")]
-    Empty {
-        /// What was being parsed.
-        what: &'static str,
-    },
-    /// The text is longer than allowed.
+    Empty { what: &'static str },
     #[error("{what} is {len} bytes long; at most {max} are allowed")]
-    TooLong {
-        /// What was being parsed.
-        what: &'static str,
-        /// Its length in bytes.
-        len: usize,
-        /// The limit in bytes.
-        max: usize,
-    },
-    /// The text has a character that may not be in it.
+    TooLong { what: &'static str, len: usize, max: usize },
     #[error("{what} must not contain {found:?}")]
-    BadCharacter {
-        /// What was being parsed.
-        what: &'static str,
-        /// The first such character.
-        found: char,
-    },
-    /// The text is not 64 hexadecimal digits.
+    BadCharacter { what: &'static str, found: char },
     #[error("{what} must be 64 hexadecimal digits")]
-    NotAHash {
-        /// What was being parsed.
-        what: &'static str,
-    },
-    /// The text is not a version number.
+    NotAHash { what: &'static str },
     #[error("a version must be a whole number from 1 to {}", Version::MAX.0)]
     NotAVersion,
 }
@@ -60,14 +37,14 @@ fn check(what: &'static str, text: &str, max: usize) -> Result<(), IdError> {
     }
 }
 
-/// Reads a text without a copy of its own.
-struct TextId<T>(PhantomData<T>);
+/// Deserializes a string ID without an intermediate allocation.
+struct TextIdVisitor<T>(PhantomData<T>);
 
-impl<T: FromStr<Err = IdError>> Visitor<'_> for TextId<T> {
+impl<T: FromStr<Err = IdError>> Visitor<'_> for TextIdVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text")
+        f.write_str("a string")
     }
 
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<T, E> {
@@ -82,10 +59,9 @@ macro_rules! text_id {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// The longest accepted text, in bytes.
+            /// Maximum length in bytes.
             pub const MAX_BYTES: usize = $max;
 
-            /// The text itself.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -108,7 +84,7 @@ macro_rules! text_id {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str(TextId(PhantomData))
+                deserializer.deserialize_str(TextIdVisitor(PhantomData))
             }
         }
 
@@ -121,17 +97,17 @@ macro_rules! text_id {
 }
 
 text_id!(
-    /// Names a file for as long as it exists, tombstone included. Opaque: the API makes `UUIDv7`, `--inject` may name
-    /// anything.
+    /// An opaque file ID, stable across versions and deletion. The API generates `UUIDv7` values; `--inject` accepts
+    /// any string.
     FileId, "a file id", 128
 );
 text_id!(
-    /// Names a user. Trusted from the request's header until clusters are authenticated.
+    /// The name that identifies a user.
     UserId, "a user id", 128
 );
 
 text_id!(
-    /// Names an overlay: peers of another one are refused.
+    /// The name of a cluster. Peers reject connections from other clusters.
     ClusterName, "a cluster name", 64
 );
 
@@ -141,7 +117,7 @@ impl Default for ClusterName {
     }
 }
 
-/// Which edition of a file: 1 for the first, one more for each change. Never goes backwards.
+/// A file's version number. Starts at 1, increases with each change and never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64")]
 pub struct Version(pub u64);
@@ -157,7 +133,7 @@ impl TryFrom<u64> for Version {
 impl Version {
     /// The first version of a file.
     pub const FIRST: Self = Self(1);
-    /// The largest version: what fits a signed 64-bit column, as in `SQLite`.
+    /// The largest version that fits in a signed 64-bit `SQLite` column.
     pub const MAX: Self = Self(i64::MAX as u64);
 
     /// The version after this one; `None` at [`Version::MAX`].
@@ -185,7 +161,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// Bytes as lower-case hexadecimal digits.
+/// Encodes bytes as lower-case hexadecimal.
 fn to_hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
@@ -204,10 +180,10 @@ fn from_hex(what: &'static str, text: &str) -> Result<[u8; 32], IdError> {
     Ok(bytes)
 }
 
-/// Reads a hash as one piece: byte by byte it would cost more than all else of a message.
-struct HashBytes;
+/// Deserializes a hash as one byte string. Decoding byte by byte would dominate the cost of a message.
+struct HashVisitor;
 
-impl Visitor<'_> for HashBytes {
+impl Visitor<'_> for HashVisitor {
     type Value = [u8; 32];
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -226,7 +202,7 @@ macro_rules! hash_id {
         pub struct $name(pub [u8; 32]);
 
         impl $name {
-            /// The first ten digits: enough to tell one from another in a log line or on the page.
+            /// Returns the first ten hexadecimal digits, for logs and the dashboard.
             pub fn short(&self) -> String {
                 to_hex(&self.0[..5])
             }
@@ -267,7 +243,7 @@ macro_rules! hash_id {
                 if deserializer.is_human_readable() {
                     String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
                 } else {
-                    deserializer.deserialize_bytes(HashBytes).map(Self)
+                    deserializer.deserialize_bytes(HashVisitor).map(Self)
                 }
             }
         }
@@ -275,19 +251,19 @@ macro_rules! hash_id {
 }
 
 hash_id!(
-    /// Names a peer, whatever its address. Random for now; the hash of its public key once clusters are authenticated.
+    /// A peer's address-independent ID: the hash of its public key.
     PeerId, "a peer id"
 );
 hash_id!(
-    /// Names a content: the BLAKE3 hash of its bytes.
+    /// The BLAKE3 hash of a file's content.
     ContentHash, "a content hash"
 );
 hash_id!(
-    /// Names a manifest: the BLAKE3 hash of its root.
+    /// The BLAKE3 hash of a manifest's root.
     ManifestHash, "a manifest hash"
 );
 hash_id!(
-    /// Names a chunk of a content: the BLAKE3 hash of its bytes.
+    /// The BLAKE3 hash of a chunk.
     ChunkHash, "a chunk hash"
 );
 
@@ -296,14 +272,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_survives_printing_and_parsing() {
+    fn hash_round_trips_through_hex() {
         let hash = ContentHash(*blake3::hash(b"grapevine").as_bytes());
         assert_eq!(hash.to_string().parse(), Ok(hash));
         assert_eq!(hash.short(), hash.to_string()[..10]);
     }
 
     #[test]
-    fn bad_names_are_refused_with_a_reason() {
+    fn invalid_ids_are_rejected() {
         assert_eq!("".parse::<FileId>(), Err(IdError::Empty { what: "a file id" }));
         assert_eq!("a\nb".parse::<UserId>(), Err(IdError::BadCharacter { what: "a user id", found: '\n' }));
         assert!("x".repeat(129).parse::<FileId>().is_err());

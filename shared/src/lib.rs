@@ -1,7 +1,7 @@
-//! Everything Grapevine can decide without touching the world: vocabulary, formats, the gossip protocol and its
-//! simulator. No IO, no clock, no ambient chance: time, bytes and randomness come in as arguments.
+//! Grapevine's sans-I/O core: identifiers, wire formats, the gossip and transfer protocols, and the simulator. Callers
+//! supply time, input and randomness, so all behaviour is deterministic.
 //!
-//! Read in this order: [`ids`], [`wire`], [`gossip`], [`content`], [`sim`].
+//! Suggested reading order: [`ids`], [`wire`], [`gossip`], [`content`], [`sim`].
 #![warn(clippy::float_arithmetic)]
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))]
 

@@ -1,48 +1,49 @@
-//! Hybrid logical clock (Kulkarni, Demirbas et al., "Logical Physical Clocks", OPODIS 2014, figure 5): stamps that
-//! follow wall time, never go backwards and never tie on one clock. Its distance from wall time is bounded (section 5,
-//! "Resilience"): after wall time was set back by much, stamps follow it.
+//! A hybrid logical clock (Kulkarni, Demirbas et al., "Logical Physical Clocks", OPODIS 2014, figure 5).
+//!
+//! Timestamps track wall time and increase strictly. The exception is a large backward jump in wall time, which resets
+//! the clock to keep its drift bounded (section 5, "Resilience").
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Bits of a stamp that count events within one millisecond.
+/// Number of timestamp bits that order events within one millisecond.
 const COUNTER_BITS: u32 = 16;
-/// How far stamps may be ahead of wall time before a clock counts as wrong. A guess: far above what clocks that are kept
-/// in step differ by.
+/// How far a timestamp may be ahead of wall time before a clock is considered wrong. Far above the skew of synchronized
+/// clocks.
 pub const MOST_AHEAD: Duration = Duration::from_mins(10);
 
-/// When a change was made: milliseconds since 1970 in the upper 48 bits, a counter in the lower 16.
+/// A hybrid logical timestamp: Unix time in milliseconds in the upper 48 bits and a counter in the lower 16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// The wall time part, in milliseconds since 1970.
+    /// Returns the wall time component, in milliseconds since the Unix epoch.
     pub fn wall_ms(self) -> u64 {
         self.0 >> COUNTER_BITS
     }
 
-    /// Whether it is more than [`MOST_AHEAD`] of a moment, in milliseconds since 1970.
+    /// Returns whether this timestamp is ahead of `wall_ms` by more than [`MOST_AHEAD`].
     fn is_ahead(self, wall_ms: u64) -> bool {
         let ahead = Duration::from_millis(self.wall_ms().saturating_sub(wall_ms));
         ahead > MOST_AHEAD
     }
 }
 
-/// Hands out growing stamps.
+/// Generates increasing hybrid logical timestamps.
 #[derive(Debug, Clone, Default)]
 pub struct Clock {
     last: Stamp,
 }
 
 impl Clock {
-    /// A clock that continues after `last`, the largest stamp known from before.
+    /// Creates a clock that resumes after `last`, the greatest timestamp issued so far.
     pub fn after(last: Stamp) -> Self {
         Self { last }
     }
 
-    /// A stamp for a change made now, larger than every one before it, unless that was made by a clock that was wrong: at
-    /// most [`MOST_AHEAD`] of wall time. `wall_ms` is milliseconds since 1970.
+    /// Returns the next timestamp, given the current Unix time in milliseconds. The result is greater than all earlier
+    /// ones, unless it would lead wall time by more than [`MOST_AHEAD`]; the clock then resets to wall time.
     pub fn tick(&mut self, wall_ms: u64) -> Stamp {
         let wall = Stamp(wall_ms.checked_shl(COUNTER_BITS).unwrap_or(u64::MAX));
         let next = wall.max(Stamp(self.last.0.saturating_add(1)));
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_grow_even_when_wall_time_stands_or_goes_back() {
+    fn stamps_increase_despite_small_clock_regressions() {
         let mut clock = Clock::default();
         let stamps = [5, 5, 4, 6].map(|ms| clock.tick(ms));
         assert!(stamps.is_sorted_by(|a, b| a < b));
@@ -64,13 +65,13 @@ mod tests {
     }
 
     #[test]
-    fn stamps_follow_wall_time_that_was_set_back_by_more_than_clocks_may_differ() {
+    fn large_clock_regression_resets_stamps() {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;
         let mut clock = Clock::after(Stamp((2 * DAY_MS) << COUNTER_BITS));
         let stamps = [DAY_MS, DAY_MS].map(|ms| clock.tick(ms));
         assert_eq!(stamps.map(Stamp::wall_ms), [DAY_MS; 2]);
         assert!(stamps[0] < stamps[1]);
         let most = u64::try_from(MOST_AHEAD.as_millis()).unwrap();
-        assert!(clock.tick(DAY_MS - most) > stamps[1], "this much is no reason to go back");
+        assert!(clock.tick(DAY_MS - most) > stamps[1], "skew within the limit should not reset the clock");
     }
 }

@@ -1,22 +1,23 @@
-//! Time since a run began: the same type for tokio, the simulator and the browser.
+//! A monotonic time type shared by the Tokio runtime, the simulator and the browser.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A moment, in microseconds since the driver's run began. Only drivers make one; the core compares and adds.
+/// A point in time, in microseconds since the I/O driver started. Protocol code receives instants from the driver and
+/// never reads a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The beginning of the run.
+    /// The instant at which the driver started.
     pub const START: Self = Self(0);
 
-    /// The moment `micros` microseconds after the beginning.
+    /// Creates the instant `micros` microseconds after [`Instant::START`].
     pub fn from_micros(micros: u64) -> Self {
         Self(micros)
     }
 
-    /// Microseconds since the beginning.
+    /// Returns the microseconds elapsed since [`Instant::START`].
     pub fn as_micros(self) -> u64 {
         self.0
     }
@@ -25,7 +26,7 @@ impl Instant {
 impl Add<Duration> for Instant {
     type Output = Self;
 
-    /// Saturates at the end of time, 584,000 years after the beginning.
+    /// Saturates on overflow, after about 584,000 years.
     fn add(self, delay: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(delay.as_micros()).unwrap_or(u64::MAX)))
     }
@@ -34,7 +35,7 @@ impl Add<Duration> for Instant {
 impl Sub for Instant {
     type Output = Duration;
 
-    /// Zero where `earlier` is not earlier.
+    /// Returns the elapsed time, saturating at zero.
     fn sub(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }

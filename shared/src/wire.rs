@@ -1,5 +1,7 @@
-//! The formats that leave a process. Only what is here (and the ids in it) is serialized. Each format has a snapshot
-//! of each message; a changed snapshot is a change of format: think of old readers, new readers and old writers.
+//! Serialization formats for the network and for files on disk.
+//!
+//! Snapshot tests pin the message encodings. A changed snapshot is a format change: check compatibility with older
+//! readers and writers before accepting it.
 
 pub mod accounts;
 pub mod broadcast;

@@ -1,4 +1,4 @@
-//! Who may use the API, as it is kept in a server's data directory.
+//! User accounts and API tokens: the stored format and the REST bodies.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,22 +10,21 @@ use utoipa::ToSchema;
 
 use crate::ids::UserId;
 
-/// What a user may do.
+/// A user's level of access to the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum UserRole {
-    /// Everything, in anybody's name.
+    /// Full access, including acting as any other user.
     Admin,
-    /// Have files, see those that others share, and what happens to them.
+    /// Can manage their own files, read files shared with them, and see events for both.
     User,
-    /// See what happens, and change nothing.
+    /// Can observe server activity but cannot make changes.
     Viewer,
-    /// Ask whether the server is well.
+    /// Can only check the server's health.
     Monitor,
 }
 
 impl UserRole {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Admin, Self::User, Self::Viewer, Self::Monitor];
 }
 
@@ -49,38 +48,36 @@ impl FromStr for UserRole {
     }
 }
 
-/// The users of a server, and the tokens by which they are known.
+/// A server's users and API tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Accounts {
-    /// What each may do.
     pub users: BTreeMap<UserId, UserRole>,
-    /// The tokens, by their public part.
+    /// Tokens, keyed by their public ID.
     pub tokens: BTreeMap<String, Token>,
 }
 
-/// A token, without what makes it one.
+/// The stored record of an API token. The secret itself is never stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// Whose it is.
     pub user: UserId,
-    /// The BLAKE3 hash of its secret part, as hexadecimal digits.
+    /// Hex-encoded BLAKE3 hash of the token's secret.
     pub secret_hash: String,
-    /// Whether nothing can be changed with it, whatever its user may do.
+    /// Whether the token is read-only, regardless of the user's role.
     pub reads_only: bool,
-    /// When it was made, in milliseconds since 1970.
+    /// Creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// Until when it is valid; absent where that is for as long as it isn't revoked.
+    /// Expiry time, or `None` if the token is valid until revoked.
     pub expires_ms: Option<u64>,
-    /// When it was last used, to a minute.
+    /// Time of last use, accurate to a minute.
     pub used_ms: Option<u64>,
 }
 
-/// A user, as `GET /users` tells it.
+/// A user, as returned by `GET /users`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UserOut {
-    /// Their name.
+    /// User name.
     pub name: String,
-    /// What they may do.
+    /// The user's role.
     pub role: UserRole,
 }
 
@@ -88,26 +85,26 @@ pub struct UserOut {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserIn {
-    /// Their name.
+    /// Name of the new user.
     pub name: String,
-    /// What they may do.
+    /// Role to grant.
     pub role: UserRole,
 }
 
-/// A token, as `GET /tokens` tells it. Times are RFC 3339.
+/// An API token, as returned by `GET /tokens`. Times are in RFC 3339 format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenOut {
-    /// Its public part.
+    /// The token's public ID.
     pub id: String,
-    /// Whose it is.
+    /// The user who owns the token.
     pub user: String,
-    /// Whether nothing can be changed with it.
+    /// Whether the token is read-only.
     pub reads_only: bool,
-    /// When it was made.
+    /// Creation time.
     pub created_at: String,
-    /// Until when it is valid; `null` where that is until it is revoked.
+    /// Expiry time, or `null` if the token is valid until revoked.
     pub expires_at: Option<String>,
-    /// When it was last used, to a minute; `null` where it never was.
+    /// Time of last use, accurate to a minute, or `null` if never used.
     pub used_at: Option<String>,
 }
 
@@ -115,21 +112,21 @@ pub struct TokenOut {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenIn {
-    /// Whose it is to be.
+    /// The user to issue the token for.
     pub user: String,
-    /// Let nothing be changed with it.
+    /// Whether to make the token read-only.
     #[serde(default)]
     pub reads_only: bool,
-    /// For how many seconds it is valid; until it is revoked where absent.
+    /// Lifetime in seconds. If omitted, the token is valid until revoked.
     #[serde(default)]
     #[schema(value_type = Option<u64>, minimum = 1)]
     pub valid_s: Option<NonZeroU64>,
 }
 
-/// Answer of `POST /tokens`.
+/// Response to `POST /tokens`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NewTokenOut {
-    /// The token: a secret that can't be had again.
+    /// The secret token. It cannot be retrieved again.
     pub token: String,
 }
 

@@ -1,4 +1,4 @@
-//! What a peer tells all others of itself.
+//! Records of the census, the peer directory that is replicated to every peer.
 
 use std::net::SocketAddr;
 
@@ -7,33 +7,32 @@ use serde::{Deserialize, Serialize};
 use crate::ids::PeerId;
 use crate::wire::broadcast::Source;
 
-/// A peer's state at one moment. The record with the larger `(started, source, serial)` replaces the other.
+/// A peer's self-reported status. Of two records for a peer, the one with the greater `(started, source, serial)` wins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Who.
     pub peer: PeerId,
-    /// Its present life.
+    /// Identifies the peer's current run.
     pub source: Source,
-    /// When that life began, in milliseconds since 1970 by its own clock.
+    /// The peer's start time by its own clock, in milliseconds since the Unix epoch.
     pub started: u64,
-    /// Its place among the records of this life, from 1.
+    /// Sequence number of this record within the current run, starting at 1.
     pub serial: u64,
-    /// Where it listens.
+    /// The peer's listen address.
     pub addr: SocketAddr,
-    /// Whether this is its last: it has left.
+    /// Whether the peer has left the overlay, making this its final record.
     pub left: bool,
-    /// Its neighbours; by the first 8 bytes of their ids.
+    /// The peer's neighbours, each identified by the first 8 bytes of its ID.
     pub active: Box<[u64]>,
-    /// How many more it knows.
+    /// Size of the peer's passive view.
     pub passive: u16,
-    /// How many files it knows.
+    /// Number of files in the peer's catalogue.
     pub files: u32,
-    /// Changes that it applied in this life.
+    /// Number of updates applied since the peer started.
     pub applied: u64,
-    /// Broadcasts that came to it twice or more in this life.
+    /// Number of duplicate broadcasts received since the peer started.
     pub duplicates: u64,
-    /// The part of its time in which it was late for its own deadlines, in thousandths.
+    /// Fraction of time for which the peer's timers ran late, in thousandths.
     pub load: u16,
-    /// Its software's version.
+    /// The peer's software version.
     pub version: Box<str>,
 }

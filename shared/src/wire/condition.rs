@@ -1,73 +1,74 @@
-//! What is wrong for as long as it lasts: told once when it begins and once when it ends, listed by `/ready` and the page.
+//! Conditions: active health problems, listed by `/ready` and the dashboard. Each is logged when raised and when
+//! cleared.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A fault that lasts, by its stable name.
+/// The stable code of a health problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
-    /// Contents that no row of the catalogue names were found and set aside.
+    /// Blobs that the catalogue does not reference were found and quarantined.
     LostContents,
-    /// Contents of files are missing, or aren't what was stored.
+    /// Stored file content is missing or corrupt.
     BadContents,
-    /// There is so little room on the disk that uploads are refused.
+    /// Uploads are rejected because free disk space is low.
     DiskFull,
-    /// The catalogue was moved, replaced or removed under the running server; changes are refused.
+    /// The catalogue database was moved, replaced or deleted while the server was running. Writes are rejected.
     CatalogueDisplaced,
-    /// Peers know later versions of files than the catalogue has.
+    /// Peers have newer file versions than the server's catalogue.
     CatalogueBehind,
-    /// The file that keeps a second server out of the data directory was moved, replaced or removed.
+    /// The data directory's lock file was moved, replaced or deleted.
     LockDisplaced,
-    /// A peer's state was damaged; it was set aside, and the peer begins anew.
+    /// A peer's stored state was corrupt. It was quarantined, and the peer started with empty state.
     DamagedPeerState,
-    /// The broker takes nothing because it is short of memory or disk.
+    /// The broker is blocking publishers because it is low on memory or disk space.
     BrokerAlarm,
-    /// Nobody reads the bridge's queue.
+    /// The bridge's queue has no consumer.
     QueueUnread,
-    /// Messages that the broker set aside lie in its queue of dead letters.
+    /// The broker's dead-letter queue contains messages.
     DeadLetters,
-    /// A queue that was used before the present one is still there, and nobody reads it.
+    /// A previously used queue still exists and has no consumer.
     FormerQueue,
-    /// Messages that an earlier version published while no queue wanted them lie where nobody reads them.
+    /// Unroutable messages published by an earlier Grapevine version are in a queue that has no consumer.
     UnroutedMessages,
-    /// Somebody else reads the bridge's queue, and changes are gone from it that haven't come to this server's bridge.
+    /// Another consumer is taking updates from the bridge's queue, so this server's bridge does not receive them.
     QueueShared,
-    /// Changes were confirmed by the broker, haven't come to the bridge, and are in its queue no more.
+    /// Updates that the broker confirmed disappeared from the queue without reaching the bridge.
     ChangesVanished,
-    /// No entry peer can take changes now, although some are there.
+    /// Entry peers are reachable, but none can currently accept updates.
     ChangesDeferred,
-    /// The process may have fewer files and sockets open than it was told to serve connections.
+    /// The process's open file limit is too low for the configured number of connections.
     FewOpenFiles,
-    /// Peers that the server begins with aren't started, as there is no room on the disk for their state.
+    /// Some local peers were not started because there is no disk space for their state.
     PeersNotStarted,
-    /// A peer has had no neighbour for long, although it knows addresses.
+    /// A peer has had no neighbours for a long time, although it has addresses to dial.
     PeerAlone,
-    /// A peer stays out, since another one has the same identity; or goes on, and the other stays out.
+    /// Two peers have the same identity, so one of them is on standby.
     SameIdentity,
-    /// Changes are stamped far ahead of this machine's clock: one of the clocks is wrong.
+    /// Updates have timestamps far in the future: this machine's clock or the sender's is wrong.
     ClockWrong,
-    /// This machine doesn't belong to its cluster any more.
+    /// This machine's cluster membership has been revoked.
     Revoked,
-    /// The cluster's authority has another key than the one on this machine: members of the new one don't speak with it.
+    /// The cluster's CA key was rotated elsewhere. Members that use the new key reject this machine.
     AuthoritySuperseded,
-    /// Others show certificates that this machine doesn't believe, and it can't ask the authority whether that has another key.
+    /// Other machines present untrusted certificates, and the CA cannot be reached to check for a key rotation.
     AuthorityUnheard,
 }
 
-/// A condition that lasts, as last told.
+/// The start time and latest description of an active condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// Since when, in milliseconds since 1970.
+    /// When the condition was raised, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// What it is this time, in a sentence for people: how many, where, and what helps.
+    /// Human-readable description of the problem and its remedy.
     pub detail: String,
 }
 
 impl Condition {
-    /// Whether uploads can't be accepted while it lasts.
+    /// Returns whether uploads are rejected while this condition is active.
     pub fn stops_uploads(self) -> bool {
         match self {
             Self::DiskFull | Self::CatalogueDisplaced => true,
@@ -99,29 +100,29 @@ impl Condition {
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::LostContents => "lost contents",
-            Self::BadContents => "missing or damaged contents",
+            Self::LostContents => "orphaned blobs",
+            Self::BadContents => "missing or corrupt blobs",
             Self::DiskFull => "disk full",
-            Self::CatalogueDisplaced => "displaced catalogue",
-            Self::CatalogueBehind => "catalogue behind the peers",
-            Self::LockDisplaced => "displaced lock",
-            Self::DamagedPeerState => "damaged state of a peer",
-            Self::BrokerAlarm => "alarm of the broker",
-            Self::QueueUnread => "unread queue",
+            Self::CatalogueDisplaced => "catalogue file moved or replaced",
+            Self::CatalogueBehind => "catalogue out of date",
+            Self::LockDisplaced => "lock file moved or replaced",
+            Self::DamagedPeerState => "corrupt peer state",
+            Self::BrokerAlarm => "broker resource alarm",
+            Self::QueueUnread => "queue has no consumer",
             Self::DeadLetters => "dead letters",
-            Self::FormerQueue => "former queue",
+            Self::FormerQueue => "obsolete queue",
             Self::UnroutedMessages => "unrouted messages",
-            Self::QueueShared => "shared queue",
-            Self::ChangesVanished => "vanished changes",
-            Self::ChangesDeferred => "deferred changes",
-            Self::FewOpenFiles => "few open files",
+            Self::QueueShared => "queue has another consumer",
+            Self::ChangesVanished => "updates missing from queue",
+            Self::ChangesDeferred => "updates deferred by peers",
+            Self::FewOpenFiles => "open file limit too low",
             Self::PeersNotStarted => "peers not started",
-            Self::PeerAlone => "peer without neighbours",
-            Self::SameIdentity => "two peers of one identity",
-            Self::ClockWrong => "wrong clock",
-            Self::Revoked => "revoked machine",
-            Self::AuthoritySuperseded => "superseded authority",
-            Self::AuthorityUnheard => "unheard authority",
+            Self::PeerAlone => "isolated peer",
+            Self::SameIdentity => "duplicate peer identity",
+            Self::ClockWrong => "clock skew",
+            Self::Revoked => "machine revoked",
+            Self::AuthoritySuperseded => "CA key superseded",
+            Self::AuthorityUnheard => "CA unreachable",
         })
     }
 }

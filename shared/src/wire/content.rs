@@ -1,5 +1,5 @@
-//! What two peers say to each other on a content connection. A content is named by its manifest
-//! ([`super::manifest`]); what its chunks are, both sides know from there. How it is said in bytes is in [`frame`].
+//! Messages of the blob transfer protocol. A blob is identified by its manifest ([`super::manifest`]), which lists its
+//! chunks. See [`frame`] for the encoding.
 
 use std::fmt;
 
@@ -12,233 +12,165 @@ use crate::wire::receipts::Receipt;
 
 pub mod frame;
 
-/// A connection that begins with this byte brings contents: a frame's length has none like it, nor has a JSON line.
+/// The first byte of a blob transfer connection. No valid gossip frame or JSON line starts with this byte.
 pub const FIRST_BYTE: u8 = b'C';
-/// The most runs in one [`ContentMessage::Have`]; who has more says so in several. A guess.
+/// Maximum number of chunk ranges in one [`ContentMessage::Have`]. Longer lists are split across messages.
 pub const MAX_RUNS: usize = 1024;
-/// The most pages that one [`ContentMessage::AskPages`] may ask for. A guess: half a MiB.
+/// Maximum number of manifest pages in one [`ContentMessage::AskPages`] (512 KiB in total).
 pub const MAX_ASKED_PAGES: u32 = 8;
-/// The most requests that may be open on a connection, each way: small files fill a window of 4 MiB with that many.
+/// Maximum number of outstanding requests per connection and direction. High enough for small files to fill the 4 MiB
+/// window.
 pub const MAX_OPEN_REQUESTS: usize = 1024;
-/// The most bytes that may be asked for and not have come on a connection, each way, one chunk aside: the window.
+/// The flow control window: maximum bytes requested but not yet received, per connection and direction. May be exceeded
+/// by one chunk.
 pub const MAX_OPEN_BYTES: u64 = 4 << 20;
-/// The most contents that one side may be interested in at a time. A guess.
+/// Maximum number of blobs that one side of a connection can subscribe to at once.
 pub const MAX_INTERESTS: usize = 4096;
-/// Between two [`ContentMessage::Have`] of one content, on one connection, pass at least so many milliseconds.
+/// Minimum interval between [`ContentMessage::Have`] messages for the same blob on one connection.
 pub const HAVE_EVERY_MS: u64 = 20;
-/// What is near a chunk is compared with it in leaves of so many bytes: a page of most disks and databases.
+/// Size of a leaf, the block that delta transfer compares. Matches the page size of most disks and databases.
 pub const LEAF_BYTES: usize = 4096;
-/// A leaf's sum is so much of the beginning of its BLAKE3 hash: no two are alike by chance, and the chunk is verified all the
-/// same.
+/// Length of a leaf checksum, a truncated BLAKE3 hash. Collisions are improbable, and the assembled chunk is verified
+/// anyway.
 pub const SUM_BYTES: usize = 16;
-/// The most chunks of one [`ContentMessage::AskChunks`] of which something near is there. A guess: where more of them are new
-/// in a row, they are new all through.
+/// Maximum number of delta bases in one [`ContentMessage::AskChunks`]. A longer series of changed chunks is probably
+/// entirely new data.
 pub const MAX_NEAR: usize = 64;
-/// The most bytes of sums of one chunk: of the longest.
+/// Total size of the leaf checksums of the largest possible chunk.
 pub const MAX_SUMS_BYTES: usize = (MAX_CHUNK_BYTES as usize).div_ceil(LEAF_BYTES) * SUM_BYTES;
-/// The longest reason in a [`ContentMessage::Goodbye`], in bytes.
+/// Maximum length of the reason in a [`ContentMessage::Goodbye`].
 pub const MAX_REASON_BYTES: usize = 256;
 
-/// What one side says to the other.
+/// A message on a blob transfer connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ContentMessage {
-    /// The first message, from both sides.
+    /// The handshake, sent first by both sides.
     Hello(ContentHello),
-    /// The connection ends.
-    Goodbye {
-        /// Why, for people.
-        reason: String,
-    },
-    /// The sender wants a content: it is to be told what the receiver has of it, now and whenever that changes, until all
-    /// of it is there.
-    Interest {
-        /// The content's manifest.
-        manifest: ManifestHash,
-    },
-    /// It wants it no longer.
-    NoInterest {
-        /// The content's manifest.
-        manifest: ManifestHash,
-    },
-    /// What the sender has of a content that the receiver is interested in, besides what it said before.
-    Have {
-        /// The content's manifest.
-        manifest: ManifestHash,
-        /// What it has.
-        held: Held,
-    },
-    /// The sender has given a content up, with what it said it had: there is a newer version.
-    Gone {
-        /// The content's manifest.
-        manifest: ManifestHash,
-    },
-    /// The root of a manifest is wanted.
+    /// The sender is closing the connection.
+    Goodbye { reason: String },
+    /// Subscribes to a blob's availability. The receiver reports which chunks it has, and sends updates until it has
+    /// them all.
+    Interest { manifest: ManifestHash },
+    /// Cancels a [`ContentMessage::Interest`] subscription.
+    NoInterest { manifest: ManifestHash },
+    /// Announces chunks of a subscribed blob that the sender has, in addition to those already announced.
+    Have { manifest: ManifestHash, held: Held },
+    /// The sender discarded a blob because a newer version exists. Earlier announcements no longer apply.
+    Gone { manifest: ManifestHash },
+    /// Requests the root of a manifest.
     AskRoot {
-        /// The request's name, which is in use on this connection by no other request of this side.
+        /// Request ID, unique among the sender's outstanding requests on this connection.
         request: u32,
-        /// The manifest.
         manifest: ManifestHash,
     },
-    /// Some pages of a manifest are wanted.
-    AskPages {
-        /// The request's name.
-        request: u32,
-        /// The manifest.
-        manifest: ManifestHash,
-        /// Which.
-        pages: Run,
-    },
-    /// The answer to [`ContentMessage::AskRoot`].
-    Root {
-        /// The request.
-        request: u32,
-        /// The root's bytes.
-        bytes: Blob,
-    },
-    /// One of the answers to [`ContentMessage::AskPages`].
-    Page {
-        /// The request.
-        request: u32,
-        /// The page's number.
-        number: u32,
-        /// The page's bytes.
-        bytes: Blob,
-    },
-    /// Some chunks are wanted, that lie behind each other.
+    /// Requests a range of manifest pages.
+    AskPages { request: u32, manifest: ManifestHash, pages: Run },
+    /// The response to [`ContentMessage::AskRoot`].
+    Root { request: u32, bytes: Blob },
+    /// One page of the response to [`ContentMessage::AskPages`].
+    Page { request: u32, number: u32, bytes: Blob },
+    /// Requests a range of chunks.
     AskChunks {
-        /// The request's name.
         request: u32,
-        /// The content's manifest.
         manifest: ManifestHash,
-        /// Which.
         chunks: Run,
-        /// What the sender has that is like some of them.
+        /// Checksums of similar data that the sender already has, for delta transfer.
         near: Vec<Near>,
     },
-    /// A request is of no use any more. What is on its way of the answer may come.
-    Cancel {
-        /// The request.
-        request: u32,
-    },
-    /// A request isn't answered, or not to its end.
-    Refused {
-        /// The request.
-        request: u32,
-        /// Why.
-        why: Refusal,
-    },
-    /// A chunk that came doesn't have its hash: who sent it may look at what it has.
-    Damaged {
-        /// The content's manifest.
-        manifest: ManifestHash,
-        /// The chunk's number.
-        chunk: u32,
-    },
-    /// The sender wants it signed that the receiver holds a content.
-    AskReceipt {
-        /// The request's name.
-        request: u32,
-        /// The content's manifest.
-        manifest: ManifestHash,
-    },
-    /// The answer to [`ContentMessage::AskReceipt`].
-    Receipt {
-        /// The request.
-        request: u32,
-        /// What is signed.
-        receipt: Receipt,
-    },
-    /// Chunks, whose bytes follow the frame: the answer to [`ContentMessage::AskChunks`], or a part of it, in order.
+    /// Cancels a request. Response data that is already in flight may still arrive.
+    Cancel { request: u32 },
+    /// Rejects a request, or aborts a partly sent response.
+    Refused { request: u32, why: Refusal },
+    /// Reports that a received chunk failed hash verification, so that the supplier can check its copy.
+    Damaged { manifest: ManifestHash, chunk: u32 },
+    /// Requests a signed receipt stating that the receiver stores a blob.
+    AskReceipt { request: u32, manifest: ManifestHash },
+    /// The response to [`ContentMessage::AskReceipt`].
+    Receipt { request: u32, receipt: Receipt },
+    /// All or the next part of the response to [`ContentMessage::AskChunks`]. The chunk data follows the frame.
     Chunks {
-        /// How many bytes follow: as many as these chunks have.
+        /// Length of the data after the frame: the total size of the chunks.
         len_bytes: u32,
-        /// The request.
         request: u32,
-        /// Which chunks.
         chunks: Run,
     },
-    /// The leaves of one chunk that aren't as the other side said that it has them ([`Near`]); their bytes follow the frame.
+    /// A delta response with only the blocks of a chunk that differ from the requester's [`Near`]. The data follows the
+    /// frame.
     Leaves {
-        /// How many bytes follow.
+        /// Length of the data after the frame.
         len_bytes: u32,
-        /// The request.
         request: u32,
-        /// The chunk's number.
         chunk: u32,
-        /// Which leaves, in order.
+        /// Ranges of the included blocks, in ascending order.
         leaves: Vec<Run>,
     },
-    /// Something that a later version says.
+    /// A message kind from a newer protocol version.
     Unknown {
-        /// Its kind.
         kind: u8,
-        /// How many bytes follow it.
+        /// Length of the data after the frame.
         len_bytes: u32,
     },
 }
 
-/// Who speaks.
+/// The handshake of a blob transfer connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContentHello {
-    /// The protocol's major version; others are refused.
+    /// Major protocol version. Must match on both sides.
     pub major: u16,
-    /// Its minor version.
+    /// Minor protocol version.
     pub minor: u16,
-    /// The overlay that the sender belongs to; others are refused.
+    /// The sender's cluster name. Must match on both sides.
     pub cluster: String,
-    /// Its id.
     pub peer: PeerId,
 }
 
-/// Bytes that are like a chunk: those in its place in a former version.
+/// The base for a delta transfer: checksums of the data at a chunk's position in an older version of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Near {
-    /// The chunk's number.
+    /// Index of the requested chunk.
     pub chunk: u32,
-    /// The sums of their leaves of [`LEAF_BYTES`], each of [`SUM_BYTES`], behind each other.
+    /// Concatenated checksums of [`SUM_BYTES`] each, one per [`LEAF_BYTES`] block of the old data.
     pub sums: Blob,
 }
 
-/// Chunks, pages, or leaves of a chunk, that follow each other.
+/// A range of consecutive chunk, page or leaf indices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Run {
-    /// The number of the first.
     pub first: u32,
-    /// How many.
     pub count: u32,
 }
 
-/// What somebody has of a content.
+/// The parts of a blob that a peer has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Held {
-    /// Everything, the manifest included.
+    /// All chunks and the manifest.
     All,
-    /// These chunks; none says that it is being fetched, or about to be.
+    /// The listed chunks. An empty list means that the download is pending or has just started.
     Runs(Vec<Run>),
 }
 
-/// Bytes, as they are.
+/// A byte string that is serialized as a whole rather than element by element.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Blob(pub Vec<u8>);
 
-/// Why a request isn't answered.
+/// The reason for rejecting a transfer request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
 pub enum Refusal {
-    /// What was asked for isn't there.
+    /// The peer does not have the requested data.
     Lacks,
-    /// Too much is being sent already; others, or the same later.
+    /// The peer is at its upload limit. Retry later or use another peer.
     Busy,
-    /// What was there doesn't have its hash any more.
+    /// The peer's copy failed hash verification.
     Damaged,
-    /// The request breaks a limit.
+    /// The request exceeds a protocol limit.
     NotAllowed,
-    /// A reason that a later version has.
+    /// A reason code from a newer protocol version.
     Other(u8),
 }
 
 impl ContentMessage {
-    /// How many bytes of contents follow its frame.
+    /// Returns the length of the raw data that follows this message's frame.
     pub fn follow_bytes(&self) -> u32 {
         match self {
             Self::Chunks { len_bytes, .. } | Self::Leaves { len_bytes, .. } | Self::Unknown { len_bytes, .. } => {
@@ -265,7 +197,7 @@ impl ContentMessage {
 }
 
 impl Run {
-    /// The number behind the last.
+    /// Returns the exclusive end of the range.
     pub fn end(self) -> u32 {
         self.first.saturating_add(self.count)
     }
@@ -289,7 +221,6 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-/// Reads bytes as one piece.
 struct BlobBytes;
 
 impl Visitor<'_> for BlobBytes {

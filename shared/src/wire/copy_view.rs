@@ -1,4 +1,4 @@
-//! How much of a version's content one peer has, as the event stream tells it.
+//! Per-peer download progress, as reported by the event stream.
 
 use std::collections::BTreeSet;
 
@@ -8,37 +8,33 @@ use serde_json::Error;
 use crate::ids::{PeerId, Version};
 use crate::wire::members::{Members, by_name, unknown};
 
-/// A content at a peer, or on its way there.
+/// The state of one peer's copy of a file version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CopyView {
-    /// Which version's.
     pub version: Version,
-    /// How far it is.
     pub state: CopyState,
-    /// When that was told, in milliseconds since 1970; absent where the peer started with it.
+    /// When the state was reported, in milliseconds since the Unix epoch. `None` if the peer had the content at
+    /// startup.
     pub at_ms: Option<u64>,
 }
 
-/// How far a content is.
+/// The progress of a peer's download.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum CopyState {
-    /// All of it is there, and its hash is right.
+    /// The content is complete and verified.
     Whole,
-    /// It comes.
+    /// The download is in progress.
     Coming {
-        /// How many of its bytes are there.
+        /// Number of bytes that the peer has so far.
         held_bytes: u64,
-        /// How many came a second when this was told.
+        /// Download rate at the time of the report.
         bytes_per_second: u64,
-        /// From whom.
+        /// The peers supplying the data.
         from: BTreeSet<PeerId>,
     },
-    /// It doesn't come.
-    Waits {
-        /// Why.
-        reason: String,
-    },
+    /// The download is stalled.
+    Waits { reason: String },
 }
 
 by_name!(CopyView { version, state, at_ms });

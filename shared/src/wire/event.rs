@@ -1,13 +1,9 @@
-//! What can happen, and what is told of it: the vocabulary of the event stream. What it adds up to is in
-//! [`super::overview`], how it is sent in [`super::stream`].
+//! Events of the server's event stream. [`super::overview`] aggregates them and [`super::stream`] frames them.
 //!
-//! Each event about a file carries what is needed to decide who may see it: its owner, where that is known, and what the
-//! catalogue says ([`Event::FileStored`]) also with whom it is shared. Peers and broker don't know the shares: whoever
-//! sends the stream to a user who isn't the owner asks the catalogue by the file's id, as for a download; so it also learns
-//! that a share has ended, which is no event. All of this stays in the process: who may see an event isn't told with whom
-//! else it is shared.
-//!
-//! Long because what an event tells, its sentence and its topic stand together: one more event is said here once.
+//! File events carry access control data that is never serialized: the owner, if known, and for [`Event::FileStored`]
+//! the users the file is shared with. Peers and the broker do not know about shares, and revoking a share emits no
+//! event. For subscribers other than the owner, the server therefore checks access in the catalogue, as it does for
+//! downloads.
 
 mod about;
 mod reading;
@@ -27,41 +23,40 @@ use crate::wire::lab::{self, LabStep, LabThread, RaceOut};
 use crate::wire::queue::ChangeKind;
 use crate::words;
 
-/// One thing that happened, with its number.
+/// An event with its sequence number and timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Entry {
-    /// One more than the entry before it.
+    /// Sequence number, increasing by one per entry.
     pub seq: u64,
-    /// When, in milliseconds since 1970 by the server's clock.
+    /// Server time of the event, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What.
     pub event: Event,
 }
 
-/// Whether a peer runs.
+/// The run state of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerState {
-    /// It runs.
+    /// Running.
     Up,
-    /// It said goodbye.
+    /// Shut down gracefully.
     Left,
-    /// It was stopped without goodbye.
+    /// Stopped without notifying its neighbours.
     Killed,
-    /// It runs, and is the server itself: what is uploaded there comes from it.
+    /// The server's own running peer, which seeds uploaded files.
     Origin,
-    /// It runs, but stays out of the overlay: another peer has the same identity.
+    /// Running, but on standby because another peer has the same identity.
     StandsBy,
-    /// It runs, but somebody has it stand still.
+    /// Paused by fault injection.
     Frozen,
-    /// It isn't run by this server; one of this server's peers is linked with it.
+    /// Runs elsewhere and is connected to one of this server's peers.
     Remote,
-    /// It isn't run by this server, and linked with none of its peers: known by what it told, which may be over.
+    /// Runs elsewhere and is not connected to this server's peers. Its last status report may be stale.
     Unknown,
 }
 
 impl PeerState {
-    /// Whether this server runs the peer, or has run it.
+    /// Returns whether the peer is local to this server, running or not.
     pub fn is_ours(self) -> bool {
         match self {
             Self::Up | Self::Frozen | Self::Origin | Self::StandsBy | Self::Left | Self::Killed => true,
@@ -69,7 +64,7 @@ impl PeerState {
         }
     }
 
-    /// Whether this server runs the peer now, in the overlay or not.
+    /// Returns whether the peer is local and running, including on standby.
     pub fn runs(self) -> bool {
         match self {
             Self::Up | Self::Frozen | Self::Origin | Self::StandsBy => true,
@@ -77,315 +72,246 @@ impl PeerState {
         }
     }
 
-    /// Whether it is one of this server's peers that are to have every file now.
+    /// Returns whether the peer is local and currently expected to replicate every file.
     pub fn takes_part(self) -> bool {
         matches!(self, Self::Up | Self::Frozen)
     }
 }
 
-/// Who may see what is told of a file.
+/// The users allowed to see a file's events.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Audience {
-    /// Its owner.
     pub owner: Option<UserId>,
-    /// With whom it is shared.
     pub shared_with: Vec<UserId>,
 }
 
-/// Whether a part of the server works.
+/// The health of a server component.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum PartState {
-    /// It works.
+    /// The component is working.
     Up,
-    /// It is getting ready.
+    /// The component is starting.
     Starting,
-    /// It doesn't work; it tries again by itself.
+    /// The component has failed and is retrying automatically.
     Down {
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
 }
 
 events! {
-    /// A change was acknowledged: its bytes, its metadata and its event are on disk.
+    /// A file change was acknowledged: its content, metadata and outbox event are on disk.
     FileStored = "file_stored" {
-        /// The file.
         file: FileId,
-        /// Its version after the change.
+        /// The file's version after the change.
         version: Version,
-        /// What happened to it.
         change: ChangeKind,
-        /// Its size in bytes.
         size_bytes: u64,
-        /// Who may see it; of a file that is deleted, who might.
+        /// The users with access to the file. For a deletion, those who had access before it.
         #[serde(skip)]
         audience: Audience = unsent,
     },
-    /// The broker confirmed the change's event.
+    /// The broker confirmed the message for a file change.
     FilePublished = "file_published" {
-        /// The file.
         file: FileId,
-        /// Its version.
         version: Version,
-        /// Whose file it is, where that is known.
         #[serde(skip)]
         owner: Option<UserId> = unsent,
     },
-    /// The bridge handed the change to an entry peer, which accepted it.
+    /// The bridge forwarded a file change to an entry peer, which accepted it.
     FileForwarded = "file_forwarded" {
-        /// The file.
         file: FileId,
-        /// Its version.
         version: Version,
-        /// The entry peer.
+        /// Address of the entry peer.
         entry: SocketAddr,
-        /// Whose file it is, where that is known.
         #[serde(skip)]
         owner: Option<UserId> = unsent,
     },
-    /// Something happened that this reader may not see. If it was a change that came to a peer, that is told which peer knows how many
-    /// files now.
+    /// A placeholder for an event that the subscriber may not see. If a peer applied an update, its new file count is
+    /// still reported.
     Hidden = "hidden" {
-        /// Whose catalogue has changed, if one has.
+        /// The peer whose catalogue changed, if any.
         #[serde(skip_serializing_if = "Option::is_none")]
         peer: Option<PeerId>,
-        /// How many files it knows now; deleted ones don't count.
+        /// The peer's new file count, excluding deleted files.
         #[serde(skip_serializing_if = "Option::is_none")]
         files: Option<u32>,
     },
-    /// A message that couldn't be understood was set aside.
+    /// An invalid broker message was dead-lettered.
     DeadLettered = "dead_lettered" {
-        /// Its id.
         message_id: String,
-        /// Why.
         reason: String,
     },
-    /// A peer received a change over a link.
+    /// A peer received an update from a neighbour.
     UpdateReceived = "update_received" {
-        /// Who received it.
         peer: PeerId,
-        /// From which neighbour.
         from: PeerId,
-        /// The file.
         file: FileId,
-        /// Its version.
         version: Version,
-        /// Over how many links it has come, this one included; absent when it came by a catalogue exchange.
+        /// Hop count, including the last link. `None` if the update arrived through anti-entropy.
         hops: Option<u16>,
-        /// Whether it was news.
+        /// Whether the update was new to the peer rather than a duplicate.
         fresh: bool,
-        /// Whose file it is, where that is known.
         #[serde(skip)]
         owner: Option<UserId> = unsent,
     },
-    /// A peer's catalogue took over a version of a file.
+    /// A peer applied an update to its catalogue.
     UpdateApplied = "update_applied" {
-        /// Whose catalogue.
         peer: PeerId,
-        /// The file.
         file: FileId,
-        /// Its version.
         version: Version,
-        /// Whether this version says that the file is gone.
         deleted: bool,
-        /// How many files it knows now; deleted ones don't count.
+        /// The peer's new file count, excluding deleted files.
         files: u32,
-        /// Whose file it is, where that is known.
         #[serde(skip)]
         owner: Option<UserId> = unsent,
     },
-    /// Some more of a version's content has come to a peer, or it was there already.
+    /// A peer made progress downloading a file version.
     ContentCame = "content_came" {
-        /// To whom.
         peer: PeerId,
-        /// The file.
         file: FileId,
-        /// Its version.
         version: Version,
-        /// How many of its bytes the peer has.
+        /// Number of bytes that the peer has so far.
         held_bytes: u64,
-        /// How many came a second since this was last told.
+        /// Download rate since the previous report.
         bytes_per_second: u64,
-        /// From whom they came since then.
+        /// The peers that supplied data since the previous report.
         from: BTreeSet<PeerId>,
-        /// Whose file it is, where that is known.
         #[serde(skip)]
         owner: Option<UserId> = unsent,
     },
-    /// A peer has all of a version's content, and its hash is right.
+    /// A peer has the complete, verified content of a file version.
     ContentHeld = "content_held" {
-        /// Who.
         peer: PeerId,
-        /// The file.
         file: FileId,
-        /// Its version.
         version: Version,
-        /// How long it took since the peer wanted it, in milliseconds; absent where it had it already.
+        /// Time since the download was queued. `None` if the peer already had the content.
         took_ms: Option<u64>,
-        /// Whose file it is, where that is known.
         #[serde(skip)]
         owner: Option<UserId> = unsent,
     },
-    /// A version's content doesn't come to a peer for now, or never will.
+    /// A peer's download is stalled or has failed permanently.
     ContentWaits = "content_waits" {
-        /// To whom.
         peer: PeerId,
-        /// The file.
         file: FileId,
-        /// Its version.
         version: Version,
-        /// Why.
         reason: String,
-        /// Whose file it is, where that is known.
         #[serde(skip)]
         owner: Option<UserId> = unsent,
     },
-    /// This server's own peer began to run: what is uploaded here comes from it. It is no member whose copies are counted.
+    /// The origin peer, which seeds this server's uploads, started. It does not count as a replica.
     OriginStarted = "origin_started" {
-        /// Who.
         peer: PeerId,
-        /// Where it listens.
         addr: SocketAddr,
     },
-    /// A peer began to run.
+    /// A local peer started.
     PeerStarted = "peer_started" {
-        /// Who.
         peer: PeerId,
-        /// Where it listens.
         addr: SocketAddr,
-        /// How many files it knew from before; deleted ones don't count.
+        /// Number of files restored from the peer's stored state, excluding deleted files.
         files: u32,
     },
-    /// A peer stopped.
+    /// A local peer stopped.
     PeerStopped = "peer_stopped" {
-        /// Who.
         peer: PeerId,
-        /// With goodbye ([`PeerState::Left`]) or without ([`PeerState::Killed`]).
+        /// Either [`PeerState::Left`] or [`PeerState::Killed`].
         state: PeerState,
     },
-    /// A stopped peer was forgotten, with all that it had kept. Or one that this server doesn't run: it said that it leaves,
-    /// or nobody has heard of it for long.
+    /// A stopped local peer was removed along with its data, or a remote peer left or timed out.
     PeerForgotten = "peer_forgotten" {
-        /// Who.
         peer: PeerId,
     },
-    /// A peer that this server doesn't run told all others of itself.
+    /// A remote peer broadcast its status.
     PeerTold = "peer_told" {
-        /// Who.
         peer: PeerId,
-        /// Where it listens.
         addr: SocketAddr,
-        /// How many files it knows; deleted ones don't count.
+        /// The peer's file count, excluding deleted files.
         files: u32,
-        /// Those of its neighbours of whom anything is known.
+        /// The peer's neighbours, limited to peers that this server knows.
         neighbours: BTreeSet<PeerId>,
     },
-    /// Two peers have one identity: a data directory was copied. The younger of them stays out.
+    /// Two peers have the same identity because a data directory was copied. The one that started later goes on
+    /// standby.
     SameIdentity = "same_identity" {
-        /// Whose.
         peer: PeerId,
-        /// Where one of them is, as the other or a third one sees it.
+        /// Address of one of the duplicates, as seen by the reporting peer.
         addr: SocketAddr,
-        /// Whether the other one is this server's, and stays out.
+        /// Whether the other duplicate is a local peer that has gone on standby.
         stands_by: bool,
     },
-    /// A peer that stayed out takes part again: the other one of its identity is gone.
+    /// A peer returned from standby because the peer with the same identity is gone.
     PeerBack = "peer_back" {
-        /// Who.
         peer: PeerId,
     },
     /// A peer learned another peer's address from a neighbour.
     PeerLearned = "peer_learned" {
-        /// Who learned.
         peer: PeerId,
-        /// The address.
         addr: SocketAddr,
     },
-    /// Two peers became neighbours, as one of them sees it.
+    /// `peer` connected to a new neighbour. Each end reports the link separately.
     LinkUp = "link_up" {
-        /// Who sees it.
         peer: PeerId,
-        /// Its new neighbour.
         neighbour: PeerId,
-        /// Where the neighbour listens.
+        /// The neighbour's listen address.
         addr: SocketAddr,
     },
-    /// Two peers are no longer neighbours, as one of them sees it.
+    /// `peer` disconnected from a neighbour. Each end reports the link separately.
     LinkDown = "link_down" {
-        /// Who sees it.
         peer: PeerId,
-        /// Its former neighbour.
         neighbour: PeerId,
-        /// Why.
         reason: String,
     },
     /// The broker's state changed.
     Broker = "broker" {
-        /// Its state now.
         state: PartState,
     },
     /// The bridge's state changed.
     Bridge = "bridge" {
-        /// Its state now.
         state: PartState,
     },
-    /// A fault began to last, or what is known of it changed.
+    /// A health problem was detected, or its description changed.
     ConditionRaised = "condition_raised" {
-        /// Which.
         condition: Condition,
-        /// What it is this time, in a sentence for people.
         detail: String,
     },
-    /// A fault is over.
+    /// A health problem was resolved.
     ConditionCleared = "condition_cleared" {
-        /// Which.
         condition: Condition,
     },
-    /// Somebody made a fault by hand.
+    /// A fault was injected.
     FaultMade = "fault_made" {
-        /// Its number.
         number: u32,
-        /// What it is.
         fault: Fault,
     },
-    /// A fault that was made by hand is over.
+    /// An injected fault was removed.
     FaultHealed = "fault_healed" {
-        /// Its number.
         number: u32,
     },
-    /// A thread of the lab did a step.
+    /// A thread in the concurrency lab performed a step.
     Lab = "lab" {
-        /// Which run.
         run: String,
-        /// The thread.
         thread: LabThread,
-        /// What it does.
         #[serde(flatten)]
         step: LabStep = lab::reading::step,
     },
-    /// A variant of the lab's race is done.
+    /// One variant of the lab's race condition experiment finished.
     LabRace = "lab_race" {
-        /// Which run.
         run: String,
-        /// What came out.
         result: RaceOut,
     },
-    /// A run of the lab is over.
+    /// A concurrency lab run finished.
     LabFinished = "lab_finished" {
-        /// Which run.
         run: String,
     },
 }
 
-/// What events can be about; see [`Event::topic`].
+/// The event categories that [`Event::topic`] can return.
 pub const TOPICS: [&str; 8] = ["file", "gossip", "content", "peer", "link", "broker", "condition", "lab"];
 
-/// How peers and files are called in a sentence.
+/// Callbacks that supply display names for the peers and files in an event description.
 pub struct Names<'a> {
-    /// What to call a peer.
     pub peer: &'a dyn Fn(&PeerId) -> String,
-    /// What to call a file.
     pub file: &'a dyn Fn(&FileId) -> String,
 }
 
@@ -396,7 +322,7 @@ impl fmt::Debug for Names<'_> {
 }
 
 impl Event {
-    /// What it is about, one of [`TOPICS`]; also the name of its colour on the page.
+    /// Returns the event's category, one of [`TOPICS`]. The dashboard colours events by category.
     pub fn topic(&self) -> &'static str {
         match self {
             Self::FileStored { .. } | Self::FilePublished { .. } | Self::FileForwarded { .. } | Self::Hidden { .. } => {
@@ -422,7 +348,7 @@ impl Event {
         }
     }
 
-    /// Returns it as a sentence for people: in the page's log and in `grapevine watch`.
+    /// Describes the event for the dashboard log and `grapevine watch`.
     pub fn sentence(&self, names: &Names<'_>) -> String {
         let (peer_name, file_name) = (names.peer, names.file);
         match self {
@@ -431,68 +357,71 @@ impl Event {
             }
             Self::FilePublished { file, version, .. } => format!("broker confirmed {} v{version}", file_name(file)),
             Self::FileForwarded { file, version, entry, owner: _ } => {
-                format!("bridge heard that {} v{version} is on the disk of {entry}", file_name(file))
+                format!("bridge delivered {} v{version} to {entry}", file_name(file))
             }
-            Self::Hidden { .. } => "something that you may not see".to_owned(),
+            Self::Hidden { .. } => "event hidden (no access)".to_owned(),
             Self::DeadLettered { message_id, reason } => format!("message {message_id} dead-lettered: {reason}"),
             Self::UpdateReceived { peer, from, file, version, hops, fresh, owner: _ } => {
                 let (peer, from, file) = (peer_name(peer), peer_name(from), file_name(file));
-                let way =
-                    hops.map_or_else(|| "catalogue exchange".to_owned(), |hops| words::counted(hops.into(), "hop"));
-                let news = if *fresh { "" } else { ", known already" };
+                let way = hops.map_or_else(|| "anti-entropy".to_owned(), |hops| words::counted(hops.into(), "hop"));
+                let news = if *fresh { "" } else { ", duplicate" };
                 format!("{peer} received {file} v{version} from {from} ({way}{news})")
             }
             Self::UpdateApplied { peer, file, version, deleted, files: _, owner: _ } => {
-                let what = if *deleted { ", its deletion" } else { "" };
+                let what = if *deleted { " (deletion)" } else { "" };
                 format!("{} applied {} v{version}{what}", peer_name(peer), file_name(file))
             }
             Self::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner: _ } => {
                 let (held, pace) = (words::bytes(*held_bytes), words::bytes(*bytes_per_second));
                 let from = from.iter().map(peer_name).collect::<Vec<_>>().join(", ");
-                format!("{} has {held} of {} v{version}, {pace} a second from {from}", peer_name(peer), file_name(file))
+                format!(
+                    "{} downloaded {held} of {} v{version} at {pace}/s from {from}",
+                    peer_name(peer),
+                    file_name(file)
+                )
             }
             Self::ContentHeld { peer, file, version, took_ms, owner: _ } => {
-                let took = took_ms.map(|ms| format!("; its bytes took {ms} ms")).unwrap_or_default();
-                format!("{} holds {} v{version}{took}", peer_name(peer), file_name(file))
+                let took = took_ms.map(|ms| format!(" (downloaded in {ms} ms)")).unwrap_or_default();
+                format!("{} stored {} v{version}{took}", peer_name(peer), file_name(file))
             }
             Self::ContentWaits { peer, file, version, reason, owner: _ } => {
-                format!("{} doesn't get {} v{version}: {reason}", peer_name(peer), file_name(file))
+                format!("{} cannot download {} v{version}: {reason}", peer_name(peer), file_name(file))
             }
             Self::OriginStarted { peer, addr } => {
-                format!("this server's own peer {} started at {addr}", peer_name(peer))
+                format!("origin peer {} started at {addr}", peer_name(peer))
             }
             Self::PeerStarted { peer, addr, files } => {
                 format!("peer {} started at {addr} with {}", peer_name(peer), words::counted((*files).into(), "file"))
             }
             Self::PeerStopped { peer, state: PeerState::Left } => format!("peer {} left", peer_name(peer)),
             Self::PeerStopped { peer, state: _ } => format!("peer {} was killed", peer_name(peer)),
-            Self::PeerForgotten { peer } => format!("peer {} was forgotten", peer_name(peer)),
+            Self::PeerForgotten { peer } => format!("peer {} was removed", peer_name(peer)),
             Self::PeerTold { peer, addr, files, neighbours: _ } => {
                 format!("peer {} at {addr} has {}", peer_name(peer), words::counted((*files).into(), "file"))
             }
             Self::SameIdentity { peer, addr, stands_by } => {
-                let out = if *stands_by { "; this one stands by" } else { "" };
-                format!("a second peer {} at {addr}{out}", peer_name(peer))
+                let out = if *stands_by { "; the local peer is on standby" } else { "" };
+                format!("duplicate identity: peer {} is also running at {addr}{out}", peer_name(peer))
             }
-            Self::PeerBack { peer } => format!("peer {} takes part again", peer_name(peer)),
-            Self::PeerLearned { peer, addr } => format!("{} learned of {addr}", peer_name(peer)),
+            Self::PeerBack { peer } => format!("peer {} returned from standby", peer_name(peer)),
+            Self::PeerLearned { peer, addr } => format!("{} discovered {addr}", peer_name(peer)),
             Self::LinkUp { peer, neighbour, addr: _ } => {
-                format!("{} linked with {}", peer_name(peer), peer_name(neighbour))
+                format!("{} connected to {}", peer_name(peer), peer_name(neighbour))
             }
             Self::LinkDown { peer, neighbour, reason } => {
-                format!("{} lost its link with {}: {reason}", peer_name(peer), peer_name(neighbour))
+                format!("{} disconnected from {}: {reason}", peer_name(peer), peer_name(neighbour))
             }
             Self::Broker { state } => format!("the broker is {state}"),
             Self::Bridge { state } => format!("the bridge is {state}"),
             Self::ConditionRaised { condition, detail } => format!("{condition}: {detail}"),
-            Self::ConditionCleared { condition } => format!("no more {condition}"),
-            Self::FaultMade { number: _, fault } => format!("made by hand: {}", fault.words(peer_name)),
-            Self::FaultHealed { number } => format!("fault {number} is healed"),
+            Self::ConditionCleared { condition } => format!("resolved: {condition}"),
+            Self::FaultMade { number: _, fault } => format!("fault injected: {}", fault.words(peer_name)),
+            Self::FaultHealed { number } => format!("injected fault {number} removed"),
             Self::Lab { thread, step, run: _ } => format!("lab: {thread} {step}"),
             Self::LabRace { result, run: _ } => {
-                format!("lab: race with {}: {} of {} additions lost", result.method, result.lost, result.expected)
+                format!("lab: race with {}: {} of {} increments lost", result.method, result.lost, result.expected)
             }
-            Self::LabFinished { run: _ } => "lab: the run is over".to_owned(),
+            Self::LabFinished { run: _ } => "lab: run finished".to_owned(),
         }
     }
 }
@@ -500,14 +429,14 @@ impl Event {
 fn verb(change: ChangeKind) -> &'static str {
     match change {
         ChangeKind::Uploaded => "uploaded as",
-        ChangeKind::Updated => "replaced by",
-        ChangeKind::Shared => "has other readers at",
+        ChangeKind::Updated => "updated to",
+        ChangeKind::Shared => "sharing changed at",
         ChangeKind::Deleted => "deleted at",
     }
 }
 
 impl fmt::Display for Event {
-    /// As a sentence with ids.
+    /// Describes the event, using IDs as display names.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.sentence(&Names { peer: &PeerId::short, file: &FileId::to_string }))
     }
@@ -528,12 +457,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_received_update_reads_as_a_sentence() {
+    fn received_update_is_described() {
         let names = Names { peer: &|peer| format!(":900{}", peer.0[0]), file: &|_| "song.ogg".to_owned() };
         let (peer, from) = (PeerId([2; 32]), PeerId([1; 32]));
         let (file, version) = ("f".parse().unwrap(), Version(3));
         let event = Event::UpdateReceived { peer, from, file, version, hops: Some(1), fresh: false, owner: None };
-        assert_eq!(event.sentence(&names), ":9002 received song.ogg v3 from :9001 (1 hop, known already)");
+        assert_eq!(event.sentence(&names), ":9002 received song.ogg v3 from :9001 (1 hop, duplicate)");
         assert!(event.to_string().contains("received f v3 from 0101"), "{event}");
     }
 }

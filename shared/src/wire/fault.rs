@@ -1,4 +1,4 @@
-//! Faults that somebody makes by hand, to see what the peers do about them.
+//! Injected faults (partitions, slow links and pauses) for testing how peers recover.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,80 +10,76 @@ use crate::ids::PeerId;
 use crate::rng::Rng;
 use crate::wire::members::Members;
 
-/// The most time that a fault may add to each message's way, in milliseconds. A guess: after that long any link is suspected.
+/// Maximum injected latency per message. High enough to trigger failure detection on any link.
 pub const MAX_LATENCY_MS: u32 = 10_000;
-/// The most packets of a hundred that may be lost: with more hardly anything ever arrives.
+/// Maximum injected packet loss. Above this, almost nothing is delivered.
 pub const MAX_LOST_PERCENT: u32 = 90;
-/// How soon a lost packet is sent again; each further time takes twice as long (RFC 6298, section 5, with Linux's minimum).
+/// Initial retransmission timeout, doubled on each retry (RFC 6298, section 5, with Linux's minimum).
 const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// How often in a row a packet is lost at most. A guess: after the sixth time the other side counts as silent.
+/// Maximum consecutive losses of one packet. By then the link has timed out.
 const MOST_LOST: u32 = 6;
 
-/// What is wrong.
+/// The type of an injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
-    /// Nothing gets through.
+    /// Partition the network: the affected links deliver nothing.
     Cut,
-    /// What is said comes later.
+    /// Add latency or packet loss to the affected links.
     Slow,
-    /// The peers stand still, as a process that is stopped: they handle nothing. What they had begun to send still comes.
+    /// Pause the peers, like a stopped process. Data already in flight is still delivered.
     Freeze,
 }
 
-/// A fault: of the links between some peers and others, or of these peers.
+/// An injected fault that affects a set of peers or their links to other peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Fault {
-    /// What is wrong.
+    /// The type of fault.
     pub kind: FaultKind,
-    /// The ids of the peers that it is about.
+    /// IDs of the affected peers.
     #[schema(value_type = Vec<String>)]
     pub peers: BTreeSet<PeerId>,
-    /// The ids of those at the other end of the links; absent: everybody who isn't in `peers`.
+    /// IDs of the peers at the other end of the affected links. Defaults to all peers not in `peers`.
     #[schema(value_type = Option<Vec<String>>)]
     pub others: Option<BTreeSet<PeerId>>,
-    /// How much later everything comes on a slow link, in milliseconds.
+    /// Latency that a `slow` fault adds, in milliseconds.
     #[schema(required = false)]
     pub latency_ms: u32,
-    /// How many packets of a hundred are lost on a slow link. TCP sends them again, and what follows waits for them.
+    /// Packet loss of a `slow` fault, in percent. As in TCP, lost packets are retransmitted and delay later ones.
     #[schema(required = false)]
     pub lost_percent: u32,
 }
 
-/// What a link suffers from all faults together.
+/// The combined effect of all injected faults on one link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Harm {
-    /// Whether nothing gets through.
+    /// Whether the link is completely blocked.
     pub is_cut: bool,
     latency_ms: u32,
     lost_percent: u32,
 }
 
-/// Why something is no fault.
+/// A validation error for a [`Fault`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FaultError {
-    /// It is about nobody.
-    #[error("peers, others: name at least one")]
+    #[error("peers, others: must list at least one peer")]
     Nobody,
-    /// A slow link that isn't slow, or another fault that is.
-    #[error("latency_ms, lost_percent: a slow link has at least one of them, and nothing else has any")]
+    #[error("latency_ms, lost_percent: a slow fault requires at least one of them; other kinds accept neither")]
     Pace,
-    /// Too slow.
-    #[error("latency_ms: at most {MAX_LATENCY_MS}")]
+    #[error("latency_ms: must be at most {MAX_LATENCY_MS}")]
     Latency,
-    /// Too much is lost.
-    #[error("lost_percent: at most {MAX_LOST_PERCENT}")]
+    #[error("lost_percent: must be at most {MAX_LOST_PERCENT}")]
     Lost,
-    /// Who stands still does so for everybody.
-    #[error("others: who is frozen hears nobody; leave it out")]
+    #[error("others: not allowed for a freeze fault, which affects all of a peer's links")]
     Others,
 }
 
 impl Fault {
-    /// Checks that it makes sense.
+    /// Validates the fault.
     ///
     /// # Errors
-    /// What doesn't.
+    ///
+    /// Fails if a peer list is empty, a value is out of range or a field does not apply to the fault's kind.
     pub fn check(&self) -> Result<(), FaultError> {
         let is_slow = self.latency_ms > 0 || self.lost_percent > 0;
         match self.kind {
@@ -98,7 +94,7 @@ impl Fault {
         }
     }
 
-    /// Returns it as a part of a sentence, with these names for peers.
+    /// Describes the fault in a short phrase, using `peer_name` to label peers.
     pub fn words(&self, peer_name: &dyn Fn(&PeerId) -> String) -> String {
         let names = |peers: &BTreeSet<PeerId>| peers.iter().map(peer_name).collect::<Vec<_>>().join(", ");
         let peers = names(&self.peers);
@@ -108,22 +104,22 @@ impl Fault {
             Some(others) => names(others),
         };
         match self.kind {
-            FaultKind::Freeze => format!("{peers} frozen"),
-            FaultKind::Cut => format!("{peers} cut off from {others}"),
+            FaultKind::Freeze => format!("{peers} paused"),
+            FaultKind::Cut => format!("{peers} partitioned from {others}"),
             FaultKind::Slow => {
-                let pace = [(self.latency_ms, " ms later"), (self.lost_percent, " % lost")];
+                let pace = [(self.latency_ms, " ms latency"), (self.lost_percent, "% loss")];
                 let pace = pace.iter().filter(|(much, _)| *much > 0).map(|(much, what)| format!("{much}{what}"));
                 format!("{} between {peers} and {others}", pace.collect::<Vec<_>>().join(", "))
             }
         }
     }
 
-    /// Whether it has this peer stand still.
+    /// Returns whether this fault pauses `peer`.
     pub fn freezes(&self, peer: &PeerId) -> bool {
         self.kind == FaultKind::Freeze && self.peers.contains(peer)
     }
 
-    /// Whether a link between these two suffers from it.
+    /// Returns whether this fault affects the link between `a` and `b`.
     fn is_between(&self, a: &PeerId, b: &PeerId) -> bool {
         let is_other = |peer| self.others.as_ref().map_or(!self.peers.contains(peer), |others| others.contains(peer));
         let leads = |from, to| self.peers.contains(from) && is_other(to);
@@ -132,7 +128,7 @@ impl Fault {
 }
 
 impl Harm {
-    /// What a link between these two suffers.
+    /// Combines the faults that affect the link between `a` and `b`.
     pub fn between<'a>(faults: impl IntoIterator<Item = &'a Fault>, a: &PeerId, b: &PeerId) -> Self {
         faults.into_iter().filter(|fault| fault.is_between(a, b)).fold(Self::default(), |harm, fault| Self {
             is_cut: harm.is_cut || fault.kind != FaultKind::Slow,
@@ -141,7 +137,7 @@ impl Harm {
         })
     }
 
-    /// How much later a packet comes that isn't held up by others.
+    /// Samples the extra delay of one packet, including retransmissions but not head-of-line blocking.
     pub fn delay(&self, rng: &mut Rng) -> Duration {
         let lost = (0..MOST_LOST).take_while(|_| rng.chance(self.lost_percent.into(), 100)).count();
         let again = (0..lost).fold(Duration::ZERO, |sum, _| 2 * sum + SENT_AGAIN_AFTER);
@@ -183,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_parts_some_peers_from_all_others_or_from_those_named() {
+    fn partition_affects_only_crossing_links() {
         let part = read(&format!(r#"{{"kind":"cut","peers":{}}}"#, ids(&[1, 2]))).unwrap();
         assert!(suffers(&part, 1, 3) && suffers(&part, 3, 2) && !suffers(&part, 1, 2) && !suffers(&part, 3, 4));
         let link = read(&format!(r#"{{"kind":"cut","peers":{},"others":{}}}"#, ids(&[1]), ids(&[3]))).unwrap();
@@ -191,27 +187,27 @@ mod tests {
     }
 
     #[test]
-    fn who_is_frozen_hears_nobody() {
+    fn freeze_affects_all_links_of_a_peer() {
         let fault = read(&format!(r#"{{"kind":"freeze","peers":{}}}"#, ids(&[1, 2]))).unwrap();
         assert!(suffers(&fault, 1, 2) && suffers(&fault, 3, 1) && !suffers(&fault, 3, 4));
     }
 
     #[test]
-    fn a_fault_reads_as_a_part_of_a_sentence() {
+    fn faults_are_described() {
         let words = |rest: &str| {
             let fault = read(&format!(r#"{{{rest},"peers":{}}}"#, ids(&[1, 2]))).unwrap();
             fault.words(&|peer| format!(":900{}", peer.0[0]))
         };
-        assert_eq!(words(r#""kind":"freeze""#), ":9001, :9002 frozen");
-        assert_eq!(words(r#""kind":"cut""#), ":9001, :9002 cut off from all others");
+        assert_eq!(words(r#""kind":"freeze""#), ":9001, :9002 paused");
+        assert_eq!(words(r#""kind":"cut""#), ":9001, :9002 partitioned from all others");
         let slow = format!(r#""kind":"slow","latency_ms":50,"lost_percent":5,"others":{}"#, ids(&[3]));
         let apart = format!(r#""kind":"cut","others":{}"#, ids(&[1, 2]));
-        assert_eq!(words(&apart), ":9001, :9002 cut off from each other");
-        assert_eq!(words(&slow), "50 ms later, 5 % lost between :9001, :9002 and :9003");
+        assert_eq!(words(&apart), ":9001, :9002 partitioned from each other");
+        assert_eq!(words(&slow), "50 ms latency, 5% loss between :9001, :9002 and :9003");
     }
 
     #[test]
-    fn what_is_lost_comes_later_each_time_by_twice_as_much() {
+    fn retransmission_delay_doubles() {
         let slow = |lost_percent| Harm { is_cut: false, latency_ms: 50, lost_percent };
         let mut rng = Rng::from_seed(1);
         assert_eq!(slow(0).delay(&mut rng), Duration::from_millis(50));
@@ -220,16 +216,16 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_its_reason() {
+    fn invalid_faults_are_rejected() {
         let peer = ids(&[1]);
         for (rest, why) in [
             (r#""kind":"cut","peers":[]"#.to_owned(), "at least one"),
             (format!(r#""kind":"slow","peers":{peer}"#), "at least one of them"),
-            (format!(r#""kind":"cut","peers":{peer},"latency_ms":1"#), "nothing else has any"),
+            (format!(r#""kind":"cut","peers":{peer},"latency_ms":1"#), "accept neither"),
             (format!(r#""kind":"slow","peers":{peer},"latency_ms":10001"#), "at most 10000"),
             (format!(r#""kind":"slow","peers":{peer},"lost_percent":91"#), "at most 90"),
             (format!(r#""kind":"cut","peers":{peer},"others":[]"#), "at least one"),
-            (format!(r#""kind":"freeze","peers":{peer},"others":{peer}"#), "leave it out"),
+            (format!(r#""kind":"freeze","peers":{peer},"others":{peer}"#), "not allowed"),
             (format!(r#""kind":"flood","peers":{peer}"#), "kind"),
             (format!(r#""kind":"cut","peers":{peer},"until":3"#), "until"),
         ] {

@@ -1,4 +1,4 @@
-//! What the event stream tells of one file: its latest version, the steps of its way, and who has it.
+//! The replication status of a file, derived from the event stream.
 
 use std::collections::BTreeMap;
 
@@ -11,85 +11,84 @@ use crate::wire::members::by_name;
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
 
-/// A file's latest version and how far it has come. Times are milliseconds since 1970. A step without a time wasn't
-/// told: it hasn't happened yet, or it happened before this server started.
+/// A file's latest version and its replication progress.
+///
+/// Times are in milliseconds since the Unix epoch. A time is `None` if the step has not happened yet or happened before
+/// the server started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FileView {
-    /// The version.
     pub version: Version,
-    /// The entry that touched it last: orders the files by recency.
+    /// Sequence number of the last event that touched the file. Orders files by recency.
     pub touched_seq: u64,
-    /// What made this version; absent where this server wasn't told (an injected or a foreign file).
+    /// The change that created this version. `None` if unknown, as for injected files and files from other servers.
     pub change: Option<ChangeKind>,
-    /// Its size in bytes.
     pub size_bytes: u64,
-    /// When it was acknowledged.
+    /// When the server acknowledged the change.
     pub stored_ms: Option<u64>,
-    /// When the broker confirmed it.
+    /// When the broker confirmed the change.
     pub published_ms: Option<u64>,
-    /// When an entry peer accepted it.
+    /// When an entry peer accepted the change.
     pub forwarded_ms: Option<u64>,
-    /// How many earlier versions were acknowledged here and have come to no peer yet, as far as the bridge tells.
+    /// Number of older versions that were acknowledged but not yet delivered by the bridge.
     pub earlier: u32,
-    /// The moment at which all running peers had it. Set once: what happens later doesn't change it.
+    /// When all running peers first had this version's metadata. Set only once.
     pub reached: Option<Reached>,
-    /// Which version each local peer knows, and since when.
+    /// The version in each local peer's catalogue.
     pub holders: BTreeMap<PeerId, Holding>,
-    /// How many of the holders know `version` or a later one.
+    /// Number of `holders` that have `version` or a newer one.
     pub current: u32,
-    /// How much of its content each local peer has that has told.
+    /// Download progress of each local peer that has reported any.
     pub copies: BTreeMap<PeerId, CopyView>,
-    /// The moment at which all running peers had the whole content. Set once, as `reached`.
+    /// When all running peers first had the complete content. Set only once.
     pub held: Option<Reached>,
 }
 
-/// What one peer knows of one file.
+/// The version of a file in one peer's catalogue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Holding {
-    /// The version.
     pub version: Version,
-    /// Since when, in milliseconds since 1970; absent where it had it before anybody told.
+    /// When the peer applied the version, in milliseconds since the Unix epoch. `None` if the peer had it at startup.
     pub since_ms: Option<u64>,
 }
 
-/// That a version had reached all peers that could be reached.
+/// The point at which a file version had reached all running peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Reached {
-    /// How many peers had it: all that ran.
+    /// Number of running peers at that time.
     pub peers: u32,
-    /// How many peers there were, those that were down included.
+    /// Total number of peers at that time, including offline ones.
     pub members: u32,
-    /// When, in milliseconds since 1970.
+    /// Completion time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
 }
 
-/// Where a version is now. A peer that left with goodbye is no member any more and isn't counted.
+/// Counts of peers by whether they have a file version. Excludes peers that left gracefully.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Reach {
-    /// Peers that run and have it.
+    /// Running peers that have the version.
     pub have: u32,
-    /// Peers that run and don't have it yet.
+    /// Running peers that do not have the version yet.
     pub behind: u32,
-    /// Peers that were killed, whatever they had.
+    /// Killed peers, whether or not they have the version.
     pub down: u32,
-    /// Peers that this server doesn't run: whether they have it isn't known here.
+    /// Remote peers, whose replication status is unknown.
     pub elsewhere: u32,
 }
 
 impl Reach {
-    /// How many peers it ought to reach, as far as this server knows.
+    /// Returns the number of local peers that should receive the version.
     pub fn members(&self) -> u32 {
         self.have.saturating_add(self.behind).saturating_add(self.down)
     }
 
-    /// Whether every one of them has it.
+    /// Returns whether there are local peers and all of them have the version.
     pub fn is_whole(&self) -> bool {
         self.have > 0 && self.have == self.members()
     }
 }
 
 impl FileView {
-    /// Nothing is known of it but its version.
+    /// Creates a view with no recorded progress.
     pub fn new(version: Version) -> Self {
         Self {
             version,
@@ -108,12 +107,12 @@ impl FileView {
         }
     }
 
-    /// Whether this version is somebody else's: later than `version`, the latest that the server has, and not made by it.
+    /// Returns whether this view's version came from elsewhere and is newer than `version`, the server's latest.
     pub fn is_foreign(&self, version: Version) -> bool {
         self.version > version && self.stored_ms.is_none()
     }
 
-    /// How many of its versions were acknowledged here and have come to no peer yet, as far as the bridge tells.
+    /// Returns the number of versions that were acknowledged but not yet delivered by the bridge.
     pub fn undelivered(&self) -> u32 {
         self.earlier.saturating_add(self.is_undelivered().into())
     }
@@ -122,7 +121,7 @@ impl FileView {
         self.stored_ms.is_some() && self.forwarded_ms.is_none()
     }
 
-    /// An entry peer has accepted `version`: returns whether that is news.
+    /// Records that an entry peer accepted `version`. Returns whether that delivery was still pending.
     pub(super) fn is_delivery(&mut self, version: Version) -> bool {
         if version >= self.version {
             return self.is_undelivered();
@@ -132,17 +131,17 @@ impl FileView {
         is_news
     }
 
-    /// Where the news of its version is among `peers`.
+    /// Counts `peers` by whether they have this version's metadata.
     pub fn reach(&self, peers: &BTreeMap<PeerId, PeerView>) -> Reach {
         reach(peers, |peer| self.is_current_at(peer))
     }
 
-    /// Where the whole content of its version is among `peers`.
+    /// Counts `peers` by whether they have this version's complete content.
     pub fn spread(&self, peers: &BTreeMap<PeerId, PeerView>) -> Reach {
         reach(peers, |peer| self.is_whole_at(peer))
     }
 
-    /// Notes that `version` was seen; the way of a newer one starts anew.
+    /// Marks the file as touched, and resets its progress if `version` is newer.
     pub(super) fn advance(&mut self, version: Version, seq: u64) {
         self.touched_seq = seq;
         if version > self.version {
@@ -151,7 +150,7 @@ impl FileView {
         }
     }
 
-    /// Takes over what was told of the same version before the server's restart.
+    /// Restores the timestamps recorded for the same version before the server restarted.
     pub(super) fn recall(&mut self, former: &Self) {
         if former.version != self.version || self.stored_ms.is_some() {
             return;
@@ -166,7 +165,7 @@ impl FileView {
         *self = Self { holders, copies, current: self.current, touched_seq: self.touched_seq, ..*former };
     }
 
-    /// `peer` knows `version` now.
+    /// Records that `peer` has `version` in its catalogue.
     pub(super) fn hold(&mut self, peer: PeerId, version: Version, since_ms: Option<u64>) {
         let was_current = self.is_current_at(&peer);
         self.holders.insert(peer, Holding { version, since_ms });
@@ -175,7 +174,7 @@ impl FileView {
         }
     }
 
-    /// What `peer` knows isn't known any more.
+    /// Removes all replication state for `peer`.
     pub(super) fn forget(&mut self, peer: &PeerId) {
         if self.is_current_at(peer) {
             self.current = self.current.saturating_sub(1);
@@ -184,7 +183,7 @@ impl FileView {
         self.copies.remove(peer);
     }
 
-    /// How much of the content `peer` has. Who had all of it and says so again has had it since the first time.
+    /// Records the download progress of `peer`. A repeated completion report keeps the first timestamp.
     pub(super) fn copy(&mut self, peer: PeerId, copy: CopyView) {
         let is_known = self
             .copies
@@ -195,18 +194,18 @@ impl FileView {
         }
     }
 
-    /// Whether `peer` has the whole content of its version.
+    /// Returns whether `peer` has this version's complete content.
     pub fn is_whole_at(&self, peer: &PeerId) -> bool {
         self.copies.get(peer).is_some_and(|copy| copy.state == CopyState::Whole)
     }
 
-    /// Whether `peer` knows its version, or a later one.
+    /// Returns whether the catalogue of `peer` has this version or a newer one.
     pub fn is_current_at(&self, peer: &PeerId) -> bool {
         self.holders.get(peer).is_some_and(|held| held.version >= self.version)
     }
 }
 
-/// Where something is among `peers`.
+/// Counts `peers` by run state and, for running peers, by the `is_at` predicate.
 fn reach(peers: &BTreeMap<PeerId, PeerView>, is_at: impl Fn(&PeerId) -> bool) -> Reach {
     let mut reach = Reach::default();
     for (peer, view) in peers {
@@ -215,7 +214,7 @@ fn reach(peers: &BTreeMap<PeerId, PeerView>, is_at: impl Fn(&PeerId) -> bool) ->
             PeerState::Up | PeerState::Frozen => &mut reach.behind,
             PeerState::Killed => &mut reach.down,
             PeerState::Remote | PeerState::Unknown => &mut reach.elsewhere,
-            // Who stands by is a copy of another, which is a member; the server itself is where it comes from.
+            // A standby peer duplicates a peer that is already counted, and the origin is not a replica.
             PeerState::Left | PeerState::StandsBy | PeerState::Origin => continue,
         };
         *counter = counter.saturating_add(1);

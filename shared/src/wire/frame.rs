@@ -1,62 +1,50 @@
-//! Bytes <-> [`PeerMessage`]: a 32-bit big-endian length, one byte that names the kind, and the fields in postcard.
-//! The length counts kind and fields. What each kind is stands in [`kinds`]. Newer minors add kinds: an unknown one is read
-//! as [`PeerMessage::Unknown`], or, where it is a broadcast, as one with an unknown payload.
+//! Encodes and decodes [`PeerMessage`] frames.
+//!
+//! A frame is a 32-bit big-endian length, a kind byte (see [`kinds`]) and the postcard-encoded fields. The length
+//! covers the kind and the fields. Newer minor versions may add kinds, which decode as [`PeerMessage::Unknown`] or as a
+//! broadcast with an unknown payload.
 
 use crate::ids::ClusterName;
 use crate::wire::peer::PeerMessage;
 
 pub mod kinds;
 
-/// The largest frame, without its length field. From the design: 1 MiB.
+/// Maximum frame size, excluding the length prefix.
 pub const MAX_FRAME_BYTES: usize = 1 << 20;
-/// The longest cluster name, in bytes.
 pub const MAX_CLUSTER_BYTES: usize = ClusterName::MAX_BYTES;
-/// The longest name of a software version, in bytes.
+/// Maximum length of a software version string.
 pub const MAX_VERSION_BYTES: usize = 64;
-/// What most frames take; only a wrong guess costs something.
+/// Initial capacity of the encoding buffer, enough for most frames.
 const USUAL_FRAME_BYTES: usize = 256;
-/// What a decoder keeps of its room while nothing comes: most links are idle.
+/// Buffer capacity that an idle decoder retains. Small because most links are idle.
 const KEPT_BYTES: usize = 512;
-/// Bytes of the length field.
 const LENGTH_BYTES: usize = 4;
 
-/// What a sender did wrong, or would do. The decoder's stream is of no use after one.
+/// An error encoding or decoding a gossip frame. The stream is unusable after a decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The length field is beyond the limit.
-    #[error("a frame of {0} bytes; at most {MAX_FRAME_BYTES} are allowed")]
+    #[error("frame of {0} bytes exceeds the limit of {MAX_FRAME_BYTES}")]
     TooLarge(usize),
-    /// It is no frame, but the beginning of something else.
+    /// The data belongs to another protocol, such as HTTP.
     #[error("{0}")]
     Foreign(&'static str),
-    /// The frame has no kind.
-    #[error("an empty frame")]
+    #[error("empty frame")]
     Empty,
-    /// The fields don't fit the kind.
-    #[error("a malformed message of kind {kind}")]
+    #[error("malformed message of kind {kind}")]
     Malformed {
-        /// The kind byte.
         kind: u8,
-        /// What postcard said.
         #[source]
         source: postcard::Error,
     },
-    /// A field is beyond its limit.
-    #[error("{what} has {len}; at most {max} are allowed")]
-    Limit {
-        /// Which field.
-        what: &'static str,
-        /// Its size or count.
-        len: usize,
-        /// The limit.
-        max: usize,
-    },
+    #[error("{what} has length {len}, exceeding the limit of {max}")]
+    Limit { what: &'static str, len: usize, max: usize },
 }
 
-/// One complete frame for `message`.
+/// Encodes `message` as one frame.
 ///
 /// # Errors
-/// When a field of the message is beyond its limit.
+///
+/// Fails if a field exceeds its limit.
 pub fn encode(message: &PeerMessage) -> Result<Vec<u8>, FrameError> {
     message.check()?;
     let mut frame = Vec::with_capacity(USUAL_FRAME_BYTES);
@@ -75,10 +63,11 @@ pub fn encode(message: &PeerMessage) -> Result<Vec<u8>, FrameError> {
     Ok(frame)
 }
 
-/// The message in `payload`, a frame without its length field.
+/// Decodes a frame whose length prefix has been removed.
 ///
 /// # Errors
-/// When the payload isn't what its kind says, or a field is beyond its limit.
+///
+/// Fails if the payload is malformed or a field exceeds its limit.
 pub fn decode(payload: &[u8]) -> Result<PeerMessage, FrameError> {
     let (&kind, fields) = payload.split_first().ok_or(FrameError::Empty)?;
     let message = PeerMessage::read(kind, fields)?;
@@ -86,7 +75,7 @@ pub fn decode(payload: &[u8]) -> Result<PeerMessage, FrameError> {
     Ok(message)
 }
 
-/// Cuts a stream of bytes into frames. Holds at most one frame and what was pushed last.
+/// Splits a byte stream into frames. Buffers at most one frame plus the most recently pushed bytes.
 #[derive(Debug, Default)]
 pub struct Decoder {
     buffer: Vec<u8>,
@@ -94,17 +83,18 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Takes bytes as they came from the socket.
+    /// Appends bytes read from the socket.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.drain(..self.consumed);
         self.consumed = 0;
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next message; `None` until more bytes are pushed.
+    /// Returns the next message, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// When the peer broke the format. The stream can't be read any further.
+    ///
+    /// Fails if the frame is invalid. The stream is then unusable.
     pub fn next_message(&mut self) -> Result<Option<PeerMessage>, FrameError> {
         let pending = self.buffer.get(self.consumed..).unwrap_or_default();
         if pending.is_empty() {
@@ -129,16 +119,16 @@ impl Decoder {
     }
 }
 
-/// What begins with these bytes, where it is something that people know.
+/// Returns an error message if the bytes are the start of another well-known protocol.
 fn foreign(bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
     match &bytes {
         b"HTTP" | b"GET " | b"HEAD" | b"POST" | b"PUT " | b"PATC" | b"DELE" | b"OPTI" | b"CONN" | b"TRAC" | b"PRI " => {
-            Some("this is HTTP: is this the API's address?")
+            Some("received HTTP on a peer connection; check that the API and peer addresses are not swapped")
         }
-        [0x16, 3, ..] => Some("this is TLS, which peers don't speak"),
-        b"AMQP" => Some("this is AMQP: is this the broker's address?"),
-        b"SSH-" => Some("this is SSH"),
-        [b'{', ..] => Some("this is JSON, as peers of the original system speak it"),
+        [0x16, 3, ..] => Some("received an unexpected TLS handshake on a peer connection"),
+        b"AMQP" => Some("received AMQP on a peer connection; check that the broker and peer addresses are not swapped"),
+        b"SSH-" => Some("received SSH on a peer connection"),
+        [b'{', ..] => Some("received the legacy JSON-lines protocol instead of a binary frame"),
         _ => None,
     }
 }
@@ -168,7 +158,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_the_decoder_panic(chunks in vec(any::<Vec<u8>>(), 0..8)) {
+        fn decoder_never_panics(chunks in vec(any::<Vec<u8>>(), 0..8)) {
             let mut decoder = Decoder::default();
             for chunk in chunks {
                 decoder.push(&chunk);
@@ -177,7 +167,7 @@ mod tests {
         }
 
         #[test]
-        fn frames_survive_any_cutting(cut in 1_usize..40, nonces in vec(any::<u64>(), 1..20)) {
+        fn frames_decode_across_read_boundaries(cut in 1_usize..40, nonces in vec(any::<u64>(), 1..20)) {
             let messages: Vec<_> = nonces.into_iter().map(|nonce| PeerMessage::Accepted { request: nonce }).collect();
             let bytes: Vec<u8> = messages.iter().flat_map(|message| encode(message).unwrap()).collect();
             let mut decoder = Decoder::default();
@@ -192,7 +182,7 @@ mod tests {
         }
 
         #[test]
-        fn what_any_bytes_say_can_be_said_again(kind in any::<u8>(), fields in vec(any::<u8>(), 0..80)) {
+        fn decoded_messages_round_trip(kind in any::<u8>(), fields in vec(any::<u8>(), 0..80)) {
             if let Ok(message) = decode(&[vec![kind], fields].concat()) {
                 let again = encode(&message).unwrap();
                 prop_assert_eq!(decode(&again[LENGTH_BYTES..]), Ok(message));
@@ -200,7 +190,7 @@ mod tests {
         }
 
         #[test]
-        fn a_broadcast_of_an_unknown_kind_is_written_as_it_was_read(
+        fn unknown_broadcast_round_trips(
             kind in 200..=u8::MAX,
             (source, seq, hops) in any::<(u64, u64, u16)>(),
             body in vec(any::<u8>(), 0..=MAX_PAYLOAD_BYTES),
@@ -213,7 +203,7 @@ mod tests {
         }
 
         #[test]
-        fn a_hello_is_read_whatever_features_it_lists(
+        fn hello_accepts_unknown_features(
             features in vec(("[a-z]{0,32}", any::<u16>()), 0..=MAX_FEATURES),
             behind in vec(any::<u8>(), 0..9),
         ) {
@@ -224,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_says_no_more_than_that() {
+    fn unknown_kind_does_not_break_the_stream() {
         let mut decoder = Decoder::default();
         decoder.push(&[0, 0, 0, 3, 100, 1, 2]);
         decoder.push(&encode(&PeerMessage::Accepted { request: 7 }).unwrap());
@@ -233,20 +223,26 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_frame_is_refused_before_it_is_read() {
+    fn oversized_frame_is_rejected_early() {
         let mut decoder = Decoder::default();
         decoder.push(&[0xff; 4]);
         assert_eq!(decoder.next_message(), Err(FrameError::TooLarge(0xffff_ffff)));
     }
 
     #[test]
-    fn what_isnt_a_frame_is_called_by_its_name() {
+    fn other_protocols_are_named_in_errors() {
         for (bytes, what) in [
-            (&b"HTTP/1.1 400 Bad Request"[..], "this is HTTP: is this the API's address?"),
-            (b"GET / HTTP/1.1", "this is HTTP: is this the API's address?"),
-            (&[0x16, 3, 1, 2, 0], "this is TLS, which peers don't speak"),
-            (b"{\"type\": \"hello\"", "this is JSON, as peers of the original system speak it"),
-            (&[0x50, 1, 2, 3], "a frame of 1342243331 bytes; at most 1048576 are allowed"),
+            (
+                &b"HTTP/1.1 400 Bad Request"[..],
+                "received HTTP on a peer connection; check that the API and peer addresses are not swapped",
+            ),
+            (
+                b"GET / HTTP/1.1",
+                "received HTTP on a peer connection; check that the API and peer addresses are not swapped",
+            ),
+            (&[0x16, 3, 1, 2, 0], "received an unexpected TLS handshake on a peer connection"),
+            (b"{\"type\": \"hello\"", "received the legacy JSON-lines protocol instead of a binary frame"),
+            (&[0x50, 1, 2, 3], "frame of 1342243331 bytes exceeds the limit of 1048576"),
         ] {
             let mut decoder = Decoder::default();
             decoder.push(bytes);
@@ -255,13 +251,13 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_tells_in_which_version_a_feature_is_offered() {
+    fn hello_reports_feature_versions() {
         let hello = hello(vec![("content".to_owned(), 3)]);
         assert_eq!((hello.offers("content"), hello.offers(DURABLE)), (Some(3), None));
     }
 
     #[test]
-    fn a_list_beyond_its_limit_is_refused() {
+    fn oversized_list_is_rejected() {
         let addr = "127.0.0.1:1".parse().unwrap();
         let message = PeerMessage::Shuffle { walk: 1, ttl: 1, addrs: vec![addr; MAX_ADDRS + 1] };
         assert!(matches!(encode(&message), Err(FrameError::Limit { .. })));

@@ -1,5 +1,5 @@
-//! How a machine comes into a cluster: the invitation that somebody hands on, what is said on the connection that it leads to,
-//! and what is kept of it. Bytes are written with postcard, files as JSON.
+//! Cluster enrolment formats: invitations, the messages exchanged with the certificate authority (CA), and stored
+//! credentials. Messages use postcard and files use JSON.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,31 +10,30 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ClusterName, PeerId};
 use crate::wire::revocations::RevocationList;
 
-/// The most bytes of a [`Request`] or an [`Answer`]: several times what two certificates take.
+/// Maximum encoded size of a [`Request`] or [`Answer`], several times the size of two certificates.
 pub const MAX_BYTES: usize = 16 * 1024;
 
-/// What a machine may do in its cluster.
+/// A machine's permissions in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Have peers, which hold files and pass them on.
+    /// May run peers, which store and relay files.
     Peer,
-    /// Have a bridge, which hands changes to peers.
+    /// May run a bridge, which submits updates to peers.
     Bridge,
-    /// Both, as a server with the API needs it.
+    /// May run both peers and a bridge, as an API server requires.
     Api,
 }
 
 impl Role {
-    /// All, and what each may do.
     pub const ALL: [Self; 3] = [Self::Peer, Self::Bridge, Self::Api];
 
-    /// Whether its machines may have peers.
+    /// Returns whether this role may run peers.
     pub fn has_peers(self) -> bool {
         matches!(self, Self::Peer | Self::Api)
     }
 
-    /// Whether its machines may hand changes to peers.
+    /// Returns whether this role may submit updates to peers.
     pub fn has_bridge(self) -> bool {
         matches!(self, Self::Bridge | Self::Api)
     }
@@ -59,16 +58,15 @@ impl FromStr for Role {
     }
 }
 
-/// What somebody gets who is to let a machine in. Whoever has it can do so: it is a secret.
+/// An invitation to join a cluster. Keep it secret: any holder can enrol a machine.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
-    /// Where to ask (HOST:PORT): a peer of the machine that has the authority.
+    /// Address (`HOST:PORT`) of a peer on the CA machine.
     pub place: String,
-    /// Into which cluster.
     pub cluster: ClusterName,
-    /// The public key of its authority (Ed25519): who answers must show a certificate of it.
+    /// The CA's Ed25519 public key. The responder must present a certificate issued by this CA.
     pub authority: [u8; 32],
-    /// What the authority knows only a hash of.
+    /// The invitation secret. The CA stores only its hash.
     pub secret: [u8; 16],
 }
 
@@ -84,109 +82,107 @@ impl fmt::Debug for Invitation {
     }
 }
 
-/// An invitation, as the authority remembers it.
+/// The CA's record of an outstanding invitation.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct OpenInvitation {
-    /// What whoever has it can prove to know.
+    /// The key used to verify that a machine holds the invitation.
     pub proof_key: [u8; 32],
-    /// What the machine may do.
+    /// The role granted to the invited machine.
     pub role: Role,
-    /// Until when, in milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub until_ms: u64,
 }
 
-/// What a machine says that was invited.
+/// An invited machine's request to join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Application {
-    /// Which invitation it has.
+    /// The invitation's ID.
     pub invitation: [u8; 16],
-    /// That it has it, bound to this connection and this key: on any other it is worth nothing.
+    /// Proof of holding the invitation, bound to this connection and `key` to prevent replay.
     pub proof: [u8; 32],
     /// The machine's public key (Ed25519).
     pub key: [u8; 32],
-    /// Its signature of what belongs to this connection alone.
+    /// The machine's signature over the TLS channel binding.
     pub signature: Vec<u8>,
-    /// How the machine is called, for people.
+    /// The machine's host name, for display only.
     pub host: String,
 }
 
-/// What a machine says that is a member, and needs a new certificate: its old one may have expired.
+/// A member's request for a new certificate. The old certificate may already have expired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewal {
     /// The machine's public key.
     pub key: [u8; 32],
-    /// Its signature of what belongs to this connection alone.
+    /// The machine's signature over the TLS channel binding.
     pub signature: Vec<u8>,
-    /// What it may do, as it was told when it was let in.
+    /// The role granted at enrolment.
     pub role: Role,
-    /// That it was: [`Admission::standing`].
+    /// Proof of membership, from [`Admission::standing`].
     pub standing: Vec<u8>,
 }
 
-/// What whoever dials the authority's machine for this wants.
+/// A request to the cluster's CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// To become a member.
+    /// Enrol a new machine.
     Join(Application),
-    /// To stay one.
+    /// Renew a member's certificate.
     Renew(Renewal),
 }
 
-/// What it hears.
+/// The CA's response to a join or renewal request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// It belongs to the cluster from now on.
+    /// The request was granted.
     Admitted {
-        /// What makes it a member, as it is written for the wire.
+        /// The postcard-encoded [`Admission`].
         admission: Vec<u8>,
-        /// The authority's signature of that and of what belongs to this connection alone: any member could have answered.
+        /// The CA's signature over `admission` and the TLS channel binding. Without it, any member could forge the
+        /// response.
         signature: Vec<u8>,
     },
-    /// It doesn't, and why.
+    /// The request was rejected for the given reason.
     Refused(String),
 }
 
-/// What makes a machine a member; it is kept in its data directory.
+/// A machine's cluster credentials, stored in its data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
-    /// Of which cluster.
     pub cluster: ClusterName,
-    /// What it may do there.
     pub role: Role,
-    /// Peers to join through (HOST:PORT).
+    /// Bootstrap peer addresses (`HOST:PORT`).
     pub peers: Vec<String>,
-    /// The machine's certificate (PEM), signed by the authority.
+    /// The machine's certificate (PEM), signed by the CA.
     pub certificate: String,
-    /// Until when that is valid, in milliseconds since 1970.
+    /// Certificate expiry time, in milliseconds since the Unix epoch.
     pub until_ms: u64,
-    /// The authority's own (PEM).
+    /// The CA certificate (PEM).
     pub authority: String,
-    /// The authority's signature of [`standing`]: by it the machine gets new certificates from whoever has the authority's key, though
-    /// it was let in elsewhere.
+    /// Proof of membership: the CA's signature over [`standing`]. Allows certificate renewal at any machine with the CA
+    /// key, not only the one that handled the enrolment.
     #[serde(default)]
     pub standing: Vec<u8>,
 }
 
-/// Returns what the authority of `cluster` signs of a machine with this public key that may do so much.
+/// Returns the bytes that the CA signs to attest that the machine with `key` has `role` in `cluster`.
 ///
 /// # Errors
-/// When it can't be written.
+///
+/// Fails if serialization fails.
 pub fn standing(cluster: &ClusterName, key: &[u8; 32], role: Role) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(&("grapevine member", cluster, key, role))
 }
 
-/// All that an authority is, for another machine to take it up. Whoever has it can let machines in: it is a secret.
+/// A backup for restoring the CA on another machine. Keep it secret: any holder can enrol machines.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
-    /// The machine that made it.
+    /// The machine that created the backup.
     pub by: PeerId,
-    /// Whose authority it is.
     pub cluster: ClusterName,
-    /// Its key, and behind it how that came in the place of former ones (PEM).
+    /// The CA's private key, followed by its key rotation chain (PEM).
     pub key: String,
-    /// The machines that it has let in, with what it noted of each.
+    /// The enrolled machines and their member registry entries.
     pub members: Vec<(PeerId, String)>,
-    /// Those that don't belong there any more.
     pub revoked: RevocationList,
 }
 
@@ -196,52 +192,51 @@ impl fmt::Debug for Backup {
     }
 }
 
-/// What a machine is in its cluster, as `grapevine cluster status --json` tells it.
+/// The output of `grapevine cluster status --json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Of which cluster it is a member.
     pub cluster: ClusterName,
-    /// The machine: the hash of its public key.
+    /// The machine's ID: the hash of its public key.
     pub machine: PeerId,
-    /// What it may do.
     pub role: Role,
-    /// Whether it can let others in.
+    /// Whether this machine can issue invitations.
     pub invites: bool,
-    /// Whether it doesn't belong there any more, as far as it has heard.
+    /// Whether this machine is on the latest revocation list it has received.
     pub revoked: bool,
-    /// Whether the authority has got another key elsewhere: what this machine would let others in with counts for nobody then.
+    /// Whether the CA key was rotated elsewhere, so that members no longer trust certificates issued by this machine.
     pub superseded: bool,
 }
 
-/// A machine that was let in, as `grapevine cluster members --json` tells it.
+/// An enrolled machine, as listed by `grapevine cluster members --json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberOut {
-    /// The machine: the hash of its public key.
+    /// The machine's ID: the hash of its public key.
     pub machine: PeerId,
-    /// What it may do.
     pub role: Role,
-    /// When it was let in (RFC 3339).
+    /// Enrolment time (RFC 3339).
     pub since: String,
-    /// How it says that it is called.
+    /// The machine's self-reported host name.
     pub host: String,
-    /// When it last got a certificate (RFC 3339): each machine that runs asks for one every day.
+    /// Time of the last certificate renewal (RFC 3339). Running machines renew daily.
     pub renewed: String,
-    /// Whether it doesn't belong to the cluster any more.
+    /// Whether the machine's membership has been revoked.
     pub revoked: bool,
 }
 
-/// Returns the bytes of a value of this module.
+/// Encodes an enrolment message with postcard.
 ///
 /// # Errors
-/// When a text in it is longer than there may be.
+///
+/// Fails if serialization fails.
 pub fn write(value: &impl Serialize) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(value)
 }
 
-/// Returns the value that [`write()`] made these bytes of.
+/// Decodes a message encoded by [`write()`].
 ///
 /// # Errors
-/// When there is none.
+///
+/// Fails if the bytes are malformed.
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
     postcard::from_bytes(bytes)
 }

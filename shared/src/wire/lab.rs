@@ -1,6 +1,5 @@
-//! The concurrency lab: what it shall run, what its threads do, and what came out.
+//! Configuration, thread events and results of the concurrency lab.
 
-/// How the page reads them.
 pub(super) mod reading;
 
 use std::fmt;
@@ -11,7 +10,7 @@ use utoipa::ToSchema;
 
 use crate::wire::members::by_name;
 
-/// What the concurrency lab shall run. Absent numbers are the original's.
+/// Parameters of a concurrency lab run. Omitted fields use their defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(default, deny_unknown_fields)] // for the description: how it is read is in `reading`
 pub struct LabConfig {
@@ -19,31 +18,30 @@ pub struct LabConfig {
     pub producers: u32,
     /// Consumer threads, 1 to 8.
     pub consumers: u32,
-    /// Packets of each producer, 1 to 100.
+    /// Packets per producer, 1 to 100.
     pub packets: u32,
-    /// How many producers may be active at once, 1 to 8.
+    /// Maximum number of producers active at once, 1 to 8.
     pub permits: u32,
-    /// How many packets the queue holds, 1 to 100.
+    /// Queue capacity in packets, 1 to 100.
     pub queue_capacity: u32,
-    /// The longest time that one packet takes to make or to handle, in milliseconds, 0 to 1,000.
+    /// Maximum time to produce or consume one packet, in milliseconds, 0 to 1,000.
     pub work_ms: u32,
-    /// Threads of the race, 1 to 8.
+    /// Threads in the race condition experiment, 1 to 8.
     pub race_threads: u32,
-    /// How long each variant of the race runs, in milliseconds, 1 to 2,000.
+    /// Duration of each variant of the race condition experiment, in milliseconds, 1 to 2,000.
     pub race_ms: u32,
-    /// What the chance in `work_ms` follows from: the same number, the same times. Without it, a random one; the run
-    /// tells it.
+    /// Seed for the random work times. If omitted, the server picks one and reports it with the run.
     pub seed: Option<u32>,
 }
 
 impl LabConfig {
-    /// How many threads of one kind, or permits, there may be.
+    /// Allowed range for thread and permit counts.
     pub const THREADS: RangeInclusive<u32> = 1..=8;
-    /// How many packets a producer makes, or the queue holds.
+    /// Allowed range for `packets` and `queue_capacity`.
     pub const PACKETS: RangeInclusive<u32> = 1..=100;
-    /// How long a packet may take, in milliseconds.
+    /// Allowed range for `work_ms`.
     pub const WORK_MS: RangeInclusive<u32> = 0..=1_000;
-    /// How long a variant of the race may run, in milliseconds.
+    /// Allowed range for `race_ms`.
     pub const RACE_MS: RangeInclusive<u32> = 1..=2_000;
 }
 
@@ -63,143 +61,137 @@ impl Default for LabConfig {
     }
 }
 
-/// How far a run of the lab is.
+/// The status of a lab run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LabState {
-    /// Its threads are at work.
+    /// The run is in progress.
     Running,
-    /// It is over.
+    /// The run has finished.
     Finished,
 }
 
-/// One variant of the race: many threads add one to the same number.
+/// The result of one variant of the race condition experiment, in which threads increment a shared counter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct RaceOut {
-    /// How the threads add: `load+store`, `mutex`, `fetch_add`, `compare_exchange` or `channel`.
+    /// The increment method: `load+store`, `mutex`, `fetch_add`, `compare_exchange` or `channel`.
     pub method: String,
-    /// Threads that added.
+    /// Number of threads.
     pub threads: u32,
-    /// How often they added.
+    /// Total number of increments performed.
     pub expected: u64,
-    /// The number at the end.
+    /// Final value of the counter.
     pub actual: u64,
-    /// Additions that others overwrote: `expected - actual`.
+    /// Increments lost to races: `expected - actual`.
     pub lost: u64,
-    /// How long it ran, in microseconds.
+    /// Run time in microseconds.
     pub elapsed_us: u64,
-    /// Additions a second that counted: `actual` by that time. All variants run equally long.
+    /// Successful increments per second. All variants run for the same duration.
     pub per_second: u64,
-    /// How many of the threads really ran at once, on average and in per cent: their time on processors by `elapsed_us`.
+    /// Average parallelism: the threads' total CPU time as a percentage of `elapsed_us`.
     pub at_once_percent: u64,
 }
 
 by_name!(RaceOut { method, threads, expected, actual, lost, elapsed_us, per_second, at_once_percent });
 
 impl RaceOut {
-    /// Returns how many of the threads ran at once: `1.9`.
+    /// Formats the average parallelism with one decimal place, such as `1.9`.
     pub fn at_once(&self) -> String {
         format!("{}.{}", self.at_once_percent / 100, self.at_once_percent % 100 / 10)
     }
 }
 
-/// Threads that want one permit all the time.
+/// The result of the fairness experiment, in which threads contend for a single permit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct TurnsOut {
-    /// Who gets the permit: `whoever is there` or `who asked first`.
+    /// The scheduling policy: `whoever is there` (barging) or `who asked first` (FIFO).
     pub served: String,
-    /// How many turns each thread had.
+    /// Number of times each thread acquired the permit.
     pub turns: Vec<u64>,
-    /// The longest time that a thread waited for one, in microseconds.
+    /// Longest wait for the permit, in microseconds.
     pub longest_wait_us: u64,
 }
 
 by_name!(TurnsOut { served, turns, longest_wait_us });
 
-/// Two threads that each want the same two locks.
+/// The result of the deadlock experiment, in which two threads acquire the same two locks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct DeadlockOut {
-    /// How they take them: in `opposite orders` or `the same order`.
+    /// The lock acquisition order: `opposite orders` or `the same order`.
     pub order: String,
-    /// What happened, in its order.
+    /// The threads' actions, in chronological order.
     pub steps: Vec<String>,
-    /// Who waits for whom, where that leads back to its beginning.
+    /// The wait-for cycle, if the threads deadlocked.
     pub cycle: Option<String>,
 }
 
 by_name!(DeadlockOut { order, steps, cycle });
 
-/// Answer of `POST /lab/runs` and `GET /lab/runs/{id}`.
+/// Response to `POST /lab/runs` and `GET /lab/runs/{id}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct LabRunOut {
-    /// The run's id.
+    /// Run ID.
     pub id: String,
-    /// How far it is.
+    /// The run's status.
     pub state: LabState,
-    /// What it runs.
+    /// The run's parameters.
     pub config: LabConfig,
-    /// What the threads said, in the order in which they said it.
+    /// The threads' output, in chronological order.
     pub log: Vec<String>,
     /// The shared log that the consumers wrote under the lock.
     pub shared_log: Vec<String>,
-    /// The most producers that held a permit at once.
+    /// Peak number of producers holding a permit at once.
     pub max_active_producers: u32,
-    /// The variants of the race that are done.
+    /// Results of the race condition variants completed so far.
     pub race: Vec<RaceOut>,
-    /// Who had how many turns, for each kind of permit.
+    /// Fairness results, one per scheduling policy.
     pub turns: Vec<TurnsOut>,
-    /// What became of two threads with two locks, for each order of taking them.
+    /// Deadlock results, one per lock order.
     pub deadlocks: Vec<DeadlockOut>,
 }
 
 by_name!(LabRunOut { id, state, config, log, shared_log, max_active_producers, race, turns, deadlocks });
 
-/// A thread of the lab.
+/// Identifies a thread in the producer-consumer experiment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "role", content = "number", rename_all = "snake_case")]
 pub enum LabThread {
-    /// Makes packets while it holds a permit.
+    /// Generates packets while holding a semaphore permit.
     Producer(u32),
-    /// Takes packets and writes the shared log under the lock.
+    /// Dequeues packets and appends them to the shared log under a lock.
     Consumer(u32),
 }
 
-/// What a thread of the lab does now.
+/// The current activity of a producer or consumer thread.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum LabStep {
-    /// A producer asks for one of the permits.
+    /// A producer is waiting for a semaphore permit.
     WaitsForPermit,
-    /// A producer has a permit and makes a packet.
+    /// A producer holds a permit and is generating a packet.
     Works,
-    /// A producer has made a packet.
-    Generated {
-        /// The packet's number.
-        packet: u32,
-    },
-    /// A producer has put its packet into the queue (it may have waited for room).
+    /// A producer generated a packet.
+    Generated { packet: u32 },
+    /// A producer enqueued its packet, possibly after blocking on a full queue.
     Queued {
-        /// How many packets are in the queue now.
+        /// The resulting queue length.
         depth: u32,
     },
-    /// A producer gave its permit back.
+    /// A producer released its permit.
     ReleasedPermit,
     /// A consumer waits for a packet.
     WaitsForPacket,
     /// A consumer took a packet from the queue.
     Took {
-        /// How many packets are in the queue now.
+        /// The resulting queue length.
         depth: u32,
     },
-    /// A consumer waits for the lock of the shared log.
+    /// A consumer is waiting to lock the shared log.
     WaitsForLock,
-    /// A consumer has the lock and writes.
+    /// A consumer holds the lock and is writing to the shared log.
     Writes,
-    /// A consumer wrote a line into the shared log and gives the lock back.
-    Logged {
-        /// The line.
-        entry: String,
-    },
+    /// A consumer appended a line to the shared log and is releasing the lock.
+    Logged { entry: String },
     /// The thread is done.
     Finished,
 }
@@ -216,17 +208,17 @@ impl fmt::Display for LabThread {
 impl fmt::Display for LabStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::WaitsForPermit => f.write_str("waits for a permit"),
-            Self::Works => f.write_str("has a permit and works"),
+            Self::WaitsForPermit => f.write_str("is waiting for a permit"),
+            Self::Works => f.write_str("acquired a permit"),
             Self::Generated { packet } => write!(f, "generated data packet {packet}"),
             Self::Queued { depth } => write!(f, "queued its packet; {depth} in the queue"),
-            Self::ReleasedPermit => f.write_str("gave its permit back"),
-            Self::WaitsForPacket => f.write_str("waits for a packet"),
+            Self::ReleasedPermit => f.write_str("released its permit"),
+            Self::WaitsForPacket => f.write_str("is waiting for a packet"),
             Self::Took { depth } => write!(f, "took a packet; {depth} in the queue"),
-            Self::WaitsForLock => f.write_str("waits for the lock"),
-            Self::Writes => f.write_str("has the lock and writes"),
+            Self::WaitsForLock => f.write_str("is waiting for the lock"),
+            Self::Writes => f.write_str("acquired the lock"),
             Self::Logged { entry } => write!(f, "logged message → {entry}"),
-            Self::Finished => f.write_str("is done"),
+            Self::Finished => f.write_str("finished"),
         }
     }
 }

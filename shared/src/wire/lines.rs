@@ -1,5 +1,5 @@
-//! The original system's protocol: one JSON object a line, with Python's spacing, so that its peers, its bridge and
-//! `nc` can take part. What is said and when is in [`crate::gossip::originals`].
+//! Codec for the legacy protocol: one JSON object per line, formatted as in Python. Used by legacy peers, the legacy
+//! bridge and `nc`. The protocol logic is in [`crate::gossip::originals`].
 //!
 //! ```text
 //! {"type": "hello", "from": "127.0.0.1:29021", "ts": 1}
@@ -17,84 +17,78 @@ use serde_json::{Map, Value};
 
 use crate::ids::{FileId, Version};
 
-/// The first byte of a connection that speaks lines. As a frame's first byte it would mean one of 2 GB.
+/// The first byte of a JSON-lines connection. It cannot start a binary frame, where it would imply a length of 2 GB.
 pub const OPENING: u8 = b'{';
-/// The longest line that is read, in bytes without its end. The original's writers have no limit: one that knows 20,000
-/// files says so in a line of 900 KB. As much as a frame.
+/// Maximum length of an incoming line, excluding the newline. Legacy peers do not split lines: a state with 20,000
+/// files takes 900 KB.
 pub const MAX_LINE_BYTES: usize = 1 << 20;
-/// The longest line that is written: what the original's readers take (asyncio's `StreamReader`), its end included.
+/// Maximum length of an outgoing line, including the newline. This is the limit of asyncio's `StreamReader`, which
+/// legacy peers use.
 pub const MAX_WRITTEN_BYTES: usize = 64 * 1024;
-/// The longest line of a state that is told in several: half of what is allowed, since nothing is gained by more.
+/// Maximum line length when a state message is split: half of what legacy peers accept.
 pub const STATE_LINE_BYTES: usize = 32 * 1024;
-/// So much of a type that isn't known is told.
+/// Maximum length of an unknown message type quoted in an error.
 const MAX_TYPE_BYTES: usize = 64;
-/// A state without files and peers, with the longest address and the longest numbers.
+/// Upper bound on the size of a state message with no files or peers.
 const EMPTY_STATE_BYTES: usize = 160;
-/// A file's quotes, colon, comma, spaces, and the longest version.
+/// Upper bound on the size of a file entry, excluding its ID: punctuation plus the longest version number.
 const FILE_BYTES: usize = 6 + 20;
-/// The longest address (IPv6 with a scope and a port), with quotes and comma.
+/// Upper bound on the size of a peer entry: a scoped IPv6 address with port, plus punctuation.
 const ADDR_BYTES: usize = 64 + 4;
 
-/// What one side did wrong, or would do. The decoder's stream is of no use after one.
+/// An error encoding or decoding a line. The stream is unusable after a decoding error.
 #[derive(Debug, thiserror::Error)]
 pub enum LineError {
-    /// The line is beyond the limit.
-    #[error("a line of more than {0} bytes")]
+    #[error("line exceeds the limit of {0} bytes")]
     TooLong(usize),
-    /// The line isn't a JSON object.
     #[error("not a JSON object")]
     Json(#[from] serde_json::Error),
 }
 
-/// One line.
+/// A legacy protocol message with its timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Line {
-    /// What it says.
     #[serde(flatten)]
     pub message: LineMessage,
-    /// The sender's Lamport clock; 0 where absent.
+    /// The sender's Lamport clock, or 0 if omitted.
     pub ts: u64,
 }
 
-/// What a line says.
+/// A message of the legacy JSON-lines protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum LineMessage {
-    /// I am there.
+    /// Announces the sender to the receiver.
     Hello {
-        /// Where the sender listens. The IP address is unspecified where it wrote a host's name: it's where it comes from.
+        /// The sender's listen address. If the sender gave a host name, the IP is unspecified and the connection's
+        /// source IP applies.
         from: SocketAddr,
     },
-    /// This is what I know, or some of it.
+    /// All or part of the sender's catalogue and peer list.
     State {
-        /// As in a hello, if it is told.
+        /// The sender's listen address, as in `Hello`.
         #[serde(skip_serializing_if = "Option::is_none")]
         from: Option<SocketAddr>,
-        /// Files and their versions.
         files: BTreeMap<FileId, Version>,
-        /// Peers that the sender knows, of either kind.
+        /// Addresses of the peers that the sender knows, both legacy and native.
         peers: Vec<SocketAddr>,
     },
     /// A file has changed.
     Event {
-        /// Which.
         #[serde(rename = "file_id")]
         file: FileId,
-        /// Its version.
         version: Version,
     },
-    /// An object that says nothing of use. It is counted like any other line, and its reason told to people.
+    /// A JSON object that is not a valid message. It is counted like any other line, and the reason is logged.
     #[serde(skip)]
-    NotUnderstood {
-        /// What is wrong with it.
-        why: String,
-    },
+    NotUnderstood { why: String },
 }
 
-/// One complete line, its end included, as Python's `json.dumps` writes it.
+/// Encodes a line as Python's `json.dumps` does, followed by a newline.
 ///
 /// # Errors
-/// When the original's readers wouldn't take it.
+///
+/// Fails if the line exceeds [`MAX_WRITTEN_BYTES`].
 pub fn encode(line: &Line) -> Result<Vec<u8>, LineError> {
     let mut bytes = Vec::new();
     line.serialize(&mut Serializer::with_formatter(&mut bytes, Python))?;
@@ -102,7 +96,7 @@ pub fn encode(line: &Line) -> Result<Vec<u8>, LineError> {
     if bytes.len() > MAX_WRITTEN_BYTES { Err(LineError::TooLong(MAX_WRITTEN_BYTES)) } else { Ok(bytes) }
 }
 
-/// A space behind each comma and colon, and nothing but ASCII.
+/// Formats JSON like Python: a space after each comma and colon, and non-ASCII characters escaped.
 struct Python;
 
 impl Formatter for Python {
@@ -128,10 +122,11 @@ impl Formatter for Python {
     }
 }
 
-/// What a line without its end says. What the original would get over with is got over with here.
+/// Decodes a line without its newline, as leniently as legacy peers do.
 ///
 /// # Errors
-/// When it isn't a JSON object.
+///
+/// Fails if the line is not a JSON object.
 pub fn decode(line: &[u8]) -> Result<Line, LineError> {
     let fields: Map<String, Value> = serde_json::from_slice(line)?;
     Ok(match understood(&fields) {
@@ -148,21 +143,22 @@ fn understood(fields: &Map<String, Value>) -> Result<LineMessage, String> {
             file: text(fields, "file_id")?.parse().map_err(|_not_an_id| unusable("file_id"))?,
             version: fields.get("version").and_then(version).ok_or_else(|| unusable("version"))?,
         }),
-        other => {
-            Err(format!("a line of type {:?}", other.get(..other.floor_char_boundary(MAX_TYPE_BYTES)).unwrap_or("")))
-        }
+        other => Err(format!(
+            "unknown message type {:?}",
+            other.get(..other.floor_char_boundary(MAX_TYPE_BYTES)).unwrap_or("")
+        )),
     }
 }
 
 fn unusable(name: &'static str) -> String {
-    format!("no usable {name:?} in a line")
+    format!("missing or invalid field {name:?}")
 }
 
 fn text<'a>(fields: &'a Map<String, Value>, name: &'static str) -> Result<&'a str, String> {
     fields.get(name).and_then(Value::as_str).ok_or_else(|| unusable(name))
 }
 
-/// Where the sender listens, if it says so. The original writes its `--host` as it was given, which may be a name.
+/// Parses the optional `from` address. Legacy peers send their `--host` verbatim, so it may be a host name.
 fn sender(fields: &Map<String, Value>) -> Result<Option<SocketAddr>, String> {
     if !fields.contains_key("from") {
         return Ok(None);
@@ -175,14 +171,14 @@ fn sender(fields: &Map<String, Value>) -> Result<Option<SocketAddr>, String> {
     from.parse().ok().or_else(named).map(Some).ok_or_else(|| unusable("from"))
 }
 
-/// The files whose names and versions are possible here: one bad entry doesn't cost the others.
+/// Parses the `files` map, skipping entries with an invalid ID or version.
 fn files(fields: &Map<String, Value>) -> Result<BTreeMap<FileId, Version>, String> {
     let Some(files) = fields.get("files") else { return Ok(BTreeMap::new()) };
     let files = files.as_object().ok_or_else(|| unusable("files"))?;
     Ok(files.iter().filter_map(|(file, number)| Some((file.parse().ok()?, version(number)?))).collect())
 }
 
-/// The peers whose addresses are numbers. A name would have to be looked up, and means something else elsewhere.
+/// Parses the `peers` list. Host names are skipped because they need a lookup and may resolve differently here.
 fn peers(fields: &Map<String, Value>) -> Result<Vec<SocketAddr>, String> {
     let Some(peers) = fields.get("peers") else { return Ok(Vec::new()) };
     let peers = peers.as_array().ok_or_else(|| unusable("peers"))?;
@@ -193,7 +189,7 @@ fn version(number: &Value) -> Option<Version> {
     whole(number)?.try_into().ok()
 }
 
-/// A whole number as Python takes one: `4`, `4.0` or `"4"`.
+/// Parses an integer as leniently as Python: `4`, `4.0` or `"4"`.
 fn whole(number: &Value) -> Option<u64> {
     match number {
         Value::Number(number) => {
@@ -204,7 +200,7 @@ fn whole(number: &Value) -> Option<u64> {
     }
 }
 
-/// A state of any size in lines of at most [`STATE_LINE_BYTES`]; at least one.
+/// Splits a catalogue and peer list into one or more state messages of at most [`STATE_LINE_BYTES`] each.
 pub fn state(
     from: Option<SocketAddr>,
     files: impl IntoIterator<Item = (FileId, Version)>,
@@ -229,7 +225,7 @@ struct Split {
     done: Vec<LineMessage>,
     files: BTreeMap<FileId, Version>,
     peers: Vec<SocketAddr>,
-    /// The size of the current line, or more.
+    /// Upper bound on the encoded size of the current line.
     bytes: usize,
 }
 
@@ -248,7 +244,7 @@ impl Split {
     }
 }
 
-/// How many bytes a text takes in a line, without its quotes.
+/// Returns the length of `text` after JSON escaping, excluding quotes.
 fn written_bytes(text: &str) -> usize {
     let bytes = |c: char| match c {
         '"' | '\\' => 2,
@@ -258,17 +254,17 @@ fn written_bytes(text: &str) -> usize {
     text.chars().map(bytes).sum()
 }
 
-/// Cuts a stream of bytes into lines. Holds at most one line and what was pushed last.
+/// Splits a byte stream into lines. Buffers at most one line plus the most recently pushed bytes.
 #[derive(Debug, Default)]
 pub struct Decoder {
     buffer: Vec<u8>,
     consumed: usize,
-    /// Up to where no line ends, so that no byte is looked at twice.
+    /// Offset at which to resume searching for a newline, so that no byte is scanned twice.
     searched: usize,
 }
 
 impl Decoder {
-    /// Takes bytes as they came from the socket.
+    /// Appends bytes read from the socket.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.drain(..self.consumed);
         self.searched -= self.consumed;
@@ -276,10 +272,11 @@ impl Decoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next line; `None` until more bytes are pushed.
+    /// Returns the next line, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// When the other side broke the format. The stream can't be read any further.
+    ///
+    /// Fails if the line is too long or not a JSON object. The stream is then unusable.
     pub fn next_line(&mut self) -> Result<Option<Line>, LineError> {
         while let Some(end) = self.find_end()? {
             let line = self.buffer.get(self.consumed..end).unwrap_or_default();
@@ -292,10 +289,11 @@ impl Decoder {
         Ok(None)
     }
 
-    /// The last line, which the end of the stream ends.
+    /// Decodes any unterminated final line at the end of the stream.
     ///
     /// # Errors
-    /// When the other side broke the format.
+    ///
+    /// Fails if the line is not a JSON object.
     pub fn last_line(&mut self) -> Result<Option<Line>, LineError> {
         let line = self.buffer.get(self.consumed..).unwrap_or_default();
         let line = if is_blank(line) { Ok(None) } else { decode(line).map(Some) };
@@ -303,7 +301,7 @@ impl Decoder {
         line
     }
 
-    /// Where the next line ends.
+    /// Returns the offset of the next newline.
     fn find_end(&mut self) -> Result<Option<usize>, LineError> {
         let unsearched = self.buffer.get(self.searched..).unwrap_or_default();
         let end = unsearched.iter().position(|byte| *byte == b'\n').map(|place| self.searched + place);
@@ -341,9 +339,9 @@ mod tests {
             addr().prop_map(|from| LineMessage::Hello { from }),
             (file(), 1..=Version::MAX.0)
                 .prop_map(|(file, number)| LineMessage::Event { file, version: Version(number) }),
-            (proptest::option::of(addr()), known())
-                .prop_map(state)
-                .prop_filter("as a line", |state| { encode(&Line { message: state.clone(), ts: u64::MAX }).is_ok() }),
+            (proptest::option::of(addr()), known()).prop_map(state).prop_filter("must fit in one line", |state| {
+                encode(&Line { message: state.clone(), ts: u64::MAX }).is_ok()
+            }),
         ]
     }
 
@@ -362,7 +360,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
         #[test]
-        fn no_bytes_make_the_decoder_panic(chunks in proptest::collection::vec(any::<Vec<u8>>(), 0..8)) {
+        fn decoder_never_panics_on_bytes(chunks in proptest::collection::vec(any::<Vec<u8>>(), 0..8)) {
             let mut decoder = Decoder::default();
             for chunk in chunks {
                 decoder.push(&chunk);
@@ -371,13 +369,13 @@ mod tests {
         }
 
         #[test]
-        fn no_json_makes_the_decoder_panic(kind in "hello|state|event|other", value in "[0-9]{1,30}|null|\"[a-z:0-9]{0,9}\"|\\[1\\]|\\{\"a\":-1\\}") {
+        fn decoder_never_panics_on_json(kind in "hello|state|event|other", value in "[0-9]{1,30}|null|\"[a-z:0-9]{0,9}\"|\\[1\\]|\\{\"a\":-1\\}") {
             let line = format!(r#"{{"type":"{kind}","from":"a:1","files":{value},"peers":{value},"file_id":{value},"ts":{value}}}"#);
             let _either_way = decode(line.as_bytes());
         }
 
         #[test]
-        fn lines_survive_any_cutting(message in proptest::collection::vec(message(), 1..4), ts: u64, cut in 1_usize..5000) {
+        fn lines_decode_across_read_boundaries(message in proptest::collection::vec(message(), 1..4), ts: u64, cut in 1_usize..5000) {
             let lines: Vec<Line> = message.into_iter().map(|message| Line { message, ts }).collect();
             let bytes: Vec<u8> = lines.iter().flat_map(|line| encode(line).unwrap()).collect();
             prop_assert!(bytes.is_ascii());
@@ -385,7 +383,7 @@ mod tests {
         }
 
         #[test]
-        fn a_divided_state_says_all_in_lines_below_the_limit(from in proptest::option::of(addr()), known in known()) {
+        fn split_state_is_complete_and_within_limit(from in proptest::option::of(addr()), known in known()) {
             let (files, peers) = known;
             let mut told = (BTreeMap::new(), Vec::new());
             for message in state(from, files.clone(), &peers) {
@@ -400,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_refused_at_the_limit() {
+    fn unterminated_line_is_rejected_at_limit() {
         let mut bytes = vec![b' '; MAX_LINE_BYTES];
         assert_eq!(decoded(&bytes, 16 * 1024).unwrap(), []);
         bytes.push(b' ');
@@ -408,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_wrong_field_is_named_and_ends_nothing() {
+    fn invalid_field_is_reported_without_failing() {
         for (line, field) in [
             (r#"{"from": "127.0.0.1:1"}"#, "type"),
             (r#"{"type": "hello", "from": "me"}"#, "from"),
@@ -419,7 +417,7 @@ mod tests {
             (r#"{"type": "event", "file_id": "a", "version": 2.5}"#, "version"),
             (r#"{"type": "event", "file_id": "a", "version": 0}"#, "version"),
         ] {
-            let why = format!("no usable {field:?} in a line");
+            let why = format!("missing or invalid field {field:?}");
             assert_eq!(
                 decode(line.as_bytes()).unwrap(),
                 Line { message: LineMessage::NotUnderstood { why }, ts: 0 },
@@ -430,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_taken_as_the_original_takes_them() {
+    fn decoding_is_as_lenient_as_legacy_peers() {
         let event = |number| LineMessage::Event { file: "a".parse().unwrap(), version: Version(number) };
         for (line, message, ts) in [
             (r#"{"type": "event", "file_id": "a", "version": "4"}"#, event(4), 0),
@@ -448,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_entry_does_not_cost_the_others() {
+    fn invalid_entries_are_skipped() {
         let line = br#"{"type": "state", "from": "localhost:9001", "files": {"": 1, "a": 0, "b": "two", "c": 3},
             "peers": ["localhost:9002", 7, "127.0.0.1:9003"], "extra": null}"#;
         let from = "0.0.0.0:9001".parse().unwrap();
@@ -458,10 +456,10 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_type_says_no_more_than_that() {
+    fn unknown_type_does_not_break_the_stream() {
         let bytes = b"{\"type\": \"bye\", \"why\": [1]}\n{\"type\": \"hello\", \"from\": \"127.0.0.1:1\", \"ts\": 4}\n";
         let lines = decoded(bytes, 7).unwrap();
-        let message = LineMessage::NotUnderstood { why: "a line of type \"bye\"".to_owned() };
+        let message = LineMessage::NotUnderstood { why: "unknown message type \"bye\"".to_owned() };
         assert_eq!(lines[0], Line { message, ts: 0 });
         assert!(matches!(&lines[1..], [Line { message: LineMessage::Hello { .. }, ts: 4 }]));
     }

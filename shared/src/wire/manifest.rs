@@ -1,140 +1,109 @@
-//! The bytes of a manifest: which chunks a content consists of. It has two levels, never more: the root names size, content
-//! and pages, and a page lists the chunks. Everything has a fixed width, numbers are big-endian:
+//! The binary format of a manifest, which lists a blob's chunks in exactly two levels. The root holds the blob's size,
+//! hash and page list, and each page lists chunks. All fields are fixed-width and integers are big-endian:
 //!
 //! ```text
-//! root = 1 (format)  1 (level)  size u64  content 32 bytes  and of each page: hash 32 bytes, chunks u32, size u64
-//! page = 1 (format)  0 (level)  and of each chunk: hash 32 bytes, length u32
+//! root = 1 (format)  1 (level)  size u64  content 32 bytes  then per page: hash 32 bytes, chunks u32, size u64
+//! page = 1 (format)  0 (level)  then per chunk: hash 32 bytes, length u32
 //! ```
 //!
-//! So how much there is follows from how many bytes came, and nothing is allocated for what doesn't add up. A manifest is
-//! named by the BLAKE3 hash of its root, a page by that of its bytes: whoever has the name can check both as they come.
-//! How a content is cut, and where pages end, is the affair of [`crate::content`].
+//! Entry counts follow from the input length, so malformed input cannot cause large allocations. A manifest is
+//! identified by the BLAKE3 hash of its root, which holds the page hashes, so each part can be verified on arrival.
+//! [`crate::content`] chooses the chunk and page boundaries.
 
 use crate::ids::{ChunkHash, ContentHash, ManifestHash};
 
-/// The format that is written, and the only one that is read.
+/// The only supported manifest format version.
 pub const FORMAT: u8 = 1;
-/// The largest root or page, in bytes.
+/// Maximum encoded size of a manifest root or page.
 pub const MAX_LEVEL_BYTES: usize = 64 << 10;
-/// The longest chunk, in bytes: four times the longest average.
+/// Maximum chunk size: four times the largest average chunk size.
 pub const MAX_CHUNK_BYTES: u32 = 4 << 20;
-/// The most chunks of one content: five times what 64 GiB have on average, and 20 MiB of memory.
+/// Maximum number of chunks per blob: five times the average for a 64 GiB file. The list then takes 20 MiB of memory.
 pub const MAX_CHUNKS: u32 = 512 << 10;
-/// The most pages of a root.
+/// Maximum number of pages per manifest.
 pub const MAX_PAGES: usize = (MAX_LEVEL_BYTES - ROOT_BYTES) / PAGE_BYTES;
-/// The most chunks of a page.
+/// Maximum number of chunks per page.
 pub const MAX_PAGE_CHUNKS: usize = (MAX_LEVEL_BYTES - LEVEL_BYTES) / CHUNK_BYTES;
 
-/// Bytes before a page's chunks.
+/// Size of a page header: the format and level bytes.
 const LEVEL_BYTES: usize = 2;
-/// Bytes before a root's pages.
+/// Size of the root header.
 const ROOT_BYTES: usize = LEVEL_BYTES + 8 + 32;
-/// Bytes of a page in the root.
+/// Size of a page entry in the root.
 const PAGE_BYTES: usize = 32 + 4 + 8;
-/// Bytes of a chunk in a page.
+/// Size of a chunk entry in a page.
 const CHUNK_BYTES: usize = 32 + 4;
-/// The byte that a root has as its level.
+/// The level byte of a root.
 const ROOT: u8 = 1;
-/// The byte that a page has as its level.
+/// The level byte of a page.
 const PAGE: u8 = 0;
 
-/// The upper level.
+/// The top level of a manifest, which describes the blob and lists the pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
-    /// The size of the content in bytes.
+    /// Size of the blob.
     pub size_bytes: u64,
-    /// The BLAKE3 hash of its bytes.
+    /// BLAKE3 hash of the blob.
     pub content: ContentHash,
-    /// Its pages, in order.
     pub pages: Vec<PageRef>,
 }
 
-/// What the root says of a page.
+/// A page's entry in the manifest root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PageRef {
     /// The BLAKE3 hash of the page.
     pub hash: [u8; 32],
-    /// How many chunks it lists.
+    /// Number of chunks listed in the page.
     pub chunks: u32,
-    /// How many bytes these have.
+    /// Total size of the page's chunks.
     pub size_bytes: u64,
 }
 
-/// A chunk: a part of a content that is verified, stored and told of as one.
+/// A piece of a blob: the unit of verification, storage and announcement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Chunk {
-    /// The BLAKE3 hash of its bytes.
     pub hash: ChunkHash,
-    /// How many these are.
     pub len_bytes: u32,
 }
 
-/// Why bytes are no manifest, or not the one that is meant.
+/// An error encoding or verifying a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// The bytes don't have the hash by which they were asked for.
-    #[error("{0} of another name")]
+    #[error("{0} does not match the expected hash")]
     WrongName(&'static str),
-    /// It is longer than it may be.
-    #[error("{what} of {len} bytes; at most {MAX_LEVEL_BYTES} are allowed")]
-    TooLong {
-        /// The root or a page.
-        what: &'static str,
-        /// Its bytes.
-        len: usize,
-    },
-    /// It ends in the midst of something, or something comes behind its end.
-    #[error("{what} of {len} bytes, which isn't what it says it has")]
-    Length {
-        /// The root or a page.
-        what: &'static str,
-        /// Its bytes.
-        len: usize,
-    },
-    /// It is written in a format of tomorrow.
-    #[error("a manifest of format {0}; {FORMAT} is understood")]
+    #[error("{what} of {len} bytes exceeds the limit of {MAX_LEVEL_BYTES}")]
+    TooLong { what: &'static str, len: usize },
+    /// The data is truncated or has trailing bytes.
+    #[error("{what} has an invalid length of {len} bytes")]
+    Length { what: &'static str, len: usize },
+    #[error("unsupported manifest format {0}; expected {FORMAT}")]
     Format(u8),
-    /// It is a page where the root should be, or a root where a page should be: that would be a third level.
-    #[error("{what} that says it is of level {level}")]
-    Level {
-        /// The root or a page.
-        what: &'static str,
-        /// What it says.
-        level: u8,
-    },
-    /// More chunks than a content may have, or than fit a page, or none.
-    #[error("{what} of {chunks} chunks; 1 to {max} are allowed")]
-    Chunks {
-        /// The root or a page.
-        what: &'static str,
-        /// So many.
-        chunks: u64,
-        /// The limit.
-        max: u64,
-    },
-    /// A chunk that is empty, or too long.
-    #[error("a chunk of {0} bytes; 1 to {MAX_CHUNK_BYTES} are allowed")]
+    /// Found a page where a root was expected, or the reverse.
+    #[error("{what} has unexpected level {level}")]
+    Level { what: &'static str, level: u8 },
+    #[error("{what} lists {chunks} chunks; expected 1 to {max}")]
+    Chunks { what: &'static str, chunks: u64, max: u64 },
+    #[error("invalid chunk size of {0} bytes; expected 1 to {MAX_CHUNK_BYTES}")]
     ChunkLength(u64),
-    /// What a level's parts have together isn't what it says.
-    #[error("{what} whose parts have {found} bytes together, and not {said}")]
+    #[error("{what} declares {said} bytes, but its entries total {found}")]
     Sum {
-        /// The root or a page.
         what: &'static str,
-        /// What it says.
+        /// The declared size in bytes.
         said: u64,
-        /// What they have.
+        /// The sum of the entries' sizes.
         found: u64,
     },
 }
 
-const A_ROOT: &str = "a root";
-const A_PAGE: &str = "a page";
+const A_ROOT: &str = "manifest root";
+const A_PAGE: &str = "manifest page";
 
 impl Root {
-    /// Its bytes.
+    /// Encodes the root.
     ///
     /// # Errors
-    /// When it is none that could be read.
+    ///
+    /// Fails if the root is inconsistent or exceeds a limit.
     pub fn encode(&self) -> Result<Vec<u8>, ManifestError> {
         self.check()?;
         let mut bytes = Vec::with_capacity(ROOT_BYTES + self.pages.len() * PAGE_BYTES);
@@ -152,10 +121,11 @@ impl Root {
         Ok(bytes)
     }
 
-    /// The root that has this name.
+    /// Verifies `bytes` against the manifest hash and decodes the root.
     ///
     /// # Errors
-    /// When the bytes are another one, or it breaks a limit.
+    ///
+    /// Fails if the hash does not match, or the root is malformed or exceeds a limit.
     pub fn verify(name: ManifestHash, bytes: &[u8]) -> Result<Self, ManifestError> {
         let fields = fields(A_ROOT, ROOT, name.0, bytes)?;
         let wrong = || ManifestError::Length { what: A_ROOT, len: bytes.len() };
@@ -171,7 +141,7 @@ impl Root {
         Ok(root)
     }
 
-    /// The name of a manifest whose root has these bytes.
+    /// Computes the manifest hash of an encoded root.
     pub fn name(bytes: &[u8]) -> ManifestHash {
         ManifestHash(*blake3::hash(bytes).as_bytes())
     }
@@ -182,7 +152,7 @@ impl Root {
         if chunks > u64::from(MAX_CHUNKS) {
             return Err(ManifestError::Chunks { what: A_ROOT, chunks, max: MAX_CHUNKS.into() });
         }
-        // Each of them is bounded by its count of chunks, so no sum overflows.
+        // Each page's size is bounded by its chunk count, so the sum cannot overflow.
         check_sum(A_ROOT, self.size_bytes, self.pages.iter().map(|page| page.size_bytes).sum())
     }
 }
@@ -195,7 +165,7 @@ impl PageRef {
         Some(Self { hash: *hash, chunks: u32::from_be_bytes(*chunks), size_bytes })
     }
 
-    /// How many bytes the page itself has.
+    /// Returns the encoded size of the page.
     pub fn len_bytes(&self) -> usize {
         LEVEL_BYTES + usize::try_from(self.chunks).unwrap_or(usize::MAX).saturating_mul(CHUNK_BYTES)
     }
@@ -211,10 +181,11 @@ impl PageRef {
         Ok(())
     }
 
-    /// The chunks of this page.
+    /// Verifies an encoded page against this entry and returns its chunks.
     ///
     /// # Errors
-    /// When the bytes are another page's, or it breaks a limit, or isn't what the root says of it.
+    ///
+    /// Fails if the hash, chunk count or total size does not match, or a limit is exceeded.
     pub fn verify(&self, bytes: &[u8]) -> Result<Vec<Chunk>, ManifestError> {
         let fields = fields(A_PAGE, PAGE, self.hash, bytes)?;
         let (entries, rest) = fields.as_chunks::<CHUNK_BYTES>();
@@ -240,10 +211,11 @@ impl Chunk {
     }
 }
 
-/// A page of these chunks, and what the root says of it.
+/// Encodes a page and returns it together with its entry for the root.
 ///
 /// # Errors
-/// When it is none that could be read.
+///
+/// Fails if the chunk count or a chunk's size is out of range.
 pub fn encode_page(chunks: &[Chunk]) -> Result<(Vec<u8>, PageRef), ManifestError> {
     chunks.iter().try_for_each(Chunk::check)?;
     let mut bytes = Vec::with_capacity(LEVEL_BYTES + chunks.len() * CHUNK_BYTES);
@@ -266,7 +238,7 @@ fn check_sum(what: &'static str, said: u64, found: u64) -> Result<(), ManifestEr
     if said == found { Ok(()) } else { Err(ManifestError::Sum { what, said, found }) }
 }
 
-/// What comes behind format and level, of bytes that have this hash.
+/// Verifies the size, hash and header of a root or page, and returns the bytes after the format and level.
 fn fields<'a>(what: &'static str, level: u8, hash: [u8; 32], bytes: &'a [u8]) -> Result<&'a [u8], ManifestError> {
     if bytes.len() > MAX_LEVEL_BYTES {
         return Err(ManifestError::TooLong { what, len: bytes.len() });
@@ -299,7 +271,7 @@ mod tests {
         Root { size_bytes, content: ContentHash([7; 32]), pages }
     }
 
-    /// What is said of bytes that are asked for by their own hash.
+    /// Returns the error from decoding `bytes` as a root whose hash matches.
     fn verdict(bytes: &[u8]) -> ManifestError {
         Root::verify(Root::name(bytes), bytes).unwrap_err()
     }
@@ -310,7 +282,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(pages in vec(chunks(), 0..6)) {
+        fn manifest_round_trips(pages in vec(chunks(), 0..6)) {
             let (bytes, refs): (Vec<_>, Vec<_>) = pages.iter().map(|page| encode_page(page).unwrap()).unzip();
             for ((bytes, page), chunks) in bytes.iter().zip(&refs).zip(pages) {
                 prop_assert_eq!(page.verify(bytes), Ok(chunks));
@@ -321,20 +293,20 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_is_noticed_anywhere(chunks in chunks(), place in any::<prop::sample::Index>(), bit in 0_u8..8) {
+        fn any_bit_flip_is_detected(chunks in chunks(), place in any::<prop::sample::Index>(), bit in 0_u8..8) {
             let (mut bytes, page) = encode_page(&chunks).unwrap();
             let flipped = place.index(bytes.len());
             bytes[flipped] ^= 1_u8 << bit;
-            prop_assert_eq!(page.verify(&bytes), Err(ManifestError::WrongName("a page")));
+            prop_assert_eq!(page.verify(&bytes), Err(ManifestError::WrongName("manifest page")));
             let mut bytes = root_of(vec![page]).encode().unwrap();
             let name = Root::name(&bytes);
             let flipped = place.index(bytes.len());
             bytes[flipped] ^= 1_u8 << bit;
-            prop_assert_eq!(Root::verify(name, &bytes), Err(ManifestError::WrongName("a root")));
+            prop_assert_eq!(Root::verify(name, &bytes), Err(ManifestError::WrongName("manifest root")));
         }
 
         #[test]
-        fn any_bytes_are_an_error_or_a_root_that_can_be_written(rest in vec(any::<u8>(), 0..200), level in 0_u8..3) {
+        fn decoded_roots_round_trip(rest in vec(any::<u8>(), 0..200), level in 0_u8..3) {
             let bytes = [vec![FORMAT, level], rest].concat();
             if let Ok(root) = Root::verify(Root::name(&bytes), &bytes) {
                 prop_assert_eq!(root.encode(), Ok(bytes));
@@ -343,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_looks_as_yesterday() {
+    fn manifest_matches_snapshot() {
         let (page, page_ref) = encode_page(&[chunk(65_536), Chunk { hash: ChunkHash([2; 32]), len_bytes: 5 }]).unwrap();
         let root = root_of(vec![page_ref]).encode().unwrap();
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
@@ -351,14 +323,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_content_has_no_pages() {
+    fn empty_blob_has_no_pages() {
         let root = root_of(Vec::new());
         let bytes = root.encode().unwrap();
         assert_eq!(Root::verify(Root::name(&bytes), &bytes), Ok(root));
     }
 
     #[test]
-    fn the_largest_root_and_page_are_within_the_limit() {
+    fn largest_root_and_page_fit_the_limit() {
         let (bytes, page) = encode_page(&vec![chunk(1); MAX_PAGE_CHUNKS]).unwrap();
         assert!(bytes.len() <= MAX_LEVEL_BYTES && page.verify(&bytes).unwrap().len() == MAX_PAGE_CHUNKS);
         let few = PageRef { chunks: 1, size_bytes: 1, ..page };
@@ -368,29 +340,32 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_a_limit_is_refused_by_its_name() {
+    fn malformed_manifests_report_specific_errors() {
         let (page, page_ref) = encode_page(&[chunk(9)]).unwrap();
         let root = root_of(vec![page_ref]).encode().unwrap();
-        assert_eq!(verdict(&page), ManifestError::Level { what: "a root", level: 0 });
+        assert_eq!(verdict(&page), ManifestError::Level { what: "manifest root", level: 0 });
         let below = PageRef { hash: *blake3::hash(&root).as_bytes(), ..page_ref };
-        assert_eq!(below.verify(&root), Err(ManifestError::Level { what: "a page", level: 1 }), "a third level");
-        assert_eq!(verdict(&[&root[..], &[0]].concat()), ManifestError::Length { what: "a root", len: root.len() + 1 });
-        assert_eq!(verdict(&[FORMAT]), ManifestError::Length { what: "a root", len: 1 });
+        assert_eq!(below.verify(&root), Err(ManifestError::Level { what: "manifest page", level: 1 }), "a third level");
+        assert_eq!(
+            verdict(&[&root[..], &[0]].concat()),
+            ManifestError::Length { what: "manifest root", len: root.len() + 1 }
+        );
+        assert_eq!(verdict(&[FORMAT]), ManifestError::Length { what: "manifest root", len: 1 });
         assert_eq!(verdict(&[2, ROOT]), ManifestError::Format(2));
         assert!(matches!(verdict(&vec![FORMAT; MAX_LEVEL_BYTES + 1]), ManifestError::TooLong { .. }));
         let more = PageRef { chunks: 2, size_bytes: 10, ..page_ref };
-        assert_eq!(more.verify(&page), Err(ManifestError::Length { what: "a page", len: page.len() }));
+        assert_eq!(more.verify(&page), Err(ManifestError::Length { what: "manifest page", len: page.len() }));
         let less = PageRef { size_bytes: 8, ..page_ref };
-        assert_eq!(less.verify(&page), Err(ManifestError::Sum { what: "a page", said: 8, found: 9 }));
+        assert_eq!(less.verify(&page), Err(ManifestError::Sum { what: "manifest page", said: 8, found: 9 }));
     }
 
     #[test]
-    fn numbers_that_dont_add_up_are_refused() {
+    fn inconsistent_sizes_are_rejected() {
         let page = PageRef { hash: [1; 32], chunks: 2, size_bytes: 9 };
         let said = |root: Root| root.encode().unwrap_err();
         assert_eq!(
             said(Root { size_bytes: 8, ..root_of(vec![page]) }),
-            ManifestError::Sum { what: "a root", said: 8, found: 9 }
+            ManifestError::Sum { what: "manifest root", said: 8, found: 9 }
         );
         for (chunks, size_bytes) in [(2, 1), (2, u64::MAX), (1, u64::from(MAX_CHUNK_BYTES) + 1)] {
             let page = PageRef { chunks, size_bytes, ..page };
@@ -399,10 +374,10 @@ mod tests {
         }
         for chunks in [0, u32::MAX] {
             let page = PageRef { chunks, ..page };
-            assert!(matches!(said(root_of(vec![page])), ManifestError::Chunks { what: "a page", .. }));
+            assert!(matches!(said(root_of(vec![page])), ManifestError::Chunks { what: "manifest page", .. }));
         }
         let full = PageRef { chunks: u32::try_from(MAX_PAGE_CHUNKS).unwrap(), size_bytes: 2000, ..page };
-        assert!(matches!(said(root_of(vec![full; 300])), ManifestError::Chunks { what: "a root", .. }));
+        assert!(matches!(said(root_of(vec![full; 300])), ManifestError::Chunks { what: "manifest root", .. }));
         for len in [0, MAX_CHUNK_BYTES + 1] {
             assert_eq!(encode_page(&[chunk(len)]), Err(ManifestError::ChunkLength(len.into())));
         }

@@ -1,8 +1,4 @@
-//! The state of everything that the event stream tells of, and how one entry changes it.
-//!
-//! Who the peers are, and how they are linked, is in [`peers`].
-//!
-//! Long because the fold of all other events is one idea, and its tests stand beside it.
+//! The system state that results from applying the event stream. Peer and link tracking is in [`peers`].
 
 mod peers;
 mod trails;
@@ -24,66 +20,65 @@ use crate::wire::queue::ChangeKind;
 
 pub use trails::Trail;
 
-/// The state of everything that the stream tells of.
+/// The current state of peers, files and server components, built by applying events in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Overview {
-    /// The number of the last entry in it.
+    /// Sequence number of the last applied entry.
     pub seq: u64,
-    /// The peers.
     pub peers: BTreeMap<PeerId, PeerView>,
-    /// How many of `peers` take part, counted when one starts or stops: each applied update needs the number.
+    /// Number of running local replicas. Cached because every applied update needs it.
     pub up: u32,
-    /// The files, at most `file_limit`; the least recently touched go first.
+    /// Tracked files. Above `file_limit`, the least recently touched are evicted.
     pub files: BTreeMap<FileId, FileView>,
-    /// How many files are kept.
+    /// Maximum number of files to track.
     pub file_limit: u32,
-    /// The broker's state; absent where no server tells of its peers, but a peer of itself: nothing can be changed there.
+    /// The broker's state. `None` on the read-only dashboard of a standalone peer.
     pub broker: Option<PartState>,
-    /// The bridge's state; absent where this server runs none.
+    /// The bridge's state, or `None` if this server runs no bridge.
     pub bridge: Option<PartState>,
-    /// Since when the broker doesn't work, and since when the bridge doesn't, in milliseconds since 1970; absent while it does.
+    /// When the broker and the bridge, respectively, went down, in milliseconds since the Unix epoch. `None` unless
+    /// down.
     pub away_since_ms: [Option<u64>; 2],
-    /// The faults that last.
+    /// Active health problems.
     pub conditions: BTreeMap<Condition, Standing>,
-    /// The faults that somebody made by hand and that aren't healed, by number.
+    /// Active injected faults, by number.
     pub faults: BTreeMap<u32, Fault>,
-    /// What has become of all changes since the server started.
+    /// Delivery counters since the server started.
     pub ledger: Ledger,
-    /// How the versions that came last went from peer to peer.
+    /// Propagation traces of the most recent file versions.
     pub trails: Vec<Trail>,
     /// The last [`LOG_LIMIT`] entries, oldest first.
     pub log: VecDeque<Entry>,
 }
 
-/// Counts of what has happened since the server started.
+/// Delivery counters for file changes since the server started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Ledger {
-    /// Changes that were acknowledged.
+    /// Number of changes acknowledged to clients.
     pub acknowledged: u64,
-    /// Of these, how many have come to a peer, on its disk.
+    /// Number of acknowledged changes that a peer has stored durably.
     pub delivered: u64,
-    /// And how many haven't, of files that aren't kept here any more.
+    /// Number of undelivered changes to files that were evicted from the overview.
     pub beyond: u64,
-    /// Times that a peer heard of a change again, which did nothing.
+    /// Number of duplicate updates that peers received and ignored.
     pub repeated: u64,
 }
 
 by_name!(Ledger { acknowledged, delivered, beyond, repeated });
 
-/// What a peer has from an earlier life: part of the state, yet too large for an entry.
+/// The files that a peer restored from disk at startup. Too large to send as an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Kept {
-    /// Who.
     pub peer: PeerId,
-    /// Which versions, each of another file, and whether it says that the file is gone.
+    /// One `(file, version, deleted)` tuple per file.
     pub versions: Vec<(FileId, Version, bool)>,
-    /// Whether it has their whole contents, and not only knows of them.
+    /// Whether the peer has the complete content of these versions rather than only their metadata.
     pub contents: bool,
 }
 
-/// How many entries an [`Overview`] keeps. A guess: a few screens.
+/// Number of log entries that an [`Overview`] retains, enough for a few screens.
 pub const LOG_LIMIT: usize = 200;
-/// How many files the overview of a snapshot has. A guess: a few screens.
+/// Maximum number of files in a snapshot, enough for a few screens.
 pub const SNAPSHOT_FILES: u32 = 500;
 
 by_name!(Overview {
@@ -103,7 +98,7 @@ by_name!(Overview {
 });
 
 impl Overview {
-    /// Nothing has happened yet; at most `file_limit` files will be kept.
+    /// Creates an empty overview that tracks up to `file_limit` files.
     pub fn new(file_limit: u32, bridge: bool) -> Self {
         Self {
             seq: 0,
@@ -122,7 +117,7 @@ impl Overview {
         }
     }
 
-    /// Takes over one entry. Entries come in the order of their numbers; one that is in already changes nothing.
+    /// Applies an entry. Entries must arrive in sequence order; those already applied are ignored.
     pub fn apply(&mut self, entry: Entry) {
         if entry.seq <= self.seq {
             return;
@@ -140,7 +135,7 @@ impl Overview {
         self.log.push_back(entry);
     }
 
-    /// The same with only the `limit` most recently touched files.
+    /// Returns a copy with only the `limit` most recently touched files.
     #[must_use]
     pub fn recent(&self, limit: u32) -> Self {
         let mut recent = Self { file_limit: limit, files: BTreeMap::new(), ..self.clone_without_files() };
@@ -155,14 +150,14 @@ impl Overview {
         recent
     }
 
-    /// Returns as much of it as somebody may see who `sees` only some files.
+    /// Returns a redacted copy for a subscriber with access only to files for which `sees` returns true.
     #[must_use]
     pub fn seen(&self, sees: impl Fn(&FileId) -> bool) -> Self {
         let mut part = self.clone_without_files();
         let files = self.files.iter().filter(|(file, _)| sees(file));
         part.files = files.map(|(file, view)| (file.clone(), view.clone())).collect();
         part.trails.retain(|trail| sees(&trail.file));
-        // Nothing more is told of others' changes: only those can be counted on that wait and are to be seen.
+        // The subscriber gets no events for hidden files, so count only pending changes to visible ones.
         let waiting = part.files.values().map(|view| u64::from(view.undelivered())).sum();
         part.ledger = Ledger { acknowledged: waiting, ..Ledger::default() };
         part.conditions.values_mut().for_each(|standing| standing.detail = String::new());
@@ -171,7 +166,8 @@ impl Overview {
         part
     }
 
-    /// Takes over what was told `before` the server's restart of versions that are still the latest: it tells that once.
+    /// Restores timestamps and traces from the overview held `before` a server restart, since the server does not
+    /// resend them.
     pub fn recall(&mut self, before: Self) {
         for (file, former) in &before.files {
             if let Some(view) = self.files.get_mut(file) {
@@ -183,7 +179,7 @@ impl Overview {
         }
     }
 
-    /// A peer is about to start with what it kept.
+    /// Loads the files that a starting peer restored from disk.
     pub fn load(&mut self, kept: Kept) {
         let Kept { peer, versions, contents } = kept;
         let holds = versions.iter().map(|(file, version, _)| (file.clone(), *version));
@@ -197,10 +193,9 @@ impl Overview {
         }
     }
 
-    /// A peer is about to start with what it kept: `holds` is its catalogue. Part of the state, yet too large for an
-    /// entry, so readers need a new snapshot after it.
+    /// Loads the catalogue of a starting peer. This emits no event, so subscribers need a new snapshot afterwards.
     pub fn load_catalogue(&mut self, peer: PeerId, holds: impl IntoIterator<Item = (FileId, Version)>) {
-        // What it knew and had before it stopped, it has known and had since then; it says so where something was lost.
+        // Keep the timestamps and progress from before the peer stopped. The peer reports lost content separately.
         let mut before = |file: &FileId, version| {
             let view = self.files.get_mut(file)?;
             let held = view.holders.get(&peer).filter(|held| held.version == version)?;
@@ -218,23 +213,25 @@ impl Overview {
         self.forget_old_files();
     }
 
-    /// A peer has had the whole contents of these versions from its start. Part of the state, as a catalogue.
+    /// Marks the file versions whose complete content `peer` had at startup.
     pub fn load_contents(&mut self, peer: PeerId, holds: impl IntoIterator<Item = (FileId, Version)>) {
         for (file, version) in holds {
             self.copied(peer, &file, CopyView { version, state: CopyState::Whole, at_ms: None });
         }
     }
 
-    /// How many running local peers have the whole content of `version` of `file`, its hash checked. `None` as in
-    /// [`Overview::reached`].
+    /// Counts the running local peers with the complete, verified content of `version`. Returns `None` if there are no
+    /// local peers or the file is not tracked.
     pub fn holding(&self, file: &FileId, version: Version) -> Option<u32> {
         let view = self.files.get(file).filter(|_| self.has_local_peers())?;
         let whole = view.copies.iter().filter(|(_, copy)| copy.version == version && copy.state == CopyState::Whole);
         u32::try_from(whole.filter(|(peer, _)| self.is_running(peer)).count()).ok()
     }
 
-    /// How many running local peers know `version` of `file`, or a later one that this server has made; who knows a later
-    /// one of somebody else's won't take it. `None` if there are no local peers, or the file isn't kept here.
+    /// Counts the running local peers that have the metadata of `version`, or of a newer version from this server.
+    /// Peers with a newer version from elsewhere do not count, because they will reject this one.
+    ///
+    /// Returns `None` if there are no local peers or the file is not tracked.
     pub fn reached(&self, file: &FileId, version: Version) -> Option<u32> {
         if !self.has_local_peers() {
             return None;
@@ -246,22 +243,22 @@ impl Overview {
         u32::try_from(reached.count()).ok()
     }
 
-    /// Whether anybody is known but the server itself.
+    /// Returns whether any peer other than the origin is known.
     pub fn has_peers(&self) -> bool {
         self.peers.values().any(|view| view.state != PeerState::Origin)
     }
 
-    /// Whether this server runs peers of its own, or has run some.
+    /// Returns whether there are local peers other than the origin, running or not.
     pub fn has_local_peers(&self) -> bool {
         self.peers.values().any(|view| view.state.is_ours() && view.state != PeerState::Origin)
     }
 
-    /// How many of this server's peers run now.
+    /// Returns the number of running local replicas.
     pub fn running(&self) -> u32 {
         self.up
     }
 
-    /// Where the latest version of `file` is; `None` if the file isn't kept here.
+    /// Counts peers by whether they have the latest version of `file`. Returns `None` if the file is not tracked.
     pub fn reach(&self, file: &FileId) -> Option<Reach> {
         Some(self.files.get(file)?.reach(&self.peers))
     }
@@ -270,13 +267,13 @@ impl Overview {
         self.peers.get(peer).is_some_and(|view| view.state.takes_part())
     }
 
-    /// The peers that may answer, and where they listen: those of this server that run, and all others.
+    /// Returns the IDs and addresses of all running local peers and all remote peers.
     pub fn reachable(&self) -> impl Iterator<Item = (PeerId, SocketAddr)> {
         let may_answer = |view: &PeerView| view.state.runs() || !view.state.is_ours();
         self.peers.iter().filter(move |(_, view)| may_answer(view)).map(|(peer, view)| (*peer, view.addr))
     }
 
-    /// The links, each once, the smaller id first: what either end says.
+    /// Returns each link that either end has reported, with the smaller peer ID first.
     pub fn links(&self) -> BTreeSet<(PeerId, PeerId)> {
         let ends = self.peers.iter().flat_map(|(peer, view)| view.neighbours.iter().map(move |other| (*peer, *other)));
         ends.map(|(a, b)| (a.min(b), a.max(b))).collect()
@@ -307,7 +304,8 @@ impl Overview {
         self.ledger.repeated += u64::from(matches!(event, Event::UpdateReceived { fresh: false, .. }));
     }
 
-    /// Whether a change has come to a peer that was acknowledged since the start, and not for the second time.
+    /// Returns whether the event is the first delivery of a change acknowledged since startup, and updates the pending
+    /// counts.
     fn is_delivery(&mut self, event: &Event) -> bool {
         let Event::FileForwarded { file, version, .. } = event else { return false };
         let Some(view) = self.files.get_mut(file) else {
@@ -376,7 +374,7 @@ impl Overview {
             Event::ConditionCleared { condition } => drop(self.conditions.remove(condition)),
             Event::FaultMade { number, fault } => self.set_fault(*number, Some(fault)),
             Event::FaultHealed { number } => self.set_fault(*number, None),
-            // Somebody else may see it: the version is the same.
+            // A sharing change does not create a new version.
             Event::FileStored { file, .. } => drop(self.files.get_mut(file).map(|view| view.touched_seq = self.seq)),
             Event::Hidden { peer: Some(peer), files: Some(files) } => self.note_files(peer, *files),
             Event::Hidden { .. }
@@ -397,7 +395,7 @@ impl Overview {
         }
     }
 
-    /// The first step of a version's way. Of two changes at once the later one may be told first.
+    /// Records that a version was stored. Concurrent changes may be reported out of order.
     fn stored(&mut self, file: &FileId, version: Version, mark: impl FnOnce(&mut FileView)) {
         if let Some(view) = self.files.get_mut(file).filter(|view| view.version > version) {
             view.earlier = view.earlier.saturating_add(1);
@@ -405,8 +403,8 @@ impl Overview {
         self.step(file, version, mark);
     }
 
-    /// A later step of a version's way. It may be told before the first one: the parts don't wait for each other. Older
-    /// versions don't matter any more.
+    /// Records a delivery stage of a version, unless a newer version exists. Components report independently, so stages
+    /// may arrive out of order.
     fn step(&mut self, file: &FileId, version: Version, mark: impl FnOnce(&mut FileView)) {
         let seq = self.seq;
         let view = self.files.entry(file.clone()).or_insert_with(|| FileView::new(version));
@@ -430,22 +428,22 @@ impl Overview {
         }
     }
 
-    /// Of what changed elsewhere, or before this server started, peers tell only whether the file is gone.
+    /// Marks a version as a deletion. This is the only change kind that can be derived from peer events.
     fn note_change(&mut self, file: &FileId, version: Version, deleted: bool) {
         if let Some(view) = self.files.get_mut(file).filter(|view| deleted && view.version == version) {
             view.change = Some(ChangeKind::Deleted);
         }
     }
 
-    /// How much `peer` has of a content. Of a file that isn't kept here nothing is noted.
+    /// Records the download progress of `peer`. Untracked files are ignored.
     fn copied(&mut self, peer: PeerId, file: &FileId, copy: CopyView) {
         if let Some(view) = self.files.get_mut(file) {
             view.copy(peer, copy);
         }
     }
 
-    /// Notes the moment at which all that run have the whole content of the latest version. Who hasn't `fetched` it had it already, and tells
-    /// of no moment where the version is older than this server's run.
+    /// Records when all running peers first have the latest version's content. A copy that was not `fetched` sets no
+    /// time if the version predates the server's start.
     fn note_held(&mut self, file: &FileId, at_ms: u64, fetched: bool) {
         let Some(view) = self.files.get_mut(file).filter(|view| fetched || view.stored_ms.is_some()) else { return };
         if view.held.is_some() || self.up == 0 || view.copies.len() < usize::try_from(self.up).unwrap_or(usize::MAX) {
@@ -457,7 +455,8 @@ impl Overview {
         }
     }
 
-    /// Notes the moment at which all that run have the latest version. Looks at each peer only when so many have it.
+    /// Records when all running peers first have the latest version's metadata. Scans the peers only once enough of
+    /// them have it.
     fn note_reached(&mut self, file: &FileId, at_ms: u64) {
         let Some(view) = self.files.get_mut(file) else { return };
         if view.reached.is_some() || self.up == 0 || view.current < self.up {
@@ -475,7 +474,7 @@ impl Overview {
         }
     }
 
-    /// Keeps the number of files within its limit. Drops a tenth at a time, so that the search is paid rarely.
+    /// Evicts the least recently touched files once the limit is exceeded by 10%, which amortizes the scan.
     fn forget_old_files(&mut self) {
         let limit = usize::try_from(self.file_limit).unwrap_or(usize::MAX);
         if self.files.len() > limit.saturating_add(limit / 10) {
@@ -490,14 +489,14 @@ impl Overview {
     }
 }
 
-/// Returns what tells of one file after the other whether it is among the `limit` most recently touched ones.
+/// Returns a stateful predicate that selects the `limit` most recently touched files. Call it once per file.
 fn most_recent(files: &BTreeMap<FileId, FileView>, limit: u32) -> impl FnMut(&FileView) -> bool + use<> {
-    // Sorted by a heap: for the page, which has no other sort, that is the smallest code.
+    // Heap sort keeps the standard library's larger sort out of the dashboard's WASM.
     let touched = files.values().map(|view| view.touched_seq).collect::<BinaryHeap<u64>>().into_sorted_vec();
     let kept = usize::try_from(limit.max(1)).unwrap_or(usize::MAX);
     let recent = touched.split_at(touched.len().saturating_sub(kept)).1;
     let oldest = recent.first().copied().unwrap_or(0);
-    // A catalogue is touched as a whole when its peer starts: not all of that may be kept.
+    // Loading a catalogue gives all its files the same sequence number, so limit the ties.
     let mut ties = recent.iter().take_while(|touched| **touched == oldest).count();
     move |view| {
         let is_tie = view.touched_seq == oldest && ties > 0;
@@ -551,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ledger_counts_what_was_acknowledged_here_and_came_to_a_peer_once() {
+    fn each_delivery_is_counted_once() {
         let file = |name: &str| -> FileId { name.parse().unwrap() };
         let stored = |name: &str, version| {
             let (file, version, change, audience) =
@@ -579,13 +578,13 @@ mod tests {
         );
         feed(&mut overview, [forwarded("a", 2), forwarded("old", 1)]);
         assert_eq!((overview.ledger.acknowledged, overview.ledger.delivered), (2, 2));
-        // Two changes at once, the later one told first.
+        // Concurrent changes, reported out of order.
         feed(&mut overview, [stored("a", 4), stored("a", 3), forwarded("a", 3), forwarded("a", 4)]);
         assert_eq!((overview.ledger.acknowledged, overview.ledger.delivered), (4, 4));
-        // Few files are kept, and all are counted.
+        // Evicted files are still counted.
         feed(&mut overview, ["b", "c", "d"].map(|name| stored(name, 1)));
         assert_eq!(overview.recent(1).ledger.beyond + 1, 3);
-        // Who sees only some files counts those, for nothing is told of the others.
+        // A redacted overview counts only visible files.
         let mut part = overview.seen(|seen| *seen == file("d"));
         feed(&mut part, [forwarded("d", 1)]);
         assert_eq!((part.ledger.acknowledged, part.ledger.delivered), (1, 1));
@@ -597,14 +596,14 @@ mod tests {
     }
 
     #[test]
-    fn who_sees_only_some_files_knows_how_many_each_peer_has() {
+    fn hidden_events_update_peer_file_counts() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), applied(1, "hidden", 1).seen(|_| false)]);
         assert_eq!((overview.peers[&peer(1)].files, overview.files.len(), overview.log.len()), (Some(1), 0, 1));
     }
 
     #[test]
-    fn a_version_counts_as_reached_until_a_newer_one_is_stored() {
+    fn reached_counts_running_peers_per_version() {
         let mut overview = Overview::new(10, true);
         let file: FileId = "f".parse().unwrap();
         feed(&mut overview, [started(1), started(2), applied(1, "f", 1), applied(2, "f", 1)]);
@@ -619,19 +618,19 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_a_later_version_of_somebody_elses_was_not_reached() {
+    fn newer_foreign_version_does_not_count_as_reached() {
         let mut overview = Overview::new(10, true);
         let file: FileId = "f".parse().unwrap();
         feed(&mut overview, [started(1), started(2), applied(1, "f", 7), stored("f", 3), applied(2, "f", 3)]);
         assert_eq!(overview.reached(&file, Version(3)), Some(1));
-        // Past it.
+        // The server overtakes the foreign version.
         feed(&mut overview, [stored("f", 8), applied(1, "f", 8), applied(2, "f", 8)]);
         assert_eq!(overview.reached(&file, Version(8)), Some(2));
-        assert_eq!(overview.reached(&file, Version(3)), Some(2), "its successors are this server's");
+        assert_eq!(overview.reached(&file, Version(3)), Some(2), "newer versions from this server should count");
     }
 
     #[test]
-    fn bounded_memory_of_files_that_came_at_once_no_more_are_kept() {
+    fn bounded_memory_when_loading_a_catalogue() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1)]);
         let names = (0..30).map(|n| format!("f{n}").parse().unwrap());
@@ -642,25 +641,25 @@ mod tests {
     }
 
     #[test]
-    fn a_reached_result_stays_as_it_was_reached() {
+    fn reached_is_set_once_per_version() {
         let mut overview = Overview::new(10, true);
         let file: FileId = "f".parse().unwrap();
         feed(&mut overview, [started(1), started(2), stored("f", 1), applied(1, "f", 1)]);
-        assert_eq!(overview.files[&file].reached, None, "one of two");
+        assert_eq!(overview.files[&file].reached, None, "only one of two peers has the version");
         feed(&mut overview, [applied(2, "f", 1)]);
         let reached = Some(Reached { peers: 2, members: 2, at_ms: 1005 });
         assert_eq!(overview.files[&file].reached, reached);
         feed(&mut overview, [stopped(2, PeerState::Killed)]);
         overview.load_catalogue(peer(2), [(file.clone(), Version(1))]);
         feed(&mut overview, [started(2), started(3), applied(3, "f", 1)]);
-        assert_eq!(overview.files[&file].reached, reached, "who comes later changes nothing");
+        assert_eq!(overview.files[&file].reached, reached, "late joiners should not change the result");
         assert_eq!(overview.reach(&file).unwrap().have, 3);
         feed(&mut overview, [applied(1, "f", 2)]);
-        assert_eq!(overview.files[&file].reached, None, "a new version has a way of its own");
+        assert_eq!(overview.files[&file].reached, None, "a new version should reset the result");
     }
 
     #[test]
-    fn peers_that_are_down_stay_members_until_they_leave_or_are_back() {
+    fn killed_peers_count_as_members() {
         let mut overview = Overview::new(10, true);
         let file: FileId = "f".parse().unwrap();
         feed(&mut overview, (1..=5).map(started));
@@ -677,7 +676,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_started_with_a_version_is_counted_once() {
+    fn restored_version_is_counted_once() {
         let mut overview = Overview::new(10, true);
         let file: FileId = "f".parse().unwrap();
         overview.load_catalogue(peer(1), [(file.clone(), Version(1))]);
@@ -686,11 +685,11 @@ mod tests {
         assert_eq!((view.current, view.reached), (1, None));
         overview.load_catalogue(peer(1), [(file.clone(), Version(1))]);
         assert_eq!(overview.files[&file].current, 1);
-        assert_eq!(overview.files[&file].holders[&peer(1)].since_ms, Some(1003), "it has known it since then");
+        assert_eq!(overview.files[&file].holders[&peer(1)].since_ms, Some(1003), "the first timestamp should be kept");
     }
 
     #[test]
-    fn who_comes_back_has_had_its_contents_since_the_first_time() {
+    fn restarted_peer_keeps_download_timestamps() {
         let (mut overview, file): (_, FileId) = (Overview::new(10, true), "f".parse().unwrap());
         let held = |took_ms| Event::ContentHeld {
             peer: peer(1),
@@ -705,11 +704,11 @@ mod tests {
         feed(&mut overview, [started(1), held(None)]);
         assert_eq!(overview.files[&file].copies[&peer(1)].at_ms, Some(1004));
         overview.load_catalogue(peer(1), []);
-        assert!(overview.files[&file].copies.is_empty(), "all was lost");
+        assert!(overview.files[&file].copies.is_empty(), "an empty catalogue should clear the peer's copies");
     }
 
     #[test]
-    fn that_a_file_is_gone_is_known_from_peers_that_know_it() {
+    fn deletions_are_learned_from_peers() {
         let (mut overview, [old, new]): (_, [FileId; 2]) =
             (Overview::new(10, true), ["old", "new"].map(|name| name.parse().unwrap()));
         let versions = vec![(old.clone(), Version(2), true), (new.clone(), Version(1), false)];
@@ -724,7 +723,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_touched_files_go_first() {
+    fn least_recently_touched_files_are_evicted() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, (0..30).map(|n| applied(1, &format!("f{n:02}"), 1)));
         assert!(overview.files.len() <= 11);
@@ -734,7 +733,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overview_is_read_as_it_was_written() {
+    fn overview_round_trips() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), stored("f", 1), applied(1, "f", 1)]);
         let neighbours = [peer(1)].into();
@@ -751,7 +750,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_comes_twice_changes_nothing() {
+    fn duplicate_entry_is_ignored() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), applied(1, "f", 1)]);
         let before = overview.clone();

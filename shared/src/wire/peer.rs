@@ -1,4 +1,4 @@
-//! What peers (and the bridge) say to each other on a gossip link. How it is said in bytes is in [`super::frame`].
+//! Messages that peers and the bridge exchange on gossip links. See [`super::frame`] for the encoding.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,67 +11,67 @@ use crate::wire::census::Record;
 use crate::wire::revocations::RevocationList;
 use crate::wire::update::FileUpdate;
 
-/// The protocol's major version: peers of different majors refuse each other.
+/// Major protocol version. Peers with different major versions reject each other.
 pub const MAJOR: u16 = 2;
-/// The protocol's minor version: a newer minor only adds kinds of messages, which older peers ignore, and of broadcasts,
-/// which they pass on.
+/// Minor protocol version. New minor versions only add message kinds: older peers ignore unknown messages and forward
+/// unknown broadcasts.
 pub const MINOR: u16 = 3;
-/// The feature of a peer that has on disk what it accepts before it says so.
+/// Feature name: the peer writes submitted updates to disk before acknowledging them.
 pub const DURABLE: &str = "durable";
-/// The feature of a peer that takes connections for contents ([`super::content`]).
+/// Feature name: the peer accepts blob transfer connections ([`super::content`]).
 pub const CONTENT: &str = "content";
-/// The most features in one [`Hello`]. A guess.
+/// Maximum number of features in a [`Hello`].
 pub const MAX_FEATURES: usize = 16;
-/// The longest name of a feature, in bytes. A guess.
+/// Maximum length of a feature name.
 pub const MAX_FEATURE_BYTES: usize = 32;
-/// The most addresses in one message: what a shuffle carries.
+/// Maximum number of addresses in one message, sized for a shuffle.
 pub const MAX_ADDRS: usize = 16;
-/// The most ranges of ids in one [`PeerMessage::IHave`] or [`PeerMessage::Graft`]. A guess: 64 sources at work at once.
+/// Maximum number of ID ranges in a [`PeerMessage::IHave`] or [`PeerMessage::Graft`], enough for 64 concurrent sources.
 pub const MAX_RANGES: usize = 64;
-/// The most claims in one [`PeerMessage::Reconcile`].
+/// Maximum number of [`Claim`]s in a [`PeerMessage::Reconcile`].
 pub const MAX_CLAIMS: usize = 256;
-/// The most wishes in one [`PeerMessage::Request`]: as many as a peer has under way. Each is answered with a page.
+/// Maximum number of items in a [`PeerMessage::Request`], equal to a peer's in-flight limit. Each is answered with one
+/// page of entries.
 pub const MAX_WANTED: usize = 4;
-/// The most keys in one claim or request. The deepest ranges hold about 32; this is what a skewed one may hold.
+/// Maximum number of keys in a [`Claim`] or request. Leaf ranges typically hold about 32; the rest allows for skew.
 pub const MAX_KEYS: usize = 1024;
-/// The most entries in one [`PeerMessage::State`] or [`PeerMessage::Records`]: with names at their longest a frame is
-/// below its limit.
+/// Maximum number of entries in a [`PeerMessage::State`] or [`PeerMessage::Records`]. Fits in a frame even with the
+/// longest file names.
 pub const MAX_ENTRIES: usize = 256;
-/// The longest payload of a broadcast, in bytes. A guess: three times what a change takes at most. Of what isn't known so
-/// much is kept for each of the last broadcasts.
+/// Maximum size of a broadcast payload, three times the largest file update. Bounds the memory used to cache broadcasts
+/// of unknown kinds.
 pub const MAX_PAYLOAD_BYTES: usize = 4096;
-/// The longest reason in a [`PeerMessage::Goodbye`], [`PeerMessage::Refused`] or [`PeerMessage::Deferred`], in bytes.
+/// Maximum length of the reason in a [`PeerMessage::Goodbye`], [`PeerMessage::Refused`] or [`PeerMessage::Deferred`].
 pub const MAX_REASON_BYTES: usize = 256;
-/// The most active neighbours in a [`Record`]. Twice the largest active view that makes sense.
+/// Maximum number of neighbours in a [`Record`], twice the largest practical active view.
 pub const MAX_RECORD_NEIGHBOURS: usize = 32;
 
-/// The first message on a link, from both sides.
+/// The handshake message, sent first by both ends of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// [`MAJOR`] of the sender.
+    /// The sender's major protocol version.
     pub major: u16,
-    /// [`MINOR`] of the sender.
+    /// The sender's minor protocol version.
     pub minor: u16,
-    /// The overlay it belongs to; others are refused.
+    /// The sender's cluster name. Must match on both sides.
     pub cluster: String,
-    /// Who it is.
     pub peer: PeerId,
-    /// Where it can be dialled; absent for a client (the bridge), which never becomes a neighbour.
+    /// The sender's listen address. `None` for clients such as the bridge, which never become neighbours.
     pub listen: Option<SocketAddr>,
-    /// What the side that dialled wants; the other side's says [`Purpose::Answer`].
+    /// Why the connection was opened. The accepting side sends [`Purpose::Answer`].
     pub purpose: Purpose,
-    /// More of a peer; absent for a client.
+    /// Handshake data that only peers send. `None` for clients.
     pub presence: Option<Presence>,
-    /// What it offers beyond what every peer of its major version does; at most [`MAX_FEATURES`]. Who doesn't know one
-    /// ignores it, and works on without.
+    /// Optional features that the sender supports, at most [`MAX_FEATURES`]. Receivers ignore unknown ones.
     pub features: Vec<Feature>,
 }
 
 impl Hello {
-    /// Checks that both sides can speak at all: the same major version, the same overlay.
+    /// Checks that the sender is compatible with this peer.
     ///
     /// # Errors
-    /// What differs.
+    ///
+    /// Fails if the major version or the cluster name differs.
     pub fn check(&self, cluster: &str) -> Result<(), Mismatch> {
         if self.major != MAJOR {
             return Err(Mismatch::Major(self.major));
@@ -79,286 +79,274 @@ impl Hello {
         if self.cluster == cluster { Ok(()) } else { Err(Mismatch::Cluster(self.cluster.clone())) }
     }
 
-    /// The version in which a feature is offered, if it is.
+    /// Returns the version of the named feature, if the sender supports it.
     pub fn offers(&self, name: &str) -> Option<u16> {
         self.features.iter().find(|feature| feature.name == name).map(|feature| feature.version)
     }
 }
 
-/// Why the two sides of a link have nothing to say to each other.
+/// An incompatibility found during the handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mismatch {
-    /// The other side speaks this major version.
+    /// The remote side uses a different major protocol version.
     Major(u16),
-    /// The other side belongs to this overlay.
+    /// The remote side belongs to a different cluster.
     Cluster(String),
 }
 
-/// Something that a side of a link offers and another may lack. What both offer may be used between them.
+/// An optional protocol capability, usable on a link if both ends support it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Feature {
-    /// Its name, such as [`DURABLE`]; at most [`MAX_FEATURE_BYTES`].
+    /// The feature name, such as [`DURABLE`]. At most [`MAX_FEATURE_BYTES`] long.
     pub name: String,
-    /// The newest version of it that is offered, from 1; who offers one offers those before it, too.
+    /// The highest supported version, starting at 1. Implies support for all lower versions.
     pub version: u16,
 }
 
-/// More of who says hello.
+/// The part of a [`Hello`] that peers send but clients omit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Presence {
-    /// Its present life: two at once under one id are two peers.
+    /// The sender's incarnation. Two concurrent incarnations of one peer ID indicate a duplicate identity.
     pub life: Incarnation,
-    /// Where it sees the receiver: the address that it dialled, or that the connection comes from.
+    /// The receiver's address as observed by the sender: the dialled address or the connection's source.
     pub sees: SocketAddr,
 }
 
-/// One life of a peer, from start to stop; the one that began earlier is smaller.
+/// One run of a peer, from start to stop. Ordered by start time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation {
-    /// When it began, in milliseconds since 1970 by its own clock.
+    /// Start time by the peer's own clock, in milliseconds since the Unix epoch.
     pub started: u64,
-    /// The source of its broadcasts.
+    /// The source ID of this run's broadcasts.
     pub source: Source,
 }
 
-/// What a link was dialled for.
+/// The reason for opening a gossip connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
-    /// Nothing: this side was dialled.
+    /// Sent by the side that accepted the connection.
     Answer,
-    /// To hand over changes.
+    /// Submit updates as a client.
     Submit,
-    /// To become part of the overlay: accepted always, and spread by forward-joins (`HyParView`, section 4.2).
+    /// Join the overlay. Always accepted, and propagated by forward-join messages (`HyParView`, section 4.2).
     Join,
-    /// To be neighbours if there is room.
+    /// Become neighbours if the receiver's active view has capacity.
     Neighbour,
-    /// To see whether the two overlays of both sides are one; if not, to be neighbours.
+    /// Check for a partition, and become neighbours if the two peers are in separate overlays.
     Probe,
 }
 
-/// What is broadcast.
+/// The body of a broadcast.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
-    /// A change of a file.
+    /// A file update.
     Update(Arc<FileUpdate>),
-    /// What a peer tells of itself.
+    /// A peer's status report.
     Record(Arc<Record>),
-    /// A peer is silent on a link of the sender; whoever has another link with it looks at once. Boxed, since many
-    /// payloads are kept and hardly any is this.
+    /// The sender suspects that this peer has failed, so its other neighbours probe it immediately. Boxed to keep the
+    /// many cached payloads small.
     Suspect(Box<PeerId>),
-    /// Nothing: the source from which the tree's distances are counted shows how far it is.
+    /// An empty broadcast from the tree's reference peer, which lets other peers measure their hop distance from it.
     Beacon,
-    /// Something that only a newer minor of the protocol knows: it is passed on for those who do.
+    /// A payload from a newer minor protocol version, forwarded unchanged.
     Unknown(Arc<Unknown>),
 }
 
-/// A payload as it came.
+/// The undecoded payload of a broadcast of an unknown kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unknown {
     /// The kind byte of the frame.
     pub kind: u8,
-    /// What it says; at most [`MAX_PAYLOAD_BYTES`].
+    /// The raw payload, at most [`MAX_PAYLOAD_BYTES`] long.
     pub body: Box<[u8]>,
 }
 
-/// Where an entry lies in a reconciled set: the first 16 bytes of its name's BLAKE3 hash.
+/// An entry's key in set reconciliation: the first 16 bytes of the BLAKE3 hash of its ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key(pub u128);
 
-/// What is reconciled.
+/// Selects the replicated set that an anti-entropy message refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Set {
-    /// The files.
+    /// The file metadata.
     Catalogue,
-    /// The peers.
+    /// The peer directory.
     Census,
 }
 
-/// The keys that begin with the same `depth` hexadecimal digits.
+/// A key range: all keys that share their first `depth` hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Prefix {
-    /// How many digits.
+    /// Prefix length in hexadecimal digits.
     pub depth: u8,
-    /// Those digits, right-aligned.
+    /// The prefix digits, right-aligned.
     pub digits: u64,
 }
 
-/// A set in short: how many entries, and the sum of their hashes.
+/// A summary for comparing sets: the number of entries and the sum of their hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Fingerprint {
-    /// How many.
     pub count: u32,
     /// Sum of the entries' hashes, modulo 2^64.
     pub sum: u64,
 }
 
-/// What one side says of a range of a set.
+/// A peer's description of its entries in a key range, exchanged during set reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Claim {
-    /// This is what I have there, in short.
+    /// The fingerprint of the sender's entries in the range.
     Fingerprint(Prefix, Fingerprint),
-    /// These are all that I have there: (key, hash) of each.
+    /// The `(key, hash)` of each of the sender's entries in the range.
     ItemSet(Prefix, Vec<(Key, u64)>),
-    /// You lack these, or have them otherwise: I have them.
+    /// The `(key, hash)` of entries that the receiver lacks or has in a different version.
     Missing(Vec<(Key, u64)>),
 }
 
-/// Entries that one side lacks.
+/// The entries that a peer requests during set reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wanted {
-    /// Everything in a range, from a key on.
+    /// All entries in a range, starting at the given key.
     Range(Prefix, Key),
-    /// These.
+    /// The entries with the given keys.
     Keys(Vec<Key>),
 }
 
-/// What a peer tells a neighbour of its partner: the neighbour with which it watches one another when nothing happens.
-/// In the order in which it wants them as its own partner.
+/// The sender's choice of heartbeat partner, the one neighbour that it monitors while idle. Variants are ordered by how
+/// strongly the receiver should prefer the sender as its own partner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum Partner {
-    /// It's you.
+    /// The sender's heartbeat partner is the receiver.
     You,
-    /// It's somebody else, who has another one.
+    /// The sender's heartbeat partner is a third peer that has not chosen the sender in return.
     #[default]
     Open,
-    /// It's somebody else, whose partner the sender is.
+    /// The sender and a third peer are each other's heartbeat partners.
     Another,
 }
 
 /// One message on a gossip link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Who I am.
     Hello(Hello),
-    /// You are my neighbour from now on; said by the side that was dialled.
+    /// Sent by the accepting side to confirm that the dialler is now a neighbour.
     Welcome {
-        /// Others that the receiver could turn to.
+        /// Addresses of other peers that the receiver can dial.
         others: Vec<SocketAddr>,
     },
-    /// I close this link.
+    /// The sender is closing the link.
     Goodbye {
-        /// Why, for the log; at most [`MAX_REASON_BYTES`].
+        /// The reason to log, at most [`MAX_REASON_BYTES`] long.
         reason: String,
-        /// Whether the sender leaves the overlay for good (and needs not be dialled again).
+        /// Whether the sender is leaving the overlay and should not be redialled.
         leaving: bool,
-        /// Others that the receiver could turn to.
+        /// Addresses of other peers that the receiver can dial.
         others: Vec<SocketAddr>,
     },
-    /// A newcomer is looking for neighbours (`HyParView`, section 4.2).
+    /// Advertises a joining peer along a random walk (`HyParView`, section 4.2).
     ForwardJoin {
-        /// Where it listens.
+        /// The joining peer's listen address.
         addr: SocketAddr,
-        /// How many more links this goes.
+        /// Remaining hops.
         ttl: u8,
     },
-    /// An exchange of passive views with whoever the walk ends at (`HyParView`, section 4.4).
+    /// Exchanges passive view samples with the peer at the end of a random walk (`HyParView`, section 4.4).
     Shuffle {
-        /// Names the walk, for the way back.
+        /// ID of the random walk, used to route the reply.
         walk: u64,
-        /// How many more links this goes.
+        /// Remaining hops.
         ttl: u8,
-        /// Peers that the sender knows.
+        /// A sample of the peer addresses that the sender knows.
         addrs: Vec<SocketAddr>,
     },
-    /// The other half of the exchange; goes back the way that the walk came.
+    /// The response to a shuffle, routed back along the random walk.
     ShuffleReply {
-        /// The walk.
+        /// ID of the random walk.
         walk: u64,
-        /// Peers that its last peer knows.
+        /// A sample of the addresses known to the last peer of the walk.
         addrs: Vec<SocketAddr>,
     },
-    /// Are you there, and do you know the same?
+    /// Checks that a neighbour is alive and that the two catalogues match.
     Ping {
-        /// Comes back in the answer.
+        /// Echoed in the `Pong`.
         nonce: u32,
-        /// The sender's catalogue in short.
+        /// Fingerprint of the sender's catalogue.
         catalogue: Fingerprint,
-        /// Whether the receiver is the sender's partner.
+        /// Whether the receiver is the sender's heartbeat partner.
         partner: Partner,
     },
-    /// Yes, and this is what I know.
+    /// The response to a `Ping`.
     Pong {
-        /// From the question.
+        /// Copied from the `Ping`.
         nonce: u32,
-        /// The sender's catalogue in short.
+        /// Fingerprint of the sender's catalogue.
         catalogue: Fingerprint,
-        /// Whether the receiver is the sender's partner.
+        /// Whether the receiver is the sender's heartbeat partner.
         partner: Partner,
     },
-    /// News, pushed along the tree (Plumtree's GOSSIP).
+    /// A message pushed along the broadcast tree (Plumtree's GOSSIP).
     Broadcast {
-        /// Its name.
         id: MessageId,
-        /// Over how many links it has come before this one.
+        /// Number of hops travelled before this link.
         hops: u16,
-        /// What it says.
         payload: Payload,
     },
-    /// I have these, should you miss them (Plumtree's IHAVE).
+    /// Announces broadcasts that the receiver can request if it missed them (Plumtree's IHAVE).
     IHave(Vec<Announced>),
-    /// Push to me from now on, beginning with these (Plumtree's GRAFT).
+    /// Requests the listed broadcasts and switches the link to eager push (Plumtree's GRAFT).
     Graft(Vec<IdRange>),
-    /// Don't push to me any more; announce (Plumtree's PRUNE).
+    /// Switches the link from eager push to announcements only (Plumtree's PRUNE).
     Prune,
-    /// What I have in some ranges of a set.
+    /// Describes key ranges of a replicated set so that the receiver can find differences.
     Reconcile(Set, Vec<Claim>),
-    /// Send me these.
+    /// Requests entries of a replicated set.
     Request(Set, Vec<Wanted>),
-    /// Files, as wanted.
+    /// A page of catalogue entries, in response to a `Request`.
     State {
-        /// The files.
         entries: Vec<Arc<FileUpdate>>,
-        /// What is left of the wanted range, from which key on.
+        /// The range and start key of the next page, if any.
         rest: Option<(Prefix, Key)>,
     },
-    /// Peers, as wanted.
+    /// A page of peer records, in response to a `Request`.
     Records {
-        /// The peers.
         entries: Vec<Arc<Record>>,
-        /// What is left of the wanted range, from which key on.
+        /// The range and start key of the next page, if any.
         rest: Option<(Prefix, Key)>,
     },
-    /// A client hands over a change.
+    /// A client submits a file update for broadcast.
     Submit {
-        /// The client's number for it, which comes back in the answer.
+        /// A client-chosen request ID, echoed in the response.
         request: u64,
-        /// The change.
         update: Arc<FileUpdate>,
-        /// Where its origin listens, which has the content: the overlay may not know it yet.
+        /// Address of the origin peer that has the content, in case the overlay does not know that peer yet.
         content_at: Option<SocketAddr>,
     },
-    /// The submitted change is accepted, and on disk if the peer offers [`DURABLE`].
+    /// The submitted update was accepted. It is on disk if the peer supports [`DURABLE`].
     Accepted {
-        /// The client's number.
         request: u64,
     },
-    /// The submitted change can never be accepted.
+    /// The submitted update was permanently rejected.
     Refused {
-        /// The client's number.
         request: u64,
-        /// Why, at most [`MAX_REASON_BYTES`].
+        /// At most [`MAX_REASON_BYTES`] long.
         reason: String,
     },
-    /// The submitted change can't be accepted now; another peer may take it, or this one later.
+    /// The submitted update was temporarily rejected. The client should retry later or use another peer.
     Deferred {
-        /// The client's number.
         request: u64,
-        /// Why, at most [`MAX_REASON_BYTES`].
+        /// At most [`MAX_REASON_BYTES`] long.
         reason: String,
     },
-    /// Which machines don't belong to the cluster any more. Said at any time, and to a new neighbour before all else; drivers take it, and
-    /// nodes never see it.
+    /// The cluster's revocation list. Sent first to each new neighbour, and valid at any time. The I/O driver handles
+    /// it, so it never reaches the gossip state machine.
     Revocations(Arc<RevocationList>),
-    /// Something that only a newer minor of the protocol knows, and no broadcast. It is counted like any other message, and
-    /// ignored.
+    /// A non-broadcast message from a newer minor protocol version. It is counted and otherwise ignored.
     Unknown {
-        /// The kind byte.
         kind: u8,
     },
 }
 
 impl PeerMessage {
-    /// Whether it answers a [`PeerMessage::Submit`].
+    /// Returns whether this is a response to [`PeerMessage::Submit`].
     pub fn is_answer(&self) -> bool {
         matches!(self, Self::Accepted { .. } | Self::Refused { .. } | Self::Deferred { .. })
     }

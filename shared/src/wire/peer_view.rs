@@ -1,4 +1,4 @@
-//! What the event stream tells of one peer.
+//! The state of a peer, derived from the event stream.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,24 +9,23 @@ use crate::ids::PeerId;
 use crate::wire::event::PeerState;
 use crate::wire::members::by_name;
 
-/// A peer as last heard of.
+/// The last known state of a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PeerView {
-    /// Where it listens.
+    /// The peer's listen address.
     pub addr: SocketAddr,
-    /// Whether it runs.
     pub state: PeerState,
-    /// How many files it knows; deleted ones don't count. Absent where a peer that this server doesn't run hasn't told
-    /// anything: then its neighbours aren't known either.
+    /// The peer's file count, excluding deleted files. `None` if a remote peer has not reported yet, in which case its
+    /// neighbours are also unknown.
     pub files: Option<u32>,
-    /// Its neighbours, as it sees them itself. Of two that this server doesn't run: as the one says that told last.
+    /// The neighbours that the peer reported. For a link between two remote peers, the latest report wins.
     pub neighbours: BTreeSet<PeerId>,
-    /// Its place in the picture of the network, the first that was free: it keeps that for as long as it is known.
+    /// The peer's position in the topology graph, stable for as long as the peer is known.
     pub slot: u32,
 }
 
 impl PeerView {
-    /// A peer that this server doesn't run; nothing is known of it but where it listens.
+    /// Creates the view of a remote peer of which only the address is known.
     pub(super) fn elsewhere(addr: SocketAddr, slot: u32) -> Self {
         Self { addr, state: PeerState::Unknown, files: None, neighbours: BTreeSet::new(), slot }
     }

@@ -1,4 +1,4 @@
-//! What travels through the broker: one JSON object for each change of a file.
+//! The broker message format: one JSON object per file change.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use crate::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use crate::stamp::Stamp;
 use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
-/// What happened to a file.
+/// The type of a file change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeKind {
     /// A new file.
@@ -17,16 +17,16 @@ pub enum ChangeKind {
     /// A new version of a known file.
     #[serde(rename = "file.updated")]
     Updated,
-    /// Another user may now see it.
+    /// The file was shared with another user.
     #[serde(rename = "file.shared")]
     Shared,
-    /// It is gone.
+    /// The file was deleted.
     #[serde(rename = "file.deleted")]
     Deleted,
 }
 
 impl ChangeKind {
-    /// The routing key under which the broker carries it; also the `event` in the message.
+    /// Returns the broker routing key, which is also the value of the message's `event` field.
     pub fn routing_key(self) -> &'static str {
         match self {
             Self::Uploaded => "file.uploaded",
@@ -36,49 +36,42 @@ impl ChangeKind {
         }
     }
 
-    /// The kind with this routing key.
     fn from_routing_key(key: &str) -> Option<Self> {
         [Self::Uploaded, Self::Updated, Self::Shared, Self::Deleted].into_iter().find(|kind| kind.routing_key() == key)
     }
 }
 
-/// The body of a message. Only `file_id` is required when reading, as in the original's JSON events: an absent version
-/// is 1, an absent `ts` is 0.
+/// The body of a broker message. As in legacy JSON events, only `file_id` is required; `version` defaults to 1 and `ts`
+/// to 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileEvent {
-    /// What happened.
     #[serde(default = "uploaded")]
     pub event: ChangeKind,
-    /// To which file.
     pub file_id: FileId,
-    /// The file's version after it.
+    /// The file's version after the change.
     #[serde(default = "first")]
     pub version: Version,
-    /// The change's stamp.
+    /// The hybrid logical timestamp of the change.
     #[serde(default)]
     pub ts: Stamp,
-    /// The API host that made the change.
+    /// The API server that made the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<PeerId>,
-    /// The file's name; its id where absent.
+    /// The file name. Defaults to the file ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The file's owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<UserId>,
-    /// The file's size in bytes.
     #[serde(default)]
     pub size_bytes: u64,
-    /// The file's content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_hash: Option<ContentHash>,
-    /// The manifest of that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<ManifestHash>,
-    /// Where the API host's own peer listens, which has the content: for an overlay that doesn't know it yet.
+    /// Address of the origin peer that has the content, in case the overlay does not know that peer yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_at: Option<SocketAddr>,
-    /// With whom it was shared, for [`ChangeKind::Shared`].
+    /// The recipient of the share, for [`ChangeKind::Shared`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<UserId>,
 }
@@ -91,28 +84,25 @@ fn first() -> Version {
     Version::FIRST
 }
 
-/// Why a message's body can't be understood.
+/// An error parsing a broker message.
 #[derive(Debug, thiserror::Error)]
 pub enum QueueError {
-    /// It isn't a JSON object of the expected shape.
-    #[error("not a file event")]
+    #[error("message is not a valid JSON file event")]
     Json(#[from] serde_json::Error),
-    /// It is neither JSON nor one of the original's texts.
-    #[error("neither JSON nor a text with an id")]
+    #[error("message is neither JSON nor a legacy text event with an id= field")]
     Text,
-    /// A word of the text isn't what it should be.
-    #[error("no usable {0} in the text")]
+    #[error("invalid {0} in legacy text event")]
     Word(&'static str),
-    /// Its name is too long.
-    #[error("the name is {0} bytes long; at most {MAX_NAME_BYTES} are allowed")]
+    #[error("file name of {0} bytes exceeds the limit of {MAX_NAME_BYTES}")]
     Name(usize),
 }
 
 impl FileEvent {
-    /// Reads a message's body: JSON, or a text as the original publishes it.
+    /// Parses a message body in JSON or the legacy text format.
     ///
     /// # Errors
-    /// When it isn't a [`FileEvent`] with a version and a name within their limits.
+    ///
+    /// Fails if the body is malformed, the version is out of range or the name is too long.
     pub fn read(body: &[u8]) -> Result<Self, QueueError> {
         let event: Self = match std::str::from_utf8(body) {
             Ok(text) if !text.trim_start().starts_with(['{', '[']) => Self::from_text(text.trim())?,
@@ -124,8 +114,8 @@ impl FileEvent {
         }
     }
 
-    /// `file.updated id=<id> owner=<user> name=<name> version=3`. Only the id is required, as by the original's bridge;
-    /// unlike there it is the first one, so that no name can bring another.
+    /// Parses the legacy format `file.updated id=<id> owner=<user> name=<name> version=3`. Only `id` is required.
+    /// Unlike the legacy bridge, this uses the first `id=`, so that a file name cannot spoof the ID.
     fn from_text(text: &str) -> Result<Self, QueueError> {
         let between = |start: &str, end: &str| {
             let (_, rest) = text.split_once(start)?;
@@ -153,7 +143,7 @@ impl FileEvent {
         })
     }
 
-    /// The change for the overlay; `None` where the overlay has nothing to learn (a share).
+    /// Converts the event to a gossip update. Returns `None` for shares, which peers do not replicate.
     pub fn to_update(&self) -> Option<FileUpdate> {
         if self.event == ChangeKind::Shared {
             return None;
@@ -178,14 +168,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_originals_json_event_is_read() {
+    fn legacy_json_event_is_parsed() {
         let event = FileEvent::read(br#"{"file_id":"file_0.txt","version":3,"ts":7}"#).unwrap();
         assert_eq!(event.version, Version(3));
         assert_eq!(event.to_update().unwrap().name, "file_0.txt");
     }
 
     #[test]
-    fn poison_is_an_error_and_not_a_panic() {
+    fn malformed_messages_are_rejected() {
         for body in [&b"[1,2]"[..], b"\xff\xfe", b"{}", br#"{"file_id":""}"#, br#"{"file_id":"a","version":0}"#] {
             assert!(FileEvent::read(body).is_err(), "{body:?}");
         }
@@ -195,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_originals_texts_are_read_and_a_name_in_them_brings_no_other_file() {
+    fn legacy_text_is_parsed_without_id_spoofing() {
         let read = |text: &str| FileEvent::read(text.as_bytes()).unwrap();
         let event = read("file.updated id=f1 owner=alice name=a b, id=spoofed version=9 version=3");
         assert_eq!((event.event, event.file_id.as_str(), event.version), (ChangeKind::Updated, "f1", Version(3)));
@@ -209,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_as_it_travels() {
+    fn file_event_matches_snapshot() {
         let event = FileEvent {
             event: ChangeKind::Uploaded,
             file_id: "f1".parse().unwrap(),

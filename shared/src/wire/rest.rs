@@ -1,4 +1,4 @@
-//! Request and response bodies of the REST API, and the names that both sides use.
+//! Request and response bodies of the REST API.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,34 +11,35 @@ use crate::wire::event::{PartState, PeerState};
 use crate::wire::fault::Fault;
 use crate::wire::members::by_name;
 
-/// The header that says who is asking.
+/// The request header that identifies the user.
 pub const USER_HEADER: &str = "x-user-id";
 
-/// What is known of one version of a file. Keys as in the original, times in RFC 3339 (UTC).
+/// Metadata of one file version. Times are in RFC 3339 format (UTC).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct FileOut {
-    /// The file's id (`UUIDv7`).
+    /// File ID (`UUIDv7`).
     pub id: String,
-    /// Its name as uploaded.
+    /// File name given at upload.
     pub filename: String,
-    /// Its media type as uploaded.
+    /// Media type given at upload.
     pub content_type: String,
-    /// Who owns it.
+    /// The owner's user ID.
     pub owner_id: String,
-    /// Its version, from 1; also its `ETag`.
+    /// Version number, starting at 1. Also used as the `ETag`.
     pub version: u64,
-    /// Its size in bytes.
+    /// File size in bytes.
     pub size_bytes: u64,
-    /// BLAKE3 hash of its content, 64 hexadecimal digits.
+    /// BLAKE3 hash of the content, as 64 hexadecimal digits.
     pub content_hash: String,
-    /// When its first version was uploaded.
+    /// When the first version was uploaded.
     pub created_at: String,
     /// When this version was uploaded.
     pub updated_at: String,
-    /// How many of this server's running peers know this version; `null` where it can't tell: it has no peers of its own,
-    /// or no longer counts.
+    /// Number of running local peers that have this version's metadata. `null` if the server has no local peers or no
+    /// longer tracks the file's replication.
     pub peers_reached: Option<u32>,
-    /// How many of them have all of its bytes, verified; `null` likewise.
+    /// Number of running local peers that have the complete, verified content. `null` in the same cases as
+    /// `peers_reached`.
     pub peers_holding: Option<u32>,
 }
 
@@ -56,16 +57,16 @@ by_name!(FileOut {
     peers_holding
 });
 
-/// In which order files are listed.
+/// The sort order of a file listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FileOrder {
-    /// Those that were made last come first.
+    /// Most recently created first.
     #[default]
     Newest,
-    /// By name; letters from A to Z count the same in either case.
+    /// By name, ignoring ASCII case.
     Name,
-    /// The largest come first.
+    /// Largest first.
     Largest,
 }
 
@@ -73,56 +74,56 @@ pub enum FileOrder {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ShareIn {
-    /// With whom to share.
+    /// The user to share the file with.
     pub target_user_id: String,
 }
 
-/// One share of a file.
+/// A grant of read access to a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShareOut {
-    /// The share's id.
+    /// Share ID.
     pub id: String,
-    /// Who may see the file.
+    /// The user the file is shared with.
     pub target_user_id: String,
 }
 
-/// One local peer.
+/// Summary of a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PeerOut {
-    /// Its id, 64 hexadecimal digits.
+    /// Peer ID, as 64 hexadecimal digits.
     pub id: String,
-    /// Where it listens.
+    /// The peer's listen address.
     #[schema(value_type = String)]
     pub addr: SocketAddr,
-    /// Whether it runs.
+    /// The peer's run state.
     pub state: PeerState,
-    /// How many files it knows; `null` where that isn't known: this server doesn't run it, and it hasn't told yet.
+    /// Number of files in the peer's catalogue. `null` for a remote peer that has not reported yet.
     pub files: Option<u32>,
-    /// The ids of its neighbours; `null` where they aren't known.
+    /// IDs of the peer's neighbours, or `null` if unknown.
     pub neighbours: Option<Vec<String>>,
 }
 
 by_name!(PeerOut { id, addr, state, files, neighbours });
 
-/// Answer of `GET /peers/{id}`.
+/// Response to `GET /peers/{id}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PeerDetailOut {
-    /// What every list of peers says of it.
+    /// The peer's summary, as in peer listings.
     pub peer: PeerOut,
-    /// What it says of itself; `null` where this server doesn't run it now, or it doesn't answer, as one that is frozen.
+    /// Live diagnostics. `null` if the peer is remote, stopped or unresponsive (for example, paused).
     pub says: Option<PeerSaysOut>,
 }
 
 by_name!(PeerDetailOut { peer, says });
 
-/// What a peer says of itself.
+/// Live diagnostics reported by a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PeerSaysOut {
-    /// Its active view.
+    /// Links to the peer's current neighbours (its active view).
     pub links: Vec<LinkOut>,
-    /// How many addresses it knows that it could dial, its neighbours' among them.
+    /// Number of peer addresses known, including those of neighbours.
     pub known_addresses: usize,
-    /// What has happened to it since it started, by name; what never happened isn't named.
+    /// Event counters since the peer started, by name. Counters at zero are omitted.
     pub counters: BTreeMap<String, u64>,
 }
 
@@ -131,50 +132,50 @@ by_name!(PeerSaysOut { links, known_addresses, counters });
 /// A peer's link with a neighbour.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct LinkOut {
-    /// The neighbour's id.
+    /// The neighbour's peer ID.
     pub peer_id: String,
-    /// The round trip, smoothed, in microseconds; `null` where none was measured yet: it is then, for the next call.
+    /// Smoothed round-trip time in microseconds. `null` if not yet measured; the request then triggers a measurement.
     pub round_trip_us: Option<u64>,
-    /// Whether news is pushed to it at once; on the other links it is announced only.
+    /// Whether updates are pushed on this link immediately rather than only announced.
     pub is_eager: bool,
 }
 
 by_name!(LinkOut { peer_id, round_trip_us, is_eager });
 
-/// Which peers have the bytes of a file.
+/// The peers that store a file's content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HoldersOut {
     /// The file's version.
     pub version: u64,
-    /// Its size.
+    /// File size in bytes.
     pub size_bytes: u64,
-    /// The peers that have some of it.
+    /// The peers that have all or part of the content.
     pub holders: Vec<HolderOut>,
-    /// How many peers were asked: all that this server knows.
+    /// Number of peers queried. The server queries every peer it knows.
     pub asked: usize,
-    /// How many of them didn't answer in time.
+    /// Number of peers that did not respond in time.
     pub silent: usize,
 }
 
-/// A peer that has bytes of a file.
+/// A peer that has all or part of a file's content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HolderOut {
-    /// Its id, 64 hexadecimal digits.
+    /// Peer ID, as 64 hexadecimal digits.
     pub peer_id: String,
-    /// Where it listens.
+    /// The peer's listen address.
     #[schema(value_type = String)]
     pub addr: SocketAddr,
-    /// How many bytes it has, verified.
+    /// Number of verified bytes that the peer has.
     pub held_bytes: u64,
 }
 
-/// What to do with a peer.
+/// An action to perform on a local peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerAction {
-    /// Stop it at once, without goodbye.
+    /// Stop the peer immediately, without notifying its neighbours.
     Kill,
-    /// Start it again at the same address with what it kept.
+    /// Restart the peer at the same address with its stored state.
     Rejoin,
 }
 
@@ -182,16 +183,16 @@ pub enum PeerAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PeerActionIn {
-    /// What to do.
+    /// The action to perform.
     pub action: PeerAction,
 }
 
-/// A fault that somebody made by hand.
+/// An active injected fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct FaultOut {
-    /// Its number, by which it is healed.
+    /// The fault's number, used to remove it.
     pub number: u32,
-    /// What it is.
+    /// The fault's parameters.
     #[serde(flatten)]
     pub fault: Fault,
 }
@@ -199,90 +200,91 @@ pub struct FaultOut {
 /// The overlay as this server's peers see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TopologyOut {
-    /// The peers, those that this server doesn't run included.
+    /// All known peers, local and remote.
     pub peers: Vec<PeerOut>,
-    /// Pairs of ids with a link between them, the smaller first.
+    /// Pairs of connected peer IDs, with the smaller ID first.
     pub links: Vec<(String, String)>,
 }
 
-/// An error, as RFC 9457 says.
+/// An error response in RFC 9457 problem details format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
-    /// Names the kind of error; stable.
+    /// Stable identifier of the error type.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The kind of error in words.
+    /// Human-readable summary of the error type.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// What was wrong this time.
+    /// Explanation of this occurrence of the error.
     pub detail: String,
 }
 
-/// Answer of `GET /health`.
+/// Response to `GET /health`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HealthOut {
-    /// `ok`.
+    /// Always `ok`.
     pub status: String,
     /// The server's time, RFC 3339.
     pub time: String,
 }
 
-/// Answer of `GET /ready`.
+/// Response to `GET /ready`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReadyOut {
     /// Whether uploads are accepted.
     pub ready: bool,
-    /// Whether the catalogue and the content store can be written.
+    /// Whether the catalogue and the blob store are writable.
     pub store: PartState,
-    /// The connection to the broker. Uploads are accepted while it is away.
+    /// State of the broker connection. Uploads are accepted even while the broker is unavailable.
     pub broker: PartState,
-    /// The bridge; absent with `--no-bridge`.
+    /// State of the bridge. Omitted with `--no-bridge`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bridge: Option<PartState>,
-    /// Events that wait for the broker; `null` while the catalogue can't be asked.
+    /// Number of events waiting to be published to the broker. `null` if the catalogue is unavailable.
     pub outbox: Option<u64>,
-    /// Messages in RabbitMQ that wait for a bridge; `null` with the embedded broker (they are in `outbox`) and while
-    /// RabbitMQ can't be asked.
+    /// Number of messages in RabbitMQ waiting for a bridge. `null` if RabbitMQ is unavailable, or with the embedded
+    /// broker, whose messages count towards `outbox`.
     pub queue: Option<u64>,
-    /// Events that were set aside: here, and in RabbitMQ's queue `grapevine.dead`; `null` while that can't be asked.
+    /// Number of dead-lettered events, on this server and in the RabbitMQ queue `grapevine.dead`. `null` if the count
+    /// is unavailable.
     pub dead_letters: Option<u64>,
-    /// Local peers that take part in the overlay: one that stays out for another of its identity doesn't count.
+    /// Number of running local peers, excluding those on standby because of a duplicate identity.
     pub peers: u32,
-    /// The faults that last.
+    /// Active health problems.
     pub conditions: Vec<ConditionOut>,
 }
 
-/// A fault that lasts.
+/// An active health problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConditionOut {
-    /// Its stable name.
+    /// The condition's stable code.
     pub name: Condition,
-    /// What it is this time, in a sentence for people.
+    /// Human-readable description of the problem.
     pub detail: String,
-    /// Since when, RFC 3339.
+    /// When the condition was raised (RFC 3339).
     pub since: String,
 }
 
-/// Answer of `POST /requeue`.
+/// Response to `POST /requeue`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RequeueOut {
-    /// How many dead letters are delivered again.
+    /// Number of dead letters requeued.
     pub messages: u64,
 }
 
-/// Answer of `POST /recover`.
+/// Response to `POST /recover`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RecoverOut {
-    /// How many files are back, or at a later version.
+    /// Number of files restored or updated to a newer version.
     pub files: u64,
-    /// How many files peers know by other servers, by these servers' ids.
+    /// Number of files on peers that came from other servers, keyed by server ID.
     pub elsewhere: BTreeMap<String, u64>,
 }
 
-/// Answer of `POST /republish`.
+/// Response to `POST /republish`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RepublishOut {
-    /// How many versions are published again.
+    /// Number of file versions republished.
     pub versions: u64,
 }

@@ -1,36 +1,37 @@
-//! Which machines don't belong to a cluster any more, signed by its authority: peers pass it on like news.
+//! The CA-signed list of revoked machines, which peers distribute by gossip.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterName, PeerId};
 
-/// The most machines on a list: with all of them a frame is far below its limit.
+/// Maximum number of revoked machines. A full list fits easily in one frame.
 pub const MAX_REVOKED: usize = 1024;
-/// The bytes of a signature (Ed25519, RFC 8032, section 5.1.6).
+/// Length of an Ed25519 signature (RFC 8032, section 5.1.6).
 pub const SIGNATURE_BYTES: usize = 64;
 
-/// A revocation list.
+/// The machines whose cluster membership has been revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RevocationList {
-    /// One more than that of the list before it; the first has 1.
+    /// The list's revision number, starting at 1.
     pub serial: u64,
-    /// The machines in ascending order, each the hash of its public key; at most [`MAX_REVOKED`].
+    /// Machine IDs (public key hashes) in ascending order, at most [`MAX_REVOKED`].
     pub machines: Vec<PeerId>,
-    /// The authority's signature of [`RevocationList::signed_part`].
+    /// The CA's signature over [`RevocationList::signed_part`].
     pub signature: Vec<u8>,
 }
 
 impl RevocationList {
-    /// Whether this one counts, of the two. Two machines with the authority may have signed different ones with the same serial: then
-    /// it is the one whose machines come later in order, so that the same one wins everywhere.
+    /// Returns whether this list supersedes `other`. Two machines with the CA key can sign different lists with the
+    /// same serial, so ties are broken deterministically by comparing the machine IDs.
     pub fn replaces(&self, other: &Self) -> bool {
         (self.serial, &self.machines) > (other.serial, &other.machines)
     }
 
-    /// Returns what the authority of `cluster` signs.
+    /// Returns the bytes that the signature covers.
     ///
     /// # Errors
-    /// When it can't be written.
+    ///
+    /// Fails if serialization fails.
     pub fn signed_part(&self, cluster: &ClusterName) -> Result<Vec<u8>, postcard::Error> {
         postcard::to_stdvec(&("grapevine revocations", cluster, self.serial, &self.machines))
     }

@@ -1,6 +1,7 @@
-//! What the server pushes to the page and to `grapevine watch`: one [`Overview`], then numbered [`Entry`]s, and an
-//! overview again for a reader that was too slow. Server and page fold entries into the overview with the same
-//! function, so both show the same.
+//! The WebSocket event stream used by the dashboard and `grapevine watch`.
+//!
+//! The server sends an [`Overview`] snapshot followed by numbered [`Entry`]s, and a new snapshot if the subscriber
+//! falls behind. Server and client apply entries with the same code, so their states match.
 
 use std::time::Duration;
 
@@ -11,19 +12,19 @@ use crate::wire::event::Entry;
 use crate::wire::members::{Members, unknown};
 use crate::wire::overview::{Kept, Overview};
 
-/// The format's version; a page of another version reloads itself.
+/// The stream format version. The dashboard reloads if the server's version differs from its own.
 pub const VERSION: u32 = 8;
-/// How often the server says that it is there. A guess: people wait for a sign of life about that long.
+/// Interval between server heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_secs(2);
-/// Silence after which a reader counts the server as gone: two heartbeats late, and a third due.
+/// Time without a frame after which a subscriber considers the connection lost: three heartbeat intervals.
 pub const SILENCE: Duration = Duration::from_secs(6);
 
-/// Where a reader of the stream stands: with another connection it can go on there.
+/// A position in the event stream, from which a subscriber can resume after reconnecting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// When the server began to number entries, in milliseconds since 1970.
+    /// When the server started this stream, in milliseconds since the Unix epoch.
     pub began_ms: u64,
-    /// The number of the last entry that came.
+    /// Sequence number of the last entry received.
     pub seq: u64,
 }
 
@@ -31,47 +32,45 @@ pub struct Place {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum StreamFrame {
-    /// The state of everything. Sent first, and again to a reader that was too slow.
+    /// The full state. Sent first, and again if the subscriber falls behind.
     Snapshot {
-        /// [`VERSION`].
+        /// The stream format [`VERSION`].
         format: u32,
-        /// When the server began to number entries, in milliseconds since 1970: with the number of the last entry it says where a
-        /// reader stands, who can go on there.
+        /// When the server started this stream, in milliseconds since the Unix epoch. Needed to resume after
+        /// reconnecting.
         began_ms: u64,
-        /// How many entries the reader missed because it was too slow; 0 in the first frame.
+        /// Number of entries skipped because the subscriber fell behind. 0 in the first frame.
         missed: u64,
-        /// The state after the entry number `overview.seq`.
+        /// The state after applying entry `overview.seq`.
         overview: Box<Overview>,
     },
-    /// What has happened since, without gaps.
-    Batch {
-        /// Consecutive entries.
-        entries: Vec<Entry>,
-    },
-    /// A peer is about to start with what it kept. Only in recordings: who listens gets a snapshot instead.
+    /// The entries since the previous frame, without gaps.
+    Batch { entries: Vec<Entry> },
+    /// The files that a starting peer restored from disk. Appears only in recordings; live subscribers get a snapshot
+    /// instead.
     Kept(Kept),
-    /// The server is there: every [`HEARTBEAT`], and at once when what it says has changed.
+    /// A keepalive, sent every [`HEARTBEAT`] and whenever the outbox counts change.
     Heartbeat {
-        /// Now, in milliseconds since 1970 by the server's clock.
+        /// Current server time, in milliseconds since the Unix epoch.
         at_ms: u64,
-        /// The number of the last entry that was sent.
+        /// Sequence number of the last entry sent.
         seq: u64,
-        /// What lies in the outbox; absent as long as nobody has counted.
+        /// The outbox counts, or `None` before the first measurement.
         outbox: Option<OutboxView>,
     },
 }
 
-/// What lies in the outbox.
+/// Counts of the events in the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OutboxView {
-    /// Events that the broker, or what is behind it, hasn't taken yet.
+    /// Number of events not yet accepted by the broker or, with the embedded broker, by a peer.
     pub waiting: u64,
-    /// Events that were set aside here.
+    /// Number of events dead-lettered on this server.
     pub set_aside: u64,
 }
 
 impl StreamFrame {
-    /// Returns the state of everything, for somebody who has missed nothing and can't go on there with another connection.
+    /// Creates a snapshot frame for a stream that cannot be resumed.
     pub fn snapshot(overview: Overview) -> Self {
         Self::Snapshot { format: VERSION, began_ms: 0, missed: 0, overview: Box::new(overview) }
     }

@@ -1,42 +1,39 @@
-//! What a peer knows of one file: the unit that is merged, gossiped and stored.
+//! The file metadata record that peers merge, gossip and store.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use crate::stamp::Stamp;
 
-/// One version of one file. Which of two wins is decided by [`FileUpdate::rank`].
+/// Metadata of one file version. [`FileUpdate::rank`] resolves conflicts between updates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileUpdate {
-    /// The file.
     pub file: FileId,
-    /// Its version.
     pub version: Version,
-    /// When the change was made, by its maker's clock.
+    /// When the change was made, by the origin's clock.
     pub stamp: Stamp,
-    /// Where the change was made.
+    /// The peer at which the change was made.
     pub origin: PeerId,
-    /// The file's name: data, never a path.
+    /// The file name. Must never be used as a path.
     pub name: String,
-    /// Its owner; absent for a version that was injected by hand.
+    /// The file's owner, or `None` for a manually injected version.
     pub owner: Option<UserId>,
-    /// Its size in bytes.
     pub size_bytes: u64,
-    /// Its content; absent for an injected version and for a tombstone.
+    /// The content hash, or `None` for an injected version or a tombstone.
     pub content: Option<ContentHash>,
-    /// Whether this version says that the file is gone.
+    /// Whether this version is a tombstone.
     pub deleted: bool,
-    /// The manifest of its content, by which peers fetch it; absent where there is no content, and for versions of before
-    /// there were manifests.
+    /// Hash of the manifest that peers use to fetch the content. `None` if there is no content or the version predates
+    /// manifests.
     #[serde(default)]
     pub manifest: Option<ManifestHash>,
 }
 
-/// The longest file name, in bytes. A guess: what common file systems allow, four times over.
+/// Maximum file name length, four times the limit of common file systems.
 pub const MAX_NAME_BYTES: usize = 1024;
 
 impl FileUpdate {
-    /// A version that was named by hand and has no content.
+    /// Creates a metadata-only update, as used by `--inject`.
     pub fn injected(file: FileId, version: Version, stamp: Stamp, origin: PeerId) -> Self {
         let name = file.as_str().to_owned();
         Self {
@@ -53,8 +50,8 @@ impl FileUpdate {
         }
     }
 
-    /// The order in which versions of one file replace each other: `(version, stamp, origin)` as the design says, then
-    /// every other field, so that the order is total even between updates that no honest peer would make.
+    /// Returns the conflict resolution key; the greater key wins. Compares `(version, stamp, origin)` and then all
+    /// other fields, so that the order is total even for updates from a faulty peer.
     pub fn rank(&self) -> impl Ord + '_ {
         (
             (self.version, self.stamp, self.origin),

@@ -1,8 +1,9 @@
-//! Bytes <-> [`ContentMessage`]. Behind a connection's first byte, [`super::FIRST_BYTE`], both sides say frames: a 32-bit
-//! big-endian length, one byte that names the kind, and the fields in postcard, as on a gossip link. Kinds from
-//! [`FIRST_BULK`] on have as their first field how many bytes of contents follow behind the frame, as they are: these never
-//! go through the codec, so that they can be sent from a file and read into one. Kinds that aren't known are skipped, with
-//! such bytes.
+//! Encodes and decodes [`ContentMessage`] frames.
+//!
+//! After [`super::FIRST_BYTE`], both sides send frames as on a gossip link: a 32-bit big-endian length, a kind byte and
+//! the postcard-encoded fields. For kinds from [`FIRST_BULK`] up, the first field is the length of raw data that
+//! follows the frame. That data bypasses the codec so that it can be streamed from and to files. Unknown kinds are
+//! skipped along with their data.
 
 use serde::de::DeserializeOwned;
 
@@ -12,55 +13,40 @@ use crate::wire::content::{
 };
 use crate::wire::manifest::{MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_LEVEL_BYTES, MAX_PAGES};
 
-/// The largest frame, without its length and what follows it: a page, and some.
+/// Maximum frame size, excluding the length prefix and trailing data. Fits one manifest page plus a header.
 pub const MAX_FRAME_BYTES: usize = MAX_LEVEL_BYTES + 64;
-/// Kinds from this one on are followed by bytes of contents.
+/// The lowest message kind whose frame is followed by raw data.
 pub const FIRST_BULK: u8 = 128;
-/// The most bytes behind one frame: the longest chunk.
+/// Maximum length of the raw data after a frame.
 pub const MAX_BULK_BYTES: u32 = MAX_CHUNK_BYTES;
-/// Bytes of the length field.
 const LENGTH_BYTES: usize = 4;
 
-/// What a sender did wrong, or would do. Nothing behind it can be read.
+/// An error encoding or decoding a blob transfer frame. The stream is unusable after a decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ContentError {
-    /// The length field is beyond the limit.
-    #[error("a frame of {0} bytes; at most {MAX_FRAME_BYTES} are allowed")]
+    #[error("frame of {0} bytes exceeds the limit of {MAX_FRAME_BYTES}")]
     TooLarge(usize),
-    /// The frame has no kind.
-    #[error("an empty frame")]
+    #[error("empty frame")]
     Empty,
-    /// The fields don't fit the kind.
-    #[error("a malformed content message of kind {kind}")]
+    #[error("malformed transfer message of kind {kind}")]
     Malformed {
-        /// The kind byte.
         kind: u8,
-        /// What postcard said.
         #[source]
         source: postcard::Error,
     },
-    /// A field is beyond its limit.
-    #[error("{what} has {len}; at most {max} are allowed")]
-    Limit {
-        /// Which field.
-        what: &'static str,
-        /// Its size or count.
-        len: u64,
-        /// The limit.
-        max: u64,
-    },
-    /// Runs that overlap, or chunks that aren't in their order, or weren't asked for.
-    #[error("chunks that aren't behind each other")]
+    #[error("{what} has length {len}, exceeding the limit of {max}")]
+    Limit { what: &'static str, len: u64, max: u64 },
+    #[error("chunk ranges overlap, are out of order or lie outside the request")]
     Order,
-    /// A run of nothing.
-    #[error("a run of no {0}")]
+    #[error("empty range of {0}")]
     NoRun(&'static str),
 }
 
-/// One complete frame, without what follows it.
+/// Encodes a message as one frame, without any trailing raw data.
 ///
 /// # Errors
-/// When a field of the message is beyond its limit.
+///
+/// Fails if a field exceeds its limit.
 pub fn encode(message: &ContentMessage) -> Result<Vec<u8>, ContentError> {
     message.check()?;
     let (kind, _) = message.kind();
@@ -75,11 +61,12 @@ pub fn encode(message: &ContentMessage) -> Result<Vec<u8>, ContentError> {
     Ok(frame)
 }
 
-/// What stands at the beginning of these bytes, and how many of them it takes; `None` until more have come. Behind it are
-/// [`ContentMessage::follow_bytes`] bytes of contents.
+/// Decodes the first frame in `bytes` and returns the message and the frame's length, or `None` if the frame is
+/// incomplete. [`ContentMessage::follow_bytes`] bytes of raw data follow the frame.
 ///
 /// # Errors
-/// When the peer broke the format. The stream can't be read any further.
+///
+/// Fails if the frame is invalid. The stream is then unusable.
 pub fn read(bytes: &[u8]) -> Result<Option<(ContentMessage, usize)>, ContentError> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let len = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
@@ -93,13 +80,13 @@ pub fn read(bytes: &[u8]) -> Result<Option<(ContentMessage, usize)>, ContentErro
     Ok(Some((message, LENGTH_BYTES + len)))
 }
 
-/// Makes of each row `number "name" Variant {fields} = what is written, limits;` what is known of such a message, and what
-/// writes and reads it.
+/// Generates the codec and validation from rows of the form `number "name" Variant {fields} = encoded fields, limit
+/// check;`.
 macro_rules! kinds {
     ($($number:literal $name:literal $variant:ident $fields:tt = $written:tt, $limits:expr;)*) => {
-        #[expect(unused_variables, reason = "each match names all fields of a message, and needs some")]
+        #[expect(unused_variables, reason = "every generated match arm binds all fields but uses only some")]
         impl ContentMessage {
-            /// The byte that names its kind on the wire, and its name, for counts.
+            /// Returns the message's kind byte and its name for metrics.
             pub fn kind(&self) -> (u8, &'static str) {
                 match self {
                     $(Self::$variant $fields => ($number, $name),)*
@@ -110,7 +97,7 @@ macro_rules! kinds {
             fn check(&self) -> Result<(), ContentError> {
                 match self {
                     $(Self::$variant $fields => $limits,)*
-                    Self::Unknown { len_bytes, .. } => limit("what follows", *len_bytes, MAX_BULK_BYTES),
+                    Self::Unknown { len_bytes, .. } => limit("payload", *len_bytes, MAX_BULK_BYTES),
                 }
             }
 
@@ -137,8 +124,8 @@ macro_rules! kinds {
 }
 
 kinds! {
-      0 "hello"       Hello(hello) = hello, limit("a cluster name", hello.cluster.len(), ClusterName::MAX_BYTES);
-      1 "goodbye"     Goodbye { reason } = reason, limit("a reason", reason.len(), MAX_REASON_BYTES);
+      0 "hello"       Hello(hello) = hello, limit("cluster name", hello.cluster.len(), ClusterName::MAX_BYTES);
+      1 "goodbye"     Goodbye { reason } = reason, limit("reason", reason.len(), MAX_REASON_BYTES);
       2 "interest"    Interest { manifest } = manifest, Ok(());
       3 "no_interest" NoInterest { manifest } = manifest, Ok(());
       4 "have"        Have { manifest, held } = (manifest, held), held.check();
@@ -155,9 +142,9 @@ kinds! {
      14 "ask_receipt" AskReceipt { request, manifest } = (request, manifest), Ok(());
      15 "receipt"     Receipt { request, receipt } = (request, receipt), Ok(());
     128 "chunks"      Chunks { len_bytes, request, chunks } = (len_bytes, request, chunks),
-                      check_chunks(*chunks).and(limit("what follows", *len_bytes, MAX_BULK_BYTES));
+                      check_chunks(*chunks).and(limit("payload", *len_bytes, MAX_BULK_BYTES));
     129 "leaves"      Leaves { len_bytes, request, chunk, leaves } = (len_bytes, request, chunk, leaves),
-                      check_runs(leaves).and(limit("what follows", *len_bytes, MAX_BULK_BYTES));
+                      check_runs(leaves).and(limit("payload", *len_bytes, MAX_BULK_BYTES));
 }
 
 impl Held {
@@ -168,7 +155,7 @@ impl Held {
 
 impl Blob {
     fn check(&self) -> Result<(), ContentError> {
-        limit("a part of a manifest", self.0.len(), MAX_LEVEL_BYTES)
+        limit("manifest root or page", self.0.len(), MAX_LEVEL_BYTES)
     }
 }
 
@@ -177,15 +164,15 @@ fn fields_of<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
 }
 
 fn check_runs(runs: &[Run]) -> Result<(), ContentError> {
-    limit("a list of runs", runs.len(), MAX_RUNS)?;
+    limit("range list", runs.len(), MAX_RUNS)?;
     runs.iter().try_for_each(|run| check_chunks(*run))?;
     let is_ordered = runs.is_sorted_by(|one, next| one.end() <= next.first);
     if is_ordered { Ok(()) } else { Err(ContentError::Order) }
 }
 
 fn check_near(chunks: Run, near: &[Near]) -> Result<(), ContentError> {
-    limit("what is near", near.len(), MAX_NEAR)?;
-    near.iter().try_for_each(|near| limit("sums of leaves", near.sums.0.len(), MAX_SUMS_BYTES))?;
+    limit("delta base list", near.len(), MAX_NEAR)?;
+    near.iter().try_for_each(|near| limit("leaf checksum list", near.sums.0.len(), MAX_SUMS_BYTES))?;
     let is_ordered = near.is_sorted_by(|one, next| one.chunk < next.chunk);
     let is_asked = near.iter().all(|near| (chunks.first..chunks.end()).contains(&near.chunk));
     if is_ordered && is_asked { Ok(()) } else { Err(ContentError::Order) }
@@ -195,15 +182,15 @@ fn check_chunks(run: Run) -> Result<(), ContentError> {
     if run.count == 0 {
         return Err(ContentError::NoRun("chunks"));
     }
-    limit("a run of chunks", u64::from(run.first) + u64::from(run.count), MAX_CHUNKS)
+    limit("chunk range", u64::from(run.first) + u64::from(run.count), MAX_CHUNKS)
 }
 
 fn check_pages(run: Run) -> Result<(), ContentError> {
     if run.count == 0 {
         return Err(ContentError::NoRun("pages"));
     }
-    limit("a list of pages", run.count, MAX_ASKED_PAGES)?;
-    limit("a run of pages", u64::from(run.first) + u64::from(run.count), MAX_PAGES)
+    limit("page list", run.count, MAX_ASKED_PAGES)?;
+    limit("page range", u64::from(run.first) + u64::from(run.count), MAX_PAGES)
 }
 
 fn limit<L: TryInto<u64>, M: TryInto<u64>>(what: &'static str, len: L, max: M) -> Result<(), ContentError> {
@@ -230,7 +217,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_any_bytes_say_can_be_said_again(kind in any::<u8>(), fields in vec(any::<u8>(), 0..90)) {
+        fn decoded_messages_round_trip(kind in any::<u8>(), fields in vec(any::<u8>(), 0..90)) {
             let length = u32::try_from(1 + fields.len()).unwrap().to_be_bytes();
             let frame = [&length[..], &[kind], &fields].concat();
             if let Ok(message) = read(&frame) {
@@ -243,13 +230,13 @@ mod tests {
         }
 
         #[test]
-        fn nothing_is_read_before_all_of_it_has_come(cut in 0_usize..60, first in 0..1000_u32) {
+        fn incomplete_frame_returns_none(cut in 0_usize..60, first in 0..1000_u32) {
             let frame = encode(&ask(first, 7)).unwrap();
             prop_assert_eq!(read(&frame[..cut.min(frame.len() - 1)]), Ok(None));
         }
 
         #[test]
-        fn fields_of_tomorrow_are_ignored(behind in vec(any::<u8>(), 0..9)) {
+        fn trailing_fields_are_ignored(behind in vec(any::<u8>(), 0..9)) {
             let mut frame = [encode(&ask(0, 1)).unwrap(), behind].concat();
             let len = frame.len();
             frame[..4].copy_from_slice(&u32::try_from(len - 4).unwrap().to_be_bytes());
@@ -258,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_page_fits_a_frame() {
+    fn largest_page_fits_in_a_frame() {
         let (request, number) = (u32::MAX, u32::MAX);
         let page = |len| ContentMessage::Page { request, number, bytes: Blob(vec![7; len]) };
         let frame = encode(&page(MAX_LEVEL_BYTES)).unwrap();
@@ -267,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_the_most_runs_fits_a_frame() {
+    fn longest_range_list_fits_in_a_frame() {
         let last = |count: usize| (0..u32::try_from(count).unwrap()).map(|place| MAX_CHUNKS - 1 - 2 * place).rev();
         let runs = |count| Held::Runs(last(count).map(|first| Run { first, count: 1 }).collect());
         let have = |count| ContentMessage::Have { manifest: ManifestHash([1; 32]), held: runs(count) };
@@ -276,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_that_nobody_can_have_are_refused() {
+    fn invalid_ranges_are_rejected() {
         assert_eq!(encode(&ask(7, 0)), Err(ContentError::NoRun("chunks")));
         for (first, count) in [(MAX_CHUNKS, 1), (0, MAX_CHUNKS + 1), (u32::MAX, u32::MAX)] {
             assert!(matches!(encode(&ask(first, count)), Err(ContentError::Limit { .. })));
@@ -293,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_a_chunk_never_follows() {
+    fn payload_is_limited_to_max_chunk_size() {
         let chunks = Run { first: 0, count: 1 };
         let brings = |len_bytes| encode(&ContentMessage::Chunks { len_bytes, request: 1, chunks });
         assert!(brings(MAX_BULK_BYTES).is_ok() && brings(MAX_BULK_BYTES + 1).is_err());
@@ -305,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_frame_is_refused_before_it_is_read() {
+    fn invalid_frame_length_is_rejected_early() {
         assert_eq!(read(&[0xff; 4]), Err(ContentError::TooLarge(0xffff_ffff)));
         assert_eq!(read(&[0; 4]), Err(ContentError::Empty));
     }

@@ -1,11 +1,11 @@
-//! What an event is about: for those who want to hear only of one peer, or of one file.
+//! Filters events by file, peer or user.
 
 use crate::ids::{FileId, PeerId, UserId};
 use crate::wire::event::{Audience, Event};
 use crate::wire::queue::ChangeKind;
 
 impl Event {
-    /// Returns the file that it tells of, if it tells of one.
+    /// Returns the file that this event concerns, if any.
     pub fn file(&self) -> Option<&FileId> {
         match self {
             Self::FileStored { file, .. }
@@ -40,29 +40,31 @@ impl Event {
         }
     }
 
-    /// Whether it tells of a change to a file that `user` could see until then: it may be gone now, or no longer shared.
+    /// Returns whether this event changes a file that `user` had access to. The change may have deleted or unshared the
+    /// file.
     pub fn is_for(&self, user: &UserId) -> bool {
         let Self::FileStored { audience: Audience { owner, shared_with }, .. } = self else { return false };
         owner.as_ref() == Some(user) || shared_with.contains(user)
     }
 
-    /// Returns the file that `user` could see until this event deleted it.
+    /// Returns the deleted file, if this event deletes one that `user` had access to.
     pub fn deletion_for(&self, user: &UserId) -> Option<&FileId> {
         let is_deletion = matches!(self, Self::FileStored { change: ChangeKind::Deleted, .. });
         self.file().filter(|_| is_deletion && self.is_for(user))
     }
 
-    /// Whether with it `user` may see another's file, or no longer, or goes on seeing it.
+    /// Returns whether this event is a sharing change in which `user` gains, keeps or loses access.
     pub fn is_share_with(&self, user: &UserId) -> bool {
         matches!(self, Self::FileStored { change: ChangeKind::Shared, audience, .. } if audience.shared_with.contains(user))
     }
 
-    /// Whether nothing is told but that something happened.
+    /// Returns whether this is the placeholder for a redacted event.
     pub fn is_hidden(&self) -> bool {
         matches!(self, Self::Hidden { .. })
     }
 
-    /// Returns as much of it as somebody may see who `sees` only some files. What is told in sentences may name any.
+    /// Redacts the event for a subscriber with access only to files for which `sees` returns true. Condition details
+    /// and dead letters are always redacted because they can name any file.
     #[must_use]
     pub fn seen(&self, sees: impl Fn(&FileId) -> bool) -> Self {
         if let Self::ConditionRaised { condition, .. } = self {
@@ -77,7 +79,7 @@ impl Event {
         Self::Hidden { peer, files }
     }
 
-    /// Whether it tells of that peer: of what it does, or of what others have to do with it.
+    /// Returns whether the event involves the given peer in any role.
     pub fn is_about(&self, wanted: &PeerId) -> bool {
         match self {
             Self::UpdateReceived { peer, from: other, .. } | Self::LinkUp { peer, neighbour: other, .. } => {

@@ -105,7 +105,8 @@ mod tests {
         "f".parse().unwrap()
     }
 
-    /// An event of the next kind, so that none can be forgotten; `None` after the last.
+    /// Returns a sample of the next event kind, or `None` after the last. The exhaustive match ensures that new kinds
+    /// are covered.
     fn after(event: &Event) -> Option<Event> {
         let (peer, from, neighbour, file, version) = (PEER, PEER, PEER, file(), Version(3));
         let owner = None;
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_event_is_read_as_it_was_written() {
+    fn every_event_kind_round_trips() {
         let (version, change, audience) = (Version(3), ChangeKind::Updated, Audience::default());
         let first = Event::FileStored { file: file(), version, change, size_bytes: 9, audience };
         for event in std::iter::successors(Some(first), after) {
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_see_a_file_stays_in_the_process() {
+    fn access_control_fields_are_not_serialized() {
         let user = |name: &str| name.parse().unwrap();
         let audience = Audience { owner: Some(user("alice")), shared_with: vec![user("bob")] };
         let (version, change) = (Version(3), ChangeKind::Updated);
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_event_is_said() {
+    fn invalid_events_are_rejected() {
         let refused = |text: &str| serde_json::from_str::<Event>(text).unwrap_err().to_string();
         assert!(refused(r#"{"kind":"rumour"}"#).contains("\"rumour\""));
         assert!(refused("{}").contains("kind"));

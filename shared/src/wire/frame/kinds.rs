@@ -1,8 +1,7 @@
-//! The table of kinds: of each message between peers its number and its name, its fields in their order on the wire, the
-//! addresses that it tells, and the limits that it keeps.
+//! The table of gossip message kinds: number, name, field order, address fields and limits.
 //!
-//! One more message is a variant of [`PeerMessage`] (or of [`Payload`], for a broadcast), a row here, and what
-//! [`crate::gossip::node`] does with it.
+//! To add a message, add a variant to [`PeerMessage`] (or to [`Payload`] for a broadcast), a row here and a handler in
+//! [`crate::gossip::node`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,35 +20,34 @@ use crate::wire::peer::{
 use crate::wire::revocations::{MAX_REVOKED, RevocationList, SIGNATURE_BYTES};
 use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
-/// What all messages of one kind have in common.
+/// Static properties of a message kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kind {
-    /// The byte that names it on the wire.
+    /// The kind byte on the wire.
     pub number: u8,
-    /// Its name, for counts.
+    /// The name used in metrics.
     pub name: &'static str,
-    /// Whether nothing is lost with it: then nobody looks whether the other side is still there to hear it.
+    /// Whether the message can safely be lost. Sending such a message does not trigger a liveness check.
     pub is_spare: bool,
-    /// Whether it tells addresses.
+    /// Whether the message contains peer addresses.
     pub tells_addrs: bool,
 }
 
-/// Kinds from this one on are broadcasts, whatever they say: who doesn't know one passes it on as it is.
+/// The lowest broadcast kind. Peers forward broadcasts of unknown kinds unchanged.
 pub const FIRST_BROADCAST: u8 = 128;
 
-/// Nothing is lost with it.
+/// Marks a message kind that can safely be lost.
 const SPARE: bool = true;
-/// Something is.
+/// Marks a message kind whose loss must be detected.
 const NEEDED: bool = false;
 
-/// Makes of each row `number "name" importance Variant {fields} = form (what is written), [addresses], limits;` what is
-/// known of such a message, and what writes and reads it.
+/// Generates the codec and validation from rows of the form `number "name" importance Variant {fields} = encoding
+/// (encoded fields), [address fields], limit check;`.
 macro_rules! kinds {
     ($($number:literal $name:literal $spare:ident
        $variant:ident $fields:tt = $form:ident $written:tt, [$($addrs:ident)*], $limits:expr;)*) => {
-        #[expect(unused_variables, reason = "each match names all fields of a message, and needs some")]
+        #[expect(unused_variables, reason = "every generated match arm binds all fields but uses only some")]
         impl PeerMessage {
-            /// What kind of message it is.
             pub fn kind(&self) -> Kind {
                 match self {
                     $(Self::$variant $fields => Kind {
@@ -63,15 +61,16 @@ macro_rules! kinds {
                 }
             }
 
-            /// Puts others in the place of the addresses that it tells. (A hello's is its sender's own affair.)
-            pub fn relocate(&mut self, place: impl Fn(SocketAddr) -> SocketAddr) {
+            /// Rewrites each peer address in the message with the given function. Addresses in a `Hello` are left
+            /// unchanged.
+            pub fn relocate(&mut self, map: impl Fn(SocketAddr) -> SocketAddr) {
                 match self {
-                    $(Self::$variant $fields => { $($addrs.relocate(&place);)* })*
+                    $(Self::$variant $fields => { $($addrs.relocate(&map);)* })*
                     Self::Broadcast { payload: Payload::Unknown(_), .. } | Self::Unknown { .. } => {}
                 }
             }
 
-            /// Whether it is within its limits.
+            /// Checks the fields against their size limits.
             pub(super) fn check(&self) -> Result<(), FrameError> {
                 match self {
                     $(Self::$variant $fields => $limits,)*
@@ -80,7 +79,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// Puts its fields down.
+            /// Appends the encoded fields to `buffer`.
             pub(super) fn write(&self, buffer: &mut Vec<u8>) -> Result<(), postcard::Error> {
                 match self {
                     $(Self::$variant $fields => $form::write(buffer, &$written),)*
@@ -91,7 +90,7 @@ macro_rules! kinds {
                 }
             }
 
-            /// The message of a kind that has these fields. One of an unknown kind is within its limits.
+            /// Decodes the fields of a message. The caller must check the size limits of known kinds.
             pub(super) fn read(kind: u8, fields: &[u8]) -> Result<Self, FrameError> {
                 let message = match kind {
                     $($number => $form::read(fields).map(|$written| Self::$variant $fields),)*
@@ -114,8 +113,8 @@ kinds! {
       5 "shuffle_reply" SPARE  ShuffleReply { walk, addrs } = Plain (walk, addrs), [addrs], check_addrs(addrs);
       6 "ping"          NEEDED Ping { nonce, catalogue, partner } = Plain (nonce, catalogue, partner), [], Ok(());
       7 "pong"          NEEDED Pong { nonce, catalogue, partner } = Plain (nonce, catalogue, partner), [], Ok(());
-      8 "ihave"         SPARE  IHave(announced) = Plain announced, [], limit("an announcement", announced.len(), MAX_RANGES);
-      9 "graft"         NEEDED Graft(ranges) = Plain ranges, [], limit("a graft", ranges.len(), MAX_RANGES);
+      8 "ihave"         SPARE  IHave(announced) = Plain announced, [], limit("announcement", announced.len(), MAX_RANGES);
+      9 "graft"         NEEDED Graft(ranges) = Plain ranges, [], limit("graft", ranges.len(), MAX_RANGES);
      10 "prune"         SPARE  Prune {} = Plain (), [], Ok(());
      11 "reconcile"     NEEDED Reconcile(set, claims) = Plain (set, claims), [], check_claims(claims);
      12 "request"       NEEDED Request(set, wanted) = Plain (set, wanted), [], check_wanted(wanted);
@@ -144,12 +143,12 @@ impl Kind {
 
 // --- fields -------------------------------------------------------------------------------------------------------
 
-/// Fields that follow each other.
+/// Encodes fields in sequence with postcard.
 struct Plain;
 
 impl Plain {
     fn write(buffer: &mut Vec<u8>, fields: &impl Serialize) -> Result<(), postcard::Error> {
-        postcard::serialize_with_flavor(fields, Behind(buffer))
+        postcard::serialize_with_flavor(fields, Append(buffer))
     }
 
     fn read<'a, T: Deserialize<'a>>(fields: &'a [u8]) -> Result<T, postcard::Error> {
@@ -157,7 +156,7 @@ impl Plain {
     }
 }
 
-/// The name of a broadcast, over how many links it has come, and its payload with the length before it.
+/// Encodes a broadcast as its ID, hop count and length-prefixed payload.
 struct Envelope;
 
 impl Envelope {
@@ -168,7 +167,7 @@ impl Envelope {
         Plain::write(buffer, &(id, hops))?;
         let start = buffer.len();
         Plain::write(buffer, payload)?;
-        // How long it is, is only known now; the length goes before it.
+        // The length is known only after encoding: append it, then rotate it in front of the payload.
         let end = buffer.len();
         Plain::write(buffer, &(end - start))?;
         let length_bytes = buffer.len() - end;
@@ -184,17 +183,17 @@ impl Envelope {
     }
 }
 
-/// A broadcast of a kind that isn't in the table: kept as it is, if it isn't too long.
+/// Decodes a broadcast of an unknown kind, keeping its payload as opaque bytes if within the size limit.
 fn unknown_broadcast(kind: u8, fields: &[u8]) -> Result<PeerMessage, FrameError> {
     let (id, hops, body) = Plain::read(fields).map_err(|source| FrameError::Malformed { kind, source })?;
     check_payload(body)?;
     Ok(PeerMessage::Broadcast { id, hops, payload: Payload::Unknown(Arc::new(Unknown { kind, body: body.into() })) })
 }
 
-/// Writes behind what a buffer has; postcard's own flavours want to own it, or copy byte by byte.
-struct Behind<'a>(&'a mut Vec<u8>);
+/// A postcard flavour that appends to a borrowed buffer. The built-in ones take ownership or copy byte by byte.
+struct Append<'a>(&'a mut Vec<u8>);
 
-impl Flavor for Behind<'_> {
+impl Flavor for Append<'_> {
     type Output = ();
 
     fn try_push(&mut self, byte: u8) -> Result<(), postcard::Error> {
@@ -214,21 +213,20 @@ impl Flavor for Behind<'_> {
 
 // --- addresses ----------------------------------------------------------------------------------------------------
 
-/// Something that tells addresses.
+/// Rewrites the peer addresses in a message field.
 trait Relocate {
-    /// Puts others in their place.
-    fn relocate(&mut self, place: &impl Fn(SocketAddr) -> SocketAddr);
+    fn relocate(&mut self, map: &impl Fn(SocketAddr) -> SocketAddr);
 }
 
 impl Relocate for SocketAddr {
-    fn relocate(&mut self, place: &impl Fn(Self) -> Self) {
-        *self = place(*self);
+    fn relocate(&mut self, map: &impl Fn(Self) -> Self) {
+        *self = map(*self);
     }
 }
 
 impl Relocate for Arc<Record> {
-    fn relocate(&mut self, place: &impl Fn(SocketAddr) -> SocketAddr) {
-        let addr = place(self.addr);
+    fn relocate(&mut self, map: &impl Fn(SocketAddr) -> SocketAddr) {
+        let addr = map(self.addr);
         if addr != self.addr {
             Self::make_mut(self).addr = addr;
         }
@@ -236,9 +234,9 @@ impl Relocate for Arc<Record> {
 }
 
 impl<T: Relocate> Relocate for Vec<T> {
-    fn relocate(&mut self, place: &impl Fn(SocketAddr) -> SocketAddr) {
+    fn relocate(&mut self, map: &impl Fn(SocketAddr) -> SocketAddr) {
         for one in self {
-            one.relocate(place);
+            one.relocate(map);
         }
     }
 }
@@ -246,61 +244,61 @@ impl<T: Relocate> Relocate for Vec<T> {
 // --- limits -------------------------------------------------------------------------------------------------------
 
 fn check_hello(hello: &Hello) -> Result<(), FrameError> {
-    limit("a cluster name", hello.cluster.len(), MAX_CLUSTER_BYTES)?;
-    limit("a list of features", hello.features.len(), MAX_FEATURES)?;
-    hello.features.iter().try_for_each(|feature| limit("a feature", feature.name.len(), MAX_FEATURE_BYTES))
+    limit("cluster name", hello.cluster.len(), MAX_CLUSTER_BYTES)?;
+    limit("feature list", hello.features.len(), MAX_FEATURES)?;
+    hello.features.iter().try_for_each(|feature| limit("feature name", feature.name.len(), MAX_FEATURE_BYTES))
 }
 
 fn check_addrs(addrs: &[SocketAddr]) -> Result<(), FrameError> {
-    limit("a list of peers", addrs.len(), MAX_ADDRS)
+    limit("address list", addrs.len(), MAX_ADDRS)
 }
 
 fn check_reason(reason: &str) -> Result<(), FrameError> {
-    limit("a reason", reason.len(), MAX_REASON_BYTES)
+    limit("reason", reason.len(), MAX_REASON_BYTES)
 }
 
 fn check_claims(claims: &[Claim]) -> Result<(), FrameError> {
-    limit("a list of claims", claims.len(), MAX_CLAIMS)?;
+    limit("reconciliation range list", claims.len(), MAX_CLAIMS)?;
     claims.iter().try_for_each(|claim| match claim {
         Claim::Fingerprint(..) => Ok(()),
-        Claim::ItemSet(_, keys) | Claim::Missing(keys) => limit("a claim", keys.len(), MAX_KEYS),
+        Claim::ItemSet(_, keys) | Claim::Missing(keys) => limit("reconciliation key list", keys.len(), MAX_KEYS),
     })
 }
 
 fn check_wanted(wanted: &[Wanted]) -> Result<(), FrameError> {
-    limit("a list of wishes", wanted.len(), MAX_WANTED)?;
+    limit("request list", wanted.len(), MAX_WANTED)?;
     wanted.iter().try_for_each(|wanted| match wanted {
         Wanted::Range(..) => Ok(()),
-        Wanted::Keys(keys) => limit("a purpose", keys.len(), MAX_ENTRIES),
+        Wanted::Keys(keys) => limit("requested key list", keys.len(), MAX_ENTRIES),
     })
 }
 
 fn check_revocations(list: &RevocationList) -> Result<(), FrameError> {
-    limit("a list of machines", list.machines.len(), MAX_REVOKED)?;
-    limit("a signature", list.signature.len(), SIGNATURE_BYTES)
+    limit("revocation list", list.machines.len(), MAX_REVOKED)?;
+    limit("signature", list.signature.len(), SIGNATURE_BYTES)
 }
 
 fn check_payload(body: &[u8]) -> Result<(), FrameError> {
-    limit("a broadcast", body.len(), MAX_PAYLOAD_BYTES)
+    limit("broadcast payload", body.len(), MAX_PAYLOAD_BYTES)
 }
 
 fn check_files(entries: &[Arc<FileUpdate>]) -> Result<(), FrameError> {
-    limit("a page of files", entries.len(), MAX_ENTRIES)?;
+    limit("file list", entries.len(), MAX_ENTRIES)?;
     entries.iter().try_for_each(|update| check_update(update))
 }
 
 fn check_records(entries: &[Arc<Record>]) -> Result<(), FrameError> {
-    limit("a page of peers", entries.len(), MAX_ENTRIES)?;
+    limit("peer record list", entries.len(), MAX_ENTRIES)?;
     entries.iter().try_for_each(|record| check_record(record))
 }
 
 fn check_update(update: &FileUpdate) -> Result<(), FrameError> {
-    limit("a file name", update.name.len(), MAX_NAME_BYTES)
+    limit("file name", update.name.len(), MAX_NAME_BYTES)
 }
 
 fn check_record(record: &Record) -> Result<(), FrameError> {
-    limit("a list of neighbours", record.active.len(), MAX_RECORD_NEIGHBOURS)?;
-    limit("a software version", record.version.len(), MAX_VERSION_BYTES)
+    limit("neighbour list", record.active.len(), MAX_RECORD_NEIGHBOURS)?;
+    limit("software version", record.version.len(), MAX_VERSION_BYTES)
 }
 
 fn limit(what: &'static str, len: usize, max: usize) -> Result<(), FrameError> {

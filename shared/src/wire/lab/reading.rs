@@ -83,7 +83,8 @@ pub(in crate::wire) fn step(members: &mut Members) -> Result<LabStep, Error> {
 mod tests {
     use super::*;
 
-    /// A step of the next kind, so that none can be forgotten; `None` after the last.
+    /// Returns a sample of the next step kind, or `None` after the last. The exhaustive match ensures that new kinds
+    /// are covered.
     fn after(step: &LabStep) -> Option<LabStep> {
         Some(match step {
             LabStep::WaitsForPermit => LabStep::Works,
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_step_is_read_as_it_was_written() {
+    fn steps_and_threads_round_trip() {
         for step in std::iter::successors(Some(LabStep::WaitsForPermit), after) {
             let text = serde_json::to_string(&step).unwrap();
             assert_eq!(serde_json::from_str::<LabStep>(&text).unwrap(), step, "{text}");

@@ -1,5 +1,5 @@
-//! Who the peers are, and how they are linked, as far as was told. Ours, which this server runs, are known by what they say
-//! themselves; the others by what ours say of their links with them, and by what they told all others of themselves.
+//! Tracks peers and links in the overview. Local peers report their own state. Remote peers are known from their links
+//! to local peers and from their status broadcasts.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,8 +11,6 @@ use crate::wire::overview::Overview;
 use crate::wire::peer_view::PeerView;
 
 impl Overview {
-    // --- ours -----------------------------------------------------------------------------------------------------
-
     pub(super) fn started(&mut self, peer: PeerId, addr: SocketAddr, files: u32) {
         let successor_of: Vec<PeerId> =
             self.peers.iter().filter(|(id, view)| view.addr == addr && **id != peer).map(|(id, _)| *id).collect();
@@ -25,7 +23,7 @@ impl Overview {
         self.count_up();
     }
 
-    /// The server itself takes part.
+    /// Adds the server's origin peer.
     pub(super) fn origin_started(&mut self, peer: PeerId, addr: SocketAddr) {
         let (neighbours, slot) = (BTreeSet::new(), self.slot(&peer));
         self.peers.insert(peer, PeerView { addr, state: PeerState::Origin, files: None, neighbours, slot });
@@ -41,7 +39,7 @@ impl Overview {
         self.set_state(peer, PeerState::Up);
     }
 
-    /// A fault was made by hand, or healed.
+    /// Adds an injected fault, or removes it if `fault` is `None`.
     pub(super) fn set_fault(&mut self, number: u32, fault: Option<&Fault>) {
         match fault {
             Some(fault) => drop(self.faults.insert(number, fault.clone())),
@@ -87,9 +85,8 @@ impl Overview {
         self.up = u32::try_from(running.count()).unwrap_or(u32::MAX);
     }
 
-    // --- others ---------------------------------------------------------------------------------------------------
-
-    /// A peer told of itself. Ours are known better. A link between two others is there if the one says so that told last.
+    /// Applies a remote peer's status report; reports about local peers are ignored. For a link between two remote
+    /// peers, the latest report wins.
     pub(super) fn told(&mut self, peer: PeerId, addr: SocketAddr, files: Option<u32>, neighbours: &BTreeSet<PeerId>) {
         let slot = self.slot(&peer);
         let view = self.peers.entry(peer).or_insert_with(|| PeerView::elsewhere(addr, slot));
@@ -107,7 +104,7 @@ impl Overview {
         }
     }
 
-    /// One of ours was forgotten; or of another nobody tells any more.
+    /// Removes a local peer, or discards a remote peer's last status report.
     pub(super) fn forgotten(&mut self, peer: PeerId) {
         match self.peers.get(&peer).map(|view| (view.state.is_ours(), view.addr)) {
             Some((false, addr)) => self.told(peer, addr, None, &BTreeSet::new()),
@@ -120,8 +117,8 @@ impl Overview {
         self.peers.get(peer).is_some_and(|view| !view.state.is_ours())
     }
 
-    /// Another is shown as long as one of ours is linked with it, or as it has told of itself and one of ours is there to
-    /// hear it.
+    /// Updates the state of remote peers and removes stale ones. A remote peer is kept while it is linked to a local
+    /// peer, or while it has a status report and any local peer is running.
     fn look_at_the_others(&mut self) {
         let hear = self.peers.values().any(|view| view.state.runs());
         let mut linked = BTreeSet::new();
@@ -139,14 +136,12 @@ impl Overview {
         }
     }
 
-    // --- both -----------------------------------------------------------------------------------------------------
-
-    /// The place that a peer has in the picture, or gets.
+    /// Returns the peer's slot in the topology graph, or the first free slot for a new peer.
     fn slot(&self, peer: &PeerId) -> u32 {
         if let Some(view) = self.peers.get(peer) {
             return view.slot;
         }
-        // One of them is free: there is one more than peers.
+        // With one more slot than peers, at least one is free.
         let mut free = vec![true; self.peers.len() + 1];
         for view in self.peers.values() {
             if let Some(is_free) = usize::try_from(view.slot).ok().and_then(|slot| free.get_mut(slot)) {
@@ -158,13 +153,13 @@ impl Overview {
 
     fn remove(&mut self, peer: PeerId) {
         self.unlink(peer);
-        // Only of ours is it known what they hold.
+        // Replication state is tracked only for local peers.
         if self.peers.remove(&peer).is_some_and(|view| view.state.is_ours()) {
             self.forget_holdings(peer);
         }
     }
 
-    /// A peer has no links any more. Ours say themselves that theirs with it are gone.
+    /// Removes all links of `peer`. Local neighbours report their own end separately.
     fn unlink(&mut self, peer: PeerId) {
         let neighbours = self.peers.get_mut(&peer).map(|view| std::mem::take(&mut view.neighbours));
         for neighbour in neighbours.into_iter().flatten() {
@@ -215,13 +210,13 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_or_goes_moves_nobody_and_a_free_place_is_taken_again() {
+    fn slots_are_stable_and_reused() {
         let mut overview = Overview::new(10, true);
         let slots = |overview: &Overview| -> Vec<(u8, u32)> {
             overview.peers.iter().map(|(id, view)| (id.0[0], view.slot)).collect()
         };
         feed(&mut overview, [started(5), started(3), started(4)]);
-        assert_eq!(slots(&overview), [(3, 1), (4, 2), (5, 0)], "in the order in which they came");
+        assert_eq!(slots(&overview), [(3, 1), (4, 2), (5, 0)], "slots should be assigned in arrival order");
         let killed = Event::PeerStopped { peer: peer(3), state: PeerState::Killed };
         feed(&mut overview, [killed, started(3), Event::PeerForgotten { peer: peer(5) }, up(3, 9)]);
         assert_eq!(slots(&overview), [(3, 1), (4, 2), (9, 0)]);
@@ -234,35 +229,35 @@ mod tests {
     use PeerState::{Frozen, Killed, Left, Remote, StandsBy, Unknown, Up};
 
     #[test]
-    fn a_peer_of_others_is_shown_while_one_of_ours_is_linked_with_it() {
+    fn remote_peer_is_listed_while_linked() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), up(1, 9)]);
-        assert_eq!(states(&overview), [(1, Up, Some(0)), (9, Remote, None)], "how many files it has isn't known");
+        assert_eq!(states(&overview), [(1, Up, Some(0)), (9, Remote, None)], "the remote file count should be unknown");
         assert_eq!(links(&overview), [(1, 9)]);
         feed(&mut overview, [down(1, 9)]);
         assert_eq!(states(&overview), [(1, Up, Some(0))]);
     }
 
     #[test]
-    fn peers_that_tell_of_themselves_are_shown_and_whether_they_run_is_known_of_neighbours_only() {
+    fn status_reports_add_remote_peers_and_links() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), up(1, 9), told(8, &[9]), told(9, &[1, 8])]);
         assert_eq!(states(&overview), [(1, Up, Some(0)), (8, Unknown, Some(7)), (9, Remote, Some(7))]);
         assert_eq!(links(&overview), [(1, 9), (8, 9)]);
         feed(&mut overview, [down(1, 9)]);
         assert_eq!(states(&overview), [(1, Up, Some(0)), (8, Unknown, Some(7)), (9, Unknown, Some(7))]);
-        assert_eq!(links(&overview), [(8, 9)], "of its links ours knows better");
+        assert_eq!(links(&overview), [(8, 9)], "the local peer's link state should win");
         feed(&mut overview, [told(8, &[])]);
         assert_eq!(links(&overview), []);
         feed(&mut overview, [told(8, &[9]), Event::PeerForgotten { peer: peer(9) }]);
         assert_eq!(states(&overview), [(1, Up, Some(0)), (8, Unknown, Some(7))]);
         assert_eq!(links(&overview), []);
         feed(&mut overview, [Event::PeerStopped { peer: peer(1), state: Left }]);
-        assert_eq!(states(&overview), [(1, Left, Some(0))], "nobody is there to hear them");
+        assert_eq!(states(&overview), [(1, Left, Some(0))], "remote peers should be dropped when no local peer runs");
     }
 
     #[test]
-    fn who_is_linked_with_ours_is_shown_when_what_it_told_is_forgotten() {
+    fn linked_peer_outlives_its_status_report() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), told(9, &[1]), up(1, 9), Event::PeerForgotten { peer: peer(9) }]);
         assert_eq!(states(&overview), [(1, Up, Some(0)), (9, Remote, None)]);
@@ -270,28 +265,28 @@ mod tests {
     }
 
     #[test]
-    fn what_one_of_ours_is_told_to_have_said_of_itself_changes_nothing() {
+    fn status_reports_of_local_peers_are_ignored() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), told(1, &[5])]);
         assert_eq!(states(&overview), [(1, Up, Some(0))]);
     }
 
     #[test]
-    fn who_stays_out_for_a_twin_is_not_up_until_it_is_back() {
+    fn standby_peer_is_not_counted() {
         let (mut overview, file) = (Overview::new(10, true), "f".parse().unwrap());
         feed(&mut overview, [started(1), started(2), up(1, 2), applied(1, "f"), applied(2, "f")]);
         feed(&mut overview, [Event::SameIdentity { peer: peer(1), addr: addr(9), stands_by: false }]);
-        assert_eq!(overview.running(), 2, "this one goes on");
+        assert_eq!(overview.running(), 2, "the local peer should keep running");
         feed(&mut overview, [Event::SameIdentity { peer: peer(1), addr: addr(9), stands_by: true }]);
         assert_eq!(states(&overview), [(1, StandsBy, Some(1)), (2, Up, Some(1))]);
         assert_eq!((overview.running(), overview.reached(&file, Version(1))), (1, Some(1)));
-        assert_eq!(overview.reach(&file).unwrap().members(), 1, "it is no member beside the other");
+        assert_eq!(overview.reach(&file).unwrap().members(), 1, "a standby peer should not count as a member");
         feed(&mut overview, [Event::PeerBack { peer: peer(1) }]);
         assert_eq!((overview.running(), overview.reached(&file, Version(1))), (2, Some(2)));
     }
 
     #[test]
-    fn who_is_frozen_is_a_member_until_it_is_killed_and_stays_so_when_it_comes_back() {
+    fn paused_peer_stays_paused_across_restart() {
         let (mut overview, file) = (Overview::new(10, true), "f".parse().unwrap());
         let fault =
             Fault { kind: FaultKind::Freeze, peers: [peer(1)].into(), others: None, latency_ms: 0, lost_percent: 0 };
@@ -307,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_peer_is_no_member_and_holds_nothing() {
+    fn removed_peer_holds_no_files() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), started(2), applied(1, "f")]);
         feed(&mut overview, [Event::PeerStopped { peer: peer(1), state: Left }]);

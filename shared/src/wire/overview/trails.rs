@@ -1,4 +1,5 @@
-//! From whom each peer had the news of the versions that came last. The log tells it, too, but other events soon push it out of there.
+//! Propagation traces: which neighbour delivered each recent update to each peer. Stored separately because the event
+//! log rolls over quickly.
 
 use std::iter::successors;
 
@@ -8,36 +9,34 @@ use crate::ids::{FileId, PeerId, Version};
 use crate::wire::members::by_name;
 use crate::wire::overview::Overview;
 
-/// How many versions are remembered. A guess: more than anybody looks at one after the other.
+/// Maximum number of traces to retain.
 const KEPT: usize = 20;
-/// And of how many links in all, unless the latest version has more: where there are a thousand peers, a snapshot would consist of little
-/// else.
+/// Maximum number of links across all traces, so that they do not dominate snapshots of large overlays. The newest
+/// trace is always kept.
 const LINKS_KEPT: usize = 2000;
 
-/// The way of a version from peer to peer.
+/// The propagation trace of one file version through the overlay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Trail {
-    /// The file.
     pub file: FileId,
-    /// Its version.
     pub version: Version,
-    /// The links that carried it, each from who sent it to who received it, in the order of the latter.
+    /// The `(sender, receiver)` links that carried the update, sorted by receiver.
     pub links: Vec<(PeerId, PeerId)>,
-    /// Whom the bridge handed it to first.
+    /// The first peer that received the update from the bridge.
     pub entry: Option<PeerId>,
 }
 
 by_name!(Trail { file, version, links, entry });
 
 impl Trail {
-    /// Returns over how many links the news has come to a peer; `None` where nobody has told from whom it had it.
+    /// Returns the number of hops the update took to reach `peer`, or `None` if unknown.
     pub fn hops(&self, peer: PeerId) -> Option<u64> {
         let sender = |receiver: &PeerId| {
             let index = self.links.binary_search_by_key(receiver, |(_, receiver)| *receiver).ok()?;
             self.links.get(index).map(|(sender, _)| *sender)
         };
         let way = successors(sender(&peer), sender).take(self.links.len()).count();
-        // Where no bridge had a share, as in the simulator, it began with who passed it on and had it from nobody.
+        // Without a bridge, as in the simulator, the root is the peer that sent the update without receiving it.
         let passed_on = || self.links.iter().any(|(sender, _)| *sender == peer);
         let began = || self.entry.map_or_else(passed_on, |entry| entry == peer);
         u64::try_from(way).ok().filter(|way| *way > 0 || began())
@@ -45,13 +44,13 @@ impl Trail {
 }
 
 impl Overview {
-    /// Returns the way of a version, if it is one of the last that were on their way.
+    /// Returns the propagation trace of a file version, if still retained.
     pub fn trail(&self, file: &FileId, version: Version) -> Option<&Trail> {
         self.trails.iter().find(|trail| trail.file == *file && trail.version == version)
     }
 
-    /// A version was news to `peer`, and came from `from`; from the bridge where that is `None`. Of each file only the latest version is
-    /// remembered.
+    /// Records that `peer` first received a version from `from`, or from the bridge if `None`. Only each file's latest
+    /// version is traced.
     pub(super) fn note_trail(&mut self, file: &FileId, version: Version, peer: PeerId, from: Option<PeerId>) {
         let known = self.trails.iter().position(|trail| trail.file == *file);
         let known = known.and_then(|known| self.trails.get_mut(known));
@@ -91,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_who_brought_it_is_remembered_for_the_latest_version() {
+    fn first_sender_of_latest_version_is_recorded() {
         let (mut known, file) = (Overview::new(10, true), "f".parse().unwrap());
         let [a, b, c] = [1, 2, 3].map(|n| PeerId([n; 32]));
         for (peer, from) in [(b, Some(a)), (b, Some(c)), (c, Some(b)), (a, None), (b, None)] {
@@ -106,17 +105,17 @@ mod tests {
     }
 
     #[test]
-    fn hops_are_counted_from_where_the_news_began() {
+    fn hops_are_counted_from_the_entry_peer() {
         let [a, b, c] = [1, 2, 3].map(|n| PeerId([n; 32]));
         let (file, links) = ("f".parse().unwrap(), vec![(a, b), (b, c)]);
         let trail = Trail { file, version: Version(1), links, entry: None };
         assert_eq!([a, b, c].map(|peer| trail.hops(peer)), [Some(0), Some(1), Some(2)]);
         let trail = Trail { entry: Some(c), ..trail };
-        assert_eq!(trail.hops(a), None, "from whom it had it, nobody has told");
+        assert_eq!(trail.hops(a), None, "a peer with no recorded sender should have no hop count");
     }
 
     #[test]
-    fn the_oldest_are_forgotten() {
+    fn oldest_traces_are_evicted() {
         let mut known = Overview::new(10, true);
         let [a, b] = [1, 2].map(|n| PeerId([n; 32]));
         for number in 0..=KEPT {
