@@ -88,7 +88,7 @@ pub const LESSONS: [Lesson; 5] = [
                 },
             },
             Step {
-                words: "Restart the killed peer. It compares catalogues with its neighbours and fetches the updates \
+                words: "Press Rejoin on the killed peer. It compares catalogues with its neighbours and fetches the updates \
                  it missed.",
                 place: Place::Live,
                 is_done: |_, known, _| {
@@ -102,7 +102,7 @@ pub const LESSONS: [Lesson; 5] = [
         name: "Partition and heal",
         steps: &[
             Step {
-                words: "Select two peers (tick them in the list or Shift-click them) and isolate them from the others.",
+                words: "Select two peers (tick them in the list or Shift-click them) and press Isolate.",
                 place: Place::Live,
                 is_done: |_, known, since_ms| {
                     has_happened(known, since_ms, |event| match event {
@@ -123,7 +123,7 @@ pub const LESSONS: [Lesson; 5] = [
                 },
             },
             Step {
-                words: "Heal the partition. The peers reconnect and their catalogues converge.",
+                words: "Press Heal. The peers reconnect and their catalogues converge.",
                 place: Place::Live,
                 is_done: |_, known, _| {
                     known.faults.is_empty() && latest(known, 0).is_some_and(|view| is_everywhere(known, view))
@@ -200,7 +200,7 @@ pub fn still_down(progress: Progress, lesson: &Lesson, model: &Model) -> Option<
     let peers = &step.and(model.overview())?.peers;
     let down = peers.iter().filter(|(_, view)| view.state == PeerState::Killed).map(|(peer, _)| model.peer_label(peer));
     let down = down.collect::<Vec<_>>().join(", ");
-    (!down.is_empty()).then(|| format!("Restart {down} to continue."))
+    (!down.is_empty()).then(|| format!("Rejoin {down} to continue."))
 }
 
 /// Returns the timestamp of the latest event.
@@ -310,7 +310,7 @@ mod tests {
         told.tell(Event::PeerStopped { peer: PeerId([2; 32]), state: PeerState::Killed });
         let at = |done| still_down(Progress { done, since_ms: 1 }, lesson, &told.0);
         assert_eq!((at(1), at(3)), (None, None), "only the final step has a hint");
-        assert_eq!(at(2).unwrap(), "Restart :9002 to continue.");
+        assert_eq!(at(2).unwrap(), "Rejoin :9002 to continue.");
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl Headline {
     }
 }
 
-/// Describes killed, paused and isolated peers: by name if there is one, otherwise as counts.
+/// Describes killed, frozen and isolated peers: by name if there is one, otherwise as counts.
 fn out(model: &Model, overview: &Overview) -> Option<String> {
     let is_cut = |peer: &PeerId| {
         overview
@@ -58,7 +58,7 @@ fn out(model: &Model, overview: &Overview) -> Option<String> {
     };
     let how = |(peer, view): (&PeerId, &PeerView)| match view.state {
         PeerState::Killed => Some((*peer, "down")),
-        PeerState::Frozen => Some((*peer, "paused")),
+        PeerState::Frozen => Some((*peer, "frozen")),
         _ if is_cut(peer) => Some((*peer, "isolated")),
         _ => None,
     };
@@ -67,7 +67,7 @@ fn out(model: &Model, overview: &Overview) -> Option<String> {
         return Some(format!("{} is {how}", model.peer_label(only)));
     }
     let mut words = String::new();
-    for how in ["down", "paused", "isolated"] {
+    for how in ["down", "frozen", "isolated"] {
         match out.iter().filter(|(_, other)| *other == how).count() {
             0 => {}
             count if !words.is_empty() => words = format!("{words}, {count} {how}"),
@@ -96,7 +96,7 @@ fn peers(overview: &Overview) -> Headline {
     if up + down + elsewhere == 0 {
         return Headline { words: "No peers yet".to_owned(), is_alarm: false };
     }
-    // Killed and paused peers may still count deleted files.
+    // Killed and frozen peers may still count deleted files.
     let running = overview.peers.values().filter(|view| view.state == PeerState::Up);
     let files = running.filter_map(|view| view.files).max();
     let files = files.map(|files| format!(" · {}", counted(files.into(), "file"))).unwrap_or_default();
@@ -183,7 +183,7 @@ mod tests {
         );
         let both = said([started(1), started(2), started(3), killed(), cut(None)], 0).0;
         assert!(both.starts_with("1 peer is down, 1 isolated · 2 of 3 peers up"), "{both}");
-        let frozen = says(":9002 is paused · 1 of 2 peers up · 3 files · 1 fault injected", true);
+        let frozen = says(":9002 is frozen · 1 of 2 peers up · 3 files · 1 fault injected", true);
         assert_eq!(said([started(1), started(2), freeze()], 0), frozen);
         assert_eq!(said([killed(), fault()], 0), says("Disk full", true));
         assert_eq!(said([freeze(), fault()], 0), says("Disk full · 1 fault injected", true));
