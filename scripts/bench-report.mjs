@@ -46,7 +46,7 @@ function measure(name) {
     : [binary, words.split(" ")];
   const run = spawnSync(command, flags, { encoding: "utf8", stdio: ["ignore", "pipe", "inherit"], maxBuffer: 1 << 28 });
   if (run.status !== 0) {
-    console.error(`${name} ended with ${run.status ?? run.error ?? run.signal}; what was found before stays`);
+    console.error(`${name} failed (${run.status ?? run.error ?? run.signal}); keeping its previous results`);
     process.exitCode = 1;
     return;
   }
@@ -77,48 +77,48 @@ const cost = (flow) =>
 const FLOWS = [
   ["last delivery, one sender, p50", (f) => ms(f.one_sender?.last_delivery_ms.p50)],
   ["last delivery, random senders, p50", (f) => ms(f.random_senders?.last_delivery_ms.p50)],
-  ["a delivery alone, one sender: bytes on the wire, control messages, µs of CPU", (f) => cost(f.one_sender)],
-  ["the same, random senders", (f) => cost(f.random_senders)],
-  ["1,000 a second: p50, p99", (f) => `${ms(f.paced?.last_delivery_ms.p50)}, ${ms(f.paced?.last_delivery_ms.p99)}`],
-  ["64 in flight: updates a second to all", (f) => whole(f.window?.updates_per_second)],
-  ["burst of 10,000: updates a second to all", (f) => whole(f.burst?.updates_per_second)],
-  ["a delivery of the burst: bytes, control messages, µs of CPU", (f) => cost(f.burst)],
-  ["idle: bytes a second and peer", (f) => whole(f.idle?.wire_bytes)],
-  ["private memory a peer, before and after 25,000 updates", (f) => `${whole(f.private_kib)}, ${whole(f.private_kib_after)} KiB`],
-  ["lost", (f) => whole(f.lost)],
+  ["cost per delivery, single updates, one sender: wire bytes, control messages, µs of CPU", (f) => cost(f.one_sender)],
+  ["cost per delivery, single updates, random senders: wire bytes, control messages, µs of CPU", (f) => cost(f.random_senders)],
+  ["last delivery at 1,000 updates/s: p50, p99", (f) => `${ms(f.paced?.last_delivery_ms.p50)}, ${ms(f.paced?.last_delivery_ms.p99)}`],
+  ["updates/s delivered to all peers, 64 in flight", (f) => whole(f.window?.updates_per_second)],
+  ["updates/s delivered to all peers, burst of 10,000", (f) => whole(f.burst?.updates_per_second)],
+  ["cost per delivery in the burst: wire bytes, control messages, µs of CPU", (f) => cost(f.burst)],
+  ["idle traffic per peer, bytes/s", (f) => whole(f.idle?.wire_bytes)],
+  ["private memory per peer, before and after 25,000 updates", (f) => `${whole(f.private_kib)}, ${whole(f.private_kib_after)} KiB`],
+  ["lost deliveries", (f) => whole(f.lost)],
 ];
 
 function flows() {
   const found = [16, 64, 128].map((n) => [n, read(`flow-${n}`)?.printed[0]]).filter(([, run]) => run);
-  const head = ["peers", ...found.flatMap(([n]) => [`${n}`, "floor"])];
+  const head = ["peers", ...found.flatMap(([n]) => [`${n}`, "baseline"])];
   const rows = FLOWS.map(([what, of]) => [what, ...found.flatMap(([, run]) => [of(run.grapevine), of(run.baseline)])]);
   return table(head, rows);
 }
 
 const FAULTS = {
   stop: (f) => [
-    `one process stopped for ${f.stop.seconds} s at ${whole(f.stop.per_second)} updates a second`,
-    `the others' p99 ${ms(f.stop.before_ms.p99)} before, ${ms(f.stop.meanwhile_ms.p99)} meanwhile; ${whole(f.stop.private_growth_kib)} KiB more; whole after ${ms(f.stop.whole_after_ms)}`,
+    `one peer paused for ${f.stop.seconds} s at ${whole(f.stop.per_second)} updates/s`,
+    `p99 latency of the other peers ${ms(f.stop.before_ms.p99)} before the pause, ${ms(f.stop.meanwhile_ms.p99)} during it; their memory grew by at most ${whole(f.stop.private_growth_kib)} KiB; the paused peer caught up in ${ms(f.stop.whole_after_ms)}`,
   ],
   kill: (f) => [
-    `${f.kill.killed} of the processes die at once, ${f.kill.runs} times`,
-    `slowest update afterwards ${ms(f.kill.last_delivery_ms.max)}; slower than 100 ms until ${ms(f.kill.slow_until_ms)} after; who starts anew knows all after ${ms(f.kill.back_after_ms)}`,
+    `${f.kill.killed} peers killed at once, worst of ${f.kill.runs} runs`,
+    `slowest update afterwards ${ms(f.kill.last_delivery_ms.max)}; latency back under 100 ms after ${ms(f.kill.slow_until_ms)}; restarted peers caught up in ${ms(f.kill.back_after_ms)}`,
   ],
   split: (f) => [
-    `two halves apart for ${f.split.seconds} s, both publishing`,
-    `one again ${ms(f.split.merged_after_ms)} after mending; single updates slower than 100 ms until ${ms(f.split.slow_until_ms)} after`,
+    `network partitioned into halves for ${f.split.seconds} s, both publishing`,
+    `converged ${ms(f.split.merged_after_ms)} after healing; latency back under 100 ms after ${ms(f.split.slow_until_ms)}`,
   ],
   newcomer: (f) => [
-    `a newcomer gets ${whole(f.newcomer.files)} files`,
-    `${ms(f.newcomer.took_ms)}, ${number(f.newcomer.wire_bytes / f.newcomer.lacked_bytes, 2)} times their bytes`,
+    `a new peer fetches a catalogue of ${whole(f.newcomer.files)} files`,
+    `${ms(f.newcomer.took_ms)}, traffic ${number(f.newcomer.wire_bytes / f.newcomer.lacked_bytes, 2)} times the size of the entries`,
   ],
   difference: (f) => [
-    `two peers with ${whole(f.difference.files)} files, of which one lacks one`,
-    `${ms(f.difference.took_ms)}, ${whole(f.difference.wire_bytes)} bytes with the join`,
+    `two peers reconcile ${whole(f.difference.files)} files with one difference`,
+    `${ms(f.difference.took_ms)}, ${whole(f.difference.wire_bytes)} bytes including the join`,
   ],
   versions: (f) => [
     `${whole(f.versions.updates)} versions of ${whole(f.versions.files)} files, ${f.versions.window} in flight`,
-    `${whole(f.versions.updates_per_second)} a second; resident ${whole(f.versions.before.resident_kib)} KiB a peer before, ${whole(f.versions.after.resident_kib)} after`,
+    `${whole(f.versions.updates_per_second)} updates/s; resident memory per peer ${whole(f.versions.before.resident_kib)} KiB before, ${whole(f.versions.after.resident_kib)} KiB after`,
   ],
 };
 
@@ -129,25 +129,25 @@ function faults() {
     const [what, came] = FAULTS[name](figures);
     return [what, `\`${run.command.replace(" --json", "")}\``, `${whole(figures.lost)} lost; ${came}`];
   });
-  return table(["what happens", "command", "measured"], rows);
+  return table(["scenario", "command", "result"], rows);
 }
 
 const CONTENTS = [
-  ["until the last peer holds it, verified", (f) => `${number(f.grapevine.wall, 2)} s, CPU ${number(f.grapevine.cpu, 2)} s`],
-  ["ideal: sendfile, and each receiver hashes and writes it", (f) => `${number(f.ideal.wall, 2)} s, CPU ${number(f.ideal.cpu, 2)} s`],
-  ["floor: as many copies", (f) => `${number(f.floor.wall, 2)} s, CPU ${number(f.floor.cpu, 2)} s`],
-  ["by the ideal: time, CPU", (f) => `${number(f.ratio_ideal.wall, 2)}, ${number(f.ratio_ideal.cpu, 2)}`],
-  ["a new version moves, of 1 % in place, scattered, 4 KiB inserted", (f) =>
+  ["time until every peer has a verified copy", (f) => `${number(f.grapevine.wall, 2)} s, CPU ${number(f.grapevine.cpu, 2)} s`],
+  ["ideal: sendfile to receivers that only hash and write", (f) => `${number(f.ideal.wall, 2)} s, CPU ${number(f.ideal.cpu, 2)} s`],
+  ["floor: one local file copy per peer", (f) => `${number(f.floor.wall, 2)} s, CPU ${number(f.floor.cpu, 2)} s`],
+  ["ratio to ideal: time, CPU", (f) => `${number(f.ratio_ideal.wall, 2)}, ${number(f.ratio_ideal.cpu, 2)}`],
+  ["share of the file transferred after an edit: 1 % contiguous, 1 % scattered, 4 KiB inserted", (f) =>
     Object.values(f.update).map((share) => `${number(share * 100, 2)} %`).join(", ")],
-  ["1 MiB, from the answer to the last peer: p50, p99", (f) => `${ms(f.one_mib?.p50)}, ${ms(f.one_mib?.p99)}`],
+  ["1 MiB file, from the upload response to the last replica: p50, p99", (f) => `${ms(f.one_mib?.p50)}, ${ms(f.one_mib?.p99)}`],
   ["2,000 files of 4 KiB through the API", (f) => (f.small_files ? `${number(f.small_files.seconds)} s` : "–")],
-  ["memory of its own, the largest process", (f) => `${whole(f.private_kib)} KiB`],
+  ["private memory of the largest process", (f) => `${whole(f.private_kib)} KiB`],
 ];
 
 function contents() {
   const found = Object.keys(RUNS).filter((name) => name.startsWith("content-")).map(read).filter(Boolean);
   const runs = found.map(({ printed }) => printed[0]);
-  const head = ["", ...runs.map((f) => `${f.size_bytes / 2 ** 20} MiB to ${f.nodes}`)];
+  const head = ["", ...runs.map((f) => `${f.size_bytes / 2 ** 20} MiB to ${f.nodes} peers`)];
   return table(head, CONTENTS.map(([what, of]) => [what, ...runs.map(of)]));
 }
 
@@ -181,35 +181,44 @@ function origin() {
 function write() {
   const text = `# Benchmarks
 
-Written by \`make bench-report\`; only the newest figures stand here. Every figure is one run on the loopback, one process a
-peer, updates of 100 bytes. The *floor* is a bare TCP tree of fan-out 4 in the same run, which parses nothing and repairs
-nothing: compare with it, since times alone say more about the machine.
+\`make bench-report\` generates this page from the latest results. Unless noted, each figure comes from one run over
+loopback, with one process per peer and 100-byte updates. The runs used this hardware and these commits:
 
 ${origin()}
 
-## Spreading
+## Update propagation
 
-\`grapevine bench gossip --nodes N --phases idle,alone,streams --rest 30\` (128 peers: 60)
+\`grapevine bench gossip --nodes N --phases idle,alone,streams --rest 30\` (\`--rest 60\` for 128 peers)
+
+The *baseline* is a plain TCP tree with fan-out 4 that does no parsing or repair, measured in the same run. Compare against
+it, because absolute times depend mostly on the machine. *Last delivery* is the time until the last peer has an update.
+*Cost per delivery* is the cost of bringing one update to one peer. Wire bytes include TCP and IP headers.
 
 ${flows()}
 
-## Faults
+## Faults and recovery
 
 ${faults()}
 
-A split needs root, \`nft\` and a network namespace of its own: \`unshare -n sh -c "ip link set lo up; grapevine bench gossip …"\`.
+The \`split\` phase needs root, \`nft\` and its own network namespace:
+\`unshare -n sh -c "ip link set lo up; grapevine bench gossip …"\`.
 
-## Contents
+## Content transfer
 
-\`grapevine bench content --nodes N --size SIZE\`; medians of three, nothing of it synced. Each byte is hashed twice: with its
-chunk when it comes, and with all others at the end, since chunks that are cut by content don't add up to the hash of the whole.
+\`grapevine bench content --nodes N --size SIZE\`
+
+Transfer times are medians of three runs, without fsync. Receivers hash each byte twice: once to verify its chunk on arrival,
+and once to verify the whole file, whose hash cannot be derived from the hashes of content-defined chunks.
 
 ${contents()}
 
-## Simulated
+## Simulation
 
-1,000 peers, links of 10 to 50 ms, five seeds: \`grapevine simulate --peers 1000 --scenario S --runs 5\`. What the tests hold
-of it stands in \`shared/tests/it/overlay.rs\`.
+\`grapevine simulate --peers 1000 --scenario S --runs 5\`
+
+The simulator runs 1,000 peers with link latencies of 10 to 50 ms. Ranges cover five seeds. Relative message redundancy (RMR)
+is the number of extra copies per delivery. Last delivery hop (LDH) is the hop count of an update's last delivery. Both are
+means over all updates. The overlay tests of the \`shared\` crate set the bounds for these scenarios.
 
 ${simulated()}
 `;
@@ -221,7 +230,7 @@ const asked = process.argv.slice(2);
 const names = asked.length === 0 ? Object.keys(RUNS) : asked.filter((word) => word !== "--write");
 const unknown = names.find((name) => !(name in RUNS));
 if (unknown) {
-  console.error(`there is no run ${unknown}; there are ${Object.keys(RUNS).join(", ")}`);
+  console.error(`unknown run ${unknown}; available runs: ${Object.keys(RUNS).join(", ")}`);
   process.exit(2);
 }
 mkdirSync(results, { recursive: true });
