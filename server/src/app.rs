@@ -1,4 +1,4 @@
-//! One function a command: starts the parts and joins them by handles and channels. Knows all, decides nothing.
+//! Command entry points. Each starts the components it needs and connects them with handles and channels.
 
 use std::io::{ErrorKind, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -57,107 +57,92 @@ mod membership;
 mod peer;
 mod serve;
 
-/// How many files the hub counts the peers of. A file and its holders take about 1 KiB: 100 MiB at most.
+/// Maximum number of files whose replicas the event bus tracks. At about 1 KiB per file, this uses up to 100 MiB.
 const OVERVIEW_FILES: u32 = 100_000;
-/// Threads that read and write contents. A guess: one per core of a small machine.
+/// Worker threads for blob I/O. Not tuned: one per core of a small machine.
 const TRANSFER_THREADS: usize = 2;
-/// How long shutting down may take once the peers have left.
+/// Time allowed for tasks to stop after the peers have left the overlay.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(10);
-/// How long calls of the file system that don't come back are waited for in the end. A guess: they won't.
+/// How long to wait at exit for blocked file system calls before abandoning them.
 const HANGING_LIMIT: Duration = Duration::from_secs(2);
 
-/// What was asked for can't be meant.
+/// A usage or configuration error. The process exits with status 2.
 #[derive(Debug, thiserror::Error)]
 pub enum BadInput {
-    /// An address for other machines, without the flag that says so.
+    /// A non-loopback listen address has neither authentication nor `--allow-unauthenticated`.
     #[error(
-        "{0} can be reached by other machines, and whoever reaches it could do everything. A cluster closes the peers' ports (`grapevine \
-         cluster init` or `join`), users close the API (`grapevine user add`); --allow-unauthenticated leaves both open"
+        "refusing to listen on non-loopback address {0} without authentication. Protect peer ports with \
+         `grapevine cluster init` or `join` and the API with `grapevine user add`, or pass \
+         --allow-unauthenticated to leave them open"
     )]
     Exposed(IpAddr),
-    /// Root is in somebody else's data directory.
+    /// The process runs as root, but another user (given by UID) owns the data directory.
     #[error(
-        "{0} belongs to another user, and root isn't to write there: run this as its owner, with `sudo -u '#{1}'` before it, or \
-         give the folder to root (`chown -R`)"
+        "refusing to run as root because {0} belongs to another user: prefix the command with `sudo -u \
+         '#{1}'`, or make root the owner with `chown -R`"
     )]
     Others(String, u32),
-    /// The base path means something else, too.
-    #[error("the base path {0} can't be told from the server's own {1}")]
+    #[error("base path {0} conflicts with the server route {1}; choose another --base-path")]
     BasePath(BasePath, String),
-    /// An address can't be listened on.
-    #[error("can't listen on {0}{hint}", hint = another_port(.1))]
+    #[error("failed to listen on {0}{hint}", hint = another_port(.1))]
     Listen(SocketAddr, #[source] std::io::Error),
-    /// The data directory is in use.
-    #[error("the data directory {0} is in use by another process: a server or a peer that runs; stop it first")]
+    #[error("the data directory {0} is in use by another process; stop its server or peer first")]
     InUse(String),
-    /// There is no such directory.
-    #[error("there is no data directory {0}")]
+    #[error("data directory {0} does not exist")]
     NoDirectory(String),
-    /// What the server keeps there would be of no use to a peer, which removes that.
-    #[error(
-        "{0} is the folder of a server: run `grapevine serve` there, or give this peer a folder of its own (--data-dir)"
-    )]
+    /// A peer was given a server's data directory, where it would delete the server's blobs as unused.
+    #[error("{0} is a server's data directory: use it with `grapevine serve`, or give this peer its own --data-dir")]
     Servers(String),
-    /// Nothing there is ours.
-    #[error("{0} isn't a data directory of grapevine")]
+    #[error("{0} is not a Grapevine data directory")]
     NotData(String),
-    /// The catalogue is gone, damaged, or of a version that isn't known yet.
+    /// The catalogue is missing, corrupt, or written by a newer release.
     #[error("{0}")]
     Catalogue(StoreError),
-    /// The broker can't be used as it was named.
+    /// The broker URL or queue name is invalid.
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    /// What the data directory has as a member of a cluster, or what was asked of it, is of no use.
+    /// The cluster credentials are unusable, or the requested cluster operation is invalid.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// What a command is to look at can't be read.
-    #[error("can't read {0}")]
+    #[error("failed to read {0}")]
     Unreadable(PathBuf, #[source] std::io::Error),
-    /// It has something else in it.
-    #[error("{0} isn't an answer of /files/…/receipts")]
+    #[error("failed to parse {0} as a response from GET /files/ID/receipts")]
     NoReceipts(PathBuf, #[source] serde_json::Error),
-    /// What was typed isn't one.
+    /// The recovery key read from standard input is malformed.
     #[error("{0}")]
     RecoveryKey(String),
-    /// The accounts can't be used, or what was asked of them can't be done.
+    /// The accounts file is unusable, or the requested account change is invalid.
     #[error(transparent)]
     Accounts(#[from] AccountsError),
-    /// The data directory belongs to another cluster than was named.
-    #[error("--cluster {0}: this machine is a member of the cluster {1}")]
+    #[error("cannot use --cluster {0}: this machine is a member of the cluster {1}")]
     OtherCluster(ClusterName, ClusterName),
-    /// A member would be nobody with another key.
+    /// A new identity key would not match the machine's cluster certificate.
     #[error(
-        "--new-identity: this machine is known to the cluster {0} by its key; a copy of it removes cluster/member.json and \
-         identity.key, and joins by itself"
+        "cannot use --new-identity: the cluster {0} identifies this machine by its key. If the data \
+         directory is a copy, delete cluster/member.json and identity.key from it, then run `grapevine \
+         cluster join`"
     )]
     NewIdentity(ClusterName),
-    /// Others would refuse this machine.
+    /// The machine's cluster role does not permit this command.
     #[error(
-        "this machine is in the cluster {cluster} as {role}; this command needs {needed}: leave (`grapevine cluster leave`), and have \
-         it invited with --role {needed}"
+        "this command requires the role {needed}, but this machine has the role {role} in the cluster \
+         {cluster}: run `grapevine cluster leave`, then rejoin using an invitation created with --role \
+         {needed}"
     )]
-    Role {
-        /// The cluster.
-        cluster: ClusterName,
-        /// What the machine may do.
-        role: Role,
-        /// What it would have to.
-        needed: Role,
-    },
-    /// Encryption was asked for and can't be had.
-    #[error("can't encrypt")]
+    Role { cluster: ClusterName, role: Role, needed: Role },
+    #[error("failed to set up TLS")]
     Trust(#[from] TrustError),
 }
 
-/// What helps where a port is in use.
+/// Returns a hint to append to "address in use" errors.
 fn another_port(error: &std::io::Error) -> &'static str {
     match error.kind() {
-        ErrorKind::AddrInUse => " (--port names another port)",
+        ErrorKind::AddrInUse => " (use --port to choose another port)",
         _ => "",
     }
 }
 
-/// Where a command's log goes.
+/// Returns the log destination for `command`.
 pub fn log_output(command: &Command) -> LogOutput {
     match command {
         Command::Bench(Bench::Child(_)) => LogOutput::Nowhere,
@@ -165,10 +150,11 @@ pub fn log_output(command: &Command) -> LogOutput {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 ///
 /// # Errors
-/// Whatever ends it before its time.
+///
+/// Returns [`BadInput`] for usage and configuration errors, and other error types for runtime failures.
 pub fn run(command: Command) -> anyhow::Result<()> {
     if let Command::Concurrency(flags) = command {
         return run_lab(&flags);
@@ -191,25 +177,25 @@ pub fn run(command: Command) -> anyhow::Result<()> {
     };
     let open_files = open_files::raise_limit();
     let mut runtime = match command {
-        // Everything that a peer does is done by one task: handing it from thread to thread only costs.
+        // A peer runs as a single task, so moving it between threads would only add overhead.
         Command::Peer(_) => tokio::runtime::Builder::new_current_thread(),
         Command::Bench(Bench::Child(ref child)) if !child.has_several() => {
             tokio::runtime::Builder::new_current_thread()
         }
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
-    let runtime = runtime.enable_all().build().context("can't start the runtime")?;
+    let runtime = runtime.enable_all().build().context("failed to start the async runtime")?;
     let transfers = match &command {
         Command::Serve(_) => Some(threads_for_contents()?),
         Command::Peer(flags) if flags.data_dir.is_some() => Some(threads_for_contents()?),
         _ => None,
     };
-    // The others have no contents.
+    // Commands without a transfer runtime never use this handle.
     let contents = transfers.as_ref().unwrap_or(&runtime).handle().clone();
     let done = runtime.block_on(async {
-        // Before anything is begun: from here on a signal ends the command in order.
+        // Install signal handlers before starting any component, so that shutdown is always graceful.
         let outlives_its_terminal = matches!(command, Command::Serve(_) | Command::Peer(_) | Command::Bridge(_));
-        let signals = || StopSignals::take(outlives_its_terminal).context("can't listen for signals");
+        let signals = || StopSignals::take(outlives_its_terminal).context("failed to install signal handlers");
         match command {
             Command::Serve(flags) => serve::run(*flags, signals()?, open_files, contents).await,
             Command::Peer(flags) => peer::run(flags, signals()?, contents).await,
@@ -226,7 +212,7 @@ pub fn run(command: Command) -> anyhow::Result<()> {
             | Command::Token(_) => Ok(()),
         }
     });
-    // A file system that hangs, or a long read at the start, mustn't keep the process from ending.
+    // A hung file system or a long startup read must not block process exit.
     runtime.shutdown_timeout(HANGING_LIMIT);
     if let Some(transfers) = transfers {
         transfers.shutdown_timeout(HANGING_LIMIT);
@@ -234,21 +220,21 @@ pub fn run(command: Command) -> anyhow::Result<()> {
     done
 }
 
-/// Contents are read and written by threads of their own: the disk mustn't hold up the news.
+/// Builds a separate runtime for blob transfers, so that disk I/O cannot delay gossip.
 fn threads_for_contents() -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let builder = builder.worker_threads(TRANSFER_THREADS).thread_name("contents").enable_all();
-    builder.build().context("can't start the threads for contents")
+    builder.build().context("failed to start the file transfer threads")
 }
 
 async fn run_bridge(flags: Bridge, mut signals: StopSignals) -> anyhow::Result<()> {
     let tasks = Tasks::default();
     let broker = amqp(&flags.amqp_url, &flags.queue, &flags.authorities)?;
-    // Who else reads the queue is nobody's question here: several bridges may stand in for each other.
+    // Do not check for other queue consumers: several bridges may share a queue for failover.
     let cluster = membership::enter(&flags.cluster, flags.data_dir.as_deref(), Role::Bridge).await?;
     membership::stay(&cluster, flags.data_dir.as_deref(), None, &tasks);
     let config = BridgeConfig::new(&cluster, watch::Sender::new(None))?;
-    // Held to the end: the bridge's peers don't change.
+    // The peer list never changes, but the sender must stay alive until shutdown.
     let (_entries, entries) = watch::channel(flags.entries);
     tasks.spawn(bridge::run(broker, entries, None, config, tasks.token().clone()));
     signals.asked_to_stop().await;
@@ -334,7 +320,7 @@ async fn listen(address: SocketAddr) -> Result<TcpListener, BadInput> {
     TcpListener::bind(address).await.map_err(|source| BadInput::Listen(address, source))
 }
 
-/// The broker that flags name. What they ask for is given, or refused before anything starts.
+/// Configures the RabbitMQ client. Invalid settings fail here, before any component starts.
 fn amqp(url: &str, queue: &str, authorities: &Authorities) -> Result<Amqp, BadInput> {
     let broker = Amqp::new(url, queue)?;
     Ok(match trust(broker.is_encrypted(), authorities)? {
@@ -343,7 +329,7 @@ fn amqp(url: &str, queue: &str, authorities: &Authorities) -> Result<Amqp, BadIn
     })
 }
 
-/// Whom to trust, if that is `needed`. A file that is named is checked either way.
+/// Loads the TLS trust roots if `needed`. An explicit `--ca-file` is always loaded, to validate it.
 fn trust(needed: bool, authorities: &Authorities) -> Result<Option<Trust>, BadInput> {
     let ca_file = authorities.ca_file.as_deref();
     Ok(if needed || ca_file.is_some() { Some(Trust::new(ca_file)?) } else { None })
@@ -353,8 +339,7 @@ fn gossip(overlay: &Overlay) -> Config {
     Config { original: !overlay.no_json_lines, ..Config::default() }
 }
 
-/// Begins to do what flags want done with the files that are held here. Returns who has to hear of them; `None` where
-/// nothing is.
+/// Starts the exporter if `--export` or `--on-held` is set. The caller registers it as a peer observer.
 async fn export(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) -> anyhow::Result<Option<Arc<Exporter>>> {
     let program = flags.on_held.clone().map(|path| Program { path, limit: flags.on_held_limit });
     if flags.export.is_none() && program.is_none() {
@@ -362,12 +347,12 @@ async fn export(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) -> anyhow:
     }
     let (exporter, token) = (Arc::new(Exporter::default()), tasks.token().clone());
     let config = ExportConfig { state: data_dir.join(export::STATE), folder: flags.export.clone(), program };
-    let work = export::start(config, Arc::clone(&exporter), token).await.context("can't export files")?;
+    let work = export::start(config, Arc::clone(&exporter), token).await.context("failed to start exporting files")?;
     tasks.spawn(work);
     Ok(Some(exporter))
 }
 
-/// How peers keep and fetch contents, as flags say.
+/// Converts flags to the peers' blob download and storage policy.
 fn content_rules(flags: &ContentFlags) -> Rules {
     Rules {
         follow: match &flags.content {

@@ -1,4 +1,4 @@
-//! One call to a running server, as commands make it.
+//! Sends a single HTTP request to a Grapevine server.
 
 use std::io;
 use std::time::Duration;
@@ -15,43 +15,38 @@ use crate::dial::HostPort;
 use crate::site::Site;
 use crate::tls::Trust;
 
-/// The longest answer, in bytes.
+/// Maximum response body size, in bytes.
 const ANSWER_BYTES: usize = 64 * 1024;
 
-/// Why there is no answer, or none that can be told.
+/// An error sending a request or printing its response.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The question can't be written.
-    #[error("the address can't be asked")]
+    #[error("failed to build HTTP request")]
     Question(#[from] axum::http::Error),
-    /// The server isn't reached.
-    #[error("can't reach {0} (if the server has another address, give that)")]
+    #[error("failed to connect to {0} (check the server URL)")]
     Connect(HostPort, #[source] io::Error),
-    /// The connection broke off.
-    #[error("the server didn't answer")]
+    #[error("HTTP request to the server failed")]
     Http(#[from] hyper::Error),
-    /// It takes too long.
-    #[error("the server didn't answer within {0:?}")]
+    #[error("the server did not respond within {0:?}")]
     TooSlow(Duration),
-    /// The answer is none of ours.
-    #[error("the server's answer isn't understood: {0}")]
+    #[error("invalid response from the server: {0}")]
     Answer(String),
-    /// It has to know who is asking.
-    #[error("the server wants to know who is asking: {0}")]
+    /// The server responded with 401 Unauthorized.
+    #[error("the server requires authentication: {0}")]
     Nobody(String),
-    /// The server says no.
-    #[error("the server says: {0}")]
+    /// The server responded with an error status other than 401.
+    #[error("the server returned an error: {0}")]
     Refused(String),
-    /// Nothing can be printed.
-    #[error("can't write")]
+    #[error("failed to write to standard output")]
     Write(#[from] io::Error),
 }
 
-/// Asks the server at `site` for `path`, as `user` if it believes names, and returns its answer, which may take as long as `limit`. `trust` is
-/// needed if the address asks for encryption.
+/// Sends a request without a body and returns the response body. `user` is sent as `X-User-Id`. TLS URLs require
+/// `trust`.
 ///
 /// # Errors
-/// When the server can't be asked, or doesn't do it.
+///
+/// Fails if the server is unreachable, responds with an error, or takes longer than `limit`.
 pub async fn call(
     site: &Site,
     trust: Option<&Trust>,
@@ -81,10 +76,10 @@ async fn exchange(site: &Site, trust: Option<&Trust>, request: Request<Body>) ->
     };
     let driven = async { connection.await.map_err(CallError::from) };
     let (status, body) = tokio::select! {
-        // The connection ends with the exchange; before it only when it breaks off.
+        // Poll the exchange first: the connection finishes earlier only if it was interrupted.
         biased;
         done = exchange => done?,
-        ended = driven => return Err(ended.err().unwrap_or_else(|| CallError::Answer("it ended early".to_owned()))),
+        ended = driven => return Err(ended.err().unwrap_or_else(|| CallError::Answer("connection closed early".to_owned()))),
     };
     if status.is_success() {
         return Ok(body);

@@ -1,4 +1,4 @@
-//! Commands and flags: name, help, default, environment variable, check. Declared once, nothing is done here.
+//! Command-line definition: commands, flags, defaults, environment variables and validation.
 
 use std::path::PathBuf;
 
@@ -36,10 +36,10 @@ mod values;
 pub mod watch;
 pub mod way;
 
-/// The heading of the flags that all commands have.
-const EVERYWHERE: &str = "Options of every command";
+/// Help heading for the global flags.
+const EVERYWHERE: &str = "Global options";
 
-/// Take a file once and bring it to every machine.
+/// Upload a file once and distribute it to every machine.
 #[derive(Debug, Parser)]
 #[command(
     name = "grapevine",
@@ -47,83 +47,80 @@ const EVERYWHERE: &str = "Options of every command";
     max_term_width = 100,
     subcommand_required = true,
     arg_required_else_help = true,
-    after_help = "RUST_LOG says what is logged: warn, debug, or by part, info,server::peer=trace (info without it).\n\
-                  SIGINT (Ctrl+C) and SIGTERM end a command in order; serve, peer and bridge ignore SIGHUP: they outlive their terminal."
+    after_help = "Set RUST_LOG to filter logs, e.g. `debug` or `info,server::peer=trace` (default: `info`).\n\nSIGINT \
+     (Ctrl+C) and SIGTERM trigger a graceful shutdown. `serve`, `peer` and `bridge` ignore SIGHUP, so they \
+     keep running when the terminal closes."
 )]
 pub struct Cli {
-    /// A TOML file with values for the flags: a table for each command, e.g. `[serve]` with `port = 8000`, or
-    /// `[bench.gossip]`; what all commands have stands before the tables. Flags beat the environment, the environment
-    /// beats the file; an empty variable is none.
+    /// TOML file with flag values. Use one table per command, such as `[serve]` or `[bench.gossip]`, and put global
+    /// options before the first table. Flags override environment variables, which override the file. Empty variables
+    /// are ignored.
     #[arg(long, global = true, value_name = "FILE", env = "GRAPEVINE_CONFIG", help_heading = EVERYWHERE, display_order = 1000)]
     pub config: Option<PathBuf>,
-    /// How log lines look.
+    /// Log output format.
     #[arg(long, global = true, value_enum, default_value = "human", env = "GRAPEVINE_LOG_FORMAT",
         help_heading = EVERYWHERE, display_order = 1001)]
     pub log_format: LogFormat,
-    /// What to do.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What `grapevine` can do.
+/// Top-level `grapevine` commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// All of it in one process: REST API and dashboard, broker, bridge, local peers, concurrency lab.
+    /// Run the server: REST API, dashboard, broker, bridge, local peers and concurrency lab.
     Serve(Box<Serve>),
-    /// One gossip peer as its own process.
+    /// Run a standalone gossip peer.
     Peer(Peer),
-    /// The bridge from RabbitMQ to the peers as its own process.
+    /// Run a standalone bridge that forwards updates from RabbitMQ to the peers.
     Bridge(Bridge),
-    /// The concurrency lab in the terminal: producers, consumers, a semaphore, a lock and a race.
+    /// Run the concurrency lab: a demo of producers, consumers, a semaphore, a lock and a race condition.
     Concurrency(Concurrency),
-    /// What happens on a server, live, as the dashboard gets it.
+    /// Print a server's live event stream.
     Watch(Watch),
-    /// How a file came to the peers, and how fast, as curves over time.
+    /// Chart how a file's latest version propagated to the peers over time.
     Way(Way),
-    /// Check a server's data directory: what is in it, and what is wrong with it. Ends with 0 if nothing is, with 1 if
-    /// something is.
+    /// Check a data directory for missing or corrupt data. Exits with status 1 if problems remain.
     Fsck(Fsck),
-    /// Have a server publish the newest version of each file again, after its broker has lost something. Harmless.
+    /// Republish the latest version of each file, e.g. after the broker lost messages. Safe to repeat.
     Republish(Republish),
-    /// A cluster whose members know each other, and encrypt what they say: begin one, let machines in, join.
+    /// Manage cluster membership, which authenticates and encrypts peer connections.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Who may use a server's API.
+    /// Manage API users.
     #[command(subcommand)]
     User(User),
-    /// Tokens, by which a server knows its users.
+    /// Manage API tokens.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// A whole overlay in virtual time: how updates spread, and what losses, partitions and deaths do to it.
+    /// Simulate an overlay in virtual time, with message loss, partitions or crashes.
     Simulate(Simulate),
-    /// What the overlay does on this machine, measured.
+    /// Benchmark gossip and file transfer on this machine.
     #[command(subcommand)]
     Bench(Bench),
 }
 
-/// Whom to trust where a URL asks for encryption.
+/// CA options for outgoing TLS connections.
 #[derive(Debug, Clone, Args)]
 pub struct Authorities {
-    /// Believe the certificates of the authorities in this file (PEM), instead of those that the system believes, where a
-    /// URL asks for encryption: amqps, https or wss.
+    /// PEM file of CA certificates to trust for amqps, https and wss URLs, instead of the system trust store.
     #[arg(long, value_name = "FILE", env = "GRAPEVINE_CA_FILE")]
     pub ca_file: Option<PathBuf>,
 }
 
-/// How a command calls a server.
+/// Options shared by commands that connect to a server's API.
 #[derive(Debug, Clone, Args)]
 pub struct Calling {
-    /// What shows the server who is calling, where it has accounts. Better in the variable: others on this machine see a
-    /// command's words.
+    /// API token, for servers with accounts. Prefer `GRAPEVINE_TOKEN`: other local users can see command-line
+    /// arguments.
     #[arg(long, value_name = "TOKEN", env = "GRAPEVINE_TOKEN", hide_env_values = true)]
     pub token: Option<Token>,
-    /// Encryption.
     #[command(flatten)]
     pub authorities: Authorities,
 }
 
 impl Command {
-    /// What is wrong with flags together that are right alone: a sentence for people.
+    /// Returns an error message if the combination of flags is invalid.
     pub fn contradiction(&self) -> Option<String> {
         match self {
             Self::Serve(serve) => serve.contradiction(),
@@ -143,18 +140,19 @@ impl Command {
     }
 }
 
-/// Flags that all networking commands have.
+/// Overlay options shared by `serve` and `peer`.
 #[derive(Debug, Clone, Args)]
 pub struct Overlay {
-    /// The overlay's name: peers of another one are refused. A member of a cluster has that one's.
+    /// Cluster name. Peers with a different name are rejected. A cluster member uses its cluster's name automatically.
     #[arg(long, default_value_t, value_name = "NAME", env = "GRAPEVINE_CLUSTER")]
     pub cluster: ClusterName,
-    /// Listen on an address that other machines can reach, though whoever reaches it can read, write and delete. Without this
-    /// flag only loopback addresses are accepted; for peers any, where the machine is a member of a cluster.
+    /// Allow listening on a non-loopback address without authentication. Anyone who can reach such a port can read data
+    /// and, on API and peer ports, change or delete it. Not needed for the API once it has users or `--user-header`,
+    /// nor for the peer ports of a cluster member. Never disables configured authentication.
     #[arg(long, env = "GRAPEVINE_ALLOW_UNAUTHENTICATED")]
     pub allow_unauthenticated: bool,
-    /// Refuse peers and bridges of the original system, which speak JSON lines on the peers' ports. They know neither
-    /// clusters nor authentication.
+    /// Reject peers and bridges that use the legacy JSON-lines protocol, which supports neither cluster names nor
+    /// authentication.
     #[arg(long, env = "GRAPEVINE_NO_JSON_LINES")]
     pub no_json_lines: bool,
 }
@@ -166,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_flags_are_consistent() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 }

@@ -1,5 +1,7 @@
-//! Flags, environment and configuration file. Variables and the file's values become the flags' defaults, so that flags
-//! beat them by themselves and every check is made once.
+//! Merges flags, environment variables and the TOML configuration file.
+//!
+//! Values from the environment and the file become clap defaults, so explicit flags override them and all three sources
+//! share the same validation.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -12,59 +14,43 @@ use toml::{Table, Value};
 
 use crate::cli::Cli;
 
-/// What Kubernetes puts before the address of a service.
+/// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
 const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
 
-/// What was read.
+/// The merged configuration.
 #[derive(Debug)]
 pub struct Settings {
-    /// The command and its flags.
     pub cli: Cli,
-    /// What there is to say about them once there is a log.
+    /// Messages to log once logging is initialised.
     pub notes: Vec<String>,
 }
 
-/// Why there is no usable configuration. Each but [`ConfigError::Help`] is one line.
+/// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// Help or the version was asked for, or is told because nothing was.
+    /// The user requested help or the version, or gave no command.
     #[error(transparent)]
     Help(clap::Error),
-    /// A flag, or what stands for it in the environment or the file, is wrong.
+    /// A flag, environment variable or configuration value is invalid.
     #[error("{0}")]
     Flags(String),
-    /// The file can't be read.
-    #[error("can't read the configuration file {path}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// The file isn't TOML.
-    #[error("the configuration file {path} isn't valid TOML: line {line}: {reason}")]
-    Syntax {
-        /// The file.
-        path: PathBuf,
-        /// Where.
-        line: usize,
-        /// Why.
-        reason: String,
-    },
-    /// The file has a key that means nothing.
+    #[error("failed to read the configuration file {path}")]
+    Read { path: PathBuf, source: std::io::Error },
+    #[error("the configuration file {path} is not valid TOML: line {line}: {reason}")]
+    Syntax { path: PathBuf, line: usize, reason: String },
     #[error("the configuration file {path} has an unknown key {key:?}")]
     UnknownKey {
-        /// The file.
         path: PathBuf,
-        /// The key, with its table.
+        /// Dotted path, such as `serve.port`.
         key: String,
     },
 }
 
-/// Reads flags, what `variable` gives for the name of a variable, and the file.
+/// Parses `args` and merges in the environment (looked up through `variable`) and the configuration file.
 ///
 /// # Errors
-/// When one of them is wrong, or help was asked for.
+///
+/// Fails if any source is invalid or the user requested help.
 pub fn read(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
@@ -77,7 +63,7 @@ pub fn read(
     }
     let mut command = layers.with_environment(described.clone());
     let matches = command.try_get_matches_from_mut(&args).map_err(|error| match error.kind() {
-        // Told with what stands in the variables, which only clap's own description has.
+        // Render help from the definition that still has its environment variables, so they are listed.
         ErrorKind::DisplayHelp => {
             ConfigError::Help(described.clone().try_get_matches_from(&args).err().unwrap_or(error))
         }
@@ -91,26 +77,26 @@ pub fn read(
     }
 }
 
-/// What stands below the flags.
+/// Applies environment variables and the configuration file as flag defaults.
 struct Layers<'a> {
     variable: &'a dyn Fn(&str) -> Option<OsString>,
-    /// The values that didn't come from a flag.
+    /// Values applied so far, kept so that errors can name their source.
     presets: Vec<Preset>,
-    /// Variables that are Kubernetes', with what is in them.
+    /// Ignored Kubernetes service variables, by name.
     service_links: BTreeMap<String, OsString>,
 }
 
-/// A value of the environment or the file.
+/// A flag value from the environment or the configuration file.
 struct Preset {
     /// The flag's long name.
     flag: String,
     value: OsString,
-    /// The variable, or the file.
+    /// The variable name or file path that supplied the value.
     whence: String,
 }
 
 impl Layers<'_> {
-    /// `--config` or its variable, before anything else is checked.
+    /// Extracts `--config` or `GRAPEVINE_CONFIG` without validating the other arguments.
     fn file_named_by(&mut self, args: &[OsString]) -> Option<PathBuf> {
         let command = self.with_environment(Cli::command()).ignore_errors(true);
         let matches = command.try_get_matches_from(args).ok()?;
@@ -118,8 +104,7 @@ impl Layers<'_> {
         below.or_else(|| matches.try_get_one::<PathBuf>("config").ok().flatten()).cloned()
     }
 
-    /// Variables are read here and not by clap: an empty one is none, and what Kubernetes sets for its own purposes isn't
-    /// meant for us.
+    /// Applies environment variables in place of clap, in order to skip empty values and Kubernetes service links.
     fn with_environment(&mut self, command: Command) -> Command {
         command.mut_args(|arg| self.with_variable(arg)).mut_subcommands(|below| self.with_environment(below))
     }
@@ -154,7 +139,7 @@ impl Layers<'_> {
         self.with_table(command, file, "", path)
     }
 
-    /// The table `name` of the file, for its command.
+    /// Applies a TOML table to `command`. `name` is the table's dotted path, used in errors.
     fn with_table(
         &mut self,
         mut command: Command,
@@ -186,15 +171,15 @@ impl Layers<'_> {
         arg.required(false).default_values(values).hide_default_value(secret)
     }
 
-    /// clap's paragraphs as one line, without its hints how to ask for help and without secrets; and where a value came
-    /// from that is in no flag.
+    /// Formats a clap error as one line without usage hints or secrets. Names the variable or file that supplied the
+    /// invalid value, if any.
     fn explain(&self, mut error: clap::Error, command: &Command) -> String {
         let text = |kind| match error.get(kind) {
             Some(ContextValue::String(text)) => text.clone(),
             _ => String::new(),
         };
         let (arg, value) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
-        // A value without a flag is told as <NAME>.
+        // clap displays positional arguments as <NAME>.
         let flag = arg.split_whitespace().next().unwrap_or_default().trim_start_matches("--");
         let flag = flag.trim_matches(['<', '>', '[', ']']).to_lowercase();
         let gave = |preset: &&Preset| preset.flag == flag && preset.value.to_string_lossy().contains(&value);
@@ -211,21 +196,19 @@ impl Layers<'_> {
         format!("{line}{}", whence.unwrap_or_default())
     }
 
-    /// Of the variables that the command reads, those that are Kubernetes'.
+    /// Returns a log message for each ignored Kubernetes variable that the selected command would have read.
     fn notes(&self, described: &Command, matches: &ArgMatches) -> Vec<String> {
         let read = variables(described, matches);
         let links = self.service_links.iter().filter(|(name, _)| read.contains(&OsStr::new(name)));
         let note = |(name, value): (&String, &OsString)| {
             let value = value.to_string_lossy();
-            format!(
-                "{name}={value} is what Kubernetes says of a service of that name, and no value for a flag: ignored"
-            )
+            format!("{name}={value} is ignored because it looks like a service address injected by Kubernetes")
         };
         links.map(note).collect()
     }
 }
 
-/// The variables that the chosen command reads.
+/// Returns the environment variables that the selected command reads.
 fn variables<'a>(command: &'a Command, matches: &ArgMatches) -> Vec<&'a OsStr> {
     let mut variables: Vec<&OsStr> = command.get_arguments().filter_map(Arg::get_env).collect();
     if let Some((name, below)) = matches.subcommand()
@@ -241,13 +224,13 @@ fn is_service_link(name: &str, value: &OsStr) -> bool {
     name.ends_with("_PORT") && SERVICE_SCHEMES.iter().any(|scheme| value.starts_with(scheme))
 }
 
-/// Whether a flag's value mustn't be shown, whatever command has it.
+/// Returns whether any command marks the value of `flag` as secret.
 fn is_secret(command: &Command, flag: &str) -> bool {
     command.get_arguments().any(|arg| name_of(arg) == flag && arg.is_hide_env_values_set())
         || command.get_subcommands().any(|below| is_secret(below, flag))
 }
 
-/// A flag by its long name, or a value without one by its own; a file doesn't name another one.
+/// Finds the argument for a TOML key. Excludes `config`, because configuration files cannot be nested.
 fn flag_of(command: &Command, name: &str) -> Option<clap::Id> {
     let flag = command.get_arguments().find(|arg| name_of(arg) == name && name != "config")?;
     Some(flag.get_id().clone())
@@ -257,7 +240,7 @@ fn name_of(arg: &Arg) -> &str {
     arg.get_long().unwrap_or(arg.get_id().as_str())
 }
 
-/// One value, or several for a flag that can be repeated.
+/// Converts a TOML scalar or array to argument values.
 fn as_texts(value: Value) -> Option<Vec<OsString>> {
     let text = match value {
         Value::String(text) => text,
@@ -288,7 +271,7 @@ mod tests {
 
     fn port(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> u16 {
         let cli::Command::Serve(serve) = read_with(file, flags, variables).unwrap().cli.command else {
-            panic!("not serve")
+            panic!("expected the serve command")
         };
         serve.port
     }
@@ -298,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_beats_the_environment_which_beats_the_file_which_beats_the_default() {
+    fn precedence_is_flag_env_file_default() {
         let (file, variable) = ("[serve]\nport = 8100", ("GRAPEVINE_PORT", "8200"));
         assert_eq!(port("", &[], &[]), 8000);
         assert_eq!(port(file, &[], &[]), 8100);
@@ -307,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_an_error() {
+    fn unknown_key_is_rejected() {
         for (file, key) in [
             ("[serve]\nprot = 1", "serve.prot"),
             ("[server]\nport = 1", "server"),
@@ -321,13 +304,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_toml_is_told_in_one_line_with_its_place() {
+    fn toml_syntax_error_reports_line_number() {
         let refusal = refusal("[serve]\nport = 1\nport = = 2\n", &[], &[]);
         assert!(refusal.contains("line 3: ") && !refusal.contains('\n'), "{refusal}");
     }
 
     #[test]
-    fn a_wrong_value_is_told_with_where_it_came_from() {
+    fn invalid_value_error_names_its_source() {
         let told = "invalid value '70000' for '--port <PORT>': 70000 is not in 0..=65535";
         assert_eq!(refusal("", &["--port", "70000"], &[]), told);
         assert_eq!(refusal("", &[], &[("GRAPEVINE_PORT", "70000")]), format!("{told} (from GRAPEVINE_PORT)"));
@@ -340,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_never_told() {
+    fn errors_and_help_omit_passwords() {
         let url = "http://me:secret@broker/";
         for refusal in [
             refusal("", &["--amqp-url", url], &[]),
@@ -356,17 +339,17 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_says_of_a_service_called_grapevine_is_no_port_and_is_said() {
+    fn kubernetes_service_links_are_ignored_and_logged() {
         let link = ("GRAPEVINE_PORT", "tcp://10.0.0.7:8000");
         let others = [("GRAPEVINE_SERVICE_HOST", "10.0.0.7"), ("GRAPEVINE_PORT_8000_TCP", "tcp://10.0.0.7:8000")];
         let variables = [link, ("GRAPEVINE_PEER_PORT", "tcp://10.0.0.8:9001"), others[0], others[1]];
         let Settings { cli, notes } = read_with("", &[], &variables).unwrap();
-        let cli::Command::Serve(serve) = cli.command else { panic!("not serve") };
+        let cli::Command::Serve(serve) = cli.command else { panic!("expected the serve command") };
         assert_eq!((serve.port, serve.peer_port), (8000, 9001));
         assert_eq!(notes.len(), 2, "{notes:?}");
         assert!(notes.iter().any(|note| note.starts_with("GRAPEVINE_PORT=tcp://10.0.0.7:8000 is ")), "{notes:?}");
         assert_eq!(port("[serve]\nport = 8100", &[], &[link]), 8100);
-        // A command without a port has nothing to say about it.
+        // Commands that do not read the variable log nothing about it.
         let variable = |name: &str| (name == link.0).then(|| link.1.into());
         let watch = read(["grapevine", "watch"].map(OsString::from), variable).unwrap();
         assert_eq!(watch.notes, [""; 0]);

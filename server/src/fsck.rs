@@ -1,5 +1,7 @@
-//! `grapevine fsck`: says what is where in a data directory that no server uses, and, when told to, puts right what can
-//! be. Nothing that somebody might want is removed: it is moved. Reads every content, whatever their sizes, in pieces.
+//! `grapevine fsck`: checks and optionally repairs an offline data directory.
+//!
+//! Every blob is streamed and verified against its hash. Repairs quarantine data that may still be useful instead of
+//! deleting it.
 
 use std::fs;
 use std::io::{self, Write};
@@ -20,44 +22,41 @@ use crate::store::{metadata, schema};
 
 mod peers;
 
-/// How many contents are read from the catalogue at once.
+/// Number of blob hashes fetched per catalogue query.
 const BATCH: u32 = 500;
 
-/// Why checking ends otherwise than with "all is well".
+/// The check found problems or could not finish.
 #[derive(Debug, thiserror::Error)]
 pub enum FsckError {
-    /// Something is wrong that is still so.
-    #[error("{}{hint}", counted(*count, "fault"), hint = if *mendable { "; --repair puts right what can be" } else { "" })]
+    /// The check finished, but problems remain.
+    #[error("found {}{hint}", counted(*count, "problem"), hint = if *mendable { "; try --repair" } else { "" })]
     Faults {
-        /// How many.
         count: u64,
-        /// Whether some of them would have been put right.
+        /// Whether `--repair` could fix at least one problem.
         mendable: bool,
     },
-    /// Nothing more can be printed.
-    #[error("can't write")]
+    #[error("failed to write to standard output")]
     Write(#[from] io::Error),
-    /// A folder can't be read.
-    #[error("can't go on checking")]
+    #[error("failed to scan the data directory")]
     Contents(#[from] ContentsError),
-    /// The catalogue is of a version that isn't known yet.
+    /// The catalogue was written by a newer release.
     #[error(transparent)]
     Newer(StoreError),
-    /// The catalogue can't be read.
-    #[error("can't read the catalogue")]
+    #[error("failed to read the catalogue")]
     Db(#[from] DbError),
 }
 
-/// Whether anything in `dir` is what servers and peers keep.
+/// Returns whether `dir` looks like a server's or peer's data directory.
 pub fn is_data(dir: &Path) -> bool {
     [CATALOGUE, "contents", "peers"].iter().any(|name| dir.join(name).exists()) || peers::is_one(dir)
 }
 
-/// Checks the data directory `dir`, which the caller holds the lock of; a line on `out` for each thing that isn't as it
-/// should be. With `repair` it is put right where it can be. Blocks.
+/// Checks the data directory `dir`, writing one line per finding to `out`. With `repair`, fixes problems where
+/// possible. Blocks; the caller must hold the directory lock.
 ///
 /// # Errors
-/// [`FsckError::Faults`] when something is wrong and still is; or whatever ends it before its time.
+///
+/// Returns [`FsckError::Faults`] if problems remain, or another variant if the check could not finish.
 pub fn run(dir: &Path, repair: bool, out: &mut impl Write) -> Result<(), FsckError> {
     let contents = Contents::at(dir.join("contents"));
     let mut check = Check { dir, contents, repair, out, faults: 0, mended: 0, mendable: false, looked_at: 0 };
@@ -68,7 +67,7 @@ pub fn run(dir: &Path, repair: bool, out: &mut impl Write) -> Result<(), FsckErr
             check.unused(&catalogue)?;
             check.lost(&catalogue)?;
         }
-        // A peer's own directory: its contents are looked at with its state.
+        // A standalone peer's blobs are checked below, together with its state.
         None if peers::is_one(dir) => {}
         None => check.unexplained()?,
     }
@@ -76,9 +75,8 @@ pub fn run(dir: &Path, repair: bool, out: &mut impl Write) -> Result<(), FsckErr
     check.kept_damage()?;
     check.peers()?;
     let Check { faults: count, mended, mendable, looked_at, .. } = check;
-    let were = if looked_at == 1 { "was" } else { "were" };
-    let (looked_at, faults) = (counted(looked_at, "content"), counted(count + mended, "fault"));
-    writeln!(out, "{looked_at} {were} read; {faults}, {mended} of them mended")?;
+    let (looked_at, faults) = (counted(looked_at, "blob"), counted(count + mended, "problem"));
+    writeln!(out, "{looked_at} checked; {faults} found, {mended} repaired")?;
     if count == 0 { Ok(()) } else { Err(FsckError::Faults { count, mendable }) }
 }
 
@@ -87,11 +85,11 @@ struct Check<'a, W> {
     contents: Contents,
     repair: bool,
     out: &'a mut W,
-    /// What is wrong and still is.
+    /// Number of unrepaired problems.
     faults: u64,
-    /// What was wrong.
+    /// Number of repaired problems.
     mended: u64,
-    /// Whether something could be put right, and wasn't to be.
+    /// Whether a repair was skipped because `--repair` is not set.
     mendable: bool,
     looked_at: u64,
 }
@@ -106,8 +104,8 @@ impl<W: Write> Check<'_, W> {
         self.note(what)
     }
 
-    /// A fault that `mend` puts right, if it is to; it says whether it did.
-    fn mendable(&mut self, what: &str, done: &str, mend: impl FnOnce() -> bool) -> Result<(), FsckError> {
+    /// Reports a repairable problem. In repair mode, first calls `mend`, which returns whether it succeeded.
+    fn repairable(&mut self, what: &str, done: &str, mend: impl FnOnce() -> bool) -> Result<(), FsckError> {
         if self.repair && mend() {
             self.mended += 1;
             self.note(&format!("{what}; {done}"))
@@ -117,29 +115,32 @@ impl<W: Write> Check<'_, W> {
         }
     }
 
-    /// A content that can't be read may be whole or not.
+    /// Reports an unreadable blob but leaves it in place, since it may be intact.
     fn unreadable(&mut self, path: &Path, error: &ContentsError) -> Result<(), FsckError> {
-        self.fault(&format!("{}: it can't be read: {}", path.display(), innermost(error)))
+        self.fault(&format!("{}: failed to read: {}", path.display(), innermost(error)))
     }
 
-    /// What is in the place of a folder.
+    /// Checks for files at paths that must be directories.
     fn folders(&mut self) -> Result<(), FsckError> {
         let contents = self.dir.join("contents");
         for folder in [contents.join(TEMPORARY), contents.join(LOST), contents.join(DAMAGED), self.dir.join("peers")] {
             if fs::metadata(&folder).is_ok_and(|found| !found.is_dir()) {
-                let what = format!("{}: it isn't a folder", folder.display());
-                self.mendable(&what, "moved away", || clear_way(&folder).is_ok())?;
+                let what = format!("{}: not a directory", folder.display());
+                self.repairable(&what, "renamed to free the path", || clear_way(&folder).is_ok())?;
             }
         }
         Ok(())
     }
 
-    /// The catalogue, if it can be relied on.
+    /// Opens and checks the catalogue. Returns `None` if it is missing or corrupt.
     fn catalogue(&mut self) -> Result<Option<Connection>, FsckError> {
         let path = self.dir.join(CATALOGUE);
         if !path.exists() {
             if self.contents.has_any()? && !peers::is_one(self.dir) {
-                self.fault(&format!("{}: there is none, but contents of files are", path.display()))?;
+                self.fault(&format!(
+                    "{}: the catalogue is missing, but the data directory contains blobs",
+                    path.display()
+                ))?;
             }
             return Ok(None);
         }
@@ -158,12 +159,13 @@ impl<W: Write> Check<'_, W> {
             self.fault(&format!("{name}: {what}"))?;
         }
         self.note(&format!(
-            "{name}: put back a copy of it; until then nothing is known of the contents but their names"
+            "{name}: restore the catalogue from a backup; until then, blobs can only be checked against \
+             their hashes"
         ))?;
         Ok(None)
     }
 
-    /// Each content that a version of a file has.
+    /// Verifies every blob that a file version references.
     fn files(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
         let mut after = String::new();
         loop {
@@ -190,21 +192,26 @@ impl<W: Write> Check<'_, W> {
         let contents = self.contents.clone();
         if matches!(fault_of(&lost, hash, None), Ok(None)) {
             let put_back = || (!is_there || contents.set_aside(hash, DAMAGED)) && renamed(&lost, &path);
-            let what = format!("{}: {fault}, but it is whole in {} (of {files})", path.display(), lost.display());
-            return self.mendable(&what, "put back", put_back);
+            let what = format!(
+                "{}: {fault}, but an intact copy exists at {} (used by {files})",
+                path.display(),
+                lost.display()
+            );
+            return self.repairable(&what, "restored", put_back);
         }
         let what = format!(
-            "{}: {fault} (of {files}); the running server gets it from a peer that has it, and uploading the same bytes mends it",
+            "{}: {fault} (used by {files}); to repair it, start the server so it can fetch a copy from a \
+             peer, or upload the same content again",
             path.display()
         );
         if self.repair && is_there && contents.set_aside(hash, DAMAGED) {
-            // The file is as unusable as before.
-            return self.fault(&format!("{what}; what was there is in contents/{DAMAGED}"));
+            // Quarantining does not make the file readable, so the problem remains.
+            return self.fault(&format!("{what}; moved the damaged blob to contents/{DAMAGED}"));
         }
         self.fault(&what)
     }
 
-    /// Contents that no version of a file has.
+    /// Finds blobs that no file version references.
     fn unused(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
         let forgotten = forgotten(catalogue)?;
         for hash in hashes_in(&self.dir.join("contents"))? {
@@ -215,49 +222,55 @@ impl<W: Write> Check<'_, W> {
             let path = self.contents.path(hash);
             if let Some((_, at_ms)) = forgotten.iter().find(|(content, _)| *content == hash) {
                 let is_older = is_older(&self.contents, hash, *at_ms);
-                let next =
-                    if is_older { "removes it" } else { "moves it to contents/lost, for it may have come again" };
-                self.note(&format!("{}: its file was deleted; the next start {next}", path.display()))?;
+                let next = if is_older {
+                    "remove the blob"
+                } else {
+                    "move the blob to contents/lost, as it may have been uploaded again"
+                };
+                self.note(&format!(
+                    "{}: belongs to a deleted file; on its next start the server will {next}",
+                    path.display()
+                ))?;
                 continue;
             }
             let contents = self.contents.clone();
-            let what = format!("{}: no file has it", path.display());
-            self.mendable(&what, &format!("moved to contents/{LOST}"), || contents.set_aside(hash, LOST))?;
+            let what = format!("{}: not referenced by any file", path.display());
+            self.repairable(&what, &format!("moved to contents/{LOST}"), || contents.set_aside(hash, LOST))?;
         }
         Ok(())
     }
 
-    /// What was set aside because no file had it.
+    /// Checks the unreferenced blobs quarantined in `contents/lost`.
     fn lost(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
         for path in files_in(&self.dir.join("contents").join(LOST))? {
             self.looked_at += 1;
             let Some(hash) = hash_of(&path) else {
-                self.note(&format!("{}: isn't a content", path.display()))?;
+                self.note(&format!("{}: not a blob", path.display()))?;
                 continue;
             };
             let state = match fault_of(&path, hash, None) {
-                Ok(fault) => fault.map_or_else(|| "whole".to_owned(), |fault| fault.to_string()),
+                Ok(fault) => fault.map_or_else(|| "intact".to_owned(), |fault| fault.to_string()),
                 Err(error) => innermost(&error),
             };
             let in_place = self.contents.path(hash);
             if metadata::is_used(catalogue, hash)? {
-                // Where it isn't, that was told with the files that miss it.
-                if matches!(fault_of(&in_place, hash, None), Ok(None)) && state == "whole" {
-                    let what = format!("{}: a second copy of what is whole in its place", path.display());
-                    self.mendable(&what, "removed", || fs::remove_file(&path).is_ok())?;
+                // If the primary copy is bad, the check of referenced blobs has already reported it.
+                if matches!(fault_of(&in_place, hash, None), Ok(None)) && state == "intact" {
+                    let what = format!("{}: duplicate of an intact blob", path.display());
+                    self.repairable(&what, "removed", || fs::remove_file(&path).is_ok())?;
                 }
                 continue;
             }
             let bytes = fs::metadata(&path).map_or(0, |found| found.len());
             self.fault(&format!(
-                "{}: no file has it ({bytes} bytes, {state}); remove it if nobody misses it",
+                "{}: not referenced by any file ({bytes} bytes, {state}); delete it if it is not needed",
                 path.display()
             ))?;
         }
         Ok(())
     }
 
-    /// Without a catalogue only a content's own name says what it should be.
+    /// Verifies each blob against the hash in its file name. Used when there is no usable catalogue.
     fn unexplained(&mut self) -> Result<(), FsckError> {
         for hash in hashes_in(&self.dir.join("contents"))? {
             let hash = hash?;
@@ -272,30 +285,33 @@ impl<W: Write> Check<'_, W> {
         Ok(())
     }
 
-    /// What uploads that were interrupted have left.
+    /// Finds temporary files left by interrupted uploads.
     fn temporary(&mut self) -> Result<(), FsckError> {
         for path in files_in(&self.dir.join("contents").join(TEMPORARY))? {
             if path.is_dir() {
-                self.fault(&format!("{}: isn't a temporary file of grapevine; remove it", path.display()))?;
+                self.fault(&format!("{}: unexpected directory among temporary files; remove it", path.display()))?;
                 continue;
             }
-            let done =
-                if self.repair && fs::remove_file(&path).is_ok() { "removed" } else { "the next start removes it" };
-            self.note(&format!("{}: of an upload that was interrupted; {done}", path.display()))?;
+            let done = if self.repair && fs::remove_file(&path).is_ok() {
+                "removed"
+            } else {
+                "will be removed on the next start"
+            };
+            self.note(&format!("{}: left by an interrupted upload; {done}", path.display()))?;
         }
         Ok(())
     }
 
-    /// What was set aside because it was damaged.
+    /// Lists the blobs quarantined as damaged.
     fn kept_damage(&mut self) -> Result<(), FsckError> {
         for path in files_in(&self.dir.join("contents").join(DAMAGED))? {
-            self.note(&format!("{}: a damaged content that was set aside", path.display()))?;
+            self.note(&format!("{}: damaged blob in quarantine", path.display()))?;
         }
         Ok(())
     }
 }
 
-/// Contents whose files were deleted, and since when; the first catalogues had no table of them.
+/// Returns the blobs of deleted files with their deletion times. Early schema versions lack this table.
 fn forgotten(catalogue: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
     if !metadata::tables(catalogue)?.iter().any(|table| table == "forgotten") {
         return Ok(Vec::new());
@@ -303,11 +319,11 @@ fn forgotten(catalogue: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError>
     metadata::forgotten(catalogue)
 }
 
-/// What is wrong with a catalogue, in a few sentences.
+/// Checks for missing tables, corruption and foreign key violations. Returns one message per problem.
 fn wrong_in(catalogue: &Connection) -> Result<Vec<String>, DbError> {
     let tables = metadata::tables(catalogue)?;
     let missing = TABLES.iter().filter(|table| !tables.iter().any(|name| name == *table));
-    let mut wrong: Vec<String> = missing.map(|table| format!("it has no table {table}")).collect();
+    let mut wrong: Vec<String> = missing.map(|table| format!("missing table {table}")).collect();
     let mut check = catalogue.prepare("PRAGMA integrity_check(10)")?;
     for said in check.query_map([], |row| row.get::<_, String>(0))? {
         wrong.push(said?.replace('\n', " "));
@@ -317,12 +333,12 @@ fn wrong_in(catalogue: &Connection) -> Result<Vec<String>, DbError> {
     let orphans = orphans.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?)))?;
     for orphan in orphans {
         let (table, parent) = orphan?;
-        wrong.push(format!("rows of {table} refer to rows of {parent} that aren't there"));
+        wrong.push(format!("rows in {table} reference missing rows in {parent}"));
     }
     Ok(wrong)
 }
 
-/// What is wrong with the content at `path`. Reads all of it.
+/// Verifies the size and hash of the blob at `path`. Returns `None` if it is intact.
 fn fault_of(path: &Path, hash: ContentHash, size_bytes: Option<u64>) -> Result<Option<Fault>, ContentsError> {
     let (file, found) = match open_file(path) {
         Err(ContentsError::Bad(fault)) => return Ok(Some(fault)),
@@ -332,26 +348,26 @@ fn fault_of(path: &Path, hash: ContentHash, size_bytes: Option<u64>) -> Result<O
         return Ok(Some(Fault::Length { found: found.len(), expected }));
     }
     let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(file).map_err(ContentsError::io("read a content"))?;
+    hasher.update_reader(file).map_err(ContentsError::io("read a blob"))?;
     Ok((hasher.finalize().as_bytes() != &hash.0).then_some(Fault::Bytes { read: Inode::of(&found) }))
 }
 
-/// The hash in the name of a content that was set aside: a number may follow it.
+/// Parses the hash from a quarantined blob's file name, ignoring any numeric suffix.
 fn hash_of(path: &Path) -> Option<ContentHash> {
     let name = path.file_name()?.to_str()?;
     name.split('.').next()?.parse().ok()
 }
 
-/// The paths in a folder, in order; none where there is no such folder.
+/// Returns the sorted entries of `dir`, or an empty list if it is not a directory.
 fn files_in(dir: &Path) -> Result<Vec<PathBuf>, ContentsError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(vec![]);
         }
-        read => read.map_err(ContentsError::io("read a folder"))?,
+        read => read.map_err(ContentsError::io("read a directory"))?,
     };
     let paths: Result<Vec<PathBuf>, io::Error> = entries.map(|entry| entry.map(|entry| entry.path())).collect();
-    let mut paths = paths.map_err(ContentsError::io("read a folder"))?;
+    let mut paths = paths.map_err(ContentsError::io("read a directory"))?;
     paths.sort();
     Ok(paths)
 }
@@ -360,7 +376,7 @@ fn renamed(from: &Path, to: &Path) -> bool {
     fs::rename(from, to).is_ok()
 }
 
-/// The last cause, which says most.
+/// Returns the message of the error's root cause.
 fn innermost(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {

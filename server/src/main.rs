@@ -1,4 +1,4 @@
-//! The `grapevine` binary: parse, start logs, run, print what went wrong, exit code.
+//! The `grapevine` binary: loads the configuration, runs a command and maps its result to an exit status.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -8,14 +8,14 @@ use server::config::{ConfigError, Settings};
 use server::{app, config, output, telemetry};
 use tracing::info;
 
-/// Exit code for wrong flags and other bad input.
+/// Exit status for usage and configuration errors.
 const BAD_INPUT: u8 = 2;
 
 fn main() -> ExitCode {
     let Settings { cli, notes } = match config::read(std::env::args_os(), |name| std::env::var_os(name)) {
         Ok(settings) => settings,
         Err(ConfigError::Help(error)) => {
-            // clap knows where to print what, and a closed terminal is no error.
+            // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
             drop(error.print());
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(BAD_INPUT));
         }
@@ -35,9 +35,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// The one line that says why the command ends, whatever is logged.
+/// Prints a one-line error to standard error, regardless of the log filter.
 fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
-    // Nobody may read it any longer.
+    // Standard error may already be closed.
     drop(writeln!(std::io::stderr(), "grapevine: error: {}", explain(error.as_ref())));
     ExitCode::from(code)
 }

@@ -1,14 +1,13 @@
-//! Standard output, for the commands that print. Who reads it may leave before the end (`| head`): that ends the command,
-//! quietly, and is no error.
+//! Standard output for commands. A closed pipe (as with `| head`) ends the command silently with status 0.
 
 use std::io::{self, Stdout, Write};
 
-/// Nobody reads any longer.
+/// Distinguishes a broken stdout pipe from other broken pipes.
 #[derive(Debug, thiserror::Error)]
-#[error("nobody reads the output any longer")]
+#[error("standard output was closed")]
 struct ReaderGone;
 
-/// Standard output. Once its reader is gone every write fails, with an error that [`ended`] knows.
+/// A stdout writer that tags broken-pipe errors so that [`ended`] can recognise them.
 #[derive(Debug)]
 pub struct Output(Stdout);
 
@@ -32,7 +31,7 @@ fn known(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::BrokenPipe { io::Error::new(error.kind(), ReaderGone) } else { error }
 }
 
-/// Whether a command ended only because nobody reads its output any longer.
+/// Returns whether `error` was caused by standard output being closed.
 pub fn ended(error: &anyhow::Error) -> bool {
     let mut inner = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
     inner.any(|inner| inner.downcast_ref::<ReaderGone>().is_some())

@@ -11,14 +11,14 @@ use crate::call::{CallError, call};
 use crate::site::Site;
 use crate::tls::Trust;
 
-/// How long the server may take: it looks at some 10,000 files a second.
+/// Request timeout. The server processes about 10,000 files per second.
 const LIMIT: Duration = Duration::from_mins(10);
 
-/// Asks the server at `site` to publish what was stored since `since` again; prints how much that is. `trust` is needed if
-/// the address asks for encryption.
+/// Asks the server to republish versions stored since `since`, and prints their count. TLS URLs require `trust`.
 ///
 /// # Errors
-/// When the server can't be asked, or doesn't do it.
+///
+/// Fails if the server is unreachable or rejects the request.
 pub async fn run(
     site: &Site,
     trust: Option<&Trust>,
@@ -28,5 +28,5 @@ pub async fn run(
     let query = since.map(|since| format!("?since={since}")).unwrap_or_default();
     let answer = call(site, trust, (Method::POST, &format!("/republish{query}")), None, LIMIT).await?;
     let answer: RepublishOut = serde_json::from_slice(&answer).map_err(|error| CallError::Answer(error.to_string()))?;
-    Ok(writeln!(out, "{} versions are being published again", answer.versions)?)
+    Ok(writeln!(out, "{} versions queued for republishing", answer.versions)?)
 }

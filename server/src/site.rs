@@ -1,4 +1,4 @@
-//! A Grapevine server as a person names it: where it is, and a connection with it, encrypted if the address says so.
+//! Parses a server URL and connects to it over TCP or TLS.
 
 use std::fmt;
 use std::io;
@@ -11,27 +11,26 @@ use tokio::time::timeout;
 use crate::dial::{self, HostPort, Resolver};
 use crate::tls::{self, Stream, Trust};
 
-/// How long connecting may take, handshake included.
+/// Timeout for connecting, including the TLS handshake.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
-/// Where a server is.
+/// A parsed server URL with an optional API token.
 #[derive(Debug, Clone)]
 pub struct Site {
-    /// Its name and port, as HTTP has them.
+    /// Value of the HTTP `Host` header.
     pub authority: String,
-    /// Where to connect to.
+    /// Host and port to connect to.
     pub place: HostPort,
-    /// Whether its address asks for encryption.
+    /// Whether the URL scheme requires TLS.
     pub encrypted: bool,
-    /// The path that a proxy puts it under; empty for none.
+    /// Path prefix behind a reverse proxy, or empty.
     pub base: String,
-    /// Its name, as its certificate has it.
+    /// Name that the server's certificate must match.
     host: String,
-    /// What shows it who is calling.
     token: Option<Token>,
 }
 
-/// A token of a server's user. It isn't told when this is printed.
+/// An API bearer token. Its `Debug` output omits the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token(HeaderValue);
 
@@ -46,21 +45,21 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let value = HeaderValue::try_from(format!("Bearer {}", text.trim()));
-        let mut value = value.map_err(|_secret| "no token has such characters".to_owned())?;
+        let mut value = value.map_err(|_secret| "the token contains invalid characters".to_owned())?;
         value.set_sensitive(true);
         Ok(Self(value))
     }
 }
 
-/// The address is none that leads to a server.
+/// The server URL is malformed or has an unsupported scheme.
 #[derive(Debug, thiserror::Error)]
-#[error("not an http, https, ws or wss address: {0}")]
+#[error("expected an http, https, ws or wss URL: {0}")]
 pub struct NoSite(String);
 
 impl FromStr for Site {
     type Err = NoSite;
 
-    /// The server at `url`, which may be the page's or the stream's.
+    /// Accepts the server's base URL, dashboard URL or WebSocket URL.
     fn from_str(url: &str) -> Result<Self, NoSite> {
         let wrong = || NoSite(url.to_owned());
         let with_scheme = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
@@ -74,7 +73,7 @@ impl FromStr for Site {
         let host = authority.host().to_owned();
         let port = authority.port_u16().unwrap_or(usual_port);
         let place = HostPort::new(tls::bare(&host), port).map_err(|_no_host| wrong())?;
-        // What isn't the page's or the stream's own path is where a proxy has put the server.
+        // The path without a trailing `/ui` or `/ws` is the reverse proxy's prefix.
         let path = uri.path().trim_end_matches('/');
         let base = path.strip_suffix("/ui").or(path.strip_suffix("/ws")).unwrap_or(path).to_owned();
         Ok(Self { authority: authority.to_string(), place, encrypted, base, host, token: None })
@@ -82,31 +81,32 @@ impl FromStr for Site {
 }
 
 impl Site {
-    /// The same, where the caller shows a token.
+    /// Sets the API token to send with requests.
     #[must_use]
     pub fn with(self, token: Option<Token>) -> Self {
         Self { token, ..self }
     }
 
-    /// The header that shows it, if there is one.
+    /// Returns the `Authorization` header value, if a token is set.
     pub fn authorization(&self) -> Option<HeaderValue> {
         self.token.as_ref().map(|Token(value)| value.clone())
     }
 
-    /// A connection with the server. `trust` is needed if its address asks for encryption.
+    /// Connects to the server. TLS URLs require `trust`.
     ///
     /// # Errors
-    /// When there is none within 5 s.
+    ///
+    /// Fails if the connection or TLS handshake fails, or if they take more than 5 seconds.
     pub async fn connect(&self, trust: Option<&Trust>) -> io::Result<Stream> {
         let connecting = async {
             let (stream, _addr) = dial::connect(&self.place, &Resolver::System, CONNECT_LIMIT).await?;
             match (self.encrypted, trust) {
                 (false, _) => Ok(Stream::Plain(stream)),
                 (true, Some(trust)) => trust.encrypt(&self.host, stream).await,
-                (true, None) => Err(io::Error::other("no authority's certificates are trusted")),
+                (true, None) => Err(io::Error::other("cannot use TLS: no trusted CA certificates are configured")),
             }
         };
-        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {CONNECT_LIMIT:?}"));
+        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {CONNECT_LIMIT:?}"));
         timeout(CONNECT_LIMIT, connecting).await.unwrap_or_else(|_elapsed| Err(late()))
     }
 }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_spelling_of_the_server_leads_to_it() {
+    fn parses_base_dashboard_and_websocket_urls() {
         let check = |url: &str| {
             let site = url.parse::<Site>().ok()?;
             Some((site.authority, site.place.to_string(), site.encrypted, site.base))

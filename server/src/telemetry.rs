@@ -1,4 +1,4 @@
-//! Log output. Field names in use: `peer.id`, `peer.addr`, `file.id`, `error`, `duration_ms`, `offences`.
+//! Logging setup. Common field names: `peer.id`, `peer.addr`, `file.id`, `error`, `duration_ms`, `offences`.
 
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Write};
@@ -10,28 +10,29 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// How log lines look.
+/// Log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Human,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Where log lines go.
+/// Log destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogOutput {
-    /// To standard error. When who reads it is gone (`2>&1 | head`), the process is asked to stop, as a pipe's end would
-    /// ask it if Rust didn't ignore that signal: a server ends in order, and nobody waits for one whose words go nowhere.
+    /// Standard error. If the pipe closes (`2>&1 | head`), the process sends itself SIGTERM and shuts down gracefully.
+    /// This replaces SIGPIPE, which Rust ignores.
     Terminal,
-    /// To nobody: what is measured logs all that it logs otherwise, at the same cost but for who reads it.
+    /// Formats log lines and discards them, so that benchmarks still include the cost of logging.
     Nowhere,
 }
 
-/// Starts logging to `output`. `RUST_LOG` says what is logged (`debug`, or `info,server::peer=trace`); without it
-/// `info`, and nothing from the AMQP library, which reports every loss itself although ours are told by the relay and
-/// the bridge, nor which files of the page there are. `no_color` is the variable of that name.
+/// Initialises logging to `output`. `no_color` is the value of `NO_COLOR`.
+///
+/// `RUST_LOG` sets the filter. The default is `info`, without the list of dashboard assets. `lapin` is always silenced
+/// because the relay and the bridge already report lost connections.
 pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
     let wanted: Option<Targets> = std::env::var("RUST_LOG").ok().and_then(|directives| directives.parse().ok());
     let usual = || Targets::new().with_default(LevelFilter::INFO).with_target("memory_serve", LevelFilter::WARN);
@@ -40,7 +41,7 @@ pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(move || output)
         .with_ansi(is_coloured(io::stderr().is_terminal(), no_color))
-        // It would be printed where printing just failed, and panic.
+        // Reporting a failed write on the same broken stream would panic.
         .log_internal_errors(false);
     match format {
         LogFormat::Human => subscriber.with(lines.with_target(false)).init(),
@@ -48,7 +49,7 @@ pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
     }
 }
 
-/// As <https://no-color.org> has it: any value but the empty one turns colours off.
+/// Follows <https://no-color.org>: any non-empty value disables colour.
 fn is_coloured(terminal: bool, no_color: Option<&OsStr>) -> bool {
     terminal && no_color.is_none_or(OsStr::is_empty)
 }
@@ -60,9 +61,9 @@ impl Write for LogOutput {
             Self::Nowhere => Ok(bytes.len()),
         };
         if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe) {
-            static ASKED: Once = Once::new();
-            ASKED.call_once(|| {
-                // If it can't be sent, the process goes on without a log.
+            static SIGNALLED: Once = Once::new();
+            SIGNALLED.call_once(|| {
+                // If signalling fails, keep running without logs.
                 let _sent = kill_process(getpid(), Signal::TERM);
             });
         }
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_color_is_obeyed_unless_it_is_empty() {
+    fn non_empty_no_color_disables_colour() {
         assert!(is_coloured(true, None));
         assert!(is_coloured(true, Some(OsStr::new(""))));
         assert!(!is_coloured(true, Some(OsStr::new("0"))));

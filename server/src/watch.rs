@@ -1,4 +1,4 @@
-//! The live event stream in the terminal: the same frames that the page gets.
+//! `grapevine watch`: prints the WebSocket event stream that also feeds the dashboard.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -23,33 +23,31 @@ use crate::site::Site;
 use crate::tls::{Stream, Trust};
 use crate::wall;
 
-/// The pause between attempts to reach the server.
+/// Backoff between reconnection attempts.
 const RECONNECT: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
-/// Why watching ends.
+/// A fatal error in `grapevine watch`.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchError {
-    /// Nobody answers there.
-    #[error("can't watch the server at {place}: {reason}")]
+    /// The first connection attempt failed.
+    #[error("failed to open the event stream at {place}: {reason}")]
     NoServer {
-        /// Where.
+        /// The server's host and port.
         place: String,
-        /// Why.
         reason: String,
     },
-    /// Nothing can be printed any more.
-    #[error("can't write")]
+    #[error("failed to write to standard output")]
     Write(#[from] io::Error),
-    /// The system has no random numbers.
-    #[error("no random numbers")]
+    #[error("failed to get random bytes from the operating system")]
     Random(#[from] getrandom::Error),
 }
 
-/// Prints what happens until `token` is cancelled. A server that is lost is waited for, and told where to go on; one that isn't there
-/// isn't. `trust` is needed if the address asks for encryption.
+/// Prints events until `token` is cancelled. If the connection drops, reconnects and resumes after the last event
+/// received. TLS URLs require `trust`.
 ///
 /// # Errors
-/// When nobody answers there at first, or nothing can be printed any more.
+///
+/// Fails if the first connection attempt fails or `out` cannot be written.
 pub async fn run(
     site: &Site,
     trust: Option<Trust>,
@@ -63,7 +61,7 @@ pub async fn run(
         let reason = match connect(site, trust.as_ref(), place, token).await {
             Some(Ok(mut socket)) => {
                 if let Some(text) = outage.over(Instant::now()) {
-                    info!("connected to {} again, {text}", site.place);
+                    info!("reconnected to {}, {text}", site.place);
                 }
                 (failures, was_there) = (0, true);
                 follow(&mut socket, &mut place, json, out, token).await?
@@ -80,7 +78,7 @@ pub async fn run(
         let pause = RECONNECT.delay(failures, &mut rng);
         failures = failures.saturating_add(1);
         if let Some(text) = outage.failed(&reason, Instant::now()) {
-            warn!("not connected to {}, trying again and again: {text}", site.place);
+            warn!("disconnected from {}, retrying: {text}", site.place);
         }
         tokio::select! {
             () = token.cancelled() => {}
@@ -92,7 +90,7 @@ pub async fn run(
 
 type Socket = tokio_tungstenite::WebSocketStream<Stream>;
 
-/// A connection, or why there is none; `None` when `token` was cancelled.
+/// Opens the event stream with a timeout. Returns `None` if `token` is cancelled.
 async fn connect(
     site: &Site,
     trust: Option<&Trust>,
@@ -108,23 +106,23 @@ async fn connect(
 
 async fn open(site: &Site, trust: Option<&Trust>, place: Option<Place>) -> Result<Socket, tungstenite::Error> {
     let stream = site.connect(trust).await?;
-    // The stream is encrypted already, or isn't to be.
+    // Always use `ws://`: any TLS handshake has already happened.
     let place = place.map(|place| format!("?began_ms={}&after={}", place.began_ms, place.seq)).unwrap_or_default();
     let mut request = format!("ws://{}{}/ws{place}", site.authority, site.base).into_client_request()?;
     request.headers_mut().extend(site.authorization().map(|value| (AUTHORIZATION, value)));
     match client_async(request, stream).await {
         Err(tungstenite::Error::Http(answer)) if answer.status() == StatusCode::UNAUTHORIZED => {
-            Err(io::Error::other("it wants a token: GRAPEVINE_TOKEN").into())
+            Err(io::Error::other("the server requires a valid API token; set GRAPEVINE_TOKEN").into())
         }
         opened => Ok(opened?.0),
     }
 }
 
 fn silence() -> String {
-    format!("the server has said nothing for {} s", SILENCE.as_secs())
+    format!("no data received from the server for {} s", SILENCE.as_secs())
 }
 
-/// Prints until the connection ends, and notes at which `place` that is; says why it did.
+/// Prints frames and advances `place` until the connection ends. Returns the reason for the disconnect.
 async fn follow(
     socket: &mut Socket,
     place: &mut Option<Place>,
@@ -135,7 +133,7 @@ async fn follow(
     loop {
         let message = tokio::select! {
             () = token.cancelled() => {
-                // The server sees the end of the connection either way.
+                // Best effort: the server also notices when the socket closes.
                 drop(socket.close(None).await);
                 return Ok("stopped".to_owned());
             }
@@ -151,11 +149,13 @@ async fn follow(
                 match frame {
                     _ if json => print_json(&text, out)?,
                     Ok(frame) => print(&frame, out)?,
-                    Err(error) => return Ok(format!("a frame that this version doesn't understand: {error}")),
+                    Err(error) => {
+                        return Ok(format!("failed to parse an event stream frame (the server may be newer): {error}"));
+                    }
                 }
             }
             Some(Ok(Message::Ping(_))) => drop(socket.flush().await),
-            Some(Ok(Message::Close(_))) | None => return Ok("closed by the server".to_owned()),
+            Some(Ok(Message::Close(_))) | None => return Ok("connection closed by the server".to_owned()),
             Some(Ok(_)) => {}
             Some(Err(error)) => return Ok(error.to_string()),
         }
@@ -163,7 +163,7 @@ async fn follow(
     }
 }
 
-/// Where a reader stands who was at `place` when this frame came.
+/// Returns the stream position after `frame`, given the previous position.
 fn behind(frame: &StreamFrame, place: Option<Place>) -> Option<Place> {
     match frame {
         StreamFrame::Snapshot { began_ms, overview, .. } => Some(Place { began_ms: *began_ms, seq: overview.seq }),
@@ -174,7 +174,7 @@ fn behind(frame: &StreamFrame, place: Option<Place>) -> Option<Place> {
     }
 }
 
-/// One JSON object a line: each entry of a batch, any other frame as it is. Those of a newer server, too.
+/// Prints each batch entry, or any other frame, as one JSON line. Preserves unknown fields from newer servers.
 fn print_json(text: &str, out: &mut impl Write) -> io::Result<()> {
     let frame: serde_json::Value = serde_json::from_str(text)?;
     match frame.get("entries").and_then(serde_json::Value::as_array) {
@@ -187,7 +187,7 @@ fn print(frame: &StreamFrame, out: &mut impl Write) -> io::Result<()> {
     match frame {
         StreamFrame::Snapshot { missed, overview, .. } => {
             if *missed > 0 {
-                writeln!(out, "… {missed} entries missed")?;
+                writeln!(out, "… {missed} events missed")?;
             }
             print_overview(overview, out)
         }
@@ -198,9 +198,9 @@ fn print(frame: &StreamFrame, out: &mut impl Write) -> io::Result<()> {
 
 fn print_overview(overview: &Overview, out: &mut impl Write) -> io::Result<()> {
     let (peers, links) = (overview.running(), overview.links().len());
-    // What the best informed peer knows; the overview's own list is a part, with deleted files in it.
+    // Use the largest peer catalogue: the overview's file list is truncated and includes deleted files.
     let files = overview.peers.values().filter_map(|view| view.files).max().unwrap_or(0);
-    writeln!(out, "{peers} local peers run, {links} links, {files} files; entry {}", overview.seq)
+    writeln!(out, "{peers} local peers running, {links} links, {files} files; last event {}", overview.seq)
 }
 
 fn print_entry(entry: &Entry, out: &mut impl Write) -> io::Result<()> {
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_printed_as_one_json_object_a_line_and_a_snapshot_as_one() {
+    fn json_output_has_one_line_per_entry_or_snapshot() {
         let mut out = Vec::new();
         print_json(r#"{"type":"snapshot","overview":{"seq":4}}"#, &mut out).unwrap();
         print_json(r#"{"type":"batch","entries":[{"seq":5,"event":{"news":[1]}},{"seq":6}]}"#, &mut out).unwrap();

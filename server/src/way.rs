@@ -1,4 +1,4 @@
-//! `grapevine way`: how a file came to the peers, as a running server tells it.
+//! `grapevine way`: fetches and prints a file's propagation trace.
 
 use std::io::Write;
 use std::time::Duration;
@@ -12,16 +12,19 @@ use crate::call::{CallError, call};
 use crate::site::Site;
 use crate::tls::Trust;
 
-/// How long the server may take for an answer, connecting included: it only looks at what it knows.
+/// Timeout per request, including connecting. The server responds without contacting peers.
 const LIMIT: Duration = Duration::from_secs(10);
-/// How many files are asked for at once: so many have room in an answer, however long their names are.
+/// Files per page, small enough to fit the response size limit even with the longest names.
 const PAGE: usize = 20;
 
-/// Prints the way of the latest version of `file`, as `user` sees it where the server believes names. That is a file's name, the newest of several,
-/// or its id. `trust` is needed if the address asks for encryption.
+/// Prints the propagation trace of a file's latest version.
+///
+/// `file` is a file ID or name; if several files share the name, the newest is used. `user` is sent as `X-User-Id`. TLS
+/// URLs require `trust`.
 ///
 /// # Errors
-/// When the server can't be asked, or there is no such file.
+///
+/// Fails if a request fails or the file does not exist.
 pub async fn run(
     site: &Site,
     trust: Option<&Trust>,
@@ -32,7 +35,7 @@ pub async fn run(
     let ask = async |path: String| call(site, trust, (Method::GET, &path), user, LIMIT).await;
     let first = format!("/files?limit={PAGE}&name={}", encoded(file));
     let mut next = first.clone();
-    // The server finds all names that have this one in them.
+    // The server matches substrings, so page through the results to find an exact match.
     let id = loop {
         let page = ask(next).await?;
         let page: Vec<FileOut> = serde_json::from_slice(&page).map_err(|error| CallError::Answer(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! `grapevine user` and `grapevine token`: who may use the API.
+//! `grapevine user` and `grapevine token`: manage API accounts.
 
 use std::io::Write as _;
 use std::path::absolute;
@@ -13,7 +13,6 @@ use crate::output::Output;
 use crate::store::opening::CATALOGUE;
 use crate::wall;
 
-/// Runs `grapevine user`.
 pub(super) fn run_user(command: User) -> anyhow::Result<()> {
     let mut out = Output::default();
     match command {
@@ -21,21 +20,25 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
             let dir = &flags.directory.data_dir;
             let is_first = add_user(dir, &flags.name, flags.role).map_err(BadInput::from)?;
             if !dir.join(CATALOGUE).exists() {
-                writeln!(out, "No server has run in {} yet: is it the right folder?", absolute(dir)?.display())?;
+                writeln!(
+                    out,
+                    "No server has run in {} yet. Check that --data-dir is correct.",
+                    absolute(dir)?.display()
+                )?;
             }
-            writeln!(out, "{} may use the API of its server now, as {}.", flags.name, flags.role)?;
-            writeln!(out, "A token for them: grapevine token create '{}' --data-dir {}", flags.name, dir.display())?;
+            writeln!(out, "Added user {} with role {}.", flags.name, flags.role)?;
+            writeln!(out, "Create a token: grapevine token create '{}' --data-dir {}", flags.name, dir.display())?;
             if is_first {
-                writeln!(out, "The server of this folder lets nobody in without one any more.")?;
+                writeln!(out, "This is the first user, so the server's API now requires authentication.")?;
             }
         }
         User::Change(flags) => {
             change_role(&flags.directory.data_dir, &flags.name, flags.role).map_err(BadInput::from)?;
-            writeln!(out, "{} may use the API as {} now.", flags.name, flags.role)?;
+            writeln!(out, "Changed the role of user {} to {}.", flags.name, flags.role)?;
         }
         User::Remove(flags) => {
             remove_user(&flags.directory.data_dir, &flags.name).map_err(BadInput::from)?;
-            writeln!(out, "{} may not use the API any more.", flags.name)?;
+            writeln!(out, "Removed user {}.", flags.name)?;
         }
         User::List(directory) => {
             for (user, role) in accounts(&directory)?.users {
@@ -46,7 +49,6 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs `grapevine token`.
 pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
     let mut out = Output::default();
     match command {
@@ -56,10 +58,10 @@ pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
             writeln!(out, "{token}")?;
         }
         Token::Revoke(flags) => {
-            // Of a whole token only the middle is its name.
+            // A full token has the form `gvt_<id>_<secret>`.
             let id = flags.id.split('_').nth(1).unwrap_or(&flags.id);
             revoke_token(&flags.directory.data_dir, id).map_err(BadInput::from)?;
-            writeln!(out, "{id} is of no use any more.")?;
+            writeln!(out, "Revoked token {id}.")?;
         }
         Token::List(directory) => {
             for (id, token) in accounts(&directory)?.tokens {

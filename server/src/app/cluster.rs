@@ -1,4 +1,4 @@
-//! `grapevine cluster`.
+//! `grapevine cluster`: manages cluster membership and the certificate authority (CA).
 
 use std::fs;
 use std::io::Write as _;
@@ -27,16 +27,15 @@ use crate::dial::HostPort;
 use crate::output::Output;
 use crate::wall;
 
-/// Who hasn't asked for a new certificate for so long is off, or can't: twice what is usual.
+/// A member that has not renewed for this long (twice the renewal interval) is probably offline or unreachable.
 const SILENT: Duration = Duration::from_hours(48);
-/// How long it is looked whether a peer listens where an invitation leads.
+/// Timeout for checking that a peer listens at the invitation's address.
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
-/// The port of a server's first peer, unless somebody names another.
+/// Default port of a server's first local peer.
 const USUAL_PORT: u16 = 9001;
-/// Somewhere else: RFC 5737, section 3. Nothing is sent there.
+/// A documentation address (RFC 5737, section 3), used only for a route lookup. No packets are sent to it.
 const ELSEWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-/// Runs `grapevine cluster`.
 pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Init(flags) => init(&flags),
@@ -59,12 +58,16 @@ fn init(Init { name, directory }: &Init) -> anyhow::Result<()> {
     let _lock = lock(dir)?;
     let machine = cluster::begin(dir, name).map_err(BadInput::from)?;
     let mut out = Output::default();
-    writeln!(out, "The cluster {name} has its first member: this machine, {}.", machine.short())?;
-    writeln!(out, "Whoever can read {} can let machines in.", cluster::authority_key(dir).display())?;
+    writeln!(out, "Created the cluster {name}. Its first member is this machine, {}.", machine.short())?;
+    writeln!(
+        out,
+        "Keep the CA key {} private: anyone who can read it can enrol machines.",
+        cluster::authority_key(dir).display()
+    )?;
     let dir = dir.display();
-    writeln!(out, "Start it:      grapevine serve --data-dir {dir} --peer-host 0.0.0.0")?;
-    writeln!(out, "Let others in: grapevine cluster invite --data-dir {dir}")?;
-    writeln!(out, "Back it up:    grapevine cluster backup FILE --data-dir {dir}")?;
+    writeln!(out, "Start the server: grapevine serve --data-dir {dir} --peer-host 0.0.0.0")?;
+    writeln!(out, "Invite a machine: grapevine cluster invite --data-dir {dir}")?;
+    writeln!(out, "Back up the CA:   grapevine cluster backup FILE --data-dir {dir}")?;
     Ok(())
 }
 
@@ -73,12 +76,13 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
     let invited = admin::invite(&flags.directory.data_dir, &place, flags.role, flags.uses, flags.expires);
     writeln!(Output::default(), "grapevine cluster join {}", Word(invited.map_err(BadInput::from)?))?;
     let answers = place.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_LIMIT).is_ok());
-    let missing = if answers { "" } else { ", where nobody listens now" };
-    // Not with the command, which can be run as it is printed.
-    let mut told = std::io::stderr();
+    let missing = if answers { "" } else { ", where no peer is listening yet" };
+    // Use stderr so that stdout contains only the runnable command.
+    let mut stderr = std::io::stderr();
     writeln!(
-        told,
-        "The other machine connects to {place}{missing}. If it reaches a peer of this one elsewhere, say where: --address HOST:PORT"
+        stderr,
+        "The new machine will connect to {place}{missing}. To use another address, create the invitation \
+         with --address HOST:PORT"
     )?;
     Ok(())
 }
@@ -88,7 +92,7 @@ async fn join(Join { invitation: Word(invitation), directory }: Join) -> anyhow:
     let _lock = lock(dir)?;
     let admission = cluster::join(dir, &invitation).await.map_err(not_let_in)?;
     let mut out = Output::default();
-    writeln!(out, "This machine is a member of the cluster {} now.", admission.cluster)?;
+    writeln!(out, "This machine is now a member of the cluster {}.", admission.cluster)?;
     let start = match admission.role {
         Role::Peer => "peer --port 9001 --host 0.0.0.0",
         Role::Bridge => "bridge --peer HOST:PORT --amqp-url URL",
@@ -97,7 +101,7 @@ async fn join(Join { invitation: Word(invitation), directory }: Join) -> anyhow:
     Ok(writeln!(out, "Start it: grapevine {start} --data-dir {}", dir.display())?)
 }
 
-/// Who isn't let in may have typed all as it should be, and the network is wrong.
+/// Classifies enrolment failures as runtime errors, since the network may be at fault, and the rest as bad input.
 fn not_let_in(error: ClusterError) -> anyhow::Error {
     match error {
         ClusterError::Join(error) => error.into(),
@@ -128,19 +132,23 @@ fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
     if !is_known {
         writeln!(
             out,
-            "No machine with this id was let in here. If {} is the id of a peer, as the page shows it, this has no effect: `grapevine cluster \
-             status` says on a machine which it is.",
+            "This ID is not in the local member registry. If {} is a peer ID from the dashboard, revoking it \
+             has no effect: run `grapevine cluster status` on the machine to get its machine ID.",
             revoked.short()
         )?;
     }
-    writeln!(out, "{} doesn't belong to the cluster any more.", revoked.short())?;
+    writeln!(out, "Revoked machine {}.", revoked.short())?;
     if !companions.is_empty() {
         let companions: Vec<_> = companions.iter().map(PeerId::short).collect();
-        writeln!(out, "These came with the same invitation, and belong to it still: {}", companions.join(", "))?;
+        writeln!(out, "These machines used the same invitation and are still members: {}", companions.join(", "))?;
     }
-    // Whoever runs there tells the others.
+    // If the lock is free, no server or peer is running to broadcast the revocation.
     if lock(dir).is_ok() {
-        writeln!(out, "Nobody has heard of it yet: start the server or peer of {}.", dir.display())?;
+        writeln!(
+            out,
+            "Other members have not been notified yet: start the server or peer that uses {}.",
+            dir.display()
+        )?;
     }
     Ok(())
 }
@@ -148,8 +156,9 @@ fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
 fn back_up(Backup { backup: file, directory }: &Backup) -> anyhow::Result<()> {
     let key = backup::save(&directory.data_dir, file).map_err(BadInput::from)?;
     writeln!(Output::default(), "{key}")?;
-    let told = "This opens it, and nothing else does: write it down, and keep it apart from the file. Whoever has both can let machines in.";
-    Ok(writeln!(std::io::stderr(), "{told}")?)
+    let hint = "The backup cannot be restored without this recovery key. Store the key separately from the file: anyone \
+     with both can enrol machines.";
+    Ok(writeln!(std::io::stderr(), "{hint}")?)
 }
 
 fn restore(Restore { backup: file, recovery_key, directory }: Restore) -> anyhow::Result<()> {
@@ -161,22 +170,26 @@ fn restore(Restore { backup: file, recovery_key, directory }: Restore) -> anyhow
     };
     let Status { cluster, machine, .. } = backup::restore(dir, &file, &key).map_err(BadInput::from)?;
     let mut out = Output::default();
-    writeln!(out, "This machine, {}, can let others into the cluster {cluster} now.", machine.short())?;
     writeln!(
         out,
-        "Start what runs there, with the address of a peer of any other machine: --data-dir {} --peer HOST:PORT",
+        "Restored the CA. This machine, {}, can now enrol machines in the cluster {cluster}.",
+        machine.short()
+    )?;
+    writeln!(
+        out,
+        "Start its server or peer with the address of a peer on any other member: --data-dir {} --peer HOST:PORT",
         dir.display()
     )?;
     writeln!(
         out,
-        "Members ask the machine that has invited them for new certificates. If that is gone, run this on each, with the address of a \
-         peer of this machine:"
+        "Members renew their certificates through the machine that invited them. If that machine is gone, \
+         run this on each member, using the address of a peer on this machine:"
     )?;
     Ok(writeln!(out, "grapevine cluster renew HOST:PORT")?)
 }
 
 fn asked_for_key() -> anyhow::Result<RecoveryKey> {
-    writeln!(std::io::stderr(), "Recovery key, as `grapevine cluster backup` has printed it:")?;
+    writeln!(std::io::stderr(), "Enter the recovery key printed by `grapevine cluster backup`:")?;
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     Ok(line.parse().map_err(BadInput::RecoveryKey)?)
@@ -187,9 +200,9 @@ async fn renew_through(Renew { address, directory }: Renew) -> anyhow::Result<()
     let could_invite = cluster::status(dir).map_err(BadInput::from)?.invites;
     renewal::renew_through(dir, &address).await.map_err(not_let_in)?;
     let mut out = Output::default();
-    writeln!(out, "This machine has a new certificate.")?;
+    writeln!(out, "Renewed this machine's certificate.")?;
     if could_invite && !cluster::status(dir)?.invites {
-        writeln!(out, "It can't let others in any more; for that, restore a new backup of the authority.")?;
+        writeln!(out, "This machine can no longer enrol others. To enable that again, restore a new CA backup.")?;
     }
     Ok(())
 }
@@ -197,11 +210,11 @@ async fn renew_through(Renew { address, directory }: Renew) -> anyhow::Result<()
 fn rotate(dir: &Path) -> anyhow::Result<()> {
     let Rotated { follow, left } = succession::rotate(dir).map_err(BadInput::from)?;
     let mut out = Output::default();
-    writeln!(out, "The authority has another key. These machines get certificates of it here, when they next ask:")?;
+    writeln!(out, "Rotated the CA key. These machines will switch to it when they next renew through this machine:")?;
     let lately = wall::rfc3339(wall::now_ms().saturating_sub(u64::try_from(SILENT.as_millis()).unwrap_or_default()));
     for member in follow {
         let silent = if member.renewed < lately {
-            "  (hasn't asked for days: is it off, or can't it reach this machine?)"
+            "  (no renewal for over 48 hours; it may be offline or unable to reach this machine)"
         } else {
             ""
         };
@@ -209,14 +222,15 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
     }
     writeln!(
         out,
-        "Revoke those that you don't know. One that gets its certificates from another machine is cut off until you run this on it, with \
-         the address of a peer of this machine:"
+        "Revoke any machine you do not recognise. A member that renews through another machine stays \
+         disconnected until you run this on it, using the address of a peer on this machine:"
     )?;
     writeln!(out, "grapevine cluster renew HOST:PORT")?;
     if !left.is_empty() {
         writeln!(
             out,
-            "These don't belong to the cluster any more, since they were revoked, or not invited here. If they should, invite them again:"
+            "These machines are no longer members, because they were revoked or were invited by another \
+             machine. Invite them again if needed:"
         )?;
     }
     for member in left {
@@ -224,11 +238,15 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
     }
     writeln!(
         out,
-        "Invitations, backups and copies of this folder from before are of no use any more: make new ones. If one of these machines has the \
-         authority, too, restore a new backup there: it doesn't follow by itself."
+        "Earlier invitations, CA backups and copies of this data directory are now invalid: create new ones. \
+         Other machines with the old CA key do not switch automatically: restore a new backup on each."
     )?;
     if lock(dir).is_ok() {
-        writeln!(out, "Nobody has heard of it yet: start the server or peer of {}.", dir.display())?;
+        writeln!(
+            out,
+            "Other members have not been notified yet: start the server or peer that uses {}.",
+            dir.display()
+        )?;
     }
     Ok(())
 }
@@ -236,29 +254,29 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
 fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
     let checker = Checker::of(&directory.data_dir).map_err(BadInput::from)?;
     let text = fs::read(receipts).map_err(|error| BadInput::Unreadable(receipts.clone(), error))?;
-    let told = serde_json::from_slice(&text).map_err(|error| BadInput::NoReceipts(receipts.clone(), error));
+    let response = serde_json::from_slice(&text).map_err(|error| BadInput::NoReceipts(receipts.clone(), error));
     let hash = |file: &PathBuf| hash_of(file).map_err(|error| BadInput::Unreadable(file.clone(), error));
-    let (told, expected): (ReceiptsOut, _) = (told?, file.as_ref().map(hash).transpose()?);
+    let (response, expected): (ReceiptsOut, _) = (response?, file.as_ref().map(hash).transpose()?);
     let (mut out, mut proven) = (Output::default(), 0);
-    for word in &told.receipts {
+    for word in &response.receipts {
         match checker.check(word) {
             Ok(proof) if expected.is_some_and(|expected| expected != proof.receipt.content) => {
-                writeln!(out, "{}, which are other bytes", sentence(&proof))?;
+                writeln!(out, "{}, which does not match --file", sentence(&proof))?;
             }
             Ok(proof) => {
                 proven += 1;
                 writeln!(out, "{}", sentence(&proof))?;
             }
-            Err(error) => writeln!(out, "a receipt proves nothing: {}", explain(&error))?,
+            Err(error) => writeln!(out, "invalid receipt: {}", explain(&error))?,
         }
     }
-    let all = told.receipts.len();
-    anyhow::ensure!(proven == all && all > 0, "{proven} of {all} receipts are good");
+    let all = response.receipts.len();
+    anyhow::ensure!(proven == all && all > 0, "verification failed: {proven} of {all} receipts are valid");
     Ok(())
 }
 
 fn sentence(Proof { receipt, peer, machine, is_revoked }: &Proof) -> String {
-    let (at, since) = (wall::rfc3339(receipt.at_ms), if *is_revoked { " (revoked since)" } else { "" });
+    let (at, since) = (wall::rfc3339(receipt.at_ms), if *is_revoked { " (now revoked)" } else { "" });
     format!(
         "{at}  {} on machine {}{since} held {} bytes with the BLAKE3 hash {}",
         peer.short(),
@@ -271,7 +289,7 @@ fn sentence(Proof { receipt, peer, machine, is_revoked }: &Proof) -> String {
 fn leave(dir: &Path) -> anyhow::Result<()> {
     let _lock = lock(dir)?;
     let cluster = cluster::leave(dir).map_err(BadInput::from)?;
-    Ok(writeln!(Output::default(), "{} doesn't belong to the cluster {cluster} any more.", dir.display())?)
+    Ok(writeln!(Output::default(), "Left the cluster {cluster} (data directory {}).", dir.display())?)
 }
 
 fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
@@ -282,21 +300,22 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
         return Ok(());
     }
     let more = if status.revoked && status.invites {
-        " It was revoked: nobody speaks with it any more. But it has the cluster's authority. Unless another machine of yours has that, too, and \
-         revoked this one, somebody has stolen the key: run `grapevine cluster rotate` here."
+        " This machine was revoked, so other members reject its connections, but it holds the CA key. Unless \
+         you revoked it from another machine with that key, the key was stolen: run `grapevine cluster \
+         rotate` here."
             .to_owned()
     } else if status.revoked {
-        " It was revoked: nobody speaks with it any more.".to_owned()
+        " This machine was revoked, so other members reject its connections.".to_owned()
     } else if status.superseded {
-        format!(" But {}.", cluster::SUPERSEDED)
+        format!(" Warning: {}.", cluster::SUPERSEDED)
     } else if status.invites {
-        " It can let others in.".to_owned()
+        " This machine holds the CA key and can enrol others.".to_owned()
     } else {
         String::new()
     };
     writeln!(
         out,
-        "{} is a member of the cluster {}, as {}: {}.{more}",
+        "{} is a member of the cluster {} with role {} and machine ID {}.{more}",
         dir.display(),
         status.cluster,
         status.role,
@@ -305,10 +324,10 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where others reach this machine, as far as it can tell.
+/// Guesses the peer address at which other machines can reach this one.
 fn own_place() -> std::io::Result<HostPort> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    // Of a datagram's way only the first step is looked up.
+    // Connecting a UDP socket selects the source address without sending a packet.
     let reached = socket.connect(ELSEWHERE).and_then(|()| socket.local_addr());
     let own = reached.map_or(Ipv4Addr::LOCALHOST.into(), |addr| addr.ip());
     Ok(SocketAddr::new(own, USUAL_PORT).into())

@@ -1,4 +1,4 @@
-//! Who works in a data directory: one process at a time, and never root in somebody else's.
+//! Data directory locking and ownership checks.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
@@ -11,16 +11,18 @@ use crate::app::BadInput;
 use crate::private_file;
 use crate::store::LOCK;
 
-/// Refuses to have root work in the data directory `dir` where somebody else's server runs, or may run: that couldn't use what is written there, and
-/// links that are there could lead root anywhere.
+/// Prevents root from using another user's data directory. That user's server could not use files written by root, and
+/// their symlinks could redirect root's writes.
 ///
 /// # Errors
-/// When it is so.
+///
+/// Fails if the process runs as root and another user owns the lock file (or, without one, the directory) or a symlink
+/// in the path.
 pub(super) fn refuse_others(dir: &Path) -> Result<(), BadInput> {
-    // A slash at the end would have a link followed.
+    // Strip any trailing slash, which would make `symlink_metadata` follow a symlink.
     let dir: PathBuf = dir.components().collect();
     let links = dir.ancestors().filter_map(|part| fs::symlink_metadata(part).ok()).filter(fs::Metadata::is_symlink);
-    // Whoever runs the server makes that file.
+    // The lock file belongs to the user who runs the server.
     let runs = fs::symlink_metadata(dir.join(LOCK)).or_else(|_none| fs::metadata(&dir)).ok();
     match links.chain(runs).find(|found| geteuid().is_root() && found.uid() != 0) {
         Some(theirs) => Err(BadInput::Others(dir.display().to_string(), theirs.uid())),
@@ -28,34 +30,34 @@ pub(super) fn refuse_others(dir: &Path) -> Result<(), BadInput> {
     }
 }
 
-/// Two processes in one data directory would ruin each other's work.
+/// Creates the data directory if needed and locks it, since concurrent processes would corrupt it.
 pub(super) fn lock(dir: &Path) -> anyhow::Result<Locked> {
-    private_file::make_folder(dir).with_context(|| format!("can't make the data directory {}", dir.display()))?;
+    private_file::make_folder(dir).with_context(|| format!("failed to create the data directory {}", dir.display()))?;
     let path = dir.join(LOCK);
-    // What a link there leads to stays as it is.
+    // Do not truncate: the path may be a symlink to another file.
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
-    let file = file.with_context(|| format!("can't write {}", path.display()))?;
-    let folder = File::open(dir).with_context(|| format!("can't open {}", dir.display()))?;
+    let file = file.with_context(|| format!("failed to open {} for writing", path.display()))?;
+    let folder = File::open(dir).with_context(|| format!("failed to open {}", dir.display()))?;
     let in_use = || BadInput::InUse(dir.display().to_string());
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => return Err(in_use().into()),
         Err(TryLockError::Error(error)) => {
-            return Err(error).with_context(|| format!("can't lock {}", path.display()));
+            return Err(error).with_context(|| format!("failed to lock {}", path.display()));
         }
     }
     match folder.try_lock() {
         Err(TryLockError::WouldBlock) => Err(in_use().into()),
-        // Some file systems can't lock a folder: there the file must do.
+        // Some file systems cannot lock directories; rely on the lock file there.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(Locked { _file: file, _folder: folder }),
     }
 }
 
-/// A data directory that nobody else may use, until this is dropped or the process ends.
+/// An exclusive lock on a data directory, released on drop or process exit.
 #[derive(Debug)]
 pub(super) struct Locked {
-    /// What earlier versions lock, too.
+    /// The lock file, which also excludes older releases.
     _file: File,
-    /// The directory itself: unlike the file it can't be removed and made again without anybody noticing.
+    /// A lock on the directory itself, which holds even if the lock file is deleted and recreated.
     _folder: File,
 }

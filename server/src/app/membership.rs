@@ -1,4 +1,4 @@
-//! How a process takes part in the cluster that its machine belongs to, and how that stays a member.
+//! Loads cluster credentials at startup and keeps them current: renewal, revocation and CA key rotation.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -29,35 +29,37 @@ use crate::outage::Outage;
 use crate::shutdown::Tasks;
 use crate::wall;
 
-/// How often a member asks for a new certificate.
+/// Interval between routine certificate renewals.
 const DAY: Duration = Duration::from_hours(24);
-/// How long it waits at least before it asks again; each time that this doesn't help, twice as long.
+/// Initial delay between renewal attempts. Doubles after each attempt that does not resolve the problem.
 const ASKED_AGAIN: Duration = Duration::from_secs(5);
-/// But not longer than this: where the authority has got another key, the machine is cut off until it is answered.
+/// Maximum delay between renewal attempts. Kept short because after a CA key rotation the machine is disconnected until
+/// it renews.
 const ASKED_AT_LEAST: Duration = Duration::from_mins(1);
-/// A clock that differs by more from what it was is another one. A guess: more than is corrected bit by bit.
+/// Wall clock drift that counts as a clock step. Chosen to exceed any gradual correction.
 const CLOCK_IS_SET_MS: u64 = 60_000;
-/// Once nobody was doubted for so long, all is well: peers dial those that they know at least once a minute.
+/// Time without untrusted certificates after which `AuthorityUnheard` clears. Peers redial at least once a minute.
 const QUIET: Duration = Duration::from_mins(3);
-/// What is told where nobody can be asked whether the authority has another key.
-const UNHEARD: &str = "there are peers that are no members as far as this machine knows: they belong to another cluster, or the authority has got \
-     another key. `grapevine cluster renew` asks it, at the address of a peer where it is now";
+/// Detail text of the `AuthorityUnheard` condition.
+const UNHEARD: &str = "some peers present untrusted certificates: they belong to another cluster, or the CA key was rotated. Run \
+ `grapevine cluster renew` with the address of a peer on the machine that has the current CA key";
 
-/// The cluster that a command takes part in: the one that its data directory belongs to, where its machine has to have the
-/// role `needed`, or else whoever has this `name`. Whoever takes part for longer calls [`stay`], too.
+/// Loads the cluster credentials in `data_dir` and checks that they grant the role `needed`. Without credentials,
+/// returns an unauthenticated cluster called `name`. Long-running commands must also call [`stay`].
 pub(super) async fn enter(name: &ClusterName, data_dir: Option<&Path>, needed: Role) -> Result<Cluster, BadInput> {
     let open = || Ok(Cluster::open(name.clone()));
     let Some(dir) = data_dir else {
         if let Ok(Some(member)) = cluster::admission(Path::new(DATA_DIR)) {
             warn!(
-                "[Cluster] {DATA_DIR} belongs to the cluster {}; without --data-dir {DATA_DIR} this peer doesn't",
+                "[Cluster] {DATA_DIR} has credentials for the cluster {}, but they are unused; pass \
+                 --data-dir {DATA_DIR} to run as a member",
                 member.cluster
             );
         }
         return open();
     };
     if renewal::is_needed(dir)? && renew(dir, &mut Outage::default()).await.is_some() {
-        info!("[Cluster] this machine has a new certificate");
+        info!("[Cluster] renewed this machine's certificate");
     }
     let Some(cluster) = Cluster::of(dir)? else { return open() };
     if *name != ClusterName::default() && name != cluster.name() {
@@ -71,8 +73,8 @@ pub(super) async fn enter(name: &ClusterName, data_dir: Option<&Path>, needed: R
     Ok(cluster)
 }
 
-/// While `tasks` run, the machine with the data directory `dir` stays a member where it is one, and hears who isn't any more. `hub` is told
-/// when others don't speak with it.
+/// Spawns the tasks that renew the certificate, track revocations and report membership problems to `hub`. Does nothing
+/// unless the machine is a cluster member.
 pub(super) fn stay(cluster: &Cluster, dir: Option<&Path>, hub: Option<&Hub>, tasks: &Tasks) {
     let Some((dir, revocations)) = dir.zip(cluster.revocations()) else { return };
     let until_stop = || tasks.token().clone();
@@ -85,12 +87,15 @@ pub(super) fn stay(cluster: &Cluster, dir: Option<&Path>, hub: Option<&Hub>, tas
     }
 }
 
-/// Tells it while this machine doesn't belong to its cluster any more: uploads reach nobody then.
+/// Raises the `Revoked` condition while this machine is revoked.
 async fn tell_revoked(revocations: Arc<Revocations>, hub: Hub) {
     let mut newest = revocations.watch();
     loop {
         if revocations.has_own() {
-            hub.raise(Condition::Revoked, "nobody speaks with this machine any more; what is uploaded here stays here");
+            hub.raise(
+                Condition::Revoked,
+                "other cluster members reject this machine, so its uploads are not replicated",
+            );
         } else {
             hub.clear(Condition::Revoked);
         }
@@ -100,7 +105,7 @@ async fn tell_revoked(revocations: Arc<Revocations>, hub: Hub) {
     }
 }
 
-/// Tells it while the cluster's authority has another key than the one in the data directory `dir`.
+/// Raises the `AuthoritySuperseded` condition while the CA key in `dir` is outdated.
 async fn tell_superseded(dir: PathBuf, hub: Hub) -> Infallible {
     let file = cluster::superseded_file(&dir);
     let look = {
@@ -117,7 +122,7 @@ async fn tell_superseded(dir: PathBuf, hub: Hub) -> Infallible {
     follow(&file, look).await
 }
 
-/// What this process or a command has changed in the data directory counts at once.
+/// Reloads the cluster credentials whenever they change on disk.
 async fn refresh(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> Infallible {
     let path = cluster::member_file(&dir);
     let take_up = move || {
@@ -130,8 +135,8 @@ async fn refresh(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> Infallible
     follow(&path, take_up).await
 }
 
-/// Asks for a new certificate at once, every day, and when somebody has one that this machine doesn't believe: the authority may have
-/// another key. `hub` is told while it can't be asked for that.
+/// Renews the certificate at startup, daily, and whenever a peer presents an untrusted certificate, which may indicate
+/// a CA key rotation. Raises `AuthorityUnheard` while a rotation cannot be ruled out.
 async fn stay_member(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> Infallible {
     let (mut outage, mut pause, mut told) = (Outage::default(), ASKED_AGAIN, None::<Instant>);
     loop {
@@ -150,8 +155,8 @@ async fn stay_member(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> Infall
             biased;
             places = cluster.doubted() => {
                 let has_neighbours_elsewhere = |known: &Overview| known.peers.values().any(|peer| peer.state == PeerState::Remote);
-                // Who has got a certificate from the authority just now knows its newest key. Where that is here, others may still follow, or
-                // belong to it no more.
+                // A successful renewal confirms that we trust the current CA key. If this machine is the CA, the
+                // untrusted peers may have yet to renew, or may be former members.
                 let is_clear = match renewed {
                     Some(Renewed::Certificate | Renewed::OtherAuthority) => true,
                     Some(Renewed::Nothing) => {
@@ -173,13 +178,14 @@ async fn stay_member(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> Infall
         if let Some((hub, _quiet)) = hub.as_ref().zip(told.take_if(|told| told.elapsed() >= QUIET)) {
             hub.clear(Condition::AuthorityUnheard);
         }
-        // Whoever belongs to another cluster may be dialled again and again.
+        // Back off, because a peer from another cluster can trigger this loop indefinitely.
         let helped = is_usual || renewed == Some(Renewed::OtherAuthority);
         pause = if helped { ASKED_AGAIN } else { (pause * 2).min(ASKED_AT_LEAST) };
     }
 }
 
-/// Waits for a day since then, or until the clock was set: a machine that begins with a wrong one signs certificates that aren't valid yet, or any more.
+/// Waits until the next renewal is due or the wall clock steps. A certificate signed while the clock was wrong may be
+/// expired or not yet valid.
 async fn a_day_or_another_clock((began_ms, began): (u64, Instant)) {
     let is_set = || {
         let passed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -190,28 +196,28 @@ async fn a_day_or_another_clock((began_ms, began): (u64, Instant)) {
     }
 }
 
-/// Whoever has the authority signs its own certificate then.
+/// Reloads the certificate. A machine with the CA key also reissues its own.
 async fn show_newest(dir: &Path, cluster: &Cluster) {
     let (cluster, dir) = (cluster.clone(), dir.to_owned());
-    // A panic has been reported by the runtime.
+    // The runtime has already reported any panic.
     if let Ok(Err(error)) = spawn_blocking(move || cluster.refresh(&dir)).await {
-        warn!(error = &error as &dyn Error, "[Cluster] the old certificate is shown on");
+        warn!(error = &error as &dyn Error, "[Cluster] failed to reload the certificate; still using the previous one");
     }
 }
 
-/// Where this machine has the authority, another one that has it, too, may have given it another key. Returns whether that is known.
+/// Asks peers whether another machine has rotated the CA key. Returns whether our key is known to be superseded.
 async fn look_for_newer_authority(dir: &Path, places: Vec<HostPort>) -> bool {
     match succession::look_for_newer(dir, places).await {
-        Ok(Some(place)) => warn!("[Cluster] {place} shows so: {}", cluster::SUPERSEDED),
+        Ok(Some(place)) => warn!("[Cluster] according to {place}, {}", cluster::SUPERSEDED),
         Ok(None) => {}
         Err(error) => {
-            warn!(error = &error as &dyn Error, "[Cluster] whether the authority has another key can't be found out");
+            warn!(error = &error as &dyn Error, "[Cluster] failed to check whether the CA key was rotated");
         }
     }
     cluster::superseded_file(dir).exists()
 }
 
-/// Returns what this machine has got; `None` where that failed.
+/// Attempts one certificate renewal. On failure, logs a throttled warning and returns `None`.
 async fn renew(dir: &Path, outage: &mut Outage) -> Option<Renewed> {
     let error = match renewal::renew(dir).await {
         Ok(renewed) => {
@@ -223,22 +229,24 @@ async fn renew(dir: &Path, outage: &mut Outage) -> Option<Renewed> {
     if let Some(news) = outage.failed(&explain(&error), Instant::now()) {
         let ends = cluster::admission(dir).ok().flatten().map(|old| wall::rfc3339(old.until_ms)).unwrap_or_default();
         warn!(
-            "[Cluster] this machine gets no new certificate: {news}. Its old one is good until {ends}, unless the authority has another \
-             key. Where another machine lets others in now, run `grapevine cluster renew` with the address of a peer there"
+            "[Cluster] failed to renew this machine's certificate: {news}. The current one is valid until \
+             {ends}, unless the CA key was rotated. If the CA has moved, run `grapevine cluster renew` with \
+             the address of a peer on its new machine"
         );
     }
     None
 }
 
-/// A machine is known to its cluster by its key.
+/// Rejects `--new-identity` on cluster members, whose certificate is bound to their key.
 ///
 /// # Errors
-/// When it is to get another one, and belongs to a cluster.
+///
+/// Fails if `new_identity` is set and the machine is a cluster member.
 pub(super) fn refuse_new_identity(new_identity: bool, cluster: &Cluster) -> Result<(), BadInput> {
     if new_identity && cluster.role().is_some() { Err(BadInput::NewIdentity(cluster.name().clone())) } else { Ok(()) }
 }
 
-/// Whom to dial: who was named, or else who is known from the invitation.
+/// Returns the `--peer` addresses or, if there are none, the addresses saved when joining the cluster.
 pub(super) fn contacts(named: &[HostPort], cluster: &Cluster) -> Vec<HostPort> {
     if named.is_empty() { cluster.peers() } else { named.to_vec() }
 }

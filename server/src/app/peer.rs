@@ -1,4 +1,4 @@
-//! `grapevine peer`: one peer, its contents and, if it is to have one, its page.
+//! `grapevine peer`: runs a standalone peer with optional blob storage and dashboard.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::store::opening::CATALOGUE;
 use crate::transfer::TransferConfig;
 use crate::transfer::depot::Depot;
 
-/// Runs `grapevine peer` until it is asked to stop.
+/// Runs the peer until a shutdown signal arrives.
 pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle) -> anyhow::Result<()> {
     let (tasks, data_dir) = (Tasks::default(), flags.data_dir.as_deref());
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE).exists()) {
@@ -57,7 +57,7 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle)
         rules: content_rules(&flags.contents),
         runtime: contents,
     });
-    // In a cluster only servers know who may see which file.
+    // Disable dashboard downloads in a cluster, where only servers know each file's permissions.
     let contents = transfer.as_ref().filter(|_| cluster.role().is_none()).map(|kept| Contents::at(kept.dir.clone()));
     let config = PeerConfig {
         transfer,
@@ -84,14 +84,14 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle)
     Ok(())
 }
 
-/// Serves the page of a peer, from which `contents` can be downloaded. Returns its observers, with those that the page needs.
+/// Starts the peer's dashboard, offering downloads from `contents`. Returns `observers` plus the dashboard's own.
 fn show(
     listener: TcpListener,
     contents: Option<Contents>,
     observers: Observers,
     tasks: &Tasks,
 ) -> anyhow::Result<Observers> {
-    let address = listener.local_addr().context("can't tell the listening address")?;
+    let address = listener.local_addr().context("failed to get the listen address")?;
     let (hub, known) = (Hub::of_a_peer(OVERVIEW_FILES), Arc::new(KnownFiles::default()));
     let window = Window { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
     let config = HttpConfig::new(0, address.ip(), Vec::new());

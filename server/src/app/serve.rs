@@ -1,4 +1,4 @@
-//! `grapevine serve`: store, hub, peers, broker, bridge, lab and API, joined in one process.
+//! `grapevine serve`: runs the store, event bus, local peers, broker, bridge, lab and API in one process.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -43,12 +43,12 @@ use crate::store::{Store, StoreConfig};
 use crate::swarm::{Contents, Swarm, SwarmConfig};
 use crate::tls::{Presented, self_signed};
 
-/// How long the bridge may take to end. It has nothing to end but waits.
+/// Shutdown timeout for the bridge, which only has pending waits to cancel.
 const BRIDGE_LIMIT: Duration = Duration::from_secs(2);
-/// How long closing the catalogue may take: its log is a few MiB.
+/// Timeout for closing the catalogue, which checkpoints a WAL of a few MiB.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 
-/// Runs `grapevine serve` until it is asked to stop.
+/// Runs the server until a shutdown signal arrives.
 pub(super) async fn run(
     mut flags: Serve,
     mut signals: StopSignals,
@@ -71,11 +71,11 @@ pub(super) async fn run(
     let presented = presented(&flags)?;
     let scheme = if presented.is_some() { "https" } else { "http" };
     let broker = flags.amqp_url.as_deref().map(|url| amqp(url, &flags.queue, &flags.authorities)).transpose()?;
-    // First of all, so that who comes early waits instead of being refused.
+    // Bind first, so that clients connecting during startup wait instead of being refused.
     let listener = listen(SocketAddr::new(flags.host, flags.port)).await?;
     let _lock = lock(&flags.data_dir)?;
     let hub = Hub::new(OVERVIEW_FILES, !flags.no_bridge);
-    // What a check of a large catalogue has read by then is of no use to anybody.
+    // The integrity check of a large catalogue is slow and safe to abandon on shutdown.
     let Some(store) = unless_stopped(&mut signals, open_store(&flags, &hub)).await.transpose()? else { return Ok(()) };
     store.start_upkeep(&tasks);
     membership::stay(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
@@ -83,7 +83,7 @@ pub(super) async fn run(
     let exporter = export(&flags.contents, &flags.data_dir, &tasks).await?;
     let swarm = Swarm::new(swarm_config(&flags, cluster, &store, contents), exporter, hub.clone(), &tasks);
     let started = unless_stopped(&mut signals, swarm.begin(flags.peers, &hub, &tasks)).await.transpose();
-    let Some(()) = started.context("can't start the peers")? else {
+    let Some(()) = started.context("failed to start the local peers")? else {
         Ending { bridge: None, swarm, tasks, store }.end().await;
         return Ok(());
     };
@@ -114,21 +114,21 @@ pub(super) async fn run(
         swarm: swarm.clone(),
         tasks: tasks.clone(),
     };
-    let bound = listener.local_addr().context("can't tell the listening address")?;
+    let bound = listener.local_addr().context("failed to get the listen address")?;
     tasks.spawn(door::serve(listener, http::router(state), limits, presented, tasks.clone()));
     say_ready(scheme, bound, is_guarded);
     signals.asked_to_stop().await;
     info!("stopping");
     hub.close();
     bridging.cancel();
-    // Joins its threads, which stop within milliseconds.
+    // Joins the lab's threads, which stop within milliseconds.
     drop(tokio::task::spawn_blocking(move || lab.stop()).await);
     Ending { bridge, swarm, tasks, store }.end().await;
     Ok(())
 }
 
-/// Tells peers what they have forgotten, and people what the catalogue has: before anybody can change a file of which peers know
-/// more.
+/// Republishes updates that peers have lost and reports versions missing from the catalogue. Runs before the API
+/// starts, so that clients cannot modify a file for which peers have a newer version.
 async fn compare(store: &Store, swarm: &Swarm) -> anyhow::Result<()> {
     store.tell_forgetful_peers().await;
     if let Some(known) = swarm.known().await? {
@@ -140,11 +140,11 @@ async fn compare(store: &Store, swarm: &Swarm) -> anyhow::Result<()> {
 fn say_ready(scheme: &'static str, bound: SocketAddr, is_guarded: bool) {
     info!("{}", Line::Ready(Some((scheme, bound))));
     if !is_guarded {
-        info!("calls are believed that say who makes them (X-User-Id), until there are users: `grapevine user add`");
+        info!("the API is unauthenticated and trusts the X-User-Id header; run `grapevine user add` to require tokens");
     }
 }
 
-/// What the server shows who calls it; `None` where it doesn't encrypt.
+/// Loads or generates the HTTPS certificate. Returns `None` if TLS is disabled.
 fn presented(flags: &Serve) -> Result<Option<Presented>, BadInput> {
     if flags.tls_self_signed {
         let names = flags.allowed_host.iter().map(|host| host.name().to_owned());
@@ -155,7 +155,7 @@ fn presented(flags: &Serve) -> Result<Option<Presented>, BadInput> {
     Ok(files.map(|(certificate, key)| Presented::new(certificate, key)).transpose()?)
 }
 
-/// What `work` gives; `None`, and it is dropped, where the process is asked to stop before.
+/// Awaits `work`, or drops it and returns `None` if a shutdown signal arrives first.
 async fn unless_stopped<T>(signals: &mut StopSignals, work: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         done = work => Some(done),
@@ -166,9 +166,9 @@ async fn unless_stopped<T>(signals: &mut StopSignals, work: impl Future<Output =
     }
 }
 
-/// What has to be ended, in this order.
+/// The components to shut down, in order.
 struct Ending {
-    /// Told to stop already.
+    /// The bridge task, which must already be cancelled.
     bridge: Option<JoinHandle<()>>,
     swarm: Swarm,
     tasks: Tasks,
@@ -178,7 +178,8 @@ struct Ending {
 impl Ending {
     async fn end(self) {
         if let Some(bridge) = self.bridge {
-            // Before its entry peers leave, which would be a failure for it. Its panic has been reported by the runtime.
+            // Stop the bridge before its peers leave, or it would report a failure. The runtime has already reported
+            // any panic.
             drop(timeout(BRIDGE_LIMIT, bridge).await);
         }
         self.swarm.close().await;
@@ -201,11 +202,11 @@ async fn open_store(flags: &Serve, hub: &Hub) -> anyhow::Result<Store> {
             | StoreError::DamagedCatalogue { .. }
             | StoreError::NewerCatalogue { .. }),
         ) => Err(BadInput::Catalogue(error).into()),
-        opened => opened.context("can't open the store"),
+        opened => opened.context("failed to open the store"),
     }
 }
 
-/// What callers may use: what the flags say, and no more connections than there are files to be had for.
+/// Builds the HTTP limits from flags, capping connections to fit the open file limit.
 fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
     let limits = Limits::of(&flags.limits);
     let room = open_files::connections_within(open_files, flags.peers);
@@ -214,8 +215,8 @@ fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
         hub.raise(
             Condition::FewOpenFiles,
             format!(
-                "the process may have {open_files} files open, which is enough for {connections} connections instead \
-                 of {}; raise it (ulimit -n, LimitNOFILE=) or lower --max-connections",
+                "the open file limit of {open_files} allows only {connections} connections instead of {}; \
+                 raise it (ulimit -n, LimitNOFILE=) or lower --max-connections",
                 limits.connections
             ),
         );
@@ -239,20 +240,20 @@ fn swarm_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle)
     }
 }
 
-/// What the broker is put between.
+/// Handles needed to start the pipeline from the outbox through the broker to the peers.
 struct Parts<'a> {
     store: &'a Store,
     hub: &'a Hub,
     swarm: &'a Swarm,
     tasks: &'a Tasks,
-    /// The bridge's own.
+    /// A separate task group, so that the bridge can stop first.
     bridging: &'a Tasks,
-    /// Gets from when on nobody but the bridge should read its queue.
+    /// The time from which the bridge should be its queue's only consumer.
     alone_from: watch::Sender<Option<Instant>>,
 }
 
 impl Parts<'_> {
-    /// Has RabbitMQ looked after; gives what is known of its queues.
+    /// Starts the RabbitMQ queue monitor and returns a receiver for the queue depths.
     fn look_after(&self, broker: Amqp) -> watch::Receiver<Option<Depths>> {
         let (found, depths) = watch::channel(None);
         let (store, hub, alone_from) = (self.store.clone(), self.hub.clone(), self.alone_from.subscribe());
@@ -261,7 +262,7 @@ impl Parts<'_> {
         depths
     }
 
-    /// Joins outbox, broker, bridge, peers and contents; gives the bridge, if one runs here.
+    /// Starts the relay, outbox depth monitor, blob repair and bridge. Returns the bridge task unless it is disabled.
     fn join<B: Broker>(&self, flags: &Serve, broker: B) -> anyhow::Result<Option<JoinHandle<()>>> {
         let (token, cluster) = (self.tasks.token(), self.swarm.cluster().clone());
         let bridge = if flags.no_bridge {
@@ -288,18 +289,18 @@ mod tests {
 
     fn limits_of(words: &[&str], open_files: u64) -> (Limits, Hub) {
         let words = ["grapevine", "serve"].iter().chain(words);
-        let Command::Serve(flags) = Cli::parse_from(words).command else { panic!("not serve") };
+        let Command::Serve(flags) = Cli::parse_from(words).command else { panic!("expected the serve command") };
         let hub = Hub::new(1, true);
         (limits(&flags, open_files, &hub), hub)
     }
 
     #[test]
-    fn the_flags_defaults_are_the_limits() {
+    fn flag_defaults_match_default_limits() {
         assert_eq!(limits_of(&[], u64::MAX).0, Limits::default());
     }
 
     #[test]
-    fn few_open_files_are_few_connections_and_it_is_said() {
+    fn low_open_file_limit_caps_connections_and_raises_condition() {
         let (limits, hub) = limits_of(&["--peers", "0"], 256);
         assert_eq!(limits.connections, 96);
         assert!(hub.read(|overview| overview.conditions.contains_key(&Condition::FewOpenFiles)));

@@ -10,32 +10,32 @@ use shared::wire::accounts::UserRole;
 use crate::cli::cluster::Directory;
 use crate::cli::values::{one_of, time};
 
-/// What can be done to users.
+/// Subcommands of `grapevine user`.
 #[derive(Debug, Subcommand)]
 pub enum User {
-    /// Add a user. Once there is one, everybody needs a token.
+    /// Add a user. Once the first user exists, the API requires authentication.
     Add(AddUser),
-    /// Change what a user may do. Their tokens stay.
+    /// Change a user's role. Their tokens remain valid.
     Change(ChangeUser),
-    /// Remove a user, with all their tokens; their files stay.
+    /// Remove a user and revoke their tokens. Their files are kept.
     Remove(RemoveUser),
-    /// The users, and what each may do.
+    /// List users and their roles.
     List(Directory),
 }
 
-/// What can be done to tokens.
+/// Subcommands of `grapevine token`.
 #[derive(Debug, Subcommand)]
 pub enum Token {
-    /// Make a token for a user. It is printed once, and can't be had again.
+    /// Create an API token for a user. The token is printed once and cannot be retrieved later.
     Create(CreateToken),
-    /// Have a token be of no use from now on.
+    /// Revoke an API token.
     Revoke(RevokeToken),
-    /// The tokens, without their secrets.
+    /// List API tokens without their secrets.
     List(Directory),
 }
 
 impl User {
-    /// Where the accounts are.
+    /// Returns the data directory that holds the accounts.
     pub fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Add(flags) => &flags.directory,
@@ -48,7 +48,7 @@ impl User {
 }
 
 impl Token {
-    /// Where the accounts are.
+    /// Returns the data directory that holds the accounts.
     pub fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Create(flags) => &flags.directory,
@@ -59,70 +59,65 @@ impl Token {
     }
 }
 
-/// `grapevine user add`.
+/// Arguments of `grapevine user add`.
 #[derive(Debug, Args)]
 pub struct AddUser {
-    /// The user's name.
+    /// Name of the new user.
     #[arg(env = "GRAPEVINE_USER_NAME")]
     pub name: UserId,
-    /// What they may do: admin (everything), user (have files, share them), viewer (see what happens) or monitor (ask whether
-    /// the server is well).
+    /// User role: admin (full access), user (upload and share files), viewer (observe server activity) or monitor
+    /// (health checks only).
     #[arg(long, default_value_t = UserRole::User, value_parser = one_of(UserRole::ALL), env = "GRAPEVINE_USER_ROLE")]
     pub role: UserRole,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine user change`.
+/// Arguments of `grapevine user change`.
 #[derive(Debug, Args)]
 pub struct ChangeUser {
-    /// The user's name.
+    /// Name of the user to change.
     #[arg(env = "GRAPEVINE_USER_NAME")]
     pub name: UserId,
-    /// What they may do from now on, as for `user add`.
+    /// New role. See `grapevine user add --help` for the roles.
     #[arg(long, value_parser = one_of(UserRole::ALL), env = "GRAPEVINE_USER_ROLE")]
     pub role: UserRole,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine user remove`.
+/// Arguments of `grapevine user remove`.
 #[derive(Debug, Args)]
 pub struct RemoveUser {
-    /// The user's name.
+    /// Name of the user to remove.
     #[arg(env = "GRAPEVINE_USER_NAME")]
     pub name: UserId,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine token create`.
+/// Arguments of `grapevine token create`.
 #[derive(Debug, Args)]
 pub struct CreateToken {
-    /// Whose it is.
+    /// User that the token authenticates.
     #[arg(env = "GRAPEVINE_TOKEN_NAME")]
     pub name: UserId,
-    /// Let nothing be changed with it.
+    /// Restrict the token to read-only requests.
     #[arg(long, env = "GRAPEVINE_TOKEN_READ_ONLY")]
     pub read_only: bool,
-    /// For how long it is valid (30m, 12h, 90d); until it is revoked where absent.
+    /// Token lifetime, e.g. 30m, 12h or 90d. By default, the token is valid until revoked.
     #[arg(long, value_name = "TIME", value_parser = time, env = "GRAPEVINE_TOKEN_EXPIRES")]
     pub expires: Option<Duration>,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine token revoke`.
+/// Arguments of `grapevine token revoke`.
 #[derive(Debug, Args)]
 pub struct RevokeToken {
-    /// Its public part, as `token list` prints it; or all of it.
+    /// Token ID from `token list`, or the full token.
     #[arg(env = "GRAPEVINE_TOKEN_ID", hide_env_values = true)]
     pub id: String,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }

@@ -7,200 +7,203 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::cli::values::{count, seconds, size};
 
-/// `grapevine bench`.
+/// Subcommands of `grapevine bench`.
 #[derive(Debug, Subcommand)]
 pub enum Bench {
-    /// Updates over real TCP on the loopback, one process a peer: latency, throughput, cost, and what the stop or the
-    /// death of processes, a partition, newcomers or a busy machine do to it; the first three beside a bare TCP tree.
-    /// Takes minutes.
+    /// Measure gossip latency, throughput and fault recovery over loopback TCP.
+    ///
+    /// Runs one process per peer by default. The idle, alone and streams phases are compared with a baseline, a plain
+    /// tree of TCP connections. Takes several minutes.
     Gossip(Box<BenchGossip>),
-    /// A file to many peers, one process each, on real disks: time, CPU time, and what a new version moves, beside what the
-    /// machine can do at best.
+    /// Measure file distribution to peer processes on real disks.
+    ///
+    /// Reports elapsed time, CPU time and the bytes transferred for a new version, compared with this machine's best
+    /// case.
     Content(BenchContent),
-    /// A process of `bench gossip`.
+    /// Run a worker process for `bench gossip` (internal).
     #[command(hide = true)]
     Child(BenchChild),
 }
 
-/// `grapevine bench gossip`.
+/// Arguments of `grapevine bench gossip`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchGossip {
-    /// How many peers there are.
+    /// Number of peers.
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = count(2..=4096), env = "GRAPEVINE_BENCH_NODES")]
     pub nodes: usize,
-    /// In how many processes; one for each peer unless given.
+    /// Number of processes to spread the peers over. Defaults to one per peer.
     #[arg(long, value_name = "N", value_parser = count(1..=4096), env = "GRAPEVINE_BENCH_PROCS")]
     pub procs: Option<usize>,
-    /// What to measure, in this order.
+    /// Comma-separated phases to run, in order.
     #[arg(
         long, value_enum, value_name = "LIST", value_delimiter = ',',
         default_values_t = [Phase::Idle, Phase::Alone, Phase::Streams, Phase::Stop, Phase::Kill],
         env = "GRAPEVINE_BENCH_PHASES"
     )]
     pub phases: Vec<Phase>,
-    /// Bytes of an update.
+    /// Size of each update, in bytes.
     #[arg(long, default_value_t = 100, value_name = "BYTES", value_parser = count(64..=1000), env = "GRAPEVINE_BENCH_PAYLOAD")]
     pub payload: usize,
-    /// Files that each peer knows from the start.
+    /// Number of files initially in each peer's catalogue.
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = count(0..=10_000_000), env = "GRAPEVINE_BENCH_FILES")]
     pub files: usize,
-    /// How long the peers are left alone first: after 40 s newcomers have stopped shuffling.
+    /// Settling time before measuring. New peers finish their initial membership shuffles within 40 seconds.
     #[arg(long, default_value = "40", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_REST")]
     pub rest: Duration,
-    /// idle: how long. 20 s hold some of the longest pauses between two heartbeats.
+    /// Duration of the `idle` phase. The default spans several of the longest heartbeat intervals.
     #[arg(long, default_value = "20", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE")]
     pub idle: Duration,
-    /// alone: updates by one sender, and as many by random ones.
+    /// Updates sent by a fixed peer in the `alone` phase. Random peers then send the same number.
     #[arg(long, default_value_t = 40, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_ROUNDS")]
     pub rounds: usize,
-    /// streams: updates in a burst.
+    /// Updates per burst in the `streams` phase.
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = count(1..=1_000_000), env = "GRAPEVINE_BENCH_BURST")]
     pub burst: usize,
-    /// streams, versions: updates that haven't reached everybody yet, at most.
+    /// Maximum updates in flight in the `streams` and `versions` phases.
     #[arg(long, default_value_t = 64, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_WINDOW")]
     pub window: usize,
-    /// stop: how long one process is stopped.
+    /// How long one process is paused in the `stop` phase.
     #[arg(long, default_value = "10", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_STOP")]
     pub stop: Duration,
-    /// stop: updates a second meanwhile.
+    /// Updates per second in the `stop` phase.
     #[arg(long, default_value_t = 100, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_STOP_RATE")]
     pub stop_rate: usize,
-    /// kill: how many of 100 processes die at once.
+    /// Percentage of processes killed at once in the `kill` phase.
     #[arg(long, default_value_t = 30, value_name = "PERCENT", value_parser = count(1..=99), env = "GRAPEVINE_BENCH_KILL")]
     pub kill: usize,
-    /// kill: how often, each time with the next seed; the dead come back in between.
+    /// Repetitions of the `kill` phase, with consecutive seeds. Killed processes restart between runs.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = count(1..=1000), env = "GRAPEVINE_BENCH_RUNS")]
     pub runs: usize,
-    /// split: for how long the halves don't reach each other.
+    /// Duration of the network partition in the `split` phase.
     #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_SPLIT")]
     pub split: Duration,
-    /// versions: updates, in turn of 10,000 files.
+    /// Updates sent in the `versions` phase, round-robin over 10,000 files.
     #[arg(long, default_value_t = 1_000_000, value_name = "N", value_parser = count(1..=100_000_000), env = "GRAPEVINE_BENCH_VERSIONS")]
     pub versions: usize,
-    /// busy: for how long all cores have something else to do.
+    /// Duration of the CPU load in the `busy` phase.
     #[arg(long, default_value = "600", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY")]
     pub busy: Duration,
-    /// What all chance follows from.
+    /// Random seed.
     #[arg(long, default_value_t = 1, value_name = "S", env = "GRAPEVINE_BENCH_SEED")]
     pub seed: u64,
-    /// Print one JSON object.
+    /// Print the results as one JSON object.
     #[arg(long, env = "GRAPEVINE_BENCH_JSON")]
     pub json: bool,
 }
 
-/// `grapevine bench content`.
+/// Arguments of `grapevine bench content`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchContent {
-    /// How many peers fetch the file.
+    /// Number of peers that download the file.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = count(1..=256), env = "GRAPEVINE_BENCH_NODES")]
     pub nodes: usize,
-    /// How large it is: bytes, or such as 512KiB, 64MiB, 2GiB.
+    /// File size, in bytes or with a unit, e.g. 512KiB, 64MiB or 2GiB.
     #[arg(long, default_value = "64MiB", value_name = "SIZE", value_parser = size, env = "GRAPEVINE_BENCH_SIZE")]
     pub size: u64,
-    /// How often, each time with other bytes. The figures are the medians.
+    /// Number of runs, each with different file content. Medians are reported.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = count(1..=1000), env = "GRAPEVINE_BENCH_RUNS")]
     pub runs: usize,
-    /// Small files that are uploaded together; 0: none.
+    /// Number of small files to upload in a batch; 0 skips this measurement.
     #[arg(long, default_value_t = 2000, value_name = "N", value_parser = count(0..=1_000_000), env = "GRAPEVINE_BENCH_SMALL_FILES")]
     pub small_files: usize,
-    /// Files of 1 MiB that go alone; 0: none.
+    /// Number of 1 MiB files to upload one at a time; 0 skips this measurement.
     #[arg(long, default_value_t = 40, value_name = "N", value_parser = count(0..=100_000), env = "GRAPEVINE_BENCH_ROUNDS")]
     pub rounds: usize,
-    /// What all chance follows from.
+    /// Random seed.
     #[arg(long, default_value_t = 1, value_name = "S", env = "GRAPEVINE_BENCH_SEED")]
     pub seed: u64,
-    /// Print one JSON object.
+    /// Print the results as one JSON object.
     #[arg(long, env = "GRAPEVINE_BENCH_JSON")]
     pub json: bool,
 }
 
 impl BenchGossip {
-    /// In how many processes the peers run.
+    /// Returns the number of worker processes, at most one per peer.
     pub fn processes(&self) -> usize {
         self.procs.unwrap_or(self.nodes).min(self.nodes)
     }
 }
 
-/// What can be measured.
+/// A phase of the gossip benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Phase {
-    /// Nobody publishes: traffic and CPU time. Beside the baseline
+    /// Measure traffic and CPU time with no updates
     Idle,
-    /// Updates that go alone: time until the last peer has them. Beside the baseline
+    /// Send one update at a time and measure the latency to the last peer
     Alone,
-    /// 1,000 updates a second, some on their way at a time, and as fast as it goes. Beside the baseline
+    /// Send updates at 1,000 per second, then with a limited window, then at full speed
     Streams,
-    /// One process is stopped and goes on
+    /// Pause and resume one process
     Stop,
-    /// Many processes are killed, and come back
+    /// Kill many processes at once, then restart them
     Kill,
-    /// Two halves lose each other and meet again. Needs root, `nft` and a network namespace of its own
+    /// Partition the network in half, then heal it. Requires root, `nft` and a dedicated network namespace
     Split,
-    /// A peer without any files joins those that have --files
+    /// Sync a new, empty peer with peers that have `--files` files
     Newcomer,
-    /// A peer joins that has all files but one
+    /// Sync a new peer that is missing only one file
     Difference,
-    /// Many versions of few files: memory
+    /// Measure memory use with many versions of few files
     Versions,
-    /// All cores are busy: is anybody suspected? And how soon is one who is stopped?
+    /// Load all cores and measure false failure suspicions and the time to detect a paused peer
     Busy,
 }
 
 impl Phase {
-    /// Whether it is measured with the baseline, too.
+    /// Returns whether this phase also runs against the baseline TCP tree.
     pub fn has_baseline(self) -> bool {
         matches!(self, Self::Idle | Self::Alone | Self::Streams)
     }
 
-    /// Whether something happens to some of the processes that others must get over.
+    /// Returns whether this phase injects a fault.
     pub fn is_fault(self) -> bool {
         matches!(self, Self::Stop | Self::Kill | Self::Split | Self::Busy)
     }
 }
 
-/// What is measured.
+/// The system under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum System {
-    /// A bare tree of TCP connections: the baseline.
+    /// The baseline: a plain tree of TCP connections.
     Tree,
     /// Grapevine's peers.
     Grapevine,
 }
 
-/// `grapevine bench child`.
+/// Arguments of `grapevine bench child`.
 #[derive(Debug, Args)]
 pub struct BenchChild {
-    /// What it runs.
+    /// System under test.
     #[arg(long)]
     pub system: System,
-    /// How many nodes there are in all.
+    /// Total number of nodes across all processes.
     #[arg(long)]
     pub nodes: usize,
-    /// Its first node.
+    /// Index of this process's first node.
     #[arg(long)]
     pub from: usize,
-    /// The one after its last.
+    /// End of this process's node range (exclusive).
     #[arg(long)]
     pub to: usize,
-    /// The ports to listen on, in the order of its nodes; any, where these are taken or not given.
+    /// Listen ports, in node order. A node whose port is missing or in use picks a free one.
     #[arg(long, value_delimiter = ',')]
     pub ports: Vec<u16>,
-    /// Files that its nodes know from the start.
+    /// Number of files initially in each node's catalogue.
     #[arg(long)]
     pub files: usize,
-    /// How many updates there may be.
+    /// Maximum number of updates in the run.
     #[arg(long)]
     pub updates: usize,
-    /// Bytes of an update.
+    /// Size of each update, in bytes.
     #[arg(long)]
     pub payload: usize,
-    /// Where all processes count: the parent's counters.
+    /// Path of the progress counters shared with the parent process.
     #[arg(long)]
     pub progress: PathBuf,
 }
 
 impl BenchChild {
-    /// Whether it runs more than one node.
+    /// Returns whether this process runs more than one node.
     pub fn has_several(&self) -> bool {
         self.to.saturating_sub(self.from) > 1
     }

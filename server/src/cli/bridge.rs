@@ -9,13 +9,13 @@ use crate::cli::Authorities;
 use crate::cli::values::{amqp_url, queue};
 use crate::dial::HostPort;
 
-/// `grapevine bridge`.
+/// Arguments of `grapevine bridge`.
 #[derive(Debug, Args)]
 pub struct Bridge {
-    /// A peer to hand changes to (HOST:PORT, repeatable). The next one is used when one fails.
+    /// Peer to forward updates to (repeatable). If one fails, the bridge uses the next.
     #[arg(long = "peer", value_name = "HOST:PORT", required = true, env = "GRAPEVINE_PEER", value_delimiter = ',')]
     pub entries: Vec<HostPort>,
-    /// The RabbitMQ to consume from; encrypted with amqps.
+    /// URL of the RabbitMQ broker to consume from. Use amqps for TLS.
     #[arg(
         long,
         value_name = "URL",
@@ -25,24 +25,24 @@ pub struct Bridge {
         hide_env_values = true
     )]
     pub amqp_url: String,
-    /// The queue to consume.
+    /// RabbitMQ queue to consume.
     #[arg(long, default_value = "grapevine.bridge", value_name = "NAME", value_parser = queue, env = "GRAPEVINE_QUEUE")]
     pub queue: String,
-    /// Where this machine's membership of a cluster is kept; without, the bridge shows nobody who it is.
+    /// Data directory with this machine's cluster credentials. Without it, the bridge connects to peers
+    /// unauthenticated.
     #[arg(long, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Encryption.
     #[command(flatten)]
     pub authorities: Authorities,
-    /// The overlay's name.
+    /// Cluster name, which must match the peers'. A cluster member uses its cluster's name automatically.
     #[arg(long, default_value_t, value_name = "NAME", env = "GRAPEVINE_CLUSTER")]
     pub cluster: ClusterName,
 }
 
 impl Bridge {
-    /// Returns what is wrong with flags that don't go together, if anything.
+    /// Returns an error message if no peer is configured.
     pub(super) fn contradiction(&self) -> Option<String> {
-        // An empty list in the file: it counts as given.
-        self.entries.is_empty().then(|| "the bridge needs --peer: at least one to hand changes to".to_owned())
+        // An empty list in the configuration file bypasses clap's `required` check.
+        self.entries.is_empty().then(|| "the bridge requires at least one --peer to forward updates to".to_owned())
     }
 }

@@ -13,40 +13,42 @@ use crate::cluster::invitation::Word;
 use crate::cluster::open_invitations::MOST_USES;
 use crate::dial::HostPort;
 
-/// The data directory of whoever names none.
+/// Default value of `--data-dir`.
 pub const DATA_DIR: &str = "grapevine-data";
 
-/// What can be done to a cluster.
+/// Subcommands of `grapevine cluster`.
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Begin a cluster: this machine is its first member, and the one that lets others in.
+    /// Create a cluster with this machine as its first member and certificate authority (CA).
     Init(Init),
-    /// Let a machine in: prints the command to run there.
+    /// Create an invitation and print the `cluster join` command to run on the new machine.
     Invite(Invite),
-    /// Become a member of the cluster that this machine was invited to.
+    /// Join a cluster using an invitation.
     Join(Join),
-    /// Say which cluster this machine belongs to, and what it may do there.
+    /// Show this machine's cluster, role and ID.
     Status(Status),
-    /// List the machines that were let in here.
+    /// List the machines enrolled in the cluster. Run this on a machine with the CA key.
     Members(Members),
-    /// Forget the cluster that this machine belongs to, so that it can join another one. Stop its server or peer first.
+    /// Leave the cluster, so that this machine can join another. Stop its server or peer first.
     Leave(Directory),
-    /// Have a machine belong to the cluster no more: within a second nobody speaks with it.
+    /// Revoke a machine's membership. Members disconnect from it as soon as they receive the revocation.
     Revoke(Revoke),
-    /// Back up the cluster's authority, which lets machines in: writes an encrypted file, and prints the key that opens it.
+    /// Write an encrypted backup of the cluster's CA and print its recovery key.
     Backup(Backup),
-    /// Put a backup of the authority on this machine, which lets others in, too, from then on. Stop its server first.
+    /// Restore a CA backup, so that this machine can enrol others. Stop its server or peer first.
     Restore(Restore),
-    /// Get this machine's certificates from another machine from now on, which has the authority, too, or instead of the first one.
+    /// Renew this machine's certificate through another machine with the CA key, and use that machine for future
+    /// renewals.
     Renew(Renew),
-    /// Give the authority another key, since somebody else may have it. Members follow by themselves.
+    /// Replace the cluster's CA key. Members that renew their certificates through this machine switch automatically.
     Rotate(Directory),
-    /// Check which machines have signed that they hold a file. Ends with 1 where a receipt proves nothing.
+    /// Verify the signed receipts of machines that stored a file. Exits with status 1 if any is invalid or there are
+    /// none.
     Verify(Verify),
 }
 
 impl Cluster {
-    /// Where this machine's membership is kept.
+    /// Returns the data directory that holds this machine's cluster credentials.
     pub fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Init(flags) => &flags.directory,
@@ -65,137 +67,128 @@ impl Cluster {
     }
 }
 
-/// Whose membership it is about.
+/// The `--data-dir` flag shared by the `cluster`, `user` and `token` commands.
 #[derive(Debug, Clone, Args)]
 pub struct Directory {
-    /// The data directory of this machine's server or peer.
+    /// Data directory of this machine's server or peer.
     #[arg(long, default_value = DATA_DIR, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: PathBuf,
 }
 
-/// `grapevine cluster init`.
+/// Arguments of `grapevine cluster init`.
 #[derive(Debug, Args)]
 pub struct Init {
-    /// The cluster's name.
+    /// Name of the new cluster.
     #[arg(default_value_t, env = "GRAPEVINE_CLUSTER_NAME")]
     pub name: ClusterName,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster invite`.
+/// Arguments of `grapevine cluster invite`.
 #[derive(Debug, Args)]
 pub struct Invite {
-    /// What the machine may do: peer (hold files and pass them on), bridge (hand changes to peers) or api (both, which `serve`
-    /// needs).
+    /// Role of the new machine: peer (store and forward files), bridge (submit updates to peers) or api (both; required
+    /// by `serve`).
     #[arg(long, default_value_t = Role::Peer, value_parser = one_of(Role::ALL), env = "GRAPEVINE_CLUSTER_ROLE")]
     pub role: Role,
-    /// For how long (90s, 30m, 12h, 7d).
+    /// Invitation lifetime, e.g. 90s, 30m, 12h or 7d.
     #[arg(long, default_value = "1h", value_name = "TIME", value_parser = time, env = "GRAPEVINE_CLUSTER_EXPIRES")]
     pub expires: Duration,
-    /// How many machines it lets in.
+    /// Number of machines that can join with this invitation.
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = value_parser!(u32).range(1..=i64::from(MOST_USES)), env = "GRAPEVINE_CLUSTER_USES")]
     pub uses: u32,
-    /// Where the other machine reaches a peer of this one (HOST:PORT). Unless given, it is this machine's address in its
-    /// network, and port 9001.
+    /// Address at which the new machine can reach a peer on this machine. Defaults to this machine's outbound IPv4
+    /// address and port 9001.
     #[arg(long, value_name = "HOST:PORT", env = "GRAPEVINE_CLUSTER_ADDRESS")]
     pub address: Option<HostPort>,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster join`.
+/// Arguments of `grapevine cluster join`.
 #[derive(Debug, Args)]
 pub struct Join {
-    /// The invitation, as `cluster invite` printed it.
+    /// Invitation printed by `cluster invite`.
     #[arg(env = "GRAPEVINE_CLUSTER_INVITATION", hide_env_values = true)]
     pub invitation: Word,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster revoke`.
+/// Arguments of `grapevine cluster revoke`.
 #[derive(Debug, Args)]
 pub struct Revoke {
-    /// Which machine: its id, as `cluster members` prints it, or the beginning of it.
+    /// Machine ID from `cluster members`, or a unique prefix of it.
     #[arg(env = "GRAPEVINE_CLUSTER_MACHINE")]
     pub machine: String,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster backup`.
+/// Arguments of `grapevine cluster backup`.
 #[derive(Debug, Args)]
 pub struct Backup {
-    /// Where to. Whoever has the file and what is printed can let machines in: keep them apart.
+    /// Backup file to write. Store it separately from the recovery key: anyone with both can enrol machines.
     #[arg(value_name = "FILE", env = "GRAPEVINE_CLUSTER_BACKUP")]
     pub backup: PathBuf,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster restore`.
+/// Arguments of `grapevine cluster restore`.
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// What `cluster backup` has written.
+    /// Backup file written by `cluster backup`.
     #[arg(value_name = "FILE", env = "GRAPEVINE_CLUSTER_BACKUP")]
     pub backup: PathBuf,
-    /// What it has printed. Unless given, it is asked for: other users of this machine can read what a command is called with.
+    /// Recovery key printed by `cluster backup`. Omit it to be prompted, which is safer: other local users can see
+    /// command-line arguments.
     #[arg(long, value_name = "KEY", env = "GRAPEVINE_CLUSTER_RECOVERY_KEY", hide_env_values = true)]
     pub recovery_key: Option<RecoveryKey>,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster renew`.
+/// Arguments of `grapevine cluster renew`.
 #[derive(Debug, Args)]
 pub struct Renew {
-    /// A peer of the machine that has the authority now (HOST:PORT).
+    /// Address of a peer on a machine that has the current CA key.
     #[arg(value_name = "HOST:PORT", env = "GRAPEVINE_CLUSTER_ADDRESS")]
     pub address: HostPort,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster verify`.
+/// Arguments of `grapevine cluster verify`.
 #[derive(Debug, Args)]
 pub struct Verify {
-    /// The receipts, as `GET /files/{id}/receipts` has answered them.
+    /// JSON file saved from `GET /files/{id}/receipts`.
     #[arg(value_name = "RECEIPTS", env = "GRAPEVINE_CLUSTER_RECEIPTS")]
     pub receipts: PathBuf,
-    /// The file as it should be: receipts of other bytes prove nothing.
+    /// Local copy of the file. Receipts for different content count as invalid.
     #[arg(long, value_name = "FILE", env = "GRAPEVINE_CLUSTER_FILE")]
     pub file: Option<PathBuf>,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster members`.
+/// Arguments of `grapevine cluster members`.
 #[derive(Debug, Args)]
 pub struct Members {
-    /// Print them as JSON, with their whole ids.
+    /// Print the members as JSON, with full machine IDs.
     #[arg(long, env = "GRAPEVINE_CLUSTER_JSON")]
     pub json: bool,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }
 
-/// `grapevine cluster status`.
+/// Arguments of `grapevine cluster status`.
 #[derive(Debug, Args)]
 pub struct Status {
-    /// Print it as JSON.
+    /// Print the status as JSON.
     #[arg(long, env = "GRAPEVINE_CLUSTER_JSON")]
     pub json: bool,
-    /// Data directory.
     #[command(flatten)]
     pub directory: Directory,
 }

@@ -6,15 +6,15 @@ use clap::Args;
 
 use crate::cli::cluster::DATA_DIR;
 
-/// `grapevine fsck`.
+/// Arguments of `grapevine fsck`.
 #[derive(Debug, Args)]
 pub struct Fsck {
-    /// The data directory of `grapevine serve` (or of `grapevine peer`), which nobody may be using.
+    /// Data directory to check. Stop its server or peer first.
     #[arg(long, default_value = DATA_DIR, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: PathBuf,
-    /// Put right what can be: bring lost contents back to files that miss them, set damaged ones and damaged peers' state
-    /// aside, remove temporary files. Without it nothing is changed; the files `lock` and `…-shm` may be made, which keep
-    /// others out and help to read.
+    /// Repair problems where possible: restore blobs from `contents/lost`, quarantine damaged or unreferenced blobs and
+    /// damaged peer state, and remove temporary files. Without this flag no data changes, though a `lock` file and
+    /// SQLite `-shm` files may be created.
     #[arg(long, env = "GRAPEVINE_REPAIR")]
     pub repair: bool,
 }

@@ -1,45 +1,45 @@
-//! The flags of `grapevine serve` for what callers may use: connections, time, bytes of heads.
+//! Flags of `grapevine serve` that limit HTTP connections, request times and header sizes.
 
 use clap::Args;
 
-/// What callers may use of the server.
+/// Resource limits for HTTP clients.
 #[derive(Debug, Clone, Copy, Args)]
-#[command(next_help_heading = "Limits on callers")]
+#[command(next_help_heading = "HTTP limits")]
 pub struct Limits {
-    /// The most connections. One more, and the one that has waited the longest for a request is closed; /health and
-    /// /ready are answered all the same. Less where the limit of open files leaves no room for so many.
+    /// Maximum number of HTTP connections. At the limit, a new connection replaces the longest-idle one; /health and
+    /// /ready remain available. Reduced automatically if the open file limit is too low.
     #[arg(long, default_value_t = 1024, value_name = "COUNT", env = "GRAPEVINE_MAX_CONNECTIONS",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub max_connections: u32,
-    /// The most connections from one address, or from one IPv6 network of 64 bits. Behind a proxy all come from one.
+    /// Maximum connections per IPv4 address or IPv6 /64 network. Behind a proxy, all connections come from the proxy's
+    /// address.
     #[arg(long, default_value_t = 256, value_name = "COUNT", env = "GRAPEVINE_MAX_CONNECTIONS_PER_ADDRESS",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub max_connections_per_address: u32,
-    /// How long a request's head may take, in seconds.
+    /// Timeout for receiving the request headers, in seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", env = "GRAPEVINE_HEAD_TIMEOUT",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub head_timeout: u32,
-    /// How long a connection is kept between two requests, in seconds.
+    /// How long an idle keep-alive connection stays open, in seconds.
     #[arg(long, default_value_t = 75, value_name = "SECONDS", env = "GRAPEVINE_IDLE_TIMEOUT",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub idle_timeout: u32,
-    /// How long a body of JSON may take, in seconds.
+    /// Timeout for receiving a JSON request body, in seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", env = "GRAPEVINE_BODY_TIMEOUT",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub body_timeout: u32,
-    /// How long to wait in all for a client that gives less of an upload, or takes less of an answer, than --min-rate,
-    /// in seconds.
+    /// Total time to wait for a client that uploads or downloads more slowly than `--min-rate`, in seconds.
     #[arg(long, default_value_t = 30, value_name = "SECONDS", env = "GRAPEVINE_STALL_TIMEOUT",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub stall_timeout: u32,
-    /// At how many bytes a second a client is never given up; 0 for one byte now and then.
+    /// Transfer rate, in bytes per second, below which `--stall-timeout` applies. With 0, any progress is enough.
     #[arg(long, default_value_t = 512, value_name = "BYTES", env = "GRAPEVINE_MIN_RATE")]
     pub min_rate: u64,
-    /// The largest head of a request, in bytes.
+    /// Maximum size of the request line and headers, in bytes.
     #[arg(long, default_value_t = 65_536, value_name = "BYTES", env = "GRAPEVINE_MAX_HEAD_BYTES",
         value_parser = clap::value_parser!(u32).range(1_024..=1_048_576))]
     pub max_head_bytes: u32,
-    /// The most headers of a request.
+    /// Maximum number of headers per request.
     #[arg(long, default_value_t = 100, value_name = "COUNT", env = "GRAPEVINE_MAX_HEADERS",
         value_parser = clap::value_parser!(u32).range(16..=1_000))]
     pub max_headers: u32,

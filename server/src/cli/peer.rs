@@ -11,57 +11,56 @@ use crate::cli::contents::{ContentFlags, Wanted};
 use crate::cli::values::{dialable, injection};
 use crate::dial::HostPort;
 
-/// `grapevine peer`.
+/// Arguments of `grapevine peer`.
 #[derive(Debug, Args)]
 pub struct Peer {
-    /// The address to listen on.
+    /// IP address to listen on.
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), env = "GRAPEVINE_HOST")]
     pub host: IpAddr,
-    /// The port to listen on; 0 for any free one.
+    /// Port to listen on; 0 picks a free port.
     #[arg(long, env = "GRAPEVINE_PORT")]
     pub port: u16,
-    /// The address that others shall dial, where it isn't the one listened on (IP:PORT).
+    /// Address that other peers should connect to, if it differs from the listen address.
     #[arg(long, value_name = "IP:PORT", value_parser = dialable, env = "GRAPEVINE_ADVERTISE")]
     pub advertise: Option<SocketAddr>,
-    /// A peer to join through (HOST:PORT, repeatable). One that lives is enough. A name is looked up each time it is
-    /// dialled.
+    /// Peer to join the overlay through (repeatable). One reachable peer is enough. Host names are resolved on every
+    /// connection attempt.
     #[arg(long = "peer", value_name = "HOST:PORT", env = "GRAPEVINE_PEER", value_delimiter = ',')]
     pub contacts: Vec<HostPort>,
-    /// A version to announce (ID:VERSION, repeatable).
+    /// File version to announce to the overlay at startup (repeatable).
     #[arg(long, value_name = "ID:VERSION", value_parser = injection, env = "GRAPEVINE_INJECT", value_delimiter = ',')]
     pub inject: Vec<(FileId, Version)>,
-    /// Where id, catalogue and the files' contents are kept; without, the first two are lost when the process ends, and no
-    /// contents are fetched.
+    /// Directory for the peer's identity, catalogue and file content. Without it, the peer keeps its state in memory
+    /// and downloads no files.
     #[arg(long, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Take a new id and keep everything else: for a data directory that was copied from another peer's, once.
+    /// Generate a new identity key and peer ID, keeping all other data. Use once after copying another peer's data
+    /// directory. Rejected on cluster members, where a copy must join as a new machine.
     #[arg(long, env = "GRAPEVINE_NEW_IDENTITY")]
     pub new_identity: bool,
-    /// Where the page is served that shows the overlay as this peer sees it, and the files that it knows (IP:PORT). Outside of a
-    /// cluster they can be downloaded there. Nothing can be changed.
+    /// Serve a read-only dashboard of this peer's overlay and files at this address. Files can be downloaded there
+    /// unless the peer is a cluster member. A non-loopback address requires `--allow-unauthenticated`.
     #[arg(long, value_name = "IP:PORT", env = "GRAPEVINE_UI_LISTEN")]
     pub ui_listen: Option<SocketAddr>,
-    /// Contents.
     #[command(flatten)]
     pub contents: ContentFlags,
-    /// Overlay.
     #[command(flatten)]
     pub overlay: Overlay,
 }
 
 impl Peer {
-    /// Returns what is wrong with flags that don't go together, if anything.
+    /// Returns an error message if a flag requires `--data-dir` and none is set.
     pub(super) fn contradiction(&self) -> Option<String> {
         if self.data_dir.is_some() {
             return None;
         }
         let exports = self.contents.export.is_some() || self.contents.on_held.is_some();
         let why = if self.new_identity {
-            "--new-identity needs --data-dir: without one a peer keeps no identity"
+            "--new-identity requires --data-dir, where the peer stores its identity"
         } else if exports {
-            "--export and --on-held need --data-dir: without one a peer holds no contents"
+            "--export and --on-held require --data-dir, where the peer stores downloaded files"
         } else if matches!(self.contents.content, Wanted::Matching(_)) {
-            "--content needs --data-dir: without one a peer fetches no contents"
+            "--content requires --data-dir, where the peer stores downloaded files"
         } else {
             return None;
         };

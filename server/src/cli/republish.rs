@@ -7,17 +7,16 @@ use crate::cli::Calling;
 use crate::cli::values::time;
 use crate::site::Site;
 
-/// `grapevine republish`.
+/// Arguments of `grapevine republish`.
 #[derive(Debug, Args)]
 pub struct Republish {
-    /// The server's address.
+    /// Server URL.
     #[arg(default_value = "http://127.0.0.1:8000", env = "GRAPEVINE_URL")]
     pub url: Site,
-    /// Only versions that were stored since then: a time (2026-11-28T06:00:00Z), or how long ago (90s, 30m, 12h, 7d).
-    /// All where absent.
+    /// Only republish versions stored since this time: a timestamp (2026-11-28T06:00:00Z) or an age (90s, 30m, 12h,
+    /// 7d). Defaults to all files.
     #[arg(long, value_name = "TIME", value_parser = since, env = "GRAPEVINE_SINCE")]
     pub since: Option<Timestamp>,
-    /// Who calls, and how.
     #[command(flatten)]
     pub calling: Calling,
 }
@@ -26,7 +25,7 @@ fn since(text: &str) -> Result<Timestamp, String> {
     if let Ok(time) = text.parse() {
         return Ok(time);
     }
-    let wrong = "neither a time as in RFC 3339 nor how long ago (90s, 30m, 12h, 7d)";
+    let wrong = "expected an RFC 3339 timestamp or an age such as 90s, 30m, 12h or 7d";
     let ago = time(text).map_err(|_neither| wrong.to_owned())?;
     Timestamp::now().checked_sub(ago).map_err(|error| error.to_string())
 }
@@ -36,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_or_how_long_ago_is_understood() {
+    fn since_accepts_timestamp_or_age() {
         assert_eq!(since("2026-11-28T06:00:00Z").unwrap().as_millisecond(), 1_795_845_600_000);
         let now = Timestamp::now().as_second();
         for (ago, seconds) in [("90s", 90), ("30m", 1800), ("12h", 43_200), ("7d", 604_800)] {

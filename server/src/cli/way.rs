@@ -6,19 +6,19 @@ use shared::ids::UserId;
 use crate::cli::Calling;
 use crate::site::Site;
 
-/// `grapevine way`.
+/// Arguments of `grapevine way`.
 #[derive(Debug, Args)]
 pub struct Way {
-    /// The file's name, of several the newest, or its id, as its page's address and `GET /files` have it.
+    /// File name or ID. If several files share the name, the newest is used. IDs appear in dashboard URLs and in `GET
+    /// /files`.
     #[arg(value_name = "FILE", env = "GRAPEVINE_FILE")]
     pub file: String,
-    /// The server's address.
+    /// Server URL.
     #[arg(value_name = "URL", default_value = "http://127.0.0.1:8000", env = "GRAPEVINE_URL")]
     pub url: Site,
-    /// Who is asking, where the server has no users, and believes names.
+    /// User name to send as `X-User-Id`, for servers without accounts.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER")]
     pub user: Option<UserId>,
-    /// Who calls, and how.
     #[command(flatten)]
     pub calling: Calling,
 }

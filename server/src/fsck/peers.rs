@@ -1,4 +1,4 @@
-//! What peers keep: their state, and the contents that they hold.
+//! Checks peer state databases, export state and the peers' blobs.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -13,7 +13,7 @@ use crate::fsck::{Check, FsckError, fault_of, files_in, innermost};
 use crate::peer::state;
 use crate::store::opening::CATALOGUE;
 
-/// Whether a directory is a peer's, not a server's.
+/// Returns whether `dir` is a peer's data directory rather than a server's.
 pub(super) fn is_one(dir: &Path) -> bool {
     dir.join(state::FILE).exists() && !dir.join(CATALOGUE).exists()
 }
@@ -24,13 +24,13 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
 }
 
 impl<W: Write> Check<'_, W> {
-    /// What the local peers keep; or the peer whose directory this is.
+    /// Checks each local peer of a server, or the standalone peer that owns the data directory.
     pub(super) fn peers(&mut self) -> Result<(), FsckError> {
         for dir in std::iter::once(self.dir.to_owned()).chain(files_in(&self.dir.join("peers"))?) {
             let name = dir.file_name().and_then(OsStr::to_str).unwrap_or_default();
             if !dir.is_dir() && name.parse::<u32>().is_ok() {
-                let what = format!("{}: it isn't a folder, as a peer's is", dir.display());
-                self.mendable(&what, "moved away", || clear_way(&dir).is_ok())?;
+                let what = format!("{}: not a directory, but the path is reserved for a local peer", dir.display());
+                self.repairable(&what, "renamed to free the path", || clear_way(&dir).is_ok())?;
             }
             if is_one(&dir) {
                 self.copies(&dir.join("contents"))?;
@@ -42,7 +42,7 @@ impl<W: Write> Check<'_, W> {
                 } else if name == export::STATE {
                     self.exported(&path)?;
                 } else if name.starts_with(state::FILE) && name.contains(".damaged-") && !name.ends_with("-shm") {
-                    self.note(&format!("{}: a peer's damaged state that was set aside", path.display()))?;
+                    self.note(&format!("{}: damaged peer state in quarantine", path.display()))?;
                 }
             }
         }
@@ -53,21 +53,21 @@ impl<W: Write> Check<'_, W> {
         let Err(error) = state::check(path) else { return Ok(()) };
         let what = format!("{}: {}", path.display(), innermost(&error));
         if error.is_damage() {
-            let done = "set aside: the peer begins anew and learns all from others";
-            self.mendable(&what, done, || set_aside(path).is_ok())
+            let done = "quarantined; the peer will start empty and resync from other peers";
+            self.repairable(&what, done, || set_aside(path).is_ok())
         } else {
             self.fault(&what)
         }
     }
 
-    /// What is remembered of exported files.
+    /// Checks the database that tracks exported files.
     fn exported(&mut self, path: &Path) -> Result<(), FsckError> {
         let Err(error) = export::check(path) else { return Ok(()) };
         let what = format!("{}: {}", path.display(), innermost(&error));
-        self.mendable(&what, "set aside: all files are exported anew", || set_aside(path).is_ok())
+        self.repairable(&what, "quarantined; all files will be exported again", || set_aside(path).is_ok())
     }
 
-    /// A peer's contents: what isn't right is fetched again. Those that are the server's own files have been read already.
+    /// Verifies a peer's blobs. Skips hard links to the server's blobs, which were already verified.
     fn copies(&mut self, dir: &Path) -> Result<(), FsckError> {
         for hash in hashes_in(dir)? {
             let hash = hash?;
@@ -82,8 +82,8 @@ impl<W: Write> Check<'_, W> {
                 Ok(Some(fault)) => {
                     let what = format!("{}: {fault}", path.display());
                     let contents = Contents::at(dir.to_owned());
-                    let done = format!("moved to {DAMAGED}; the peer fetches it again");
-                    self.mendable(&what, &done, || contents.set_aside(hash, DAMAGED))?;
+                    let done = format!("moved to {DAMAGED}; the peer will download it again");
+                    self.repairable(&what, &done, || contents.set_aside(hash, DAMAGED))?;
                 }
                 Err(error) => self.unreadable(&path, &error)?,
             }
