@@ -47,9 +47,12 @@ const EVERYWHERE: &str = "Global options";
     max_term_width = 100,
     subcommand_required = true,
     arg_required_else_help = true,
-    after_help = "Set RUST_LOG to filter logs, e.g. `debug` or `info,server::peer=trace` (default: `info`).\n\nSIGINT \
-     (Ctrl+C) and SIGTERM trigger a graceful shutdown. `serve`, `peer` and `bridge` ignore SIGHUP, so they \
-     keep running when the terminal closes."
+    after_help = "Set `RUST_LOG` to filter logs, e.g. `debug` or `info,server::peer=trace` (default: `info`).\n\n\
+        SIGINT (Ctrl+C) and SIGTERM trigger a graceful shutdown. `serve`, `peer` and `bridge` ignore SIGHUP, so they \
+        keep running when the terminal closes.\n\n\
+        Examples:\n  \
+        grapevine serve\n  \
+        grapevine serve --config grapevine.toml --log-format json"
 )]
 pub struct Cli {
     /// TOML file with flag values. Use one table per command, such as `[serve]` or `[bench.gossip]`, and put global
@@ -69,34 +72,60 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the server: REST API, dashboard, broker, bridge, local peers and concurrency lab.
+    #[command(after_help = "Examples:\n  \
+        grapevine serve\n  \
+        grapevine serve --data-dir /var/lib/grapevine --port 8080 --peers 1\n  \
+        grapevine serve --amqp-url amqp://guest:guest@127.0.0.1:5672/%2f")]
     Serve(Box<Serve>),
     /// Run a standalone gossip peer.
+    #[command(after_help = "Examples:\n  \
+        grapevine peer --port 9101 --peer 127.0.0.1:9001\n  \
+        grapevine peer --port 9101 --peer 127.0.0.1:9001 --data-dir data --export out")]
     Peer(Peer),
     /// Run a standalone bridge that forwards updates from RabbitMQ to the peers.
+    #[command(after_help = "Examples:\n  grapevine bridge --peer 127.0.0.1:9001 --peer 127.0.0.1:9002")]
     Bridge(Bridge),
     /// Run the concurrency lab: a demo of producers, consumers, a semaphore, a lock and a race condition.
+    #[command(after_help = "Examples:\n  grapevine concurrency --producers 4 --consumers 2 --permits 2")]
     Concurrency(Concurrency),
     /// Print a server's live event stream.
+    #[command(after_help = "Examples:\n  \
+        grapevine watch\n  \
+        grapevine watch https://files.example.com --json")]
     Watch(Watch),
     /// Chart how a file's latest version propagated to the peers over time.
+    #[command(after_help = "Examples:\n  grapevine way report.pdf --user alice")]
     Way(Way),
     /// Check a data directory for missing or corrupt data. Exits with status 1 if problems remain.
+    #[command(after_help = "Examples:\n  \
+        grapevine fsck\n  \
+        grapevine fsck --data-dir /var/lib/grapevine --repair")]
     Fsck(Fsck),
     /// Republish the latest version of each file, e.g. after the broker lost messages. Safe to repeat.
+    #[command(after_help = "Examples:\n  grapevine republish --since 12h")]
     Republish(Republish),
     /// Manage cluster membership, which authenticates and encrypts peer connections.
     #[command(subcommand)]
+    #[command(after_help = "Examples:\n  \
+        grapevine cluster init office\n  \
+        grapevine cluster invite")]
     Cluster(Cluster),
     /// Manage API users.
     #[command(subcommand)]
+    #[command(after_help = "Examples:\n  grapevine user add alice --role admin")]
     User(User),
     /// Manage API tokens.
     #[command(subcommand)]
+    #[command(after_help = "Examples:\n  grapevine token create alice")]
     Token(TokenCommand),
     /// Simulate an overlay in virtual time, with message loss, partitions or crashes.
+    #[command(after_help = "Examples:\n  grapevine simulate --scenario partition --peers 200 --seed 7")]
     Simulate(Simulate),
     /// Benchmark gossip and file transfer on this machine.
     #[command(subcommand)]
+    #[command(after_help = "Examples:\n  \
+        grapevine bench gossip\n  \
+        grapevine bench content")]
     Bench(Bench),
 }
 
@@ -166,5 +195,39 @@ mod tests {
     #[test]
     fn clap_definition_is_valid() {
         Cli::command().debug_assert();
+    }
+
+    /// Replaces the placeholder in the `cluster join` example.
+    const INVITATION: &str =
+        "gv1.DjEyNy4wLjAuMTo5MTAxBGhvbWXJrhVjA9lg22eVSaTMwA6Qc5IAoYPr90ew3VL-sbliF_BeDVr6snMjJevQdVTeSHY";
+
+    fn check_examples(command: &clap::Command, path: &str) {
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let (_, examples) = help.split_once("Examples:\n").unwrap_or_default();
+        assert!(!examples.is_empty(), "`{path}` has no example");
+        for example in examples.lines().map(str::trim) {
+            assert!(example.starts_with(path), "`{example}` is not an example of `{path}`");
+            let line = example.replace("INVITATION", INVITATION);
+            let cli = Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{example}: {error}"));
+            assert_eq!(cli.command.contradiction(), None, "{example}");
+        }
+        for child in command.get_subcommands().filter(|child| !child.is_hide_set()) {
+            check_examples(child, &format!("{path} {}", child.get_name()));
+        }
+    }
+
+    #[test]
+    fn every_command_has_examples_that_parse() {
+        check_examples(&Cli::command(), "grapevine");
+    }
+
+    #[test]
+    fn serve_and_peer_flags_have_headings() {
+        let root = Cli::command();
+        for name in ["serve", "peer"] {
+            for arg in root.find_subcommand(name).unwrap().get_arguments() {
+                assert!(arg.get_help_heading().is_some(), "{name}: {} has no heading", arg.get_id());
+            }
+        }
     }
 }

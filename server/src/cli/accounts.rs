@@ -14,12 +14,18 @@ use crate::cli::values::{one_of, time};
 #[derive(Debug, Subcommand)]
 pub enum User {
     /// Add a user. Once the first user exists, the API requires authentication.
+    #[command(after_help = "Examples:\n  \
+        grapevine user add alice --role admin\n  \
+        grapevine user add bob")]
     Add(AddUser),
     /// Change a user's role. Their tokens remain valid.
+    #[command(after_help = "Examples:\n  grapevine user change bob --role viewer")]
     Change(ChangeUser),
     /// Remove a user and revoke their tokens. Their files are kept.
+    #[command(after_help = "Examples:\n  grapevine user remove bob")]
     Remove(RemoveUser),
     /// List users and their roles.
+    #[command(after_help = "Examples:\n  grapevine user list")]
     List(Directory),
 }
 
@@ -27,10 +33,13 @@ pub enum User {
 #[derive(Debug, Subcommand)]
 pub enum Token {
     /// Create an API token for a user. The token is printed once and cannot be retrieved later.
+    #[command(after_help = "Examples:\n  grapevine token create alice --read-only --expires 90d")]
     Create(CreateToken),
     /// Revoke an API token.
+    #[command(after_help = "Examples:\n  grapevine token revoke 3f9a1c07b2e4")]
     Revoke(RevokeToken),
     /// List API tokens without their secrets.
+    #[command(after_help = "Examples:\n  grapevine token list")]
     List(Directory),
 }
 

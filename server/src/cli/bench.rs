@@ -14,11 +14,13 @@ pub enum Bench {
     ///
     /// Runs one process per peer by default. The idle, alone and streams phases are compared with a baseline, a plain
     /// tree of TCP connections. Takes several minutes.
+    #[command(after_help = "Examples:\n  grapevine bench gossip --nodes 8 --phases alone,streams")]
     Gossip(Box<BenchGossip>),
     /// Measure file distribution to peer processes on real disks.
     ///
     /// Reports elapsed time, CPU time and the bytes transferred for a new version, compared with this machine's best
     /// case.
+    #[command(after_help = "Examples:\n  grapevine bench content --nodes 4 --size 256MiB")]
     Content(BenchContent),
     /// Run a worker process for `bench gossip` (internal).
     #[command(hide = true)]

@@ -20,30 +20,44 @@ pub const DATA_DIR: &str = "grapevine-data";
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
     /// Create a cluster with this machine as its first member and certificate authority (CA).
+    #[command(after_help = "Examples:\n  grapevine cluster init office")]
     Init(Init),
     /// Create an invitation and print the `cluster join` command to run on the new machine.
+    #[command(after_help = "Examples:\n  \
+        grapevine cluster invite\n  \
+        grapevine cluster invite --address 10.0.0.5:9001 --uses 10 --expires 12h")]
     Invite(Invite),
     /// Join a cluster using an invitation.
+    #[command(after_help = "Examples:\n  grapevine cluster join INVITATION")]
     Join(Join),
     /// Show this machine's cluster, role and ID.
+    #[command(after_help = "Examples:\n  grapevine cluster status")]
     Status(Status),
     /// List the machines enrolled in the cluster. Run this on a machine with the CA key.
+    #[command(after_help = "Examples:\n  grapevine cluster members --json")]
     Members(Members),
     /// Leave the cluster, so that this machine can join another. Stop its server or peer first.
+    #[command(after_help = "Examples:\n  grapevine cluster leave")]
     Leave(Directory),
     /// Revoke a machine's membership. Members disconnect from it as soon as they receive the revocation.
+    #[command(after_help = "Examples:\n  grapevine cluster revoke 3f9a1c07")]
     Revoke(Revoke),
     /// Write an encrypted backup of the cluster's CA and print its recovery key.
+    #[command(after_help = "Examples:\n  grapevine cluster backup ca.backup")]
     Backup(Backup),
     /// Restore a CA backup, so that this machine can enrol others. Stop its server or peer first.
+    #[command(after_help = "Examples:\n  grapevine cluster restore ca.backup")]
     Restore(Restore),
     /// Renew this machine's certificate through another machine with the CA key, and use that machine for future
     /// renewals.
+    #[command(after_help = "Examples:\n  grapevine cluster renew 10.0.0.6:9001")]
     Renew(Renew),
     /// Replace the cluster's CA key. Members that renew their certificates through this machine switch automatically.
+    #[command(after_help = "Examples:\n  grapevine cluster rotate")]
     Rotate(Directory),
     /// Verify the signed receipts of machines that stored a file. Exits with status 1 if any is invalid or there are
     /// none.
+    #[command(after_help = "Examples:\n  grapevine cluster verify receipts.json --file report.pdf")]
     Verify(Verify),
 }
 

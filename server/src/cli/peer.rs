@@ -15,36 +15,43 @@ use crate::dial::HostPort;
 #[derive(Debug, Args)]
 pub struct Peer {
     /// IP address to listen on.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), env = "GRAPEVINE_HOST")]
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), env = "GRAPEVINE_HOST", help_heading = "Network")]
     pub host: IpAddr,
     /// Port to listen on; 0 picks a free port.
-    #[arg(long, env = "GRAPEVINE_PORT")]
+    #[arg(long, env = "GRAPEVINE_PORT", help_heading = "Network")]
     pub port: u16,
     /// Address that other peers should connect to, if it differs from the listen address.
-    #[arg(long, value_name = "IP:PORT", value_parser = dialable, env = "GRAPEVINE_ADVERTISE")]
+    #[arg(long, value_name = "IP:PORT", value_parser = dialable, env = "GRAPEVINE_ADVERTISE", help_heading = "Network")]
     pub advertise: Option<SocketAddr>,
     /// Peer to join the overlay through (repeatable). One reachable peer is enough. Host names are resolved on every
     /// connection attempt.
-    #[arg(long = "peer", value_name = "HOST:PORT", env = "GRAPEVINE_PEER", value_delimiter = ',')]
+    #[arg(
+        long = "peer",
+        value_name = "HOST:PORT",
+        env = "GRAPEVINE_PEER",
+        value_delimiter = ',',
+        help_heading = "Network"
+    )]
     pub contacts: Vec<HostPort>,
     /// File version to announce to the overlay at startup (repeatable).
-    #[arg(long, value_name = "ID:VERSION", value_parser = injection, env = "GRAPEVINE_INJECT", value_delimiter = ',')]
+    #[arg(long, value_name = "ID:VERSION", value_parser = injection,
+        env = "GRAPEVINE_INJECT", value_delimiter = ',', help_heading = "Network")]
     pub inject: Vec<(FileId, Version)>,
     /// Directory for the peer's identity, catalogue and file content. Without it, the peer keeps its state in memory
     /// and downloads no files.
-    #[arg(long, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
+    #[arg(long, value_name = "DIR", env = "GRAPEVINE_DATA_DIR", help_heading = "Storage")]
     pub data_dir: Option<PathBuf>,
     /// Generate a new identity key and peer ID, keeping all other data. Use once after copying another peer's data
     /// directory. Rejected on cluster members, where a copy must join as a new machine.
-    #[arg(long, env = "GRAPEVINE_NEW_IDENTITY")]
+    #[arg(long, env = "GRAPEVINE_NEW_IDENTITY", help_heading = "Storage")]
     pub new_identity: bool,
     /// Serve a read-only dashboard of this peer's overlay and files at this address. Files can be downloaded there
     /// unless the peer is a cluster member. A non-loopback address requires `--allow-unauthenticated`.
-    #[arg(long, value_name = "IP:PORT", env = "GRAPEVINE_UI_LISTEN")]
+    #[arg(long, value_name = "IP:PORT", env = "GRAPEVINE_UI_LISTEN", help_heading = "Dashboard")]
     pub ui_listen: Option<SocketAddr>,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "File transfer and export")]
     pub contents: ContentFlags,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Network")]
     pub overlay: Overlay,
 }
 

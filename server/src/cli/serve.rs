@@ -26,91 +26,114 @@ const RESERVE_MAX: u64 = 1 << 50;
 #[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub struct Serve {
     /// IP address for the API and dashboard. Local peers also listen on it unless `--peer-host` is set.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), env = "GRAPEVINE_HOST")]
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), env = "GRAPEVINE_HOST", help_heading = "Network")]
     pub host: IpAddr,
     /// IP address for the local peers. Defaults to `--host`.
-    #[arg(long, value_name = "HOST", env = "GRAPEVINE_PEER_HOST")]
+    #[arg(long, value_name = "HOST", env = "GRAPEVINE_PEER_HOST", help_heading = "Local peers")]
     pub peer_host: Option<IpAddr>,
     /// Port for the API and dashboard; 0 picks a free port.
-    #[arg(long, default_value_t = 8000, env = "GRAPEVINE_PORT")]
+    #[arg(long, default_value_t = 8000, env = "GRAPEVINE_PORT", help_heading = "Network")]
     pub port: u16,
     /// Number of local peers to start in the server process.
-    #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = value_parser!(u32).range(..=i64::from(PEERS)), env = "GRAPEVINE_PEERS")]
+    #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = value_parser!(u32).range(..=i64::from(PEERS)),
+        env = "GRAPEVINE_PEERS", help_heading = "Local peers")]
     pub peers: u32,
     /// Port of the first local peer. The others use consecutive ports; 0 picks free ports.
-    #[arg(long, default_value_t = 9001, env = "GRAPEVINE_PEER_PORT")]
+    #[arg(long, default_value_t = 9001, env = "GRAPEVINE_PEER_PORT", help_heading = "Local peers")]
     pub peer_port: u16,
     /// Maximum number of local peers running at once.
-    #[arg(long, default_value_t = 32, value_name = "COUNT", value_parser = value_parser!(u32).range(..=i64::from(PEERS)), env = "GRAPEVINE_MAX_PEERS")]
+    #[arg(long, default_value_t = 32, value_name = "COUNT",
+        value_parser = value_parser!(u32).range(..=i64::from(PEERS)),
+        env = "GRAPEVINE_MAX_PEERS", help_heading = "Local peers")]
     pub max_peers: u32,
     /// Remote peer through which the local peers join the overlay (repeatable).
-    #[arg(long = "peer", value_name = "HOST:PORT", env = "GRAPEVINE_PEER", value_delimiter = ',')]
+    #[arg(
+        long = "peer",
+        value_name = "HOST:PORT",
+        env = "GRAPEVINE_PEER",
+        value_delimiter = ',',
+        help_heading = "Local peers"
+    )]
     pub contacts: Vec<HostPort>,
     /// Number of versions to keep per file, including the latest. Older versions can no longer be downloaded.
-    #[arg(long, default_value_t = 10, value_name = "COUNT", value_parser = value_parser!(u64).range(1..), env = "GRAPEVINE_KEEP_VERSIONS")]
+    #[arg(long, default_value_t = 10, value_name = "COUNT", value_parser = value_parser!(u64).range(1..),
+        env = "GRAPEVINE_KEEP_VERSIONS", help_heading = "Storage")]
     pub keep_versions: u64,
     /// Directory for file content, the catalogue and the local peers' state.
-    #[arg(long, default_value = DATA_DIR, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
+    #[arg(long, default_value = DATA_DIR, value_name = "DIR", env = "GRAPEVINE_DATA_DIR", help_heading = "Storage")]
     pub data_dir: PathBuf,
     /// Maximum size of an uploaded file, in bytes.
-    #[arg(long, default_value_t = 64 << 30, value_name = "BYTES", value_parser = value_parser!(u64).range(1..=i64::MAX.unsigned_abs()), env = "GRAPEVINE_MAX_UPLOAD_BYTES")]
+    #[arg(long, default_value_t = 64 << 30, value_name = "BYTES",
+        value_parser = value_parser!(u64).range(1..=i64::MAX.unsigned_abs()),
+        env = "GRAPEVINE_MAX_UPLOAD_BYTES", help_heading = "Storage")]
     pub max_upload_bytes: u64,
     /// Store a separate copy of each file per local peer. By default, local peers share one copy through hard links.
-    #[arg(long, env = "GRAPEVINE_OWN_COPIES")]
+    #[arg(long, env = "GRAPEVINE_OWN_COPIES", help_heading = "Storage")]
     pub own_copies: bool,
     /// Disk space reserved so that deletions, journals and shutdown still work on a full disk. Allocated as a file in
     /// the data directory; 0 disables the reserve.
-    #[arg(long, default_value_t = 32 << 20, value_name = "BYTES", value_parser = value_parser!(u64).range(..=RESERVE_MAX), env = "GRAPEVINE_DISK_RESERVE_BYTES")]
+    #[arg(long, default_value_t = 32 << 20, value_name = "BYTES",
+        value_parser = value_parser!(u64).range(..=RESERVE_MAX),
+        env = "GRAPEVINE_DISK_RESERVE_BYTES", help_heading = "Storage")]
     pub disk_reserve_bytes: u64,
     /// Create an empty catalogue if it is missing from a data directory that still has file content or peer state. The
     /// existing content moves to `contents/lost`.
-    #[arg(long, env = "GRAPEVINE_NEW_CATALOGUE")]
+    #[arg(long, env = "GRAPEVINE_NEW_CATALOGUE", help_heading = "Storage")]
     pub new_catalogue: bool,
     /// Generate new identity keys and IDs for the server and its local peers, keeping all other data. Use once after
     /// copying another server's data directory. Rejected on cluster members, where a copy must join as a new machine.
-    #[arg(long, env = "GRAPEVINE_NEW_IDENTITY")]
+    #[arg(long, env = "GRAPEVINE_NEW_IDENTITY", help_heading = "Storage")]
     pub new_identity: bool,
     /// URL of a RabbitMQ broker to use instead of the embedded one, e.g. `amqp://guest:guest@127.0.0.1:5672/%2f`. Use
     /// amqps for TLS.
-    #[arg(long, value_name = "URL", value_parser = amqp_url, env = "GRAPEVINE_AMQP_URL", hide_env_values = true)]
+    #[arg(long, value_name = "URL", value_parser = amqp_url,
+        env = "GRAPEVINE_AMQP_URL", hide_env_values = true, help_heading = "RabbitMQ")]
     pub amqp_url: Option<String>,
     /// RabbitMQ queue that the bridge consumes.
-    #[arg(long, default_value = "grapevine.bridge", value_name = "NAME", value_parser = queue, env = "GRAPEVINE_QUEUE")]
+    #[arg(long, default_value = "grapevine.bridge", value_name = "NAME", value_parser = queue,
+        env = "GRAPEVINE_QUEUE", help_heading = "RabbitMQ")]
     pub queue: String,
     /// Do not run the built-in bridge. Requires `--amqp-url` and a separate `grapevine bridge` process.
-    #[arg(long, env = "GRAPEVINE_NO_BRIDGE")]
+    #[arg(long, env = "GRAPEVINE_NO_BRIDGE", help_heading = "RabbitMQ")]
     pub no_bridge: bool,
     /// Host name that browsers may use for this server, besides localhost and its own address (repeatable). HOST
     /// matches any port, HOST:PORT only that port. Behind a proxy, use the proxy's name.
-    #[arg(long, value_name = "HOST", env = "GRAPEVINE_ALLOWED_HOST", value_delimiter = ',')]
+    #[arg(
+        long,
+        value_name = "HOST",
+        env = "GRAPEVINE_ALLOWED_HOST",
+        value_delimiter = ',',
+        help_heading = "Reverse proxy"
+    )]
     pub allowed_host: Vec<AllowedHost>,
     /// Path prefix under which a reverse proxy exposes the server, e.g. /grapevine. Requests are accepted with or
     /// without the prefix.
-    #[arg(long, value_name = "PATH", default_value_t, env = "GRAPEVINE_BASE_PATH")]
+    #[arg(long, value_name = "PATH", default_value_t, env = "GRAPEVINE_BASE_PATH", help_heading = "Reverse proxy")]
     pub base_path: BasePath,
     /// Serve HTTPS with this PEM certificate chain. The file is reloaded when it changes. Requires `--tls-key`.
-    #[arg(long, value_name = "FILE", env = "GRAPEVINE_TLS_CERT")]
+    #[arg(long, value_name = "FILE", env = "GRAPEVINE_TLS_CERT", help_heading = "HTTPS")]
     pub tls_cert: Option<PathBuf>,
     /// PEM private key for `--tls-cert`.
-    #[arg(long, value_name = "FILE", env = "GRAPEVINE_TLS_KEY")]
+    #[arg(long, value_name = "FILE", env = "GRAPEVINE_TLS_KEY", help_heading = "HTTPS")]
     pub tls_key: Option<PathBuf>,
     /// Serve HTTPS with a self-signed certificate, saved as `tls.crt` in the data directory. Clients must trust it
     /// explicitly, e.g. with `curl --cacert`.
-    #[arg(long, env = "GRAPEVINE_TLS_SELF_SIGNED")]
+    #[arg(long, env = "GRAPEVINE_TLS_SELF_SIGNED", help_heading = "HTTPS")]
     pub tls_self_signed: bool,
     /// Reverse proxies whose forwarding headers are trusted, as comma-separated addresses or networks, e.g. 10.0.0.7 or
     /// 10.0.0.0/8.
-    #[arg(long, value_name = "NET", value_delimiter = ',', value_parser = net, env = "GRAPEVINE_TRUSTED_PROXY")]
+    #[arg(long, value_name = "NET", value_delimiter = ',', value_parser = net,
+        env = "GRAPEVINE_TRUSTED_PROXY", help_heading = "Reverse proxy")]
     pub trusted_proxy: Vec<IpNet>,
     /// Header in which a trusted proxy sends the authenticated user name, e.g. Remote-User. Other clients that send it
     /// are rejected. Requires `--trusted-proxy`.
-    #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER_HEADER")]
+    #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER_HEADER", help_heading = "Reverse proxy")]
     pub user_header: Option<HeaderName>,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "File transfer and export")]
     pub contents: ContentFlags,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "RabbitMQ")]
     pub authorities: Authorities,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Network")]
     pub overlay: Overlay,
     #[command(flatten)]
     pub limits: Limits,
