@@ -94,7 +94,8 @@ pub enum Command {
         grapevine watch https://files.example.com --json")]
     Watch(Watch),
     /// Chart how a file's latest version propagated to the peers over time.
-    #[command(after_help = "Examples:\n  grapevine way report.pdf --user alice")]
+    #[command(after_help = "Examples:\n  grapevine trace report.pdf --user alice")]
+    #[command(name = "trace", visible_alias = "way")]
     Way(Way),
     /// Check a data directory for missing or corrupt data. Exits with status 1 if problems remain.
     #[command(after_help = "Examples:\n  \

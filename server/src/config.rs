@@ -153,7 +153,9 @@ impl Layers<'_> {
             if let Value::Table(below) = value {
                 let subcommand = command.find_subcommand(&key).cloned().ok_or_else(unknown)?;
                 let subcommand = self.with_table(subcommand, below, &name, path)?;
-                command = command.mut_subcommand(&key, |_| subcommand);
+                // The key may be an alias, but `mut_subcommand` accepts only the primary name.
+                let primary_name = subcommand.get_name().to_owned();
+                command = command.mut_subcommand(primary_name, |_| subcommand);
             } else {
                 let flag = flag_of(&command, &key).ok_or_else(unknown)?;
                 let values = as_texts(value).ok_or_else(unknown)?;
@@ -287,6 +289,20 @@ mod tests {
         assert_eq!(port(file, &[], &[]), 8100);
         assert_eq!(port(file, &[], &[variable]), 8200);
         assert_eq!(port(file, &["--port", "8300"], &[variable]), 8300);
+    }
+
+    #[test]
+    fn way_is_an_alias_of_trace() {
+        for (command, table) in [("trace", "trace"), ("trace", "way"), ("way", "trace"), ("way", "way")] {
+            let mut config = tempfile::NamedTempFile::new().unwrap();
+            writeln!(config, "[{table}]\nuser = 'alice'").unwrap();
+            let args = ["grapevine", command, "--config", config.path().to_str().unwrap()];
+            let variable = |name: &str| (name == "GRAPEVINE_FILE").then(|| OsString::from("plan.txt"));
+            let settings = read(args.map(OsString::from), variable).unwrap();
+            let cli::Command::Way(flags) = settings.cli.command else { panic!("expected the trace command") };
+            assert_eq!(flags.file, "plan.txt");
+            assert_eq!(flags.user.unwrap().as_str(), "alice");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `grapevine way`: fetches and prints a file's propagation trace.
+//! `grapevine trace`: fetches and prints a file's propagation trace.
 
 use std::io::Write;
 use std::time::Duration;
@@ -47,6 +47,7 @@ pub async fn run(
             _ => break file.to_owned(),
         }
     };
+    // Request `/way` because 0.1.0 servers have no `/trace` route.
     Ok(out.write_all(&ask(format!("/files/{}/way", encoded(&id))).await?)?)
 }
 

@@ -1,4 +1,4 @@
-//! The flags of `grapevine way`.
+//! The flags of `grapevine trace`.
 
 use clap::Args;
 use shared::ids::UserId;
@@ -6,7 +6,7 @@ use shared::ids::UserId;
 use crate::cli::Calling;
 use crate::site::Site;
 
-/// Arguments of `grapevine way`.
+/// Arguments of `grapevine trace`.
 #[derive(Debug, Args)]
 pub struct Way {
     /// File name or ID. If several files share the name, the newest is used. IDs appear in dashboard URLs and in `GET
