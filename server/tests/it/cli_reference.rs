@@ -1,0 +1,120 @@
+//! Checks that `docs/CLI.md` matches the clap definition. Set `GRAPEVINE_UPDATE_DOCS=1` to regenerate it.
+
+use std::path::Path;
+use std::{env, fs};
+
+use clap::builder::StyledStr;
+use clap::{Arg, Command, CommandFactory};
+use server::cli::Cli;
+
+const REGENERATE: &str = "GRAPEVINE_UPDATE_DOCS=1 cargo test -p server --test it cli_reference";
+
+const INTRODUCTION: &str = r#"Each argument can come from the command line, an environment variable or the TOML
+file named by `--config`, in that order of precedence. See also [Configuration](CONFIGURATION.md).
+
+A TOML key is the flag's name without the leading `--`, in a table named after the command. Global options go before
+the first table; `--config` itself has no key. Repeatable flags take an array, and switches take `true` or `false`.
+The tables below give the keys of positional arguments.
+
+```toml
+log-format = "json"
+
+[serve]
+data-dir = "/var/lib/grapevine"
+peer = ["10.0.0.6:9001", "10.0.0.7:9001"]
+
+[cluster.invite]
+expires = "12h"
+```"#;
+
+fn code(text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!("`{text}`") }
+}
+
+/// Restores the final full stop, which clap strips from doc comments.
+fn sentence(help: Option<&StyledStr>) -> String {
+    format!("{}.", help.unwrap().to_string().trim_end_matches('.'))
+}
+
+fn table(columns: &[&str], rows: &[String]) -> String {
+    format!("| {} |\n|{}\n{}", columns.join(" | "), "---|".repeat(columns.len()), rows.join("\n"))
+}
+
+fn argument_row(arg: &Arg) -> String {
+    let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.to_str().unwrap()).collect();
+    let default = if arg.is_required_set() { "required".to_owned() } else { code(&defaults.join(",")) };
+    let variable = code(arg.get_env().unwrap_or_default().to_str().unwrap());
+    let mut description = vec![sentence(arg.get_help())];
+    for value in arg.get_possible_values().iter().filter(|value| value.get_help().is_some()) {
+        description.push(format!("`{}`: {}", value.get_name(), sentence(value.get_help())));
+    }
+    if arg.is_positional() {
+        description.push(format!("TOML key: `{}`.", arg.get_id()));
+    }
+    let cells = [code(&arg.to_string()), variable, default, description.join("<br>")];
+    format!("| {} |", cells.map(|cell| cell.replace('|', "\\|")).join(" | "))
+}
+
+/// Appends the Markdown blocks for `command` and its visible subcommands.
+fn render(command: &Command, path: &str, blocks: &mut Vec<String>) {
+    let depth = path.matches(' ').count();
+    blocks.push(format!("{} {path}", if depth < 2 { "##" } else { "###" }));
+    blocks.push(sentence(command.get_long_about().or(command.get_about())));
+    blocks.extend(command.get_visible_aliases().map(|alias| format!("Alias: `{alias}`.")));
+    blocks.push(format!("```text\n{}\n```", command.clone().render_usage()));
+
+    let children: Vec<_> =
+        command.get_subcommands().filter(|child| !child.is_hide_set() && child.get_name() != "help").collect();
+    if !children.is_empty() {
+        let anchor = path.replace(' ', "-");
+        let row = |child: &&Command| {
+            let name = child.get_name();
+            format!("| [`{name}`](#{anchor}-{name}) | {} |", sentence(child.get_about()))
+        };
+        blocks.push(table(&["Command", "Description"], &children.iter().map(row).collect::<Vec<_>>()));
+    }
+
+    // One table per help heading. Global options appear only under the root command.
+    let mut args: Vec<&Arg> = command
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set() && !matches!(arg.get_id().as_str(), "help" | "version"))
+        .filter(|arg| depth == 0 || !arg.is_global_set())
+        .collect();
+    while let Some(first) = args.first().copied() {
+        let heading = first.get_help_heading();
+        let rows: Vec<_> =
+            args.iter().copied().filter(|arg| arg.get_help_heading() == heading).map(argument_row).collect();
+        args.retain(|arg| arg.get_help_heading() != heading);
+        blocks.extend(heading.map(|heading| format!("### {heading}")));
+        blocks.push(table(&["Argument", "Environment variable", "Default", "Description"], &rows));
+    }
+
+    let after_help = command.get_after_help().unwrap().to_string();
+    let (notes, examples) = after_help.split_once("Examples:\n").unwrap();
+    let examples: Vec<_> = examples.lines().map(str::trim).collect();
+    blocks.push(format!("{notes}Examples:\n\n```sh\n{}\n```", examples.join("\n")));
+
+    for child in children {
+        render(child, &format!("{path} {}", child.get_name()), blocks);
+    }
+}
+
+#[test]
+fn cli_reference_is_up_to_date() {
+    let mut root = Cli::command();
+    root.build();
+    let mut blocks = vec![
+        "# Command-line reference".to_owned(),
+        format!("This page is generated from the help text by `{REGENERATE}`."),
+        INTRODUCTION.to_owned(),
+    ];
+    render(&root, "grapevine", &mut blocks);
+    let expected = blocks.join("\n\n") + "\n";
+
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/CLI.md");
+    if env::var_os("GRAPEVINE_UPDATE_DOCS").is_some_and(|value| value == "1") {
+        fs::write(&path, &expected).unwrap();
+    }
+    let is_current = fs::read_to_string(&path).is_ok_and(|actual| actual == expected);
+    assert!(is_current, "docs/CLI.md is out of date; run `{REGENERATE}`");
+}
