@@ -133,7 +133,7 @@ pub struct Join {
 /// Arguments of `grapevine cluster revoke`.
 #[derive(Debug, Args)]
 pub struct Revoke {
-    /// Machine ID from `cluster members`, or a unique prefix of it.
+    /// Machine ID from `cluster members`, or a unique prefix of at least 6 characters.
     #[arg(env = "GRAPEVINE_CLUSTER_MACHINE")]
     pub machine: String,
     #[command(flatten)]
