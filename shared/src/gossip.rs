@@ -1,31 +1,36 @@
-//! The gossip protocol, as a state machine that owns no socket, clock or chance of its own.
+//! The gossip protocol as a sans-I/O state machine: the driver supplies connections, time and a random seed.
 //!
-//! Every peer keeps links (TCP connections) to a few neighbours ([`membership`]: `HyParView`) with which it gets to
-//! know each other first ([`handshake`]), pushes news ([`updates`]) along a tree of links and announces it on the
-//! others ([`tree`]: Plumtree), compares what it knows with its neighbours ([`anti_entropy`]), watches whether they
-//! live ([`liveness`]), and tells of itself ([`census`]). Each of these is a state machine; a [`node`] is all of them:
+//! Each peer keeps links (TCP connections) to a few neighbours. A [`node`] combines these components:
+//!
+//! - [`handshake`] identifies the remote end of a new link.
+//! - [`membership`] maintains the active and passive views (`HyParView`).
+//! - [`tree`] pushes broadcasts along a spanning tree and announces them on the other links (Plumtree).
+//! - [`updates`] validates file updates and applies them to the catalogue.
+//! - [`anti_entropy`] recovers missed updates by range-based set reconciliation.
+//! - [`liveness`] detects failed neighbours (after SWIM and Lifeguard).
+//! - [`census`] replicates a directory of all peers.
 //!
 //! ```text
 //!   a                                              b
-//!   │ ── Hello {id, address, Join} ──────────────▶ │   both sides, first; other cluster or major version: Goodbye
+//!   │ ── Hello {id, address, Join} ──────────────▶ │   cluster or major version mismatch: Goodbye
 //!   │ ◀─────────────── Hello {id, address} ─────── │
-//!   │ ◀─────────────── Welcome {others} ────────── │   now they are neighbours; or Goodbye {full, others}
-//!   │                   ForwardJoin {a, ttl} ────▶ │   b sends it on walks; who it ends at dials a
-//!   │ ── Reconcile [the sum of all I know] ──────▶ │   equal: silence; else
-//!   │ ◀─────────────── Reconcile [16 sums] ─────── │   range by range, down to lists
+//!   │ ◀─────────────── Welcome {others} ────────── │   now neighbours; or Goodbye {full, others}
+//!   │                   ForwardJoin {a, ttl} ────▶ │   b starts random walks; the last peer of each dials a
+//!   │ ── Reconcile [catalogue fingerprint] ──────▶ │   no response if the fingerprints match
+//!   │ ◀──────── Reconcile [16 fingerprints] ────── │   differing ranges are split, down to item sets
 //!   │ ── Request [range, keys] ──────────────────▶ │
-//!   │ ◀─────────────── State {256 files, rest} ─── │   and again for the rest
-//!   │ ── Broadcast {source, number, news} ───────▶ │   along the tree; twice: Prune; on other links: IHave
-//!   │ ◀─────────────── Graft [what I miss] ─────── │
-//!   │ ── Ping {sum} / Pong {sum} ────────────────▶ │   when the link has been silent
+//!   │ ◀─────────────── State {256 files, rest} ─── │   repeated for each page
+//!   │ ── Broadcast {source, seq, payload} ───────▶ │   on eager links; IHave on lazy links; Prune on duplicates
+//!   │ ◀─────────────── Graft [missing ranges] ──── │
+//!   │ ── Ping / Pong {fingerprint} ──────────────▶ │   when the link is idle
 //!   │ ── Goodbye {reason} ───────────────────────▶ │
 //!
-//!   bridge ── Submit {n, change} ──▶ entry peer ── Accepted {n} ──▶ bridge      once the change is on disk
+//!   bridge ── Submit {n, update} ──▶ entry peer ── Accepted {n} ──▶ bridge      once the update is on disk
 //! ```
 //!
-//! Peers of the original system speak JSON lines instead: see [`originals`].
+//! Legacy peers use a JSON-lines protocol instead: see [`originals`].
 //!
-//! A driver feeds a [`node::Node`] with [`io::Input`]s, drains its [`io::Output`]s after each, and wakes it at
+//! A driver feeds [`io::Input`]s to a [`node::Node`], drains its [`io::Output`]s after each one, and wakes the node at
 //! `next_wake`. There are two drivers: the server's peer actor and the simulator in [`crate::sim`].
 
 pub mod anti_entropy;

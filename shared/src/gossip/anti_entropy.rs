@@ -1,5 +1,5 @@
-//! Anti-entropy: when two neighbours compare what they know ([`super::reconcile`]), what is fetched from whom, and how
-//! a difference found with one is told to the others.
+//! Anti-entropy: schedules set reconciliation ([`super::reconcile`]) with neighbours, fetches missing entries and
+//! propagates them to the other neighbours.
 
 use std::time::Duration;
 
@@ -16,37 +16,34 @@ use crate::wire::peer::{Claim, Fingerprint, PeerMessage, Set, Wanted};
 
 pub mod fetch;
 
-/// A node's comparisons with its neighbours.
+/// Schedules and drives set reconciliation with a node's neighbours.
 #[derive(Debug)]
 pub struct AntiEntropy {
-    /// How long two sums must differ unchanged before that is looked into.
+    /// How long a fingerprint mismatch must stay unchanged before it triggers reconciliation.
     patience: Duration,
-    /// The pause between two comparisons on one link.
+    /// Minimum interval between reconciliations on one link.
     pause: Duration,
     fetch: Fetch,
-    /// When all neighbours are compared with, since something came that they may lack: for the first of it, and for the last.
+    /// Earliest and latest pending deadlines for reconciling with all neighbours, set when this node fetches recent
+    /// updates that they may lack.
     all_at: Option<(Instant, Instant)>,
 }
 
-/// What is compared.
+/// The two replicated sets that neighbours reconcile.
 #[derive(Debug, Clone, Copy)]
 pub struct Sets<'a> {
-    /// The files.
     pub catalogue: &'a Catalogue,
-    /// The peers.
     pub census: &'a Census,
 }
 
 impl AntiEntropy {
-    /// Nothing is compared yet. `patience`: how long two sums must differ unchanged; `pause`: between two comparisons
-    /// on a link.
+    /// Creates an idle scheduler. A fingerprint mismatch must last for `patience` to trigger reconciliation, which runs
+    /// at most once per `pause` on each link.
     pub fn new(patience: Duration, pause: Duration) -> Self {
         Self { patience, pause, fetch: Fetch::default(), all_at: None }
     }
 
-    // --- comparisons ----------------------------------------------------------------------------------------------
-
-    /// Begins a comparison of files, or plans one where the last was only just.
+    /// Starts catalogue reconciliation on `link`, or schedules it if the previous one was too recent.
     pub fn compare_with(&self, link: LinkId, catalogue: &Catalogue, rt: &mut Runtime) {
         let Some(comparison) = rt.links.get_mut(link).map(|link| &mut link.comparison) else { return };
         if let Some(later) = comparison.begin(rt.now, self.pause) {
@@ -56,10 +53,12 @@ impl AntiEntropy {
         rt.send(vec![link], PeerMessage::Reconcile(Set::Catalogue, vec![opening]));
     }
 
-    /// A neighbour had something young. If the link is young, too, the tree may have had no way for that when it was made, and have brought it
-    /// to nobody here: once it would have, all neighbours are compared with.
+    /// Handles a recent update that was fetched by reconciliation instead of arriving by broadcast.
+    ///
+    /// If `link` is new too, the tree may have had no path to this part of the overlay when the update was published.
+    /// In that case, reconciles with all neighbours once the broadcast is overdue.
     pub fn young_news_came(&mut self, link: LinkId, rt: &mut Runtime) {
-        // Twice: from a link's opening on it takes a while until the tree uses it.
+        // Doubled because the tree takes a while to start using a new link.
         if rt.links.get(link).is_some_and(|link| rt.now - link.opened < 2 * self.patience) {
             let last = rt.now + self.patience + self.pause;
             let (first, _) = *self.all_at.insert((self.all_at.map_or(last, |(first, _)| first), last));
@@ -67,7 +66,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Begins the comparisons that are due, and gives up a fetch that is.
+    /// Starts due reconciliations and abandons the current fetch if it has timed out.
     pub fn tick(&mut self, sets: Sets<'_>, rt: &mut Runtime) {
         if let Some((first, last)) = self.all_at.filter(|(first, _)| *first <= rt.now) {
             self.all_at = (first < last).then_some((last, last));
@@ -91,8 +90,8 @@ impl AntiEntropy {
         }
     }
 
-    /// A neighbour told its sum. What differs now may be on its way; what differs unchanged for a while, or for long,
-    /// is looked into.
+    /// Checks a neighbour's catalogue fingerprint and reconciles if a mismatch persists. Brief mismatches are expected
+    /// while broadcasts are in flight.
     pub fn compare_sums(&self, id: LinkId, theirs: Fingerprint, catalogue: &Catalogue, rt: &mut Runtime) {
         let Some(link) = rt.links.get_mut(id) else { return };
         if !matches!(link.role, Role::Neighbour { .. }) {
@@ -103,7 +102,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Somebody says what it has: answers what is different here, and asks for what is lacking.
+    /// Handles `Reconcile`: responds for the ranges that differ and requests the entries this node lacks.
     pub fn claimed(&mut self, link: LinkId, set: Set, claims: &[Claim], sets: Sets<'_>, rt: &mut Runtime) {
         let answer = match set {
             Set::Catalogue => reconcile::answer(sets.catalogue, claims),
@@ -113,14 +112,14 @@ impl AntiEntropy {
         for message in reconcile::messages(set, answer.claims) {
             rt.send(vec![link], message);
         }
-        // Only neighbours send what they are asked for.
+        // Only neighbours serve requests.
         if rt.links.get(link).is_some_and(|link| matches!(link.role, Role::Neighbour { .. })) {
             self.fetch.request(link, set, answer.wanted, rt.now);
             self.ask_for_wishes(rt);
         }
     }
 
-    /// A page came, and its entries were taken.
+    /// Advances the current fetch after a page of entries has been merged.
     pub fn came(&mut self, link: LinkId, page: Page, sets: Sets<'_>, rt: &mut Runtime) {
         if let Some(fetched) = self.fetch.came(link, page, rt.now) {
             self.after_fetch(&fetched, sets, rt);
@@ -128,7 +127,7 @@ impl AntiEntropy {
         self.ask_for_wishes(rt);
     }
 
-    /// A link is gone, or too slow to fetch anything from.
+    /// Stops fetching from a link that has closed or timed out.
     pub fn gone(&mut self, link: LinkId, sets: Sets<'_>, rt: &mut Runtime) {
         if let Some(fetched) = self.fetch.gone(link) {
             self.after_fetch(&fetched, sets, rt);
@@ -141,9 +140,8 @@ impl AntiEntropy {
         }
     }
 
-    /// What others have said meanwhile is looked into; and where a fetch brought news, the other neighbours are told by
-    /// comparing with them: so a difference spreads in rounds of comparisons, each of the size of what is still
-    /// missing.
+    /// Reconciles with the neighbours that were queued during a fetch and, if the fetch brought new entries, with all
+    /// others. Missing entries thus spread in rounds, each costing only as much as the remaining difference.
     fn after_fetch(&self, fetched: &Fetched, sets: Sets<'_>, rt: &mut Runtime) {
         let Fetched { link, news, waiting } = fetched;
         for (waiting, set) in waiting {
@@ -162,7 +160,7 @@ impl AntiEntropy {
     }
 }
 
-/// Begins a comparison of peers.
+/// Starts census reconciliation on `link`, if the census is enabled.
 pub fn compare_records_with(link: LinkId, census: &Census, rt: &mut Runtime) {
     if census.is_on() {
         let opening = reconcile::initial_claim(census.records());
@@ -170,7 +168,7 @@ pub fn compare_records_with(link: LinkId, census: &Census, rt: &mut Runtime) {
     }
 }
 
-/// Somebody asks for entries.
+/// Handles `Request` by sending one page of entries per requested range or key list.
 pub fn wanted(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt: &mut Runtime) {
     for wanted in wanted {
         let message = match set {
@@ -211,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_that_comes_too_soon_is_made_after_a_pause() {
+    fn reconciliation_is_rate_limited_per_link() {
         let (mut rt, census) = (Runtime::with_neighbours(1), Census::new(CensusRate::default()));
         let (mut anti_entropy, catalogue) = (AntiEntropy::new(PATIENCE, PAUSE), catalogue(&["a"]));
         for _ in 0..3 {
@@ -227,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_neighbour_has_is_fetched_and_the_others_are_told() {
+    fn fetch_triggers_reconciliation_with_other_neighbours() {
         let (mut rt, census) = (Runtime::with_neighbours(3), Census::new(CensusRate::default()));
         let (mut anti_entropy, mine, theirs) = (AntiEntropy::new(PATIENCE, PAUSE), catalogue(&[]), catalogue(&["a"]));
         let sets = Sets { catalogue: &mine, census: &census };
@@ -240,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_tree_may_have_missed_is_looked_for_even_while_more_of_it_comes() {
+    fn further_updates_do_not_postpone_scheduled_reconciliation() {
         let (mut rt, census) = (Runtime::with_neighbours(2), Census::new(CensusRate::default()));
         let (mut anti_entropy, catalogue) = (AntiEntropy::new(PATIENCE, PAUSE), catalogue(&["a"]));
         let sets = Sets { catalogue: &catalogue, census: &census };
@@ -248,7 +246,7 @@ mod tests {
         rt.pass(PATIENCE);
         anti_entropy.young_news_came(LinkId(2), &mut rt);
         anti_entropy.tick(sets, &mut rt);
-        assert!(compared(&mut rt).is_empty(), "the tree may still bring it");
+        assert!(compared(&mut rt).is_empty(), "the broadcast may still arrive");
         for wait in [PAUSE, PATIENCE] {
             rt.pass(wait);
             anti_entropy.tick(sets, &mut rt);
@@ -257,7 +255,7 @@ mod tests {
         anti_entropy.young_news_came(LinkId(1), &mut rt);
         rt.pass(PATIENCE + PAUSE);
         anti_entropy.tick(sets, &mut rt);
-        assert!(compared(&mut rt).is_empty(), "the link was there before it");
+        assert!(compared(&mut rt).is_empty(), "the link is older than the update");
     }
 
     #[test]
@@ -272,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_that_differ_unchanged_are_looked_into() {
+    fn stable_mismatch_triggers_reconciliation() {
         let (mut rt, catalogue) = (Runtime::with_neighbours(1), catalogue(&["a"]));
         let anti_entropy = AntiEntropy::new(PATIENCE, PAUSE);
         let theirs = Fingerprint::default();
@@ -284,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn wishes_are_answered_with_pages() {
+    fn requests_are_answered_with_pages() {
         let (mut rt, census, catalogue) =
             (Runtime::with_neighbours(1), Census::new(CensusRate::default()), catalogue(&["a", "b"]));
         let all = [Wanted::Range(crate::gossip::ledger::EVERYTHING, crate::wire::peer::Key(0))];

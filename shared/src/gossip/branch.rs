@@ -1,8 +1,9 @@
-//! One link with a neighbour, as the tree sees it, and when something is announced there.
+//! Per-link Plumtree state: eager or lazy push, and the timing of `IHave` announcements.
 //!
-//! An announcement waits for an answer's time at least, doubled with each ([`Broadcast::lazy_push`]), and begins anew
-//! when the tree changes here or a neighbour comes or goes: then gaps are likely. Where much waits, it comes sooner
-//! ([`Broadcast::lazy_push_batch`]). What the neighbour announces or pushes itself isn't announced to it.
+//! An announcement is delayed by at least the link's round-trip timeout (RTO), and the delay doubles with each
+//! announcement ([`Broadcast::lazy_push`]). It resets when the tree or the active view changes, because gaps are likely
+//! then. A large backlog is announced early ([`Broadcast::lazy_push_batch`]). Broadcasts that the neighbour has itself
+//! announced or pushed are not announced back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,56 +16,55 @@ use crate::time::Instant;
 use crate::wire::broadcast::{Announced, IdRange, MessageId, Source};
 use crate::wire::peer::MAX_RANGES;
 
-/// The wait for an announced broadcast on a link whose round trip isn't measured yet: RFC 6298's first RTO is 1 s, for
-/// the whole Internet; a lost graft here costs a repetition only.
+/// Round-trip timeout of a link before its first measurement. Lower than RFC 6298's initial 1 s, because a premature
+/// graft only costs a retransmission.
 pub const FIRST_WAIT: Duration = Duration::from_millis(100);
-/// The longest that an answer is waited for, whatever was measured: what was in a crowd of newcomers isn't measured
-/// anew while nothing is said on the link. RFC 6298's first RTO.
+/// Upper bound on a link's round-trip timeout, equal to RFC 6298's initial RTO. An estimate inflated by a burst of
+/// joins is not corrected while the link is idle.
 pub const LONGEST_ANSWER: Duration = Duration::from_secs(1);
 
-/// One link with a neighbour.
+/// Plumtree state of the link to one neighbour.
 #[derive(Debug)]
 pub struct Branch {
-    /// News is pushed to it (eager push), as it wants.
+    /// Whether this node eagerly pushes broadcasts to the neighbour. The neighbour decides this.
     outbound_eager: bool,
-    /// It pushes news here, as a parent, once it has heard that this node wants that.
+    /// Whether this node has asked the neighbour for eager push, making the neighbour a parent.
     inbound_eager: bool,
-    /// It was asked to become the parent in the place of another. Until it announces them, it isn't known which
-    /// broadcasts it passed on before it heard of that.
+    /// Whether the neighbour was just grafted to replace another parent. The broadcasts it forwarded before receiving
+    /// the graft are unknown until its next announcement.
     becoming_parent: bool,
-    /// It takes nothing now; so many broadcasts weren't pushed or announced since then.
+    /// While the link is congested, the number of broadcasts that were neither pushed nor announced.
     withheld: Option<u64>,
-    /// When it last sent a Prune, or was asked after that to take pushes again.
+    /// When the neighbour last sent `Prune`, or was last asked to accept eager push again.
     pruned_at: Option<Instant>,
-    /// When something was last asked of it.
+    /// When missing broadcasts were last requested from the neighbour.
     asked: Option<Instant>,
-    /// When a duplicate from it last led to the question which link is redundant.
+    /// When a duplicate on this link last triggered a search for a link to prune.
     last_prune_check: Option<Instant>,
-    /// The broadcasts to announce here (lazy push): those received since the last announcement.
+    /// Broadcasts to include in the next `IHave` announcement (lazy push).
     lazy_queue: BTreeMap<Source, Run>,
-    /// How many are in `lazy_queue`, about.
+    /// Approximate number of broadcasts in `lazy_queue`.
     lazy_count: u32,
-    /// When something was last announced here.
     last_lazy_push: Option<Instant>,
-    /// When `lazy_queue` is to be announced.
+    /// When the next announcement is due.
     lazy_push_at: Option<Instant>,
-    /// Announcements since the tree or the neighbours changed here.
+    /// Announcements since the tree or active view last changed. Used as the backoff exponent.
     settled: u32,
-    /// How long an answer usually takes here.
+    /// Round-trip timeout of the link.
     wait: Duration,
 }
 
-/// Broadcasts of one source that are announced together.
+/// A range of sequence numbers from one source, announced together.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     first: u64,
     last: u64,
-    /// Over how many links the last of them came.
+    /// Hop count of the last broadcast in the range.
     hops: u16,
 }
 
 impl Branch {
-    /// A link that nothing has gone over yet, and whether it is one of the tree's.
+    /// Creates the state of a new link: eager in both directions if `in_tree`, otherwise lazy.
     pub fn new(in_tree: bool) -> Self {
         Self {
             outbound_eager: in_tree,
@@ -83,61 +83,59 @@ impl Branch {
         }
     }
 
-    /// Whether news is pushed to it.
+    /// Whether this node eagerly pushes broadcasts to the neighbour.
     pub fn is_outbound_eager(&self) -> bool {
         self.outbound_eager
     }
 
-    /// Whether it pushes news here: whether it is a parent.
+    /// Whether the neighbour is a parent, meaning that it eagerly pushes broadcasts to this node.
     pub fn is_inbound_eager(&self) -> bool {
         self.inbound_eager
     }
 
-    /// How long an answer usually takes here.
+    /// Returns the link's round-trip timeout.
     pub fn wait(&self) -> Duration {
         self.wait
     }
 
-    /// So long an answer usually takes here.
+    /// Updates the round-trip timeout, capped at [`LONGEST_ANSWER`].
     pub fn measured(&mut self, wait: Duration) {
         self.wait = wait.min(LONGEST_ANSWER);
     }
 
-    // --- shape ------------------------------------------------------------------------------------------------
-
-    /// It is one of the tree's, both ways.
+    /// Makes the link eager in both directions.
     pub fn join_the_tree(&mut self) {
         (self.outbound_eager, self.inbound_eager) = (true, true);
     }
 
-    /// Whether it could push in the place of another parent.
+    /// Whether the neighbour can replace a parent: it is not a parent yet, and its link is not congested.
     pub fn can_become_parent(&self) -> bool {
         !self.inbound_eager && self.withheld.is_none()
     }
 
-    /// It is asked to push in the place of another parent.
+    /// Marks the neighbour as the replacement for another parent.
     pub fn become_parent(&mut self) {
         self.join_the_tree();
         self.becoming_parent = true;
     }
 
-    /// It is told not to push here any more.
+    /// Records that this node sent `Prune` to the neighbour.
     pub fn give_up(&mut self) {
         (self.inbound_eager, self.becoming_parent) = (false, false);
         self.settled = 0;
     }
 
-    /// It doesn't want to be pushed to any more.
+    /// Handles the neighbour's `Prune` by switching to lazy push.
     pub fn pruned(&mut self, now: Instant) {
         (self.outbound_eager, self.pruned_at) = (false, Some(now));
         self.settled = 0;
     }
 
-    /// It wants to be pushed to, and some broadcasts besides if it `misses` any. Returns whether it is to be asked to
-    /// push here in turn.
+    /// Handles the neighbour's `Graft` by switching to eager push. `misses` is true if the graft requests broadcasts.
+    /// Returns whether to send a graft back, making the link eager in both directions.
     pub fn grafted(&mut self, misses: bool, now: Instant) -> bool {
         self.outbound_eager = true;
-        // What came before the graft is pushed to nobody there any more: the neighbour learns of it at once.
+        // Broadcasts queued before the graft will not be pushed, so announce them now.
         self.lazy_push_at = self.lazy_push_at.map(|at| at.min(now));
         if misses {
             self.settled = 0;
@@ -147,13 +145,13 @@ impl Branch {
         answers
     }
 
-    /// It is asked for what is missing, and with that to push.
+    /// Records that this node sent a `Graft` for missing broadcasts, which also makes the neighbour a parent.
     pub fn ask(&mut self, now: Instant) {
         (self.inbound_eager, self.settled, self.asked) = (true, 0, Some(now));
     }
 
-    /// Returns whether it is to be asked once more to be pushed to: it pushes news here and has long refused this
-    /// node's own, and a tree for all sources needs both ways.
+    /// Returns whether to send another `Graft` because the link has been eager only inbound for more than a round trip.
+    /// A tree shared by all sources needs both directions.
     pub fn ask_for_both_ways(&mut self, now: Instant) -> bool {
         let one_way = self.inbound_eager && !self.outbound_eager && self.is_past(self.pruned_at, now);
         if one_way {
@@ -162,7 +160,8 @@ impl Branch {
         one_way
     }
 
-    /// Returns whether to ask now which link is redundant: not at each duplicate.
+    /// Returns whether a duplicate should trigger a search for a link to prune, which happens at most once per round
+    /// trip.
     pub fn prune_check_due(&mut self, now: Instant) -> bool {
         let due = self.is_past(self.last_prune_check, now);
         if due {
@@ -171,14 +170,12 @@ impl Branch {
         due
     }
 
-    /// Whether what was on its way at that time has come, if all is well.
+    /// Whether messages that were in flight at `then` should have arrived by `now`.
     fn is_past(&self, then: Option<Instant>, now: Instant) -> bool {
         then.is_none_or(|then| now - then > self.wait.max(PUNCTUAL))
     }
 
-    // --- what is kept back -----------------------------------------------------------------------------------------
-
-    /// It takes nothing until it is [`Branch::drained`].
+    /// Suspends pushes and announcements until [`Branch::drained`].
     pub fn congested(&mut self) {
         self.withheld.get_or_insert(0);
         self.lazy_queue.clear();
@@ -186,15 +183,13 @@ impl Branch {
         self.lazy_count = 0;
     }
 
-    /// It takes something again. Returns how many broadcasts it missed.
+    /// Resumes sending after congestion. Returns the number of broadcasts withheld.
     pub fn drained(&mut self) -> u64 {
         self.withheld.take().unwrap_or(0)
     }
 
-    // --- announcements --------------------------------------------------------------------------------------------
-
-    /// Something came over another link. Returns whether it is to be pushed here; if not, it is announced later, or
-    /// withheld.
+    /// Returns whether to push a broadcast on this link. Otherwise queues an announcement or, if the link is congested,
+    /// counts the broadcast as withheld.
     pub fn pass_on(&mut self, id: MessageId, hops: u16, config: &Broadcast, now: Instant, rng: &mut Rng) -> bool {
         if let Some(withheld) = &mut self.withheld {
             *withheld += 1;
@@ -206,7 +201,7 @@ impl Branch {
         self.outbound_eager
     }
 
-    /// Something is to be announced here. What comes at once makes it sooner: see [`Broadcast::lazy_push_batch`].
+    /// Queues a broadcast for announcement. A full batch is announced early: see [`Broadcast::lazy_push_batch`].
     fn push_lazily(&mut self, id: MessageId, hops: u16, config: &Broadcast, now: Instant, rng: &mut Rng) {
         let run = self.lazy_queue.entry(id.source).or_insert(Run { first: id.seq, last: id.seq, hops });
         run.first = run.first.min(id.seq);
@@ -223,12 +218,12 @@ impl Branch {
         self.lazy_push_at = Some(soon.map_or(planned, |soon| soon.min(planned)));
     }
 
-    /// When [`Branch::poll_lazy_push`] has something.
+    /// Returns when [`Branch::poll_lazy_push`] is next due.
     pub fn lazy_push_at(&self) -> Option<Instant> {
         self.lazy_push_at
     }
 
-    /// What is to be announced now, as much as one message holds.
+    /// Takes the announcements that are due, up to the capacity of one `IHave` message.
     pub fn poll_lazy_push(&mut self, now: Instant) -> Option<Vec<Announced>> {
         self.lazy_push_at.filter(|at| *at <= now)?;
         let mut all = Vec::new();
@@ -244,12 +239,13 @@ impl Branch {
         Some(all)
     }
 
-    /// Gaps are likely for a while: announcements are to be quick again.
+    /// Resets the announcement backoff, because gaps are likely after a topology change.
     pub fn unsettle(&mut self) {
         self.settled = 0;
     }
 
-    /// The neighbour has this and, as it comes in order, what was before it: it needn't be told.
+    /// Cancels a queued announcement if the neighbour already has its broadcasts. Delivery is ordered, so having `seq`
+    /// implies having the earlier ones.
     pub fn has(&mut self, source: Source, seq: u64) {
         if self.lazy_queue.get(&source).is_some_and(|run| run.last <= seq) {
             self.lazy_queue.remove(&source);
@@ -260,20 +256,21 @@ impl Branch {
         }
     }
 
-    /// It has announced what it has: what it passed on before it took over is known now.
+    /// Records an `IHave` from the neighbour, which completes its takeover as parent.
     pub fn has_announced(&mut self) {
         self.becoming_parent = false;
     }
 
-    /// How long to wait for what it has announced before it is asked for that, where nobody else would bring it.
+    /// Returns how long to wait before requesting a broadcast that this neighbour announced, or `None` if it may still
+    /// arrive by eager push.
     pub fn wait_for_announced(&self, now: Instant) -> Option<Duration> {
         if self.becoming_parent {
-            // Nobody brings what passed the new parent before it heard of that, and would have passed the old one
-            // later.
+            // Neither parent pushes a broadcast that reached the new one before the graft and the old one after the
+            // prune.
             return Some(Duration::ZERO);
         }
-        // A parent announces only what it had before it became one: it doesn't come by itself. But where it hasn't
-        // heard yet what it was asked, that may be what it is sending.
+        // A parent only announces broadcasts from before it was grafted, and will not push those. Just after a graft,
+        // however, the response may still be in flight.
         (self.inbound_eager && self.is_past(self.asked, now)).then_some(self.wait)
     }
 }
@@ -294,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_pushed_is_announced_in_one_range_unless_the_neighbour_has_it() {
+    fn lazy_push_merges_ranges_and_skips_known_broadcasts() {
         let mut branch = Branch::new(false);
         assert!(!pass_on(&mut branch, 7, 0) && !pass_on(&mut branch, 8, 0));
         let due = branch.lazy_push_at().unwrap();
@@ -306,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_congested_link_gets_nothing_and_counts_what_it_misses() {
+    fn congested_link_counts_withheld_broadcasts() {
         let mut branch = Branch::new(true);
         assert!(pass_on(&mut branch, 1, 0));
         branch.congested();
@@ -316,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn who_refuses_is_asked_again_only_after_an_answers_time() {
+    fn regraft_after_prune_waits_one_round_trip() {
         let mut branch = Branch::new(true);
         branch.measured(Duration::from_millis(80));
         branch.pruned(at(0));
@@ -326,9 +323,9 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_graft_is_answered_where_the_other_way_is_missing_and_only_then() {
+    fn empty_graft_is_reciprocated_only_if_inbound_is_lazy() {
         let mut branch = Branch::new(false);
-        assert!(!branch.grafted(true, at(0)), "who misses something asks for no more than that");
+        assert!(!branch.grafted(true, at(0)), "a graft for missing broadcasts is not reciprocated");
         assert!(branch.grafted(false, at(0)));
         assert!(branch.is_outbound_eager() && branch.is_inbound_eager());
         assert!(!branch.grafted(false, at(0)));

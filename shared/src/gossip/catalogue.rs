@@ -1,5 +1,5 @@
-//! Which file is at which version. Merging is commutative, associative and idempotent, so that the outcome doesn't
-//! depend on the order or repetition of messages.
+//! The replicated map from each file to its latest version. Merging is commutative, associative and idempotent, so
+//! reordered or repeated messages do not affect the result.
 
 use std::sync::Arc;
 
@@ -8,11 +8,10 @@ use crate::ids::FileId;
 use crate::wire::peer::Key;
 use crate::wire::update::FileUpdate;
 
-/// The latest known version of every file, tombstones included. Of two versions the one with the larger
-/// [`FileUpdate::rank`] stays.
+/// The latest known version of every file, including tombstones. The higher [`FileUpdate::rank`] wins a merge.
 pub type Catalogue = Ledger<Arc<FileUpdate>>;
 
-/// What the fields of most changes take together.
+/// Initial size of the hash input buffer, enough for most updates.
 const USUAL_BYTES: usize = 288;
 
 impl Entry for FileUpdate {
@@ -20,9 +19,9 @@ impl Entry for FileUpdate {
         key_of(self.file.as_str().as_bytes())
     }
 
-    /// Over all that [`FileUpdate::rank`] compares.
+    /// Hashes every field that [`FileUpdate::rank`] compares.
     fn hash(&self) -> u64 {
-        // Gathered first: hashing one piece is much quicker than feeding many.
+        // Hashing one buffer is much faster than feeding the hasher field by field.
         let mut bytes = Vec::with_capacity(USUAL_BYTES);
         for number in [self.version.0, self.stamp.0, self.size_bytes] {
             bytes.extend_from_slice(&number.to_be_bytes());
@@ -45,12 +44,12 @@ impl Entry for FileUpdate {
 }
 
 impl Ledger<Arc<FileUpdate>> {
-    /// What is known of `file`.
+    /// Returns the latest known update of `file`.
     pub fn of_file(&self, file: &FileId) -> Option<&Arc<FileUpdate>> {
         self.get(key_of(file.as_str().as_bytes()))
     }
 
-    /// How many files there are, which deleted ones no longer are. O(n).
+    /// Counts the files that are not deleted. O(n).
     pub fn files(&self) -> u32 {
         let there = self.iter().filter(|update| !update.deleted);
         u32::try_from(there.count()).unwrap_or(u32::MAX)
@@ -65,7 +64,7 @@ mod tests {
     use crate::ids::{ContentHash, ManifestHash, PeerId, Version};
     use crate::stamp::Stamp;
 
-    /// Few files, versions, stamps and origins, so that ties of every kind happen.
+    /// Generates updates from small value ranges, so that every kind of tie occurs.
     fn update() -> impl Strategy<Value = Arc<FileUpdate>> {
         let key = (0..3_u8, 1..4_u64, 0..3_u64, 0..3_u8);
         (key, any::<bool>(), proptest::option::of(0..3_u8)).prop_map(
@@ -87,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_file_counts_no_more() {
+    fn file_count_excludes_tombstones() {
         let of = |version, deleted| {
             let file = "f".parse().unwrap();
             let bare = FileUpdate::injected(file, Version(version), Stamp(version), PeerId([1; 32]));
@@ -97,7 +96,7 @@ mod tests {
         catalogue.merge(of(1, false));
         assert_eq!(catalogue.files(), 1);
         catalogue.merge(of(2, true));
-        assert_eq!((catalogue.files(), catalogue.iter().count()), (0, 1), "its tombstone stays");
+        assert_eq!((catalogue.files(), catalogue.iter().count()), (0, 1), "the tombstone is kept");
     }
 
     proptest! {

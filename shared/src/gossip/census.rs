@@ -1,11 +1,10 @@
-//! What the overlay looks like: each peer's record of itself, spread by the same broadcast as the files and reconciled
-//! with the same code, so that any peer can answer for all of it.
+//! The census: a replicated directory with one record per peer, from which any peer can describe the whole overlay.
+//! Records are broadcast and reconciled like file updates.
 //!
-//! A peer sends a record half to a whole pause P after its neighbours have changed, by chance, so that of many that
-//! change at once each has its turn. With n known peers P is n * `per_peer` of [`CensusRate`], and `per_peer` itself
-//! grows with n up to a limit: few are quick, and however many there are, no more than some records in a second arrive
-//! at a peer. When only the count of changes it applied has changed, it sends one at most once in 100 P; and none while
-//! nothing happens at all.
+//! A peer publishes its record a random P/2 to P after its active view changes, which spreads out simultaneous changes.
+//! With n known peers, the interval P is `shortest + n * min(n * per_peer, per_peer_max)` (see [`CensusRate`]). Small
+//! overlays therefore update quickly, and a peer receives only a few records per second at any size. If only its count
+//! of applied updates changed, a peer publishes at most once per 100 P. An idle peer publishes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use crate::time::Instant;
 use crate::wire::census::Record;
 use crate::wire::peer::Key;
 
-/// How much longer than a change of neighbours a change of counters may wait.
+/// Multiplier of the publish interval when only a record's counters have changed.
 const COUNTERS_WAIT: u32 = 100;
 
 impl Entry for Record {
@@ -41,15 +40,14 @@ impl Entry for Record {
     }
 }
 
-/// The first 8 bytes of a peer's id: its name among another's neighbours.
+/// Returns the first 8 bytes of a peer ID, as used in the neighbour lists of census records.
 pub fn short_name(peer: PeerId) -> u64 {
     peer.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// A record, and when it came.
+/// A census record and its arrival time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
-    /// The record.
     pub record: Arc<Record>,
     came: Instant,
 }
@@ -68,56 +66,54 @@ impl Entry for Known {
     }
 }
 
-/// All records.
+/// The replicated peer directory, and the schedule for publishing this peer's record.
 #[derive(Debug)]
 pub struct Census {
     config: CensusRate,
     records: Ledger<Known>,
-    /// When this peer last sent its own.
+    /// When this peer last published its record.
     sent: Option<Instant>,
-    /// How its neighbours have changed since.
+    /// The first active view change since the last published record.
     changed: Option<Changed>,
     serial: u64,
-    /// How many changes had been applied by the last record.
+    /// The count of applied updates in the last published record.
     last_published_applied: Option<u64>,
 }
 
-/// A change of this peer's neighbours.
+/// An active view change that has not been published yet.
 #[derive(Debug, Clone, Copy)]
 struct Changed {
     at: Instant,
-    /// Which part of a pause it waits, in thousandths.
+    /// Random delay before publishing, in thousandths of the publish interval.
     part: u32,
 }
 
 impl Census {
-    /// Knows nobody.
     pub fn new(config: CensusRate) -> Self {
         Self { config, records: Ledger::default(), sent: None, changed: None, serial: 0, last_published_applied: None }
     }
 
-    /// Whether there is one.
+    /// Whether the census is enabled.
     pub fn is_on(&self) -> bool {
         self.config.peers > 0
     }
 
-    /// The records.
     pub fn records(&self) -> &Ledger<Known> {
         &self.records
     }
 
-    /// Takes a record in. Returns whether it is news. When there are as many as there may be, no unknown peer is taken.
+    /// Merges a record and returns whether it was new. A full census ignores unknown peers.
     pub fn merge(&mut self, record: Arc<Record>, now: Instant) -> bool {
         let room = self.records.len() < self.config.peers || self.records.get(record.key()).is_some();
         room && self.records.merge(Known { record, came: now })
     }
 
-    /// The record of one peer.
+    /// Returns the record of `peer`.
     pub fn of(&self, peer: PeerId) -> Option<&Arc<Record>> {
         self.records.get(key_of(&peer.0)).map(|known| &known.record)
     }
 
-    /// This peer's neighbours have changed.
+    /// Schedules publication of this peer's record after an active view change.
     pub fn neighbours_changed(&mut self, now: Instant, rng: &mut Rng) {
         if self.is_on() && self.changed.is_none() {
             let part = u32::try_from(rng.below(500)).unwrap_or(0) + 500;
@@ -125,8 +121,8 @@ impl Census {
         }
     }
 
-    /// When this peer sends its next record, as far as is known now: in a crowd of newcomers the pause grows.
-    /// `applied`: how many changes it has applied.
+    /// Returns when to publish this peer's next record, given its current count of `applied` updates. The deadline
+    /// moves later as more peers join.
     pub fn next_due(&self, applied: u64) -> Option<Instant> {
         let has_counted = self.last_published_applied != Some(applied);
         let pause = self.pause();
@@ -135,21 +131,21 @@ impl Census {
         [neighbours, counters].into_iter().flatten().min()
     }
 
-    /// P of the module's description.
+    /// Returns the publish interval, which grows with the number of known peers.
     fn pause(&self) -> Duration {
         let CensusRate { shortest, per_peer, per_peer_max, .. } = self.config;
         let peers = u32::try_from(self.records.len()).unwrap_or(u32::MAX);
         shortest + per_peer.saturating_mul(peers).min(per_peer_max).saturating_mul(peers)
     }
 
-    /// The number of the record that is sent now, by which so many changes were applied.
+    /// Marks this peer's record as published and returns the serial number to put in it.
     pub fn next_serial(&mut self, applied: u64, now: Instant) -> u64 {
         (self.sent, self.changed, self.last_published_applied) = (Some(now), None, Some(applied));
         self.serial += 1;
         self.serial
     }
 
-    /// The peers that `from` reaches over neighbours, as the records tell it.
+    /// Returns the peers reachable from `from` through the neighbour lists in the records.
     pub fn overlay_of(&self, from: PeerId) -> BTreeSet<PeerId> {
         let present = self.records.iter().map(|known| &known.record).filter(|record| !record.left);
         let by_name: BTreeMap<u64, &Arc<Record>> = present.map(|record| (short_name(record.peer), record)).collect();
@@ -162,8 +158,8 @@ impl Census {
         reached.iter().filter_map(|name| by_name.get(name).map(|record| record.peer)).collect()
     }
 
-    /// Forgets those of whom nothing was heard for long and who aren't reachable by what the others tell, which may be
-    /// as old as the pause between two records. Returns who they are.
+    /// Removes the stale records of peers that are unreachable from `me`, and returns those peers. Records are kept for
+    /// at least two publish intervals, because neighbour lists can lag by one.
     pub fn expire(&mut self, me: PeerId, now: Instant) -> Vec<PeerId> {
         let keep = self.config.keep.max(self.pause() * 2);
         let mut old: Vec<PeerId> =

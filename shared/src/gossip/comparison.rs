@@ -1,36 +1,37 @@
-//! When two neighbours compare their catalogues, as one of them decides it for one link.
+//! Decides when to reconcile catalogues on one link.
 
 use std::time::Duration;
 
 use crate::time::Instant;
 use crate::wire::peer::Fingerprint;
 
-/// While news keeps coming, two neighbours are never quite the same: after this long a difference is looked into even
-/// so. A guess.
+/// A fingerprint mismatch that lasts this long triggers reconciliation even if the fingerprints keep changing, as they
+/// do under constant updates. A heuristic.
 const LASTING: Duration = Duration::from_secs(30);
 
-/// The comparisons on one link.
+/// Reconciliation schedule of one link.
 #[derive(Debug, Clone, Default)]
 pub struct Comparison {
-    /// When the last one began here.
+    /// When this node last started a reconciliation.
     last: Option<Instant>,
-    /// Whether another one is planned.
+    /// Whether a rate-limited reconciliation is waiting to start.
     again: bool,
-    /// What the other side's catalogue was when it last said so, and this side's then, if they differed.
+    /// The latest local and remote fingerprints, if they differed.
     difference: Option<Difference>,
 }
 
-/// Two catalogues that weren't the same.
+/// A mismatch between the local and remote catalogue fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Difference {
     mine: Fingerprint,
     theirs: Fingerprint,
-    /// Since when they have differed.
+    /// When the fingerprints first differed.
     since: Instant,
 }
 
 impl Comparison {
-    /// Begins one now. Where the last was less than a `pause` ago, returns when it may begin; it is planned for then.
+    /// Records the start of a reconciliation and returns `None`. If the previous one started less than `pause` ago,
+    /// defers this one and returns its start time.
     pub fn begin(&mut self, now: Instant, pause: Duration) -> Option<Instant> {
         let later = self.last.map(|last| last + pause).filter(|later| now < *later);
         self.again = later.is_some();
@@ -40,18 +41,18 @@ impl Comparison {
         later
     }
 
-    /// Whether one is planned.
+    /// Whether a deferred reconciliation is waiting to start.
     pub fn is_planned(&self) -> bool {
         self.again
     }
 
-    /// Both sides know the same, as far as it matters.
+    /// Clears the recorded fingerprint mismatch.
     pub fn is_settled(&mut self) {
         self.difference = None;
     }
 
-    /// The neighbour told its sum, which may differ. Returns whether to look into that: what differs may be on its way, but
-    /// not if it differs unchanged for so long as `patience`, or for long.
+    /// Records both catalogue fingerprints and returns whether to reconcile. Broadcasts in flight cause brief
+    /// mismatches, so a mismatch must be stable and `patience` old, or have lasted 30 seconds.
     pub fn differs(&mut self, mine: Fingerprint, theirs: Fingerprint, now: Instant, patience: Duration) -> bool {
         if mine == theirs {
             self.difference = None;
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn comparisons_in_quick_succession_become_one_more() {
+    fn rapid_requests_are_coalesced() {
         let (mut comparison, pause) = (Comparison::default(), Duration::from_secs(1));
         assert_eq!(comparison.begin(at(0), pause), None);
         assert_eq!(comparison.begin(at(0), pause), Some(at(1)));
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_on_its_way_is_no_reason_to_compare_unless_it_lasts() {
+    fn changing_mismatch_triggers_only_after_max_age() {
         let mut comparison = Comparison::default();
         for second in 0..30 {
             assert!(!comparison.differs(sum(0), sum(second + 1), at(second), PATIENCE), "{second}");
@@ -103,12 +104,12 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_unchanged_is_looked_into_and_what_became_equal_is_not() {
+    fn stable_mismatch_triggers_unless_resolved() {
         let mut comparison = Comparison::default();
         assert!(!comparison.differs(sum(0), sum(1), at(0), PATIENCE));
         assert!(!comparison.differs(sum(1), sum(1), at(1), PATIENCE));
         assert!(!comparison.differs(sum(0), sum(1), at(2), PATIENCE));
         assert!(comparison.differs(sum(0), sum(1), at(4), PATIENCE));
-        assert!(!comparison.differs(sum(0), sum(1), at(5), PATIENCE), "it begins anew");
+        assert!(!comparison.differs(sum(0), sum(1), at(5), PATIENCE), "the grace period restarts");
     }
 }

@@ -1,4 +1,4 @@
-//! The protocol's numbers, each with its unit and where it comes from.
+//! Gossip protocol parameters and the reasons for their defaults.
 
 use std::time::Duration;
 
@@ -6,197 +6,186 @@ use crate::backoff::Backoff;
 use crate::ids::ClusterName;
 use crate::stamp::MOST_AHEAD;
 
-/// By how much a version may exceed the one that is known. A guess: nobody changes a file so often, and a liar takes 2^31
-/// messages to use up all versions.
+/// Default limit on how far an update may advance a file's version. No real file changes this often, and a malicious
+/// peer needs 2^31 messages to exhaust the version space.
 pub const VERSION_STEP: u64 = 1 << 32;
 
-/// How a node behaves. [`Config::default`] is what every driver uses unless told otherwise.
+/// Configuration of a gossip node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The overlay's name; peers of another one are refused.
+    /// Name of the overlay. Peers with a different cluster name are rejected.
     pub cluster: ClusterName,
-    /// Whether peers of the original system, which speak JSON lines, may take part. They know neither clusters nor
-    /// secrets.
+    /// Whether to accept legacy JSON-lines peers, which support neither cluster names nor authentication.
     pub original: bool,
-    /// Who may be a neighbour, and how neighbours are found.
     pub views: Views,
-    /// How changes are spread.
     pub broadcast: Broadcast,
-    /// How the silent are noticed.
     pub liveness: Liveness,
-    /// How peers tell of themselves.
     pub census: CensusRate,
-    /// What a bad neighbour may not exceed.
     pub limits: Limits,
-    /// How long the sums that two neighbours tell with each ping must differ unchanged before the difference is looked
-    /// into; and how old a change is that the tree should have brought long ago.
+    /// How long a mismatch of the catalogue fingerprints in pings must stay unchanged before it triggers
+    /// reconciliation. Also the age by which broadcast should have delivered an update.
     pub reconcile_after: Duration,
-    /// The pause between two comparisons on one link. While much is on its way, two neighbours never know the same:
-    /// what one comparison brings would be the reason for the next.
+    /// Minimum interval between reconciliations on one link. Under load two catalogues always differ, so each round
+    /// would otherwise trigger the next.
     pub reconcile_pause: Duration,
 }
 
-/// `HyParView`'s numbers (DSN 2007; the values of section 5.1 are for 10,000 nodes).
+/// `HyParView` parameters (DSN 2007). The values in section 5.1 of the paper are for 10,000 nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Views {
-    /// The active view that a node seeks: fan-out + 1, section 5.1.
+    /// Target size of the active view: fan-out + 1 (`HyParView`, section 5.1).
     pub active: usize,
-    /// The active view beyond which somebody must go. The paper has no such slack; with it a newcomer is taken in
-    /// without pushing anybody out, and nodes that can't find a fifth neighbour don't seek for ever.
+    /// Maximum size of the active view. This slack, absent from the paper, lets a peer join without evicting another
+    /// and keeps nodes from searching forever for their last neighbour.
     pub active_max: usize,
-    /// The passive view, section 5.1.
+    /// Maximum size of the passive view (`HyParView`, section 5.1).
     pub passive: usize,
-    /// Links that a forward-join walks: ARWL, section 5.1.
+    /// Initial TTL of a `ForwardJoin`: the active random walk length (ARWL, section 5.1).
     pub join_walk: u8,
-    /// Where on its walk a newcomer's address is kept: PRWL, section 5.1.
+    /// TTL at which a `ForwardJoin` adds the joining peer to the passive view: the passive random walk length (PRWL,
+    /// section 5.1).
     pub passive_walk: u8,
-    /// The exchange of passive views.
     pub shuffle: Shuffle,
-    /// How long a newcomer waits for those that its walks find before it asks its contact's neighbours.
+    /// How long a joining node waits for `ForwardJoin` walks to find neighbours before it dials those of its contact
+    /// node.
     pub join_patience: Duration,
-    /// The pause between attempts to dial one address. The original's 0.5 to 2 s, with a quicker first try.
+    /// Backoff between dials of one address. Matches the legacy peers' 0.5 to 2 s, with a faster first retry.
     pub redial: Backoff,
-    /// The same for an address that didn't answer the last time.
+    /// Backoff between dials of an address whose last connection failed.
     pub redial_lost: Backoff,
-    /// The same for a host's name: as long as an answer of a cluster's DNS may be kept (`CoreDNS` in Kubernetes).
+    /// Backoff between dials of a host name, capped at the DNS cache time of Kubernetes' `CoreDNS`.
     pub redial_name: Backoff,
-    /// The pause between attempts to find another neighbour when all those asked were full.
+    /// Backoff between attempts to find a neighbour when all candidates had full active views.
     pub seek: Backoff,
-    /// Addresses beyond the passive view that are remembered: those that were lost or gave way. Of 256, 13 live when 95
-    /// of 100 have died.
+    /// Maximum number of failed or evicted addresses kept outside the passive view. Of 256, about 13 survive the
+    /// failure of 95% of peers.
     pub reserve: usize,
-    /// The shortest and the longest pause between two attempts to reach somebody who was lost. In between it is a 32nd
-    /// of the time since the last loss, so that a partition heals within a few percent of its duration. Where nobody
-    /// was lost, somebody of the passive view is looked up after each longest pause: two overlays that have always been
-    /// two become one.
+    /// Bounds on the interval between probes of unreachable peers. The interval is 1/32 of the time since the last
+    /// failure, so a partition heals within a few percent of its duration. Without failures, the passive view is probed
+    /// at the longest interval, which merges overlays that were never connected.
     pub probe_every: Pause,
 }
 
-/// How passive views are exchanged (`HyParView`, section 4.4).
+/// Parameters of the passive view exchange (`HyParView`, section 4.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shuffle {
-    /// Links that it walks. The paper uses ARWL.
+    /// Length of the random walk in hops. The paper uses ARWL.
     pub walk: u8,
-    /// Active peers in it: ka. The paper's 3 and 4 (section 5.1) leave some of those who survive the death of 95 %
-    /// knowing nobody alive (simulated, 1,000 peers); this and [`Shuffle::passive`] are what a message holds.
+    /// Active view members per shuffle (ka). Together with [`Shuffle::passive`], this fills a message. In a simulation
+    /// of 1,000 peers with 95% failing, the paper's ka = 3 and kp = 4 left some survivors with no live address.
     pub active: usize,
-    /// Passive peers in it: kp.
+    /// Passive view members per shuffle (kp).
     pub passive: usize,
-    /// The pause between two: short after a join, doubling.
+    /// Interval between shuffles: short after joining, then doubling.
     pub every: Backoff,
-    /// So many have doubling pauses; then each waits for the longest. A walk there and back costs 3 kB with TCP's
-    /// headers: what a node's heartbeats cost in half a minute.
+    /// Number of shuffles with doubling intervals before switching to the longest interval. A shuffle and its reply
+    /// cost 3 kB including TCP headers, as much as 30 s of a node's heartbeats.
     pub soon: u32,
 }
 
-/// How long to wait, within limits.
+/// Lower and upper bounds on an interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pause {
-    /// At least.
     pub shortest: Duration,
-    /// At most.
     pub longest: Duration,
 }
 
-/// Plumtree's numbers (SRDS 2007).
+/// Plumtree parameters (SRDS 2007).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broadcast {
-    /// The pause before received news is announced on the lazy links, short after a change of the tree or of a
-    /// neighbour, doubling while nobody grafts. The paper leaves the policy open (section 3.4).
+    /// Delay before announcing broadcasts on lazy links: short after a topology change, then doubling until a graft
+    /// occurs. The paper leaves this policy open (section 3.4).
     pub lazy_push: Backoff,
-    /// So many received broadcasts are announced sooner, this long after the last announcement: where much comes, a
-    /// neighbour of the tree that has stopped is soon missed. A guess: a tenth of a second's worth, and three messages
-    /// of a hundred at most.
+    /// Threshold for announcing early, so that a stalled parent is noticed quickly under load. The default is a
+    /// heuristic: 100 ms of traffic, with at most 3% message overhead.
     pub lazy_push_batch: Batch,
-    /// The pause between two beacons of the source from which the tree's distances are counted, while others send and
-    /// it doesn't: short at first, so that the tree soon has its shape.
+    /// Interval between the tree root's beacons, sent while only other peers are broadcasting. Starts short so that the
+    /// tree converges quickly.
     pub beacon: Backoff,
-    /// By how many hops another neighbour must be nearer to the source to become the parent (section 3.8). The paper
-    /// has 7 for its size; a shared tree with few hops needs less.
+    /// Hops that a neighbour must save to replace the current parent (Plumtree, section 3.8). The paper uses 7; a
+    /// shallow shared tree needs less.
     pub optimise_hops: u16,
-    /// How many broadcasts are kept to answer grafts with, and for how long: three times the longest pause between two
-    /// announcements, since what is missed is asked for soon after it was announced.
+    /// Limits of the broadcast cache that serves grafts. Grafts closely follow announcements, so three times the
+    /// longest announcement delay is enough.
     pub kept: Retention,
-    /// Sources that are remembered; beyond that the one that has been silent the longest is forgotten. What it sends
-    /// then is still merged, and dropped where it is old.
+    /// Maximum number of broadcast sources tracked; the least recently active are evicted. Updates from an evicted
+    /// source are still merged, or dropped if stale.
     pub sources: usize,
-    /// Gaps in the numbers of one source that are remembered; older ones are left to the reconciliation.
+    /// Maximum sequence number gaps tracked per source. Older gaps are left to anti-entropy.
     pub gaps: usize,
 }
 
-/// What isn't waited with any longer.
+/// Threshold at which queued announcements are sent early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Batch {
-    /// So many.
+    /// Number of queued broadcasts that triggers an announcement.
     pub count: u32,
-    /// How long after the last batch.
+    /// Minimum time since the previous announcement.
     pub pause: Duration,
 }
 
-/// How much is kept.
+/// Size and age limits of the broadcast cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// So many at most.
     pub count: usize,
-    /// So long at most.
     pub time: Duration,
 }
 
-/// Heartbeats and deadlines.
+/// Heartbeat intervals and failure detection timeouts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Liveness {
-    /// A link on which something was said without an answer is pinged after this.
+    /// Delay before pinging a link on which this node has sent a message and received nothing since.
     pub busy_ping: Duration,
-    /// The link between a node and its partner (the neighbour that watches it when nothing happens) is pinged this
-    /// often.
+    /// Ping interval for a node's heartbeat partner, the one neighbour that it monitors closely while idle.
     pub partner_ping: Duration,
-    /// Every other link is pinged this often.
+    /// Ping interval for idle links to neighbours other than the heartbeat partner.
     pub idle_ping: Duration,
-    /// So much earlier pings the side of a link with the larger id: more than a way takes, so that the other needn't.
+    /// How much earlier the peer with the larger ID pings. Should exceed the one-way latency, so that the other peer
+    /// need not ping too.
     pub asks_first: Duration,
-    /// The shortest time that a ping's answer may take before the link is suspected. More for slow links: see
+    /// Minimum wait for a pong before the neighbour is suspected. Slow links get longer: see
     /// [`crate::gossip::failure_detector`].
     pub probe_timeout: Duration,
-    /// How many such times a suspicion lasts before the link is closed.
+    /// Number of probe timeouts between suspecting a neighbour and closing its link.
     pub suspicion_multiplier: u32,
-    /// How long a link may take to say hello, and an answered one to say welcome.
+    /// Handshake timeout, covering both `Hello` and `Welcome`.
     pub hello: Duration,
 }
 
-/// How often records are sent.
+/// Publish rate and retention of census records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CensusRate {
-    /// The shortest pause between two records of one peer.
+    /// Minimum interval between two records from one peer.
     pub shortest: Duration,
-    /// What each known peer adds to that pause: so much by how many are known, up to [`CensusRate::per_peer_max`]. Of
-    /// 64 peers each may send a record in 17 s, of 1,000 in 4 min; however many there are, no more than 8 records a
-    /// second, or 2 kB with TCP's headers, arrive at one of them, and those only while all of their neighbours change.
+    /// With n known peers, each adds n times this value to the publish interval, up to [`CensusRate::per_peer_max`]. By
+    /// default the interval is about 21 s for 64 peers and 4 min for 1,000. At any size, even under constant churn, a
+    /// peer receives at most 8 records per second (2 kB including TCP headers).
     pub per_peer: Duration,
-    /// The most that each known peer adds.
+    /// Maximum that each known peer adds to the publish interval.
     pub per_peer_max: Duration,
-    /// Peers that are remembered; 0 turns the census off.
+    /// Maximum number of records. 0 disables the census.
     pub peers: usize,
-    /// A record that isn't renewed is forgotten after this long, if nobody alive has its peer as a neighbour; looked at
-    /// when this peer sends its own.
+    /// Age at which the record of an unreachable peer expires. Checked whenever this peer publishes its own record.
     pub keep: Duration,
 }
 
-/// What others may do to a node.
+/// Limits that protect a node from faulty or malicious peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Links in all, clients and strangers that haven't said hello included.
+    /// Maximum open links, including clients and incomplete handshakes.
     pub links: usize,
-    /// Links with one address (not port), but for loopback.
+    /// Maximum links per remote IP address. Loopback is exempt.
     pub links_per_ip: usize,
-    /// Messages a second on one link, averaged over [`Limits::burst`] of them. What TCP and one core can do is 500,000.
+    /// Sustained message rate allowed per link. One core can handle about 500,000 per second over TCP.
     pub messages_per_second: u64,
-    /// Messages that may come at once.
+    /// Maximum burst of messages per link (the token bucket's capacity).
     pub burst: u64,
-    /// How far another's clock may be ahead of this node's before one of them counts as wrong.
+    /// How far a remote timestamp may be ahead of the local clock before it counts as clock skew.
     pub future: Duration,
-    /// By how much a version may exceed the one that is known (or 0), so that nobody can use up all versions at once.
+    /// How far an update may advance a file's version (from 0 for a new file), so that one update cannot exhaust the
+    /// version space.
     pub version_step: u64,
-    /// Files that are known.
+    /// Maximum number of catalogue entries.
     pub files: usize,
 }
 

@@ -1,37 +1,37 @@
-//! When a node wants to be woken, and what for: one table, as in quinn-proto's `connection/timer.rs`. What is due is met in
-//! the order of [`Deadline`].
+//! A node's timer table, modelled on quinn-proto's `connection/timer.rs`. Expired timers fire in the declaration order
+//! of [`Deadline`].
 
 use crate::time::Instant;
 
-/// What a node wants to be woken for.
+/// Identifies one of a node's timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Deadline {
-    /// A link has been silent for long, hasn't said hello, or is to be compared on.
+    /// Check links for due heartbeats, handshake timeouts and deferred reconciliations.
     Links,
-    /// Who stays out looks whether the peer of the same id still answers.
+    /// While on standby, check whether the older peer with the same ID is still alive.
     Return,
-    /// Another neighbour is sought.
+    /// Dial peers to fill the active view.
     Seek,
-    /// Somebody beyond the active view is looked up.
+    /// Probe a peer outside the active view, to heal partitions.
     Probe,
-    /// Passive views are exchanged.
+    /// Start a passive view shuffle.
     Shuffle,
-    /// It is told that there is no neighbour.
+    /// Report that the node has no neighbours.
     Alone,
-    /// No change has shown for long that a clock is wrong.
+    /// Clear the clock skew warning.
     Clocks,
-    /// No twin of this node has been heard of for long.
+    /// Clear the duplicate identity warning.
     Twin,
-    /// This node tells of itself.
+    /// Publish this node's census record.
     Record,
-    /// Originals are dialled or told something.
+    /// Dial legacy peers or send them pending state.
     Originals,
-    /// News is announced or asked for.
+    /// Send due Plumtree announcements, grafts and beacons.
     Tree,
 }
 
 impl Deadline {
-    /// Whether it wakes a node that is leaving.
+    /// Whether this timer still wakes a node that is leaving the overlay.
     fn concerns_who_leaves(self) -> bool {
         match self {
             Self::Links | Self::Return | Self::Shuffle | Self::Record | Self::Tree => true,
@@ -40,7 +40,7 @@ impl Deadline {
     }
 }
 
-/// All deadlines of a node; one that is absent never comes.
+/// The expiry time of each of a node's timers. `None` means stopped.
 #[derive(Debug, Default)]
 pub struct Deadlines {
     links: Option<Instant>,
@@ -57,45 +57,43 @@ pub struct Deadlines {
 }
 
 impl Deadlines {
-    /// It is due then, whatever it was before.
+    /// Sets a timer, replacing its previous expiry time.
     pub fn set(&mut self, deadline: Deadline, at: Instant) {
         self.put(deadline, Some(at));
     }
 
-    /// It is due then, or never.
+    /// Sets a timer, or stops it if `at` is `None`.
     pub fn put(&mut self, deadline: Deadline, at: Option<Instant>) {
         *self.slot(deadline) = at;
     }
 
-    /// It is due then at the latest.
+    /// Sets a timer to `at` unless it already expires earlier.
     pub fn hasten(&mut self, deadline: Deadline, at: Instant) {
         let planned = self.slot(deadline);
         *planned = Some(planned.map_or(at, |planned| planned.min(at)));
     }
 
-    /// It never comes.
     pub fn stop(&mut self, deadline: Deadline) {
         self.put(deadline, None);
     }
 
-    /// Whether it comes some time, or has come.
+    /// Whether a timer is pending or has expired.
     pub fn is_set(&self, deadline: Deadline) -> bool {
         self.all().iter().any(|(other, at)| *other == deadline && at.is_some())
     }
 
-    /// Whether it has come.
     pub fn is_due(&self, deadline: Deadline, now: Instant) -> bool {
         self.all().iter().any(|(other, at)| *other == deadline && at.is_some_and(|at| at <= now))
     }
 
-    /// The first that has come, of those behind another one in their order.
+    /// Returns the first expired timer that follows `former` in declaration order.
     pub fn due_after(&self, former: Option<Deadline>, now: Instant) -> Option<Deadline> {
         let behind = |deadline: Deadline| former.is_none_or(|former| deadline > former);
         let due = |(deadline, at): &(Deadline, Option<Instant>)| at.is_some_and(|at| at <= now) && behind(*deadline);
         self.all().into_iter().find(due).map(|(deadline, _)| deadline)
     }
 
-    /// When the next one comes, for a node that is `leaving` or not.
+    /// Returns the earliest expiry time. If `leaving`, ignores the timers that a leaving node does not need.
     pub fn next(&self, leaving: bool) -> Option<Instant> {
         let concerned = |deadline: Deadline| !leaving || deadline.concerns_who_leaves();
         self.all().into_iter().filter(|(deadline, _)| concerned(*deadline)).filter_map(|(_, at)| at).min()
@@ -117,7 +115,7 @@ impl Deadlines {
         }
     }
 
-    /// All of them, in their order.
+    /// Returns all timers in declaration order.
     fn all(&self) -> [(Deadline, Option<Instant>); 11] {
         let Self { links, back, seek, probe, shuffle, alone, clocks, twin, record, originals, tree } = *self;
         [
@@ -145,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_comes_in_order_and_each_once() {
+    fn expired_timers_fire_once_in_order() {
         let mut deadlines = Deadlines::default();
         for (deadline, ms) in [(Deadline::Tree, 1), (Deadline::Seek, 2), (Deadline::Links, 3), (Deadline::Probe, 9)] {
             deadlines.set(deadline, at(ms));
@@ -159,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_hastened_never_comes_later() {
+    fn hasten_never_postpones() {
         let mut deadlines = Deadlines::default();
         deadlines.hasten(Deadline::Links, at(5));
         deadlines.hasten(Deadline::Links, at(7));
@@ -169,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_is_not_woken_to_seek_neighbours() {
+    fn leaving_node_ignores_seek_timer() {
         let mut deadlines = Deadlines::default();
         deadlines.set(Deadline::Seek, at(1));
         deadlines.set(Deadline::Shuffle, at(2));

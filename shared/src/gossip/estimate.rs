@@ -1,18 +1,17 @@
-//! What was measured, for deadlines.
+//! Latency estimators for adaptive timeouts.
 
 use std::time::Duration;
 
 use crate::time::Instant;
 
-/// How long something usually takes, and how long it takes at most if all is well (RFC 6298, section 2).
+/// Round-trip time estimator (RFC 6298, section 2).
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Estimate {
-    /// Smoothed, and its variation; absent before the first sample.
+    /// Smoothed round-trip time and its variation, or `None` before the first sample.
     known: Option<(Duration, Duration)>,
 }
 
 impl Estimate {
-    /// One measurement.
     pub fn sample(&mut self, sample: Duration) {
         self.known = Some(match self.known {
             None => (sample, sample / 2),
@@ -20,18 +19,18 @@ impl Estimate {
         });
     }
 
-    /// The smoothed value; `None` before the first sample.
+    /// Returns the smoothed round-trip time, or `None` before the first sample.
     pub fn usual(&self) -> Option<Duration> {
         self.known.map(|(smooth, _)| smooth)
     }
 
-    /// RFC 6298's RTO; `None` before the first sample.
+    /// Returns the retransmission timeout (RTO), or `None` before the first sample.
     pub fn longest(&self) -> Option<Duration> {
         self.known.map(|(smooth, variation)| smooth + variation * 4)
     }
 }
 
-/// The largest that was measured of late, halved every second: for what comes and goes.
+/// A running maximum that halves every second, for tracking transient delays.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lately {
     largest: Duration,
@@ -39,12 +38,11 @@ pub struct Lately {
 }
 
 impl Lately {
-    /// One measurement.
     pub fn sample(&mut self, sample: Duration, now: Instant) {
         *self = Self { largest: self.largest(now).max(sample), since: now };
     }
 
-    /// The largest of late.
+    /// Returns the maximum, decayed to `now`.
     pub fn largest(&self, now: Instant) -> Duration {
         let seconds = u32::try_from((now - self.since).as_secs()).unwrap_or(u32::MAX);
         self.largest / 2_u32.checked_pow(seconds).unwrap_or(u32::MAX)

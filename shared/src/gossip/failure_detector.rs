@@ -1,5 +1,5 @@
-//! Whether the other end of a link is alive: heartbeats with a deadline that follows the link's measured round trip
-//! (RFC 6298, section 2) and this node's own slowness ([`super::liveness::local_health`]); how long a suspicion lasts.
+//! Per-link heartbeat failure detector. Timeouts adapt to the measured round-trip time (RFC 6298, section 2) and to
+//! this node's own scheduling lag ([`super::liveness::local_health`]).
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use crate::gossip::config::Liveness;
 use crate::gossip::estimate::Estimate;
 use crate::time::Instant;
 
-/// What is known of the other end of one link.
+/// Tracks whether the remote end of one link is alive.
 #[derive(Debug, Clone)]
 pub struct FailureDetector {
     heard: Instant,
-    /// When something was first said that has had no answer of any kind yet.
+    /// When this node first sent a message after last receiving one.
     unanswered: Option<Instant>,
     asked: Option<Instant>,
     nonce: u32,
@@ -19,84 +19,83 @@ pub struct FailureDetector {
     round_trip: Estimate,
 }
 
-/// How long a suspicion lasts before the link is closed, where an answer may take so long as `wait`.
+/// Returns how long a neighbour stays suspected before its link is closed, given the probe timeout `wait`.
 pub fn suspicion(wait: Duration, config: &Liveness) -> Duration {
     wait * config.suspicion_multiplier
 }
 
-/// What is to be done about a link.
+/// The action that the failure detector requires for a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing until then.
+    /// No action is needed before the given time.
     Fine(Instant),
-    /// Ask, with this nonce.
+    /// Send a ping with this nonce.
     Ask(u32),
-    /// It doesn't answer: ask again, and tell others.
+    /// The ping timed out. Ping again with this nonce and broadcast the suspicion.
     Suspect(u32),
-    /// It is gone.
+    /// The suspicion timed out. Close the link.
     Dead,
 }
 
 impl FailureDetector {
-    /// A link that opens now.
     pub fn new(now: Instant) -> Self {
         Self { heard: now, unanswered: None, asked: None, nonce: 0, suspected: false, round_trip: Estimate::default() }
     }
 
-    /// Something was heard.
+    /// Records an incoming message, which clears any suspicion.
     pub fn heard(&mut self, now: Instant) {
         self.heard = now;
         self.unanswered = None;
         self.suspected = false;
     }
 
-    /// When something was heard last.
+    /// Returns when the last message was received.
     pub fn last_heard(&self) -> Instant {
         self.heard
     }
 
-    /// Something was said that isn't a sign of life only.
+    /// Records an outgoing message other than a heartbeat.
     pub fn said(&mut self, now: Instant) {
         self.unanswered.get_or_insert(now);
     }
 
-    /// The answer to a question.
+    /// Handles a pong, sampling the round-trip time if `nonce` matches the outstanding ping.
     pub fn answered(&mut self, nonce: u32, now: Instant) {
         let Some(asked) = self.asked.filter(|_| nonce == self.nonce) else { return };
         self.asked = None;
         self.round_trip.sample(now - asked);
     }
 
-    /// The smoothed round trip; `None` before the first answer.
+    /// Returns the smoothed round-trip time, or `None` before the first pong.
     pub fn round_trip(&self) -> Option<Duration> {
         self.round_trip.usual()
     }
 
-    /// How long an answer on this link takes at most, if all is well.
+    /// Returns the round-trip timeout (RTO), or `None` before the first pong.
     pub fn usual_wait(&self) -> Option<Duration> {
         self.round_trip.longest()
     }
 
-    /// Ask at once, unless that is under way.
+    /// Makes a ping due immediately, unless one is outstanding.
     pub fn probe_now(&mut self, now: Instant) {
-        // As if something had been said long ago; what is under way already is only kept from being forgotten.
+        // Backdating the unanswered message makes the next check send a ping.
         self.unanswered = Some(if self.asked.is_none() { Instant::START } else { now });
     }
 
-    /// Nothing could be heard for `pause`, since this node itself was held up.
+    /// Extends all timeouts by `pause`, during which this node was stalled and could not receive.
     pub fn discount(&mut self, pause: Duration) {
         self.heard = self.heard + pause;
         self.unanswered = self.unanswered.map(|at| at + pause);
         self.asked = self.asked.map(|at| at + pause);
     }
 
-    /// What is to be done now. `every`: how often the link is asked when nothing else happens.
+    /// Returns the action that is due at `now`. `every` is the ping interval of the idle link.
     pub fn check(&mut self, now: Instant, every: Duration, config: &Liveness, slowness: Duration) -> Verdict {
         if let Some(asked) = self.asked {
             if self.heard <= asked {
                 return self.wait(now, asked, config, slowness);
             }
-            // Something else was heard since: it lives, even if the answer is still on its way.
+            // Any message received since the ping proves liveness, even if the pong is still in flight.
             self.asked = None;
         }
         let busy = self.unanswered.map(|since| since + config.busy_ping);
@@ -138,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn liveness_a_silent_link_is_suspected_within_three_seconds_and_then_dead() {
+    fn liveness_silent_link_is_suspected_then_dead() {
         let (mut detector, every) = (FailureDetector::new(at(0)), CONFIG().partner_ping);
         let mut seen = Vec::new();
         for ms in 0..10_000 {
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn liveness_a_starved_node_accuses_nobody() {
+    fn liveness_stalled_node_suspects_no_peer() {
         let (mut detector, every) = (FailureDetector::new(at(0)), CONFIG().partner_ping);
         assert_eq!(detector.check(at(2200), every, &CONFIG(), Duration::ZERO), Verdict::Ask(1));
         let mut health = LocalHealth::default();
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_deadline_follows_the_round_trip() {
+    fn timeout_adapts_to_round_trip_time() {
         let mut detector = FailureDetector::new(at(0));
         let mut now = 0;
         for _ in 0..20 {

@@ -1,20 +1,18 @@
-//! What neighbours have of the broadcasts and this node hasn't, and when they are asked for it (Plumtree, section 3.5).
+//! Tracks announced but missing broadcasts and decides when to request them with `Graft` (Plumtree, section 3.5).
 //!
-//! Most of what was announced comes by itself a moment later, and who is asked in vain sends all of it once more. So:
+//! Most announced broadcasts arrive by eager push moments later, and a premature graft duplicates them all. Hence:
 //!
-//! - A parent that wasn't asked of late announces only what it won't push: it is asked after one answer's time
-//!   ([`super::tree`] decides which of these it is).
-//! - Others are asked after as long as broadcasts of late took at most to come by themselves after their announcement
-//!   ([`GraftTimers::graft_timeout`]), and twice this node's own slowness more, as its neighbours may be as slow.
-//!   Chance makes that up to twice as long: all on one side of a cut miss the same, and whoever asks first gets it for
-//!   all.
-//! - The wait begins anew when another neighbour announces the same for the first time: it is still on its way. It is
-//!   longer where much is missing, of whatever source: then all are busy.
-//! - What has begun to come isn't asked for; nor is anything, once, by a node that was held up and hasn't read what
-//!   came meanwhile.
-//! - Of those that have where the gap begins, one that pushes here already is asked first, and once for all that is
-//!   due. Before the next one is asked the wait passes again, doubled each time. After [`MAX_ASKED`] times it is left
-//!   to the reconciliation for good. If the link of who was asked is gone, the next is asked at once.
+//! - A parent that was not grafted recently only announces broadcasts it will not push, so it is grafted after one
+//!   round trip ([`super::tree`] detects this case).
+//! - Other announcers are grafted after the longest recent delay between announcement and push, plus twice this node's
+//!   scheduling lag ([`GraftTimers::graft_timeout`]). Jitter up to doubles the timeout: all peers in a detached subtree
+//!   miss the same broadcasts, and the first graft repairs them all.
+//! - Each new announcer restarts the timer, because the broadcast is still spreading. The timeout also grows with the
+//!   total number of missing broadcasts, which indicates load.
+//! - The graft is postponed while the gap is filling, and once if this node was stalled and has unread input.
+//! - Among the announcers that have the start of the gap, parents are tried first, with one graft for all due ranges.
+//!   Retries go to the next announcer with exponential backoff, or immediately if the link closes. After [`MAX_ASKED`]
+//!   attempts the gap is left to anti-entropy.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -26,89 +24,85 @@ use crate::gossip::liveness::local_health::PUNCTUAL;
 use crate::time::Instant;
 use crate::wire::broadcast::{IdRange, MessageId, Source};
 
-/// How often a missing range is asked for, each time of another neighbour if there is one, before it is left to the
-/// reconciliation.
+/// Maximum grafts per gap, rotating through its announcers, before the gap is left to anti-entropy.
 const MAX_ASKED: u32 = 8;
-/// Neighbours that are remembered to have a missing range.
+/// Maximum announcers tracked per gap.
 const MAX_ANNOUNCERS: usize = 8;
-/// The shortest wait for something that was announced: so late may be whoever is about to push it, and who is asked in
-/// vain sends all that is on its way once more.
+/// Minimum graft timeout. Allows for the parent's scheduling jitter, since a premature graft duplicates all broadcasts
+/// in flight.
 const SHORTEST_WAIT: Duration = PUNCTUAL;
-/// The longest wait for something that was announced, on a link whose answers take less. A guess.
+/// Cap on the adaptive part of the graft timeout. A heuristic; a link's round-trip timeout may exceed it.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
-/// So much longer is each missing broadcast waited for: that many come at once means that all peers have much to do,
-/// and a machine with many of them lets each wait for its turn. What 128 on two cores take for one.
+/// Extra graft delay per missing broadcast, since a large backlog means that peers are busy. This is the time that 128
+/// peers on two cores take to process one broadcast.
 const WAIT_FOR_EACH: Duration = Duration::from_micros(250);
 
-/// All gaps, by source.
+/// Graft timers for missing broadcasts, one per source.
 #[derive(Debug)]
 pub struct GraftTimers {
     gaps: BTreeMap<Source, Gap>,
     sources_max: usize,
-    /// How long after their announcement broadcasts come by themselves.
+    /// Longest recent delay between a broadcast's announcement and its arrival by eager push.
     late: Lately,
-    /// How late this node itself is.
+    /// This node's scheduling lag.
     slowness: Duration,
 }
 
-/// When to ask for something.
+/// When to send a graft for missing broadcasts.
 #[derive(Debug, Clone, Copy)]
 pub struct Ask {
-    /// When.
     pub at: Instant,
-    /// Whether nobody is going to push it. If somebody may, the wait begins anew each time that another neighbour
-    /// announces it.
+    /// Whether no eager push is expected. If false, each new announcer restarts the timer.
     pub urgent: bool,
 }
 
-/// What is missing of one source.
+/// The missing broadcasts of one source.
 #[derive(Debug)]
 pub struct Gap {
-    /// All of it is in here.
+    /// A range that covers all the missing broadcasts.
     pub range: IdRange,
-    /// One broadcast of it and when that was announced.
+    /// Sequence number and announcement time of one broadcast, used to sample the push delay.
     timed: Option<(u64, Instant)>,
-    /// When it is asked for.
+    /// When the next graft is due.
     at: Instant,
-    /// Whether nobody is going to push it.
+    /// Whether no eager push is expected to fill the gap.
     urgent: bool,
-    /// Whether asking was put off because this node was held up.
+    /// Whether the graft was postponed because this node was stalled.
     deferred: bool,
-    /// For how long asking was put off because much is missing.
+    /// Delay added so far for the backlog of missing broadcasts.
     waited: Duration,
     asked: u32,
-    /// Who was asked last.
+    /// The link on which the last graft was sent.
     asked_of: Option<LinkId>,
-    /// Who has some of it, and up to which; who was asked is at the end.
+    /// Each announcer and its highest announced sequence number. An announcer moves to the back when grafted.
     announcers: VecDeque<(LinkId, u64)>,
 }
 
 impl GraftTimers {
-    /// No gaps; of more sources than this they are left to the reconciliation.
+    /// Creates timers for up to `sources_max` sources. Gaps of further sources are left to anti-entropy.
     pub fn new(sources_max: usize) -> Self {
         Self { gaps: BTreeMap::new(), sources_max, late: Lately::default(), slowness: Duration::ZERO }
     }
 
-    /// When something is to be asked for.
+    /// Returns when the next graft is due.
     pub fn next_wake(&self) -> Option<Instant> {
         self.gaps.values().map(|gap| gap.at).min()
     }
 
-    /// This node is so late for its own deadlines.
+    /// Sets this node's current scheduling lag.
     pub fn slowed(&mut self, slowness: Duration) {
         self.slowness = slowness;
     }
 
-    /// How long what a neighbour has announced may take to come by itself. `answer`: how long an answer takes there.
-    /// Where this node is late, so may be the neighbour that is about to push it (Lifeguard, section III-A, of
-    /// accusations).
+    /// Returns how long to wait for an announced broadcast to arrive by eager push. `answer` is the link's round-trip
+    /// timeout. Local lag extends the wait because the parent may be equally slow (compare Lifeguard, section III-A).
     pub fn graft_timeout(&self, answer: Duration, now: Instant) -> Duration {
         let usual = self.late.largest(now).clamp(SHORTEST_WAIT, LONGEST_WAIT);
         answer.max(usual) + self.slowness * 2
     }
 
-    /// A neighbour has what this node hasn't.
+    /// Records that `announcer` has a range of broadcasts that this node lacks.
     pub fn add(&mut self, range: IdRange, announcer: LinkId, ask: Ask, now: Instant) {
         if self.gaps.len() >= self.sources_max && !self.gaps.contains_key(&range.source) {
             return;
@@ -133,8 +127,8 @@ impl GraftTimers {
         gap.range.last = gap.range.last.max(range.last);
     }
 
-    /// Something came: by itself, unless the neighbour that was asked for it sent it (then nobody knows how long it
-    /// would have taken: RFC 6298, section 3, Karn's algorithm).
+    /// Samples the delay between a broadcast's announcement and its arrival. Graft responses are ignored because they
+    /// do not measure eager push (Karn's algorithm, RFC 6298, section 3).
     pub fn came(&mut self, link: LinkId, id: MessageId, now: Instant) {
         let Some(gap) = self.gaps.get_mut(&id.source) else { return };
         let answered = gap.asked_of == Some(link);
@@ -145,12 +139,12 @@ impl GraftTimers {
         }
     }
 
-    /// A neighbour is gone: what it was asked for last, or would have been next, is asked of others at once.
+    /// Handles a closed link. Gaps that were last requested on it, or would be next, become due immediately.
     pub fn gone(&mut self, link: LinkId, now: Instant) {
         self.hasten(now, |gap| [gap.announcer(), gap.asked_of].contains(&Some(link)));
     }
 
-    /// A neighbour pushes now, in the place of another: nobody brings what it had already.
+    /// Makes the gaps that a new parent announced due immediately, since it will not push its earlier broadcasts.
     pub fn became_parent(&mut self, link: LinkId, now: Instant) {
         self.hasten(now, |gap| gap.asked == 0 && gap.announcers.iter().any(|(announcer, _)| *announcer == link));
     }
@@ -161,25 +155,25 @@ impl GraftTimers {
         }
     }
 
-    /// Where something may be missing.
+    /// Returns the ranges that may contain missing broadcasts.
     pub fn ranges(&self) -> impl Iterator<Item = IdRange> {
         self.gaps.values().map(|gap| gap.range)
     }
 
-    /// Takes out what is to be asked for now.
+    /// Removes and returns the gaps whose timers have expired.
     pub fn due(&mut self, now: Instant) -> Vec<Gap> {
         let due: Vec<Source> = self.gaps.iter().filter(|(_, gap)| gap.at <= now).map(|(source, _)| *source).collect();
         due.into_iter().filter_map(|source| self.gaps.remove(&source)).collect()
     }
 
-    /// Looks at a gap again later.
+    /// Reinserts a gap with a new deadline.
     pub fn put_back(&mut self, gap: Gap, again_at: Instant) {
         self.gaps.insert(gap.range.source, Gap { at: again_at, ..gap });
     }
 }
 
 impl Gap {
-    /// A neighbour has some of it, up to `last`. Returns whether it is one more.
+    /// Records that `announcer` has broadcasts up to `last`. Returns whether it was newly added.
     fn add_announcer(&mut self, announcer: LinkId, last: u64) -> bool {
         if let Some((_, known)) = self.announcers.iter_mut().find(|(known, _)| *known == announcer) {
             *known = last.max(*known);
@@ -192,8 +186,8 @@ impl Gap {
         room
     }
 
-    /// A neighbour has it, maybe one more. While it is on its way it reaches one after the other: it is waited for a
-    /// while after the last.
+    /// Updates the graft deadline after an announcement. A new announcer postpones a non-urgent graft, because the
+    /// broadcast is still spreading.
     fn plan(&mut self, ask: Ask, is_another: bool) {
         if ask.urgent {
             (self.at, self.urgent) = (self.at.min(ask.at), true);
@@ -202,8 +196,8 @@ impl Gap {
         }
     }
 
-    /// Begins at `first` now. Returns whether it is to be looked at again before anybody is asked: since it began
-    /// earlier, and so is being filled; or since this node was held up, and hasn't read what came meanwhile.
+    /// Advances the start of the gap to `first`. Returns whether to postpone the graft, either because the gap is
+    /// filling or because this node was stalled and has unread input.
     pub fn may_wait(&mut self, first: u64, now: Instant) -> bool {
         if first > self.range.first {
             (self.range.first, self.asked, self.asked_of) = (first, 0, None);
@@ -214,7 +208,7 @@ impl Gap {
         self.deferred && !was_deferred
     }
 
-    /// How much longer it is to be waited for since so many are missing, here and in other gaps.
+    /// Returns the additional graft delay for a backlog of `missing` broadcasts across all gaps.
     pub fn extra_wait(&mut self, missing: u64) -> Duration {
         if self.asked > 0 || self.urgent {
             return Duration::ZERO;
@@ -225,19 +219,19 @@ impl Gap {
         more
     }
 
-    /// How long after it was asked for somebody else is asked, who has to send all of it, too: twice as long each time.
+    /// Returns the delay before retrying a graft: `wait`, doubled for each earlier attempt.
     pub fn backed_off(&self, wait: Duration) -> Duration {
         let doubled = wait.saturating_mul(1_u32.checked_shl(self.asked.saturating_sub(1)).unwrap_or(u32::MAX));
         doubled.min(LONGEST_ANSWER)
     }
 
-    /// Who would be asked next.
+    /// Returns the announcer at the front of the queue.
     pub fn announcer(&self) -> Option<LinkId> {
         self.announcers.front().map(|(announcer, _)| *announcer)
     }
 
-    /// Whom to ask next, of those that are still neighbours and have where it begins: best one that `pushes` already,
-    /// and not who was asked last; `None` when it was asked for often enough.
+    /// Picks the neighbour to graft among those that have the start of the gap, avoiding the last one tried and
+    /// preferring one that already `pushes`. Returns `None` when announcers or attempts are exhausted.
     pub fn next_announcer(
         &mut self,
         is_neighbour: impl Fn(LinkId) -> bool,

@@ -1,5 +1,5 @@
-//! Getting to know the other end of a link: who is it, what does it want, and is there a better link with it? What
-//! follows is done by the node.
+//! The `Hello` exchange: identifies the remote end of a link and resolves duplicate links. The node acts on the
+//! results.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,77 +18,72 @@ use crate::wire::peer::{
 
 pub mod twins;
 
-/// Addresses under which others see this node that are told of. A guess: two networks of both families, and some.
+/// Maximum externally observed addresses that a node reports. Enough for two dual-stack networks, with headroom.
 const MAX_SEEN_AT: usize = 8;
 
-/// What a node says of itself on a new link, and makes of what the other side says.
+/// Sends this node's `Hello` and validates those it receives.
 #[derive(Debug)]
 pub struct Handshake {
     cluster: ClusterName,
-    /// Where others see this node, if it listens everywhere.
+    /// This node's addresses as observed by peers, if it listens on a wildcard address.
     seen_at: BTreeSet<SocketAddr>,
 }
 
-/// Who says hello.
+/// Classifies the sender of a `Hello`.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Stranger {
-    /// Somebody that can't be spoken with, and why.
+    /// The sender has an incompatible protocol version or cluster name.
     Unfit(Reason),
-    /// A client.
+    /// A client, which has no listen address.
     Client,
-    /// Somebody with this node's own id.
+    /// The sender has this node's peer ID.
     Myself {
-        /// Which of the two.
         who: Myself,
-        /// Where it listens.
+        /// The sender's listen address.
         addr: SocketAddr,
     },
-    /// A peer.
     Peer(Guest),
 }
 
-/// A peer that says hello.
+/// A remote peer, as described by its `Hello`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Guest {
-    /// Who.
     pub peer: PeerId,
-    /// Where it listens.
+    /// The peer's listen address.
     pub addr: SocketAddr,
-    /// Which life of it, as far as it says.
+    /// The peer's incarnation, if its `Hello` included one.
     pub life: Option<Incarnation>,
-    /// What it dialled for.
     pub purpose: Purpose,
 }
 
-/// Which of the links with one peer is kept.
+/// Which link to keep when a new link may duplicate an existing one to the same peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
-    /// This one; there is no other.
+    /// Keep the new link; there is no other.
     Only,
-    /// The new one, in the place of this one.
+    /// Keep the new link and close the given one.
     NewFor(LinkId),
-    /// This one, which was there before.
+    /// Keep the given existing link and close the new one.
     Old(LinkId),
 }
 
-/// Who has to speak next on a link with a peer.
+/// Which side must send `Welcome` or `Goodbye` after the `Hello` exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
-    /// The other side was dialled, and says whether it takes this node in.
+    /// This node dialled, so the remote peer decides whether to accept it.
     Theirs,
-    /// This node was dialled, and says whether it takes the other side in.
+    /// The remote peer dialled, so this node decides whether to accept it.
     Mine,
-    /// Nobody: what the other side wants doesn't fit who dialled.
+    /// The purpose in the `Hello` is invalid for the direction of the connection.
     Nobodys,
 }
 
 impl Handshake {
-    /// A node of an overlay.
     pub fn new(cluster: ClusterName) -> Self {
         Self { cluster, seen_at: BTreeSet::new() }
     }
 
-    /// Says hello on a new link.
+    /// Sends `Hello` on a new link.
     pub fn introduce_myself(&self, link: LinkId, rt: &mut Runtime) {
         let Some((remote, dialled)) = rt.links.get(link).map(|link| (link.remote, link.dialled)) else { return };
         let Dialled { addr, purpose } = dialled.unwrap_or(Dialled { addr: remote, purpose: Purpose::Answer });
@@ -105,7 +100,7 @@ impl Handshake {
         rt.send(vec![link], PeerMessage::Hello(hello));
     }
 
-    /// Somebody says hello on a link. Returns who it is.
+    /// Validates a `Hello` and classifies its sender. Returns `None` if the link has closed.
     pub fn greeted(&mut self, link: LinkId, hello: &Hello, rt: &mut Runtime) -> Option<Stranger> {
         if let Err(mismatch) = hello.check(self.cluster.as_str()) {
             return Some(Stranger::Unfit(match mismatch {
@@ -126,7 +121,7 @@ impl Handshake {
         Some(Stranger::Peer(Guest { peer: hello.peer, addr, life, purpose: hello.purpose }))
     }
 
-    /// Notes what a hello says of whoever says it, and of this node.
+    /// Stores the sender's incarnation and the address at which it observes this node.
     fn introduced(&mut self, link: LinkId, presence: Option<Presence>, rt: &mut Runtime) {
         let (Some(Presence { life, sees }), Some(link)) = (presence, rt.links.get_mut(link)) else { return };
         (link.life, link.sees) = (Some(life), Some(sees));
@@ -137,7 +132,7 @@ impl Handshake {
         }
     }
 
-    /// Where this node listens, for somebody at `remote`; `None` where it isn't known.
+    /// Returns the address at which `remote` can reach this node, if known.
     pub fn own_addr_for(&self, remote: SocketAddr, rt: &Runtime) -> Option<SocketAddr> {
         let listen = rt.me.listen;
         if !listen.ip().is_unspecified() {
@@ -150,15 +145,16 @@ impl Handshake {
     }
 }
 
-/// What this node offers to everybody.
+/// Returns the features that this node advertises in `Hello`.
 fn features(rt: &Runtime) -> Vec<Feature> {
     let all = [(DURABLE, rt.me.durable), (CONTENT, rt.me.content)];
     let offered = all.into_iter().filter(|(_, is_offered)| *is_offered);
     offered.map(|(name, _)| Feature { name: name.to_owned(), version: 1 }).collect()
 }
 
-/// A peer says hello with which there may be a link in another life and at another address. Returns where the other is.
-/// `longest_silence`: after so long one of them would have been given up.
+/// Detects a duplicate identity: returns the link and address of a connected peer with the same ID as `guest` but a
+/// different incarnation and address. Emits an event once the conflict has outlasted `longest_silence`, the failure
+/// detection time.
 pub fn twin_of(guest: Guest, longest_silence: Duration, rt: &mut Runtime) -> Option<(LinkId, SocketAddr)> {
     let id = rt.links.with(guest.peer)?;
     let link = rt.links.get_mut(id)?;
@@ -168,15 +164,16 @@ pub fn twin_of(guest: Guest, longest_silence: Duration, rt: &mut Runtime) -> Opt
     }
     let since = *link.rivalled.get_or_insert(rt.now);
     if rt.now - since >= longest_silence {
-        // It has given a sign of life since, or the link would be closed.
+        // The first peer must be alive, or its link would have timed out by now.
         rt.event(NodeEvent::Twins { peer: guest.peer, addrs: [at, guest.addr] });
     }
     Some((id, at))
 }
 
-/// Which of two links with the same peer must go. If one side dialled both under different addresses, the former one is
-/// as good; if under the same, it is dead and only this side doesn't know it yet; else both sides keep the one that was
-/// dialled by the smaller id.
+/// Chooses between two links to the same peer.
+///
+/// If each side dialled one, both keep the link dialled by the smaller ID. If one side dialled both, the old link is
+/// kept when the target addresses differ, and presumed dead otherwise.
 pub fn best_link(new: LinkId, peer: PeerId, me: PeerId, links: &Links) -> Choice {
     let Some(old) = links.with(peer) else { return Choice::Only };
     let dialled = |link| links.get(link).is_some_and(|link| link.dialled.is_some());
@@ -186,14 +183,14 @@ pub fn best_link(new: LinkId, peer: PeerId, me: PeerId, links: &Links) -> Choice
     if keep_new { Choice::NewFor(old) } else { Choice::Old(old) }
 }
 
-/// Whether one side has dialled the other, in one life of it, under two addresses.
+/// Whether two links reach the same incarnation of a peer through different addresses.
 fn are_ways_to_one(old: LinkId, new: LinkId, links: &Links) -> bool {
     let (Some(one), Some(other)) = (links.get(old), links.get(new)) else { return false };
     let is_one_life = one.life.is_some() && one.life == other.life;
     is_one_life && one.target().is_some() && other.target().is_some() && one.target() != other.target()
 }
 
-/// Whose turn it is where a peer has said hello, with a purpose; `dialled`: how this node dialled it.
+/// Returns which side decides on admission after a `Hello` with `purpose`. `dialled` is `None` for inbound links.
 pub fn turn(dialled: Option<Dialled>, purpose: Purpose) -> Turn {
     match (dialled, purpose) {
         (Some(_), Purpose::Answer) => Turn::Theirs,
@@ -218,7 +215,7 @@ mod tests {
         Incarnation { started, source: Source(1) }
     }
 
-    /// A node with neighbour 1 and a stranger.
+    /// Creates a runtime with one neighbour and one unidentified link.
     fn runtime() -> Runtime {
         let mut rt = Runtime::with_neighbours(1);
         rt.links.open(LINK, addr(9), None, rt.now);
@@ -243,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_hello_is_told_apart() {
+    fn hello_sender_is_classified() {
         let guest = Guest { peer: PeerId([9; 32]), addr: addr(9), life: Some(life(5)), purpose: Purpose::Join };
         assert_eq!(greet(&hello(9)), Some(Stranger::Peer(guest)));
         assert_eq!(greet(&Hello { listen: None, ..hello(9) }), Some(Stranger::Client));
@@ -256,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_introduce_themselves() {
+    fn accepting_side_sends_hello() {
         let mut rt = runtime();
         Handshake::new(ClusterName::default()).introduce_myself(LINK, &mut rt);
         let sent = rt.sent();
@@ -266,23 +263,31 @@ mod tests {
     }
 
     #[test]
-    fn of_two_links_with_a_peer_both_sides_keep_the_same() {
+    fn both_sides_keep_the_same_duplicate_link() {
         let (me, smaller, larger) = (PeerId([100; 32]), PeerId([1; 32]), PeerId([200; 32]));
         let mut rt = runtime();
         assert_eq!(best_link(LINK, larger, me, &rt.links), Choice::Only);
-        assert_eq!(best_link(LINK, smaller, me, &rt.links), Choice::NewFor(LinkId(1)), "the old one is dead");
+        assert_eq!(best_link(LINK, smaller, me, &rt.links), Choice::NewFor(LinkId(1)), "the old link is presumed dead");
         let dialled = Dialled { addr: addr(1), purpose: Purpose::Neighbour };
         rt.links.open(LinkId(10), addr(1), Some(dialled), rt.now);
-        assert_eq!(best_link(LinkId(10), smaller, me, &rt.links), Choice::Old(LinkId(1)), "the smaller id dialled it");
+        assert_eq!(
+            best_link(LinkId(10), smaller, me, &rt.links),
+            Choice::Old(LinkId(1)),
+            "the smaller ID dialled the old link"
+        );
     }
 
     #[test]
-    fn a_second_life_at_another_address_is_a_twin_once_the_first_has_shown_that_it_lives() {
+    fn duplicate_identity_is_reported_after_detection_time() {
         let (mut rt, longest) = (runtime(), Duration::from_secs(2));
         rt.links.get_mut(LinkId(1)).unwrap().life = Some(life(1));
         let guest = Guest { peer: PeerId([1; 32]), addr: addr(9), life: Some(life(5)), purpose: Purpose::Join };
         assert_eq!(twin_of(Guest { life: Some(life(1)), ..guest }, longest, &mut rt), None);
-        assert_eq!(twin_of(Guest { addr: addr(1), ..guest }, longest, &mut rt), None, "it was started anew");
+        assert_eq!(
+            twin_of(Guest { addr: addr(1), ..guest }, longest, &mut rt),
+            None,
+            "the same address implies a restart"
+        );
         assert_eq!(twin_of(guest, longest, &mut rt), Some((LinkId(1), addr(1))));
         assert_eq!(rt.outputs(), []);
         rt.pass(longest);
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_dialled_may_want_something() {
+    fn purpose_must_match_connection_direction() {
         let dialled = Some(Dialled { addr: addr(9), purpose: Purpose::Join });
         assert_eq!(turn(None, Purpose::Probe), Turn::Mine);
         assert_eq!(turn(None, Purpose::Answer), Turn::Nobodys);

@@ -1,4 +1,4 @@
-//! The whole vocabulary between a node and its driver.
+//! The inputs and outputs exchanged between a gossip node and its driver.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,360 +11,225 @@ use crate::wire::lines::Line;
 use crate::wire::peer::PeerMessage;
 use crate::wire::update::FileUpdate;
 
-/// Names a link (one connection) for as long as it is open. The driver never uses a number twice.
+/// Identifies a link (one connection). The driver never reuses an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
-/// A host's name and a port, as a person wrote them: only the driver knows to whom they lead.
+/// An unresolved `host:port` configured by the operator. The driver resolves it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostName(pub Arc<str>);
 
-/// The place of a change in the order in which changes are written, as a log sequence number is.
+/// The position of an update in write order, like a log sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct JournalSeq(pub u64);
 
-/// Who a node is and what it starts with.
+/// A node's identity and capabilities.
 #[derive(Debug)]
 pub struct Identity {
-    /// Its id.
     pub peer: PeerId,
-    /// Where it listens, as others shall dial it. With an unspecified IP address: where they see it.
+    /// The advertised listen address. Peers replace a wildcard IP with the one they observe.
     pub listen: SocketAddr,
-    /// Whether its driver's [`Input::Persisted`] means that a change survives a crash.
+    /// Whether [`Input::Persisted`] guarantees that an update survives a crash.
     pub durable: bool,
-    /// Whether its driver takes connections for contents ([`crate::wire::content`]).
+    /// Whether the driver accepts blob transfer connections ([`crate::wire::content`]).
     pub content: bool,
-    /// Wall time at [`Instant::START`](crate::time::Instant::START), in milliseconds since 1970.
+    /// Unix time in milliseconds at [`Instant::START`](crate::time::Instant::START).
     pub began_ms: u64,
-    /// Its software's version.
+    /// The software version.
     pub version: String,
 }
 
-/// What happens to a node.
+/// An event or command that the driver passes to a node.
 #[derive(Debug)]
 pub enum Input {
-    /// Nothing but time has passed: a deadline is due.
+    /// A timer has expired.
     Wake,
-    /// Somebody looks at the links: neighbours whose round trip isn't known are asked for an answer.
+    /// Ping the neighbours whose round-trip time has not been measured yet.
     Measure,
-    /// A connection is open.
+    /// A connection was established.
     LinkUp {
-        /// Its name.
         link: LinkId,
-        /// The other end, as the socket tells it.
         remote: SocketAddr,
-        /// The address that was dialled; absent when the other side dialled.
+        /// The dialled address, or `None` for an inbound connection.
         dialled: Option<SocketAddr>,
     },
-    /// An address that was dialled didn't answer.
-    DialFailed {
-        /// The address.
-        addr: SocketAddr,
-        /// Why.
-        reason: String,
-    },
-    /// A connection is open with whom a name led to.
+    /// An [`Output::Dial`] failed.
+    DialFailed { addr: SocketAddr, reason: String },
+    /// An [`Output::DialName`] established a connection.
     NameReached {
-        /// The name.
         name: HostName,
-        /// The connection's name.
         link: LinkId,
-        /// The address that answered.
+        /// The resolved address that accepted the connection.
         addr: SocketAddr,
     },
-    /// A name that was dialled led to nobody.
-    NameFailed {
-        /// The name.
-        name: HostName,
-        /// Why.
-        reason: String,
-    },
-    /// Somebody dialled this node and speaks the original's lines. It reads nothing.
-    OriginalUp {
-        /// The connection's name.
-        link: LinkId,
-        /// The other end, as the socket tells it.
-        remote: SocketAddr,
-    },
-    /// Lines came on a connection that isn't a link, or not yet: most bring one and are closed.
-    Brought {
-        /// Where it comes from.
-        remote: SocketAddr,
-        /// What came at once, in order.
-        lines: Vec<Line>,
-    },
-    /// A connection was closed before it was a link, because of what came.
-    TurnedAway {
-        /// Where it came from.
-        remote: SocketAddr,
-        /// What is wrong.
-        reason: String,
-    },
-    /// A connection is closed, by the other side or because it broke.
-    LinkDown {
-        /// Its name.
-        link: LinkId,
-        /// Why.
-        reason: String,
-    },
-    /// What came on a connection breaks the format, so that no more of it can be read. The driver has closed it.
-    Unreadable {
-        /// Its name.
-        link: LinkId,
-        /// What is wrong.
-        reason: String,
-    },
-    /// The other side of a link said something.
-    Messages {
-        /// The link.
-        link: LinkId,
-        /// What came at once, in order.
-        messages: Vec<PeerMessage>,
-    },
-    /// The other side of a link said something in JSON lines.
-    Lines {
-        /// The link.
-        link: LinkId,
-        /// What came at once, in order.
-        lines: Vec<Line>,
-    },
-    /// Addresses that this node knew before it was stopped.
-    Recall {
-        /// The addresses.
-        addrs: Vec<SocketAddr>,
-    },
-    /// A person named an address where a peer may be.
-    Contact {
-        /// The address.
-        addr: SocketAddr,
-    },
-    /// The same of a host's name, under which others may be found each time.
-    Name {
-        /// The name.
-        name: HostName,
-    },
-    /// A change was made here.
-    Publish {
-        /// The change.
-        update: Arc<FileUpdate>,
-    },
+    /// An [`Output::DialName`] failed to resolve or connect.
+    NameFailed { name: HostName, reason: String },
+    /// A legacy JSON-lines peer connected. Legacy peers never read from connections that they open.
+    OriginalUp { link: LinkId, remote: SocketAddr },
+    /// JSON lines arrived on a connection that is not registered as a link. Most such connections send one line and
+    /// close.
+    Brought { remote: SocketAddr, lines: Vec<Line> },
+    /// The driver rejected a connection for invalid input before registering it as a link.
+    TurnedAway { remote: SocketAddr, reason: String },
+    /// A connection failed or was closed by the remote end.
+    LinkDown { link: LinkId, reason: String },
+    /// The driver closed a link because it received malformed data.
+    Unreadable { link: LinkId, reason: String },
+    /// A batch of messages arrived on a link, in order.
+    Messages { link: LinkId, messages: Vec<PeerMessage> },
+    /// A batch of legacy JSON lines arrived on a link, in order.
+    Lines { link: LinkId, lines: Vec<Line> },
+    /// Restore the peer addresses saved before a restart.
+    Recall { addrs: Vec<SocketAddr> },
+    /// Add a seed address configured by the operator.
+    Contact { addr: SocketAddr },
+    /// Add a seed host name, which is resolved again on each dial.
+    Name { name: HostName },
+    /// Apply and broadcast a local update.
+    Publish { update: Arc<FileUpdate> },
     /// Every [`Output::Persist`] up to this sequence number is on disk.
-    Persisted {
-        /// The sequence number.
-        seq: JournalSeq,
-    },
-    /// The driver's queue for a link is full: it takes nothing but what was queued.
-    Congested {
-        /// The link.
-        link: LinkId,
-    },
+    Persisted { seq: JournalSeq },
+    /// The send queue of a link is full.
+    Congested { link: LinkId },
     /// The queue of a congested link has emptied.
-    Drained {
-        /// The link.
-        link: LinkId,
-    },
-    /// What a clock on the wall shows now. Told every now and then, for it may be set.
+    Drained { link: LinkId },
+    /// The current wall-clock time. Sent periodically because the system clock can be adjusted.
     Clock {
-        /// Milliseconds since 1970.
+        /// Unix time in milliseconds.
         wall_ms: u64,
     },
-    /// Say goodbye to everybody. Nothing is dialled afterwards.
+    /// Leave the overlay: send `Goodbye` on every link and stop dialling.
     Leave,
 }
 
-/// What a node wants done.
+/// An action that the driver must perform for a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Open a connection; answered by [`Input::LinkUp`] or [`Input::DialFailed`].
-    Dial {
-        /// Where to.
-        addr: SocketAddr,
-    },
-    /// Look up a name and open a connection; answered by [`Input::NameReached`] or [`Input::NameFailed`].
-    DialName {
-        /// The name.
-        name: HostName,
-    },
-    /// Say the same on each of these links, behind what was said there before.
-    Send {
-        /// The links.
-        to: Vec<LinkId>,
-        /// What to say.
-        message: PeerMessage,
-    },
-    /// The same, in JSON lines.
-    SendLines {
-        /// The links.
-        to: Vec<LinkId>,
-        /// What to say, in order.
-        lines: Vec<Line>,
-    },
-    /// Close a link once everything said on it is out. The node has forgotten it already.
-    Close {
-        /// The link.
-        link: LinkId,
-    },
-    /// Keep a change; answered by [`Input::Persisted`] (a later sequence number answers for earlier ones).
-    Persist {
-        /// Its place in the order.
-        seq: JournalSeq,
-        /// The change.
-        update: Arc<FileUpdate>,
-    },
-    /// Something that people want to know.
+    Dial { addr: SocketAddr },
+    /// Resolve a host name and connect; answered by [`Input::NameReached`] or [`Input::NameFailed`].
+    DialName { name: HostName },
+    /// Append a message to the send queue of each listed link.
+    Send { to: Vec<LinkId>, message: PeerMessage },
+    /// Append legacy JSON lines to the send queue of each listed link.
+    SendLines { to: Vec<LinkId>, lines: Vec<Line> },
+    /// Flush and close a link. The node has already dropped its state for the link.
+    Close { link: LinkId },
+    /// Write an update to disk; acknowledged cumulatively by [`Input::Persisted`].
+    Persist { seq: JournalSeq, update: Arc<FileUpdate> },
+    /// Report an event to logs, metrics and the event stream.
     Event(NodeEvent),
 }
 
-/// What people want to know of a node.
+/// An event that a node reports for logging and monitoring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeEvent {
-    /// A change is stamped further ahead of this node's clock than clocks may differ: one of the two is wrong. The
-    /// change is taken. Said once until they agree.
+    /// An update's timestamp is further ahead of the local clock than the allowed skew. The update is still applied.
+    /// Not repeated until after [`NodeEvent::ClocksAgree`].
     ClockWrong {
-        /// The file.
         file: FileId,
-        /// Where the change was made.
+        /// The peer that created the update.
         origin: PeerId,
-        /// How far ahead it is.
         ahead: Duration,
     },
-    /// No change has shown for a while that a clock is wrong.
+    /// No recent update has shown clock skew.
     ClocksAgree,
-    /// A change replaced what was known of its file.
+    /// An update was applied to the catalogue.
     Applied {
-        /// The change.
         update: Arc<FileUpdate>,
-        /// How many files there are now; deleted ones don't count.
+        /// Number of files after the update, excluding deleted ones.
         files: u32,
     },
-    /// A change came over a link.
+    /// An update arrived from a neighbour.
     Received {
-        /// From whom.
         from: PeerId,
-        /// The change.
         update: Arc<FileUpdate>,
-        /// Over how many links it has come; absent when it came by a catalogue exchange.
+        /// Hop count of the broadcast, or `None` if the update was fetched by anti-entropy.
         hops: Option<u16>,
-        /// Whether it was news.
+        /// Whether the update was new to this node.
         fresh: bool,
     },
-    /// A neighbour told an address that wasn't known.
-    Learned {
-        /// The address.
-        addr: SocketAddr,
-    },
-    /// A link to a neighbour is in use.
+    /// The node learned a new peer address.
+    Learned { addr: SocketAddr },
+    /// A peer was added to the active view.
     NeighbourUp {
-        /// Who.
         peer: PeerId,
-        /// Where it listens.
+        /// The peer's listen address.
         addr: SocketAddr,
-        /// Whether it takes connections for contents.
+        /// Whether the peer accepts blob transfer connections.
         content: bool,
     },
-    /// A neighbour is gone.
+    /// A peer was removed from the active view.
     NeighbourDown {
-        /// Who.
         peer: PeerId,
-        /// Where it listens.
+        /// The peer's listen address.
         addr: SocketAddr,
-        /// Why.
         reason: Reason,
     },
-    /// A neighbour doesn't answer; it is asked once more.
+    /// A neighbour did not respond to a ping and is being pinged once more.
     Suspected {
-        /// Who.
         peer: PeerId,
-        /// Where it listens.
+        /// The peer's listen address.
         addr: SocketAddr,
     },
-    /// Nobody was reached where a person said that somebody is, or where anybody was sought by a node that is alone; or
-    /// who is there didn't take this node in.
+    /// A dial failed or was rejected. Reported for configured seeds, and for any address while the node has no
+    /// neighbours.
     Unreached {
-        /// The address, with the name that led to it; or that name.
+        /// The dialled host name, address or both.
         place: String,
-        /// Why.
         reason: String,
-        /// Whether a person named the place.
+        /// Whether the target is a seed configured by the operator.
         is_named: bool,
     },
-    /// This node has had no neighbour for long, although it knows addresses.
-    Alone {
-        /// For how long.
-        time: Duration,
-    },
-    /// Neighbours see this node, which listens everywhere, at an address.
+    /// The node knows peer addresses but has had no neighbours for `time`.
+    Alone { time: Duration },
+    /// A peer reported an external address of this node, which listens on a wildcard address.
     SeenAt {
-        /// The address, with the port where it listens.
+        /// The observed IP address, with this node's listen port.
         addr: SocketAddr,
     },
-    /// Another peer with this node's own id lives: a data directory was copied.
+    /// Another running peer has this node's ID, typically because a data directory was copied.
     Twin {
-        /// Where it is.
         addr: SocketAddr,
-        /// Whether this is the younger of both, which has left the overlay for that.
+        /// Whether this node is the younger of the two and has therefore gone on standby.
         stays_out: bool,
     },
-    /// No other peer with this node's own id is heard of any more. If this one had stayed out, it takes part again.
+    /// The other peer with this node's ID is gone. A node on standby rejoins the overlay.
     NoTwin,
-    /// A record of another peer is news: that peer wasn't known, or something of it has changed.
-    Recorded {
-        /// The record.
-        record: Arc<Record>,
-    },
-    /// A peer's record was forgotten: nothing was heard of it for long.
-    Unrecorded {
-        /// Whose.
-        peer: PeerId,
-    },
-    /// Two peers with one id live elsewhere.
-    Twins {
-        /// The id.
-        peer: PeerId,
-        /// Where they are.
-        addrs: [SocketAddr; 2],
-    },
-    /// A line couldn't be understood. Its sender isn't told, and may go on.
+    /// Another peer's census record was added or updated.
+    Recorded { record: Arc<Record> },
+    /// A peer's census record expired.
+    Unrecorded { peer: PeerId },
+    /// Two other running peers share an ID.
+    Twins { peer: PeerId, addrs: [SocketAddr; 2] },
+    /// A legacy JSON line failed to parse. The sender is not notified and stays connected.
     NotUnderstood {
-        /// Where it came from.
         remote: SocketAddr,
-        /// What is wrong.
         reason: String,
-        /// How many weren't since this node started, this one included.
+        /// Total invalid lines since the node started, including this one.
         lines: u64,
     },
-    /// A neighbour doesn't keep up: it will get what it misses by reconciliation.
-    Slow {
-        /// Who.
-        peer: PeerId,
-    },
-    /// It keeps up again, and is about to get what it missed.
+    /// The link to a neighbour is congested. Anti-entropy will deliver the broadcasts it misses.
+    Slow { peer: PeerId },
+    /// A congested link has drained, and reconciliation is about to start.
     KeepsUp {
-        /// Who.
         peer: PeerId,
-        /// How many broadcasts it wasn't sent.
+        /// Number of broadcasts skipped during the congestion.
         withheld: u64,
     },
-    /// A change was not taken.
-    Rejected {
-        /// The file.
-        file: FileId,
-        /// Why.
-        reason: Refusal,
-    },
-    /// A link was closed because of what the other side did.
+    /// An update was rejected.
+    Rejected { file: FileId, reason: Refusal },
+    /// A connection was closed because of a protocol violation.
     Misbehaved {
-        /// Where it came from.
         remote: SocketAddr,
-        /// What it did.
         reason: Reason,
-        /// How often anybody did since this node started, this time included.
+        /// Total violations by all peers since the node started, including this one.
         offences: u64,
     },
 }
 
 impl NodeEvent {
-    /// The name under which it is counted: its kind, and for what reason where there are several.
+    /// Returns the event's counter name and, for some events, a reason label.
     pub fn name(&self) -> (&'static str, Option<&'static str>) {
         match self {
             Self::ClockWrong { .. } => ("clock_wrong", None),

@@ -1,33 +1,32 @@
-//! A set of entries of which the larger replaces the smaller, with sums over its ranges for reconciliation.
+//! A mergeable keyed set that maintains range fingerprints for reconciliation.
 //!
-//! Entries lie in the order of a hash of their names, so that ranges are prefixes of hexadecimal digits and all about
-//! equally full. The sums of the upper levels are kept up to date with each merge; reading one is O(1), and one of the
-//! deepest O([`ENTRIES_PER_RANGE`]).
+//! Entries are ordered by the hash of their name, so ranges are hexadecimal prefixes of roughly equal size.
+//! Fingerprints of the upper levels are updated on every merge and read in O(1). Those of leaf ranges are computed in
+//! O([`ENTRIES_PER_RANGE`]).
 //!
-//! Why not the `negentropy` crate: its storage is sealed before a session and built anew for the next, O(n) for each
-//! link, while this set changes all the time and is reconciled with several neighbours at once.
+//! The `negentropy` crate does not fit: its storage is sealed for each session and rebuilt in O(n), whereas this set
+//! changes constantly and is reconciled with several neighbours at once.
 
 use std::sync::Arc;
 
 use crate::wire::peer::{Fingerprint, Key, Prefix};
 
-/// Ranges that a range is divided into: one hexadecimal digit more.
+/// Subranges per range: one for each hexadecimal digit.
 const FANOUT: u64 = 16;
-/// Bits of a digit.
 const DIGIT_BITS: u32 = 4;
-/// Entries that the deepest ranges hold on average before they are divided. Listing 32 costs a kilobyte; dividing costs
-/// a round trip and 16 sums.
+/// Average leaf size above which leaf ranges are split. Listing 32 entries costs 1 kB; splitting costs a round trip and
+/// 16 fingerprints.
 const ENTRIES_PER_RANGE: u64 = 32;
-/// The greatest depth: its 16^5 ranges serve 33 million entries.
+/// Maximum tree depth. Its 16^5 leaf ranges are enough for 33 million entries.
 const MAX_DEPTH: u32 = 5;
 
-/// What a [`Ledger`] holds.
+/// An element of a [`Ledger`].
 pub trait Entry: Clone + PartialEq {
-    /// Where it lies: a hash of its name, the same on every peer.
+    /// Returns a hash of the entry's name. Must be the same on every peer.
     fn key(&self) -> Key;
-    /// A hash of all of it, the same on every peer.
+    /// Returns a hash of the whole entry. Must be the same on every peer.
     fn hash(&self) -> u64;
-    /// Whether it replaces `other`, of the same key. A total order: of two that differ, one replaces the other.
+    /// Whether this entry supersedes `other`, which has the same key. Must define a total order.
     fn replaces(&self, other: &Self) -> bool;
 }
 
@@ -45,17 +44,17 @@ impl<T: Entry> Entry for Arc<T> {
     }
 }
 
-/// The key of a name.
+/// Hashes an entry's name into its key.
 pub fn key_of(name: &[u8]) -> Key {
     let hash = blake3::hash(name);
     hash.as_bytes().first_chunk().map_or(Key(0), |bytes| Key(u128::from_be_bytes(*bytes)))
 }
 
-/// The range of everything.
+/// The range that covers all keys.
 pub const EVERYTHING: Prefix = Prefix { depth: 0, digits: 0 };
 
 impl Prefix {
-    /// The first and the last key in it; `None` if there can be no such range.
+    /// Returns the first and last key of the range, or `None` if the prefix is invalid.
     fn bounds(self) -> Option<(Key, Key)> {
         let bits = DIGIT_BITS * u32::from(self.depth);
         if bits > u64::BITS || self.digits.checked_shr(bits).unwrap_or(0) != 0 {
@@ -66,7 +65,7 @@ impl Prefix {
         Some((Key(first), Key(first | u128::MAX.checked_shr(bits).unwrap_or(0))))
     }
 
-    /// The 16 ranges that it consists of; none at the greatest depth.
+    /// Returns the 16 subranges, or none at the maximum depth.
     pub fn children(self) -> impl Iterator<Item = Self> {
         let divisible = DIGIT_BITS * u32::from(self.depth) < u64::BITS;
         let children = if divisible { 0..FANOUT } else { 0..0 };
@@ -93,15 +92,15 @@ struct Slot<T> {
     entry: T,
 }
 
-/// The set.
+/// A set that keeps the newest entry for each key and a fingerprint for each key range.
 #[derive(Debug, Clone)]
 pub struct Ledger<T> {
-    /// The deepest ranges, all of them, each in the order of keys. An array of short ones is reached with fewer cache
-    /// misses than the nodes of a tree, and that is most of what a merge costs.
+    /// The leaf ranges, each sorted by key. Short vectors cause fewer cache misses than tree nodes, and cache misses
+    /// dominate the cost of a merge.
     ranges: Vec<Vec<Slot<T>>>,
-    /// How many digits name one of them.
+    /// Prefix length of a leaf range, in hexadecimal digits.
     depth: u32,
-    /// The sums of the ranges above, of depth 1, 2, ...
+    /// Cached fingerprints of the levels above the leaves, starting at depth 1.
     levels: Vec<Vec<Fingerprint>>,
     total: Fingerprint,
 }
@@ -122,7 +121,7 @@ impl<T: PartialEq> PartialEq for Ledger<T> {
 impl<T: Eq> Eq for Ledger<T> {}
 
 impl<T: Entry> Ledger<T> {
-    /// Takes `entry` in if it is new or replaces the one in its place. Returns whether it did.
+    /// Inserts `entry` if it is new or supersedes the existing one. Returns whether the set changed.
     pub fn merge(&mut self, entry: T) -> bool {
         let key = entry.key();
         if self.get(key).is_some_and(|known| !entry.replaces(known)) {
@@ -132,7 +131,7 @@ impl<T: Entry> Ledger<T> {
         true
     }
 
-    /// Puts `entry` at its key, whatever is there.
+    /// Inserts `entry`, overwriting any entry at `key`.
     pub fn put(&mut self, key: Key, entry: T) {
         let hash = entry.hash();
         let slot = Slot { key, hash, entry };
@@ -153,7 +152,6 @@ impl<T: Entry> Ledger<T> {
         self.divide();
     }
 
-    /// Takes an entry out.
     pub fn remove(&mut self, key: Key) -> Option<T> {
         let range = self.ranges.get_mut(place(key, self.depth))?;
         let found = range.binary_search_by_key(&key, |slot| slot.key).ok()?;
@@ -162,37 +160,33 @@ impl<T: Entry> Ledger<T> {
         Some(slot.entry)
     }
 
-    /// One entry.
     pub fn get(&self, key: Key) -> Option<&T> {
         self.slot(key).map(|slot| &slot.entry)
     }
 
-    /// One entry's hash.
     pub fn hash_of(&self, key: Key) -> Option<u64> {
         self.slot(key).map(|slot| slot.hash)
     }
 
-    /// Everything, in the order of keys.
+    /// Iterates over all entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.ranges.iter().flatten().map(|slot| &slot.entry)
     }
 
-    /// How many entries there are.
     pub fn len(&self) -> usize {
         usize::try_from(self.total.count).unwrap_or(usize::MAX)
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.total.count == 0
     }
 
-    /// All of it in short.
+    /// Returns the fingerprint of the whole set.
     pub fn total(&self) -> Fingerprint {
         self.total
     }
 
-    /// A range in short; `None` where it is deeper than the ranges here, and so small enough to be listed.
+    /// Returns the fingerprint of `range`, or `None` if it is narrower than a leaf and thus small enough to list.
     pub fn short(&self, range: Prefix) -> Option<Fingerprint> {
         let Some(level) = usize::from(range.depth).checked_sub(1) else { return Some(self.total) };
         let digits = usize::try_from(range.digits).ok()?;
@@ -202,7 +196,7 @@ impl<T: Entry> Ledger<T> {
         self.levels.get(level)?.get(digits).copied()
     }
 
-    /// The entries of a range from a key on, each with its key and hash.
+    /// Iterates over the entries in `range` with their keys and hashes, starting at `from`.
     pub fn range(&self, range: Prefix, from: Key) -> impl Iterator<Item = (Key, u64, &T)> {
         let (first, last) = range.bounds().unwrap_or((Key(u128::MAX), Key(0)));
         let first = first.max(from);
@@ -226,7 +220,7 @@ impl<T: Entry> Ledger<T> {
         }
     }
 
-    /// Divides the ranges once they are too full.
+    /// Splits all leaf ranges once their average size exceeds [`ENTRIES_PER_RANGE`].
     fn divide(&mut self) {
         let ranges = FANOUT.saturating_pow(self.depth);
         if self.depth >= MAX_DEPTH || u64::from(self.total.count) <= ENTRIES_PER_RANGE * ranges {
@@ -252,7 +246,7 @@ fn sum_of<T>(slots: &[Slot<T>]) -> Fingerprint {
     sum
 }
 
-/// Which range of a depth a key is in.
+/// Returns the index of the range that contains `key` at `depth`.
 fn place(key: Key, depth: u32) -> usize {
     usize::try_from(key.0.checked_shr(u128::BITS - DIGIT_BITS * depth).unwrap_or(0)).unwrap_or(usize::MAX)
 }

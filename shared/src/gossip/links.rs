@@ -1,4 +1,4 @@
-//! The open links of a node, and who is at their other ends.
+//! A node's open links (connections) and the role of each remote end.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,120 +12,106 @@ use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::peer::{Incarnation, Partner, Purpose};
 
-/// One open connection.
+/// State of one open connection.
 #[derive(Debug, Clone)]
 pub struct Link {
-    /// The other end, as the socket tells it.
+    /// The socket's remote address.
     pub remote: SocketAddr,
-    /// How this node dialled it; absent when the other side dialled.
+    /// The dial target and purpose, or `None` for an inbound connection.
     pub dialled: Option<Dialled>,
-    /// When it opened.
     pub opened: Instant,
-    /// Who is there.
     pub role: Role,
-    /// Whether it is alive.
     pub detector: FailureDetector,
-    /// What the other side says of its partner.
+    /// The heartbeat partner status that the remote peer last reported.
     pub partner: Partner,
-    /// When catalogues are compared on it.
+    /// Schedule of catalogue reconciliation on this link.
     pub comparison: Comparison,
-    /// Which life of the other side it is, as far as it has said.
+    /// The remote peer's incarnation, if it sent one.
     pub life: Option<Incarnation>,
-    /// Where the other side sees this node.
+    /// This node's address as observed by the remote peer.
     pub sees: Option<SocketAddr>,
-    /// Whether the other side takes connections for contents.
+    /// Whether the remote peer accepts blob transfer connections.
     pub content: bool,
-    /// Other addresses at which the same peer was met while this link is open.
+    /// Other addresses found to belong to the remote peer.
     pub aliases: Vec<SocketAddr>,
-    /// When somebody else first came with the same id.
+    /// When another peer first connected with the same ID as the remote peer.
     pub rivalled: Option<Instant>,
     quota: Quota,
 }
 
-/// An address that this node dialled.
+/// The target and purpose of an outbound connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Dialled {
-    /// The address.
     pub addr: SocketAddr,
-    /// What for.
     pub purpose: Purpose,
 }
 
-/// One of the active view.
+/// A member of the active view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Neighbour {
-    /// The link with it.
     pub link: LinkId,
-    /// Who it is.
     pub peer: PeerId,
-    /// Where it listens.
+    /// The peer's listen address.
     pub addr: SocketAddr,
 }
 
-/// Whether a message may come.
+/// Result of checking an incoming message against its link's rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// It may.
     Admitted,
-    /// There were too many.
+    /// The rate limit was exceeded.
     TooMany,
     /// The link is closed.
     Closed,
 }
 
-/// Who is at the other end of a link.
+/// The role of a link's remote end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It hasn't said hello yet.
+    /// No `Hello` has been received yet.
     Stranger,
-    /// It has said hello, and has still to say whether it wants this node as a neighbour.
+    /// A peer that has sent `Hello` but has not yet accepted this node as a neighbour.
     Asked {
-        /// Who.
         peer: PeerId,
-        /// Where it listens.
+        /// The peer's listen address.
         addr: SocketAddr,
     },
-    /// A peer of the active view.
+    /// A member of the active view.
     Neighbour {
-        /// Who.
         peer: PeerId,
-        /// Where it listens.
+        /// The peer's listen address.
         addr: SocketAddr,
     },
-    /// It submits changes and gets no others.
+    /// A client, which submits updates but receives no broadcasts.
     Client,
-    /// It was dialled as an original, which speaks first, and hasn't spoken yet.
-    Expected {
-        /// The address that was dialled.
-        addr: SocketAddr,
-    },
-    /// An original, or its bridge: it speaks JSON lines.
+    /// A presumed legacy peer that this node dialled. It has not sent its first line yet.
+    Expected { addr: SocketAddr },
+    /// A legacy peer or bridge that uses JSON lines.
     Original {
-        /// The address that was dialled, to tell it what is known here; absent when the other side dialled, to tell.
+        /// The dialled address of an outbound link, used for sending. `None` for an inbound link, used for receiving.
         dialled: Option<SocketAddr>,
     },
 }
 
 impl Link {
-    /// The address that this node dialled.
     pub fn dialled_addr(&self) -> Option<SocketAddr> {
         self.dialled.map(|dialled| dialled.addr)
     }
 
-    /// What this node dialled it for.
+    /// Returns why this node dialled, or `None` for an inbound link.
     pub fn purpose(&self) -> Option<Purpose> {
         self.dialled.map(|dialled| dialled.purpose)
     }
 
-    /// The address under which one side dialled the other, as far as is known: two links at once under different ones
-    /// are with one peer that has several addresses.
+    /// Returns the address that the initiating side dialled, if known. Concurrent links to one peer with different
+    /// targets mean that the dialled side has several addresses.
     pub fn target(&self) -> Option<SocketAddr> {
         self.dialled_addr().or(self.sees)
     }
 }
 
 impl Role {
-    /// The peer there, if it is one, and where it listens.
+    /// Returns the peer's ID and listen address, if the remote end has identified itself as a peer.
     pub fn peer(self) -> Option<(PeerId, SocketAddr)> {
         match self {
             Self::Asked { peer, addr } | Self::Neighbour { peer, addr } => Some((peer, addr)),
@@ -138,7 +124,7 @@ impl Role {
     }
 }
 
-/// How many messages may still come: a bucket that fills with time (GCRA's virtual scheduling has the same effect).
+/// Token bucket that limits a link's incoming message rate.
 #[derive(Debug, Clone)]
 struct Quota {
     left: u64,
@@ -159,29 +145,28 @@ impl Quota {
     }
 }
 
-/// All open links; at most one of them is with each peer.
+/// All open links, with at most one per peer.
 #[derive(Debug)]
 pub struct Links {
     limits: Limits,
     open: BTreeMap<LinkId, Link>,
     peers: BTreeMap<PeerId, LinkId>,
-    /// How many of them are neighbours.
+    /// Size of the active view.
     active: usize,
 }
 
 impl Links {
-    /// None yet; what others may do on them.
     pub fn new(limits: Limits) -> Self {
         Self { limits, open: BTreeMap::new(), peers: BTreeMap::new(), active: 0 }
     }
 
-    /// Whether there are as many as may be, in all or with one address.
+    /// Whether another link from `remote` would exceed the total or per-IP limit.
     pub fn are_too_many(&self, remote: SocketAddr) -> bool {
         let with_ip = || self.open.values().filter(|link| link.remote.ip() == remote.ip()).count();
         self.open.len() >= self.limits.links || !remote.ip().is_loopback() && with_ip() >= self.limits.links_per_ip
     }
 
-    /// A new one, with a stranger.
+    /// Registers a new link whose remote end is not identified yet.
     pub fn open(&mut self, id: LinkId, remote: SocketAddr, dialled: Option<Dialled>, now: Instant) {
         let quota = Quota { left: self.limits.burst, filled: now };
         let (role, detector, partner) = (Role::Stranger, FailureDetector::new(now), Partner::default());
@@ -203,24 +188,23 @@ impl Links {
         self.open.insert(id, link);
     }
 
-    /// One link.
     pub fn get(&self, id: LinkId) -> Option<&Link> {
         self.open.get(&id)
     }
 
-    /// One link, to be changed; its role only by [`Links::identify`].
+    /// Returns a link for modification. Use [`Links::identify`] to change its role.
     pub fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
         self.open.get_mut(&id)
     }
 
-    /// A message was heard on a link. Returns whether it may be.
+    /// Records an incoming message in the link's failure detector and applies the rate limit.
     pub fn heard(&mut self, id: LinkId, now: Instant) -> Admission {
         let Some(link) = self.open.get_mut(&id) else { return Admission::Closed };
         link.detector.heard(now);
         if link.quota.take(now, &self.limits) { Admission::Admitted } else { Admission::TooMany }
     }
 
-    /// The other end of a link is known now. A former link with the same peer must have been closed.
+    /// Sets a link's role. Any earlier link to the same peer must already be closed.
     pub fn identify(&mut self, id: LinkId, role: Role) {
         if let Some(link) = self.open.get_mut(&id) {
             self.active -= usize::from(link.role.is_neighbour());
@@ -232,7 +216,7 @@ impl Links {
         }
     }
 
-    /// Takes a link out.
+    /// Removes a link and returns its state.
     pub fn close(&mut self, id: LinkId) -> Option<Link> {
         let link = self.open.remove(&id)?;
         self.active -= usize::from(link.role.is_neighbour());
@@ -244,12 +228,12 @@ impl Links {
         Some(link)
     }
 
-    /// The link with a peer.
+    /// Returns the link to `peer`.
     pub fn with(&self, peer: PeerId) -> Option<LinkId> {
         self.peers.get(&peer).copied()
     }
 
-    /// The active view.
+    /// Iterates over the active view.
     pub fn neighbours(&self) -> impl Iterator<Item = Neighbour> {
         self.peers.values().filter_map(|id| match self.open.get(id)?.role {
             Role::Neighbour { peer, addr } => Some(Neighbour { link: *id, peer, addr }),
@@ -257,7 +241,7 @@ impl Links {
         })
     }
 
-    /// The links with neighbours, but for one.
+    /// Returns the links to all neighbours except `link`.
     pub fn neighbours_but(&self, link: LinkId) -> Vec<LinkId> {
         self.neighbours().map(|neighbour| neighbour.link).filter(|id| *id != link).collect()
     }
@@ -267,17 +251,15 @@ impl Links {
         self.active
     }
 
-    /// All links.
     pub fn iter(&self) -> impl Iterator<Item = (LinkId, &Link)> {
         self.open.iter().map(|(id, link)| (*id, link))
     }
 
-    /// All links, to be changed.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (LinkId, &mut Link)> {
         self.open.iter_mut().map(|(id, link)| (*id, link))
     }
 
-    /// Nothing could be heard for `pause`, since this node itself was held up: it counts for no link.
+    /// Extends every link's timeouts by `pause`, during which this node was stalled and could not receive.
     pub fn discount(&mut self, pause: Duration) {
         for link in self.open.values_mut() {
             link.detector.discount(pause);

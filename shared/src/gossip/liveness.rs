@@ -1,4 +1,4 @@
-//! Whether neighbours live: which links are asked for a sign of life, and what follows when none comes.
+//! Failure detection across all links: schedules pings, raises suspicions and finds dead links.
 
 use std::time::Duration;
 
@@ -16,30 +16,30 @@ use crate::wire::peer::{Fingerprint, Partner, PeerMessage};
 
 pub mod local_health;
 
-/// A node's watch over its links.
+/// Runs heartbeats and handshake timeouts for a node's links.
 #[derive(Debug)]
 pub struct Liveness {
     config: config::Liveness,
     health: LocalHealth,
 }
 
-/// What a look at all links has brought.
+/// Result of checking the liveness of all links.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// Who doesn't answer: others are to be told.
+    /// Peers whose ping timed out. The node broadcasts a suspicion for each.
     pub suspects: Vec<PeerId>,
-    /// Links that are to be closed, and why.
+    /// Links to close, each with the reason.
     pub dead: Vec<(LinkId, Reason)>,
 }
 
 impl Liveness {
-    /// A node without links.
     pub fn new(config: config::Liveness, rt: &mut Runtime) -> Self {
         rt.deadlines.set(Deadline::Links, rt.now + config.busy_ping);
         Self { config, health: LocalHealth::default() }
     }
 
-    /// The node wanted to be woken at `planned`. Only it knows how late it is; nobody else pays for it.
+    /// Measures how late the node woke after `planned` and extends link timeouts to match, so that a local stall does
+    /// not make neighbours look dead.
     pub fn woken(&mut self, planned: Instant, rt: &mut Runtime) {
         let late = rt.now - planned;
         if late > PUNCTUAL {
@@ -48,35 +48,32 @@ impl Liveness {
         }
     }
 
-    /// What deadlines have to allow for, since this node is late for its own.
+    /// Returns this node's recent scheduling lag, which timeouts must allow for.
     pub fn slowness(&self, now: Instant) -> Duration {
         self.health.slowness(now)
     }
 
-    /// The part of the time until `now` in which this node was late, in thousandths.
+    /// Returns the fraction of its uptime that this node was stalled, in thousandths.
     pub fn load(&self, now: Instant) -> u16 {
         self.health.load(now)
     }
 
-    /// After this long a neighbour that doesn't answer is given up at the latest, on a quick link.
+    /// Returns the time from an unanswered ping to closing the link, on a low-latency link.
     pub fn longest_silence(&self) -> Duration {
         self.config.probe_timeout + suspicion(self.config.probe_timeout, &self.config)
     }
 
-    // --- links ------------------------------------------------------------------------------------------------
-
-    /// A link is open: somebody has to introduce itself.
+    /// Schedules the handshake timeout of a new link.
     pub fn opened(&self, rt: &mut Runtime) {
         rt.deadlines.hasten(Deadline::Links, rt.now + self.config.hello);
     }
 
-    /// A link is open with an original that says its state each 2 s.
+    /// Schedules the idle timeout of an inbound link from a legacy peer, which should send its state every 2 s.
     pub fn opened_by_original(&self, rt: &mut Runtime) {
         rt.deadlines.hasten(Deadline::Links, rt.now + self.config.idle_ping);
     }
 
-    /// Asks the silent; finds the dead and those that don't introduce themselves. `catalogue`: what is told of it with each
-    /// question.
+    /// Sends due pings, which carry the `catalogue` fingerprint. Returns the suspected peers and timed-out links.
     pub fn check(&self, catalogue: Fingerprint, rt: &mut Runtime) -> Findings {
         let partner = partner(&rt.links, rt.me.peer);
         let slowness = self.health.slowness(rt.now);
@@ -115,45 +112,43 @@ impl Liveness {
         findings
     }
 
-    /// How long a link may stay without more.
+    /// Returns the timeout policy for a link's role.
     fn limit(&self, link: &Link) -> Limit {
         match link.role {
             Role::Stranger | Role::Asked { .. } | Role::Expected { .. } => {
                 Limit::Until(link.opened + self.config.hello, Reason::NoHello)
             }
-            // It says its state each 2 s, and must not keep somebody else's place once it can't.
+            // Legacy peers send state every 2 s. A dead one must not hold on to a connection slot.
             Role::Original { dialled: None } => {
                 Limit::Until(link.detector.last_heard() + self.config.idle_ping, Reason::Silent)
             }
-            // It never says a word here, and is gone when the connection is.
+            // Legacy peers send only their hello on a link that this node dialled.
             Role::Original { dialled: Some(_) } => Limit::None,
             Role::Neighbour { .. } | Role::Client => Limit::Heartbeat,
         }
     }
 
-    /// How often a link is asked for a sign of life when nothing else happens.
+    /// Returns the ping interval of an idle link.
     fn pause(&self, link: &Link, is_partner: bool, me: PeerId) -> Duration {
         let watched = is_partner || link.partner == Partner::You;
         let every = if watched { self.config.partner_ping } else { self.config.idle_ping };
-        // One question serves both sides: of the two the same always asks first.
+        // One ping serves both sides, so the peer with the larger ID always pings first.
         let first = link.role.peer().is_some_and(|(peer, _)| peer < me);
         if first { every.saturating_sub(self.config.asks_first) } else { every }
     }
 }
 
-/// How long a link may stay.
+/// How a link times out.
 enum Limit {
-    /// As long as it likes.
+    /// The link never times out.
     None,
-    /// Until then; why not longer.
+    /// Close the link at this time, with this reason.
     Until(Instant, Reason),
-    /// As long as it answers.
+    /// Keep the link while it responds to pings.
     Heartbeat,
 }
 
-// --- questions and answers ---------------------------------------------------------------------------------------------
-
-/// Asks for a sign of life at once: since somebody else gets none, or to measure the round trip that deadlines follow.
+/// Schedules an immediate ping, to verify a suspicion or measure the round-trip time.
 pub fn probe(link: LinkId, rt: &mut Runtime) {
     if let Some(link) = rt.links.get_mut(link) {
         link.detector.probe_now(rt.now);
@@ -161,7 +156,8 @@ pub fn probe(link: LinkId, rt: &mut Runtime) {
     }
 }
 
-/// Asks each neighbour for an answer from which none has been timed: of the two ends of a link only one asks when nothing happens.
+/// Pings the neighbours that have no round-trip sample yet. On an idle link only one side pings, so the other may have
+/// none.
 pub fn measure(rt: &mut Runtime) {
     let links: Vec<LinkId> = rt.links.neighbours().map(|neighbour| neighbour.link).collect();
     for link in links {
@@ -171,22 +167,22 @@ pub fn measure(rt: &mut Runtime) {
     }
 }
 
-/// Somebody gets no answer from a peer: if it is a neighbour, it is asked at once. An accusation is no more than
-/// this hint, so nothing has to be refuted and nobody can be slandered (SWIM, section 4.2, needs both).
+/// Handles a broadcast suspicion by pinging `peer` if it is linked. Unlike in SWIM (section 4.2), a suspicion is only a
+/// hint, so a false one is harmless and needs no refutation.
 pub fn accused(peer: PeerId, rt: &mut Runtime) {
     if let Some(link) = rt.links.with(peer) {
         probe(link, rt);
     }
 }
 
-/// Somebody asks for a sign of life.
+/// Responds to a `Ping`.
 pub fn ping(link: LinkId, nonce: u32, partner: Partner, catalogue: Fingerprint, rt: &mut Runtime) {
     told_partner(link, partner, rt);
     let partner = tell_of_partner(link, rt);
     rt.answer(link, PeerMessage::Pong { nonce, catalogue, partner });
 }
 
-/// Somebody answers. Returns how long an answer takes there at most, if all is well.
+/// Handles a `Pong` and returns the link's updated round-trip timeout.
 pub fn pong(link: LinkId, nonce: u32, partner: Partner, rt: &mut Runtime) -> Option<Duration> {
     told_partner(link, partner, rt);
     let link = rt.links.get_mut(link)?;
@@ -194,12 +190,11 @@ pub fn pong(link: LinkId, nonce: u32, partner: Partner, rt: &mut Runtime) -> Opt
     link.detector.usual_wait()
 }
 
-// --- partners ---------------------------------------------------------------------------------------------------------
-
-/// The neighbour with which this node watches one another when nothing happens: of those that have chosen it, else
-/// of those that still look for one, else of all, the one whose id is nearest. Distances are the same from both
-/// sides, so that most peers end in pairs and one question in each pause does for two (a stable matching: Gale and
-/// Shapley, 1962). Who finds all others in pairs is watched by one of these, since it says whom it has chosen.
+/// Chooses the heartbeat partner: the one neighbour that this node pings frequently while idle.
+///
+/// Prefers neighbours that chose this node, then unpaired ones, and breaks ties by XOR distance between IDs. The
+/// distance is symmetric, so most peers pair up and share one ping per interval (a stable matching: Gale and Shapley,
+/// 1962). An unpaired node is still monitored by the neighbour it chose.
 fn partner(links: &Links, me: PeerId) -> Option<LinkId> {
     let distance = |peer: PeerId| peer.0.into_iter().zip(me.0).map(|(a, b)| a ^ b);
     let nearest = links.neighbours().min_by(|one, other| {
@@ -209,12 +204,12 @@ fn partner(links: &Links, me: PeerId) -> Option<LinkId> {
     nearest.map(|nearest| nearest.link)
 }
 
-/// What a neighbour says of its partner.
+/// Returns the heartbeat partner status that a neighbour last reported.
 fn told_of_partner(link: LinkId, links: &Links) -> Partner {
     links.get(link).map(|link| link.partner).unwrap_or_default()
 }
 
-/// A neighbour has said who its partner is.
+/// Stores a neighbour's heartbeat partner status and reschedules pings if it changed.
 fn told_partner(link: LinkId, partner: Partner, rt: &mut Runtime) {
     if let Some(link) = rt.links.get_mut(link).filter(|link| link.partner != partner) {
         link.partner = partner;
@@ -222,7 +217,7 @@ fn told_partner(link: LinkId, partner: Partner, rt: &mut Runtime) {
     }
 }
 
-/// What a neighbour is told of this node's partner.
+/// Returns the heartbeat partner status to send on `link`.
 fn tell_of_partner(link: LinkId, rt: &Runtime) -> Partner {
     match partner(&rt.links, rt.me.peer) {
         Some(partner) if partner == link => Partner::You,
@@ -243,7 +238,7 @@ mod tests {
         Liveness::new(config::Liveness::default(), rt)
     }
 
-    /// Looks at the links whenever that is due, until something is found.
+    /// Advances time until a liveness check reports a suspect or a dead link.
     fn find(liveness: &Liveness, rt: &mut Runtime) -> Findings {
         for _ in 0..100 {
             rt.now = rt.deadlines.next(false).unwrap();
@@ -256,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_neighbour_is_asked_then_suspected_and_given_up() {
+    fn silent_neighbour_is_pinged_suspected_and_dropped() {
         let mut rt = Runtime::with_neighbours(1);
         let (liveness, began) = (watch(&mut rt), rt.now);
         assert_eq!(find(&liveness, &mut rt).suspects, [PeerId([1; 32])]);
@@ -271,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_say_hello_is_given_up() {
+    fn handshake_times_out_without_hello() {
         let mut rt = Runtime::with_neighbours(0);
         let liveness = watch(&mut rt);
         rt.links.open(LinkId(1), SocketAddr::from(([10, 0, 0, 1], 1)), None, rt.now);
@@ -282,12 +277,12 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_is_measured_and_not_asked_again_soon() {
+    fn round_trip_is_measured_once() {
         let mut rt = Runtime::with_neighbours(1);
         let liveness = watch(&mut rt);
         measure(&mut rt);
         assert_eq!(liveness.check(CATALOGUE, &mut rt), Findings::default());
-        let Some((_, PeerMessage::Ping { nonce, .. })) = rt.sent().pop() else { panic!("it wasn't asked") };
+        let Some((_, PeerMessage::Ping { nonce, .. })) = rt.sent().pop() else { panic!("expected a ping") };
         rt.pass(Duration::from_millis(40));
         rt.links.heard(LinkId(1), rt.now);
         let wait = pong(LinkId(1), nonce, Partner::You, &mut rt).unwrap();
@@ -298,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_chosen_this_node_is_its_partner_before_the_nearest() {
+    fn partner_choice_prefers_mutual_over_nearest() {
         let mut rt = Runtime::with_neighbours(2);
         for (link, partner) in [(1, Partner::You), (2, Partner::Open)] {
             ping(LinkId(link), 7, Partner::Open, CATALOGUE, &mut rt);
@@ -311,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_held_up_waits_longer() {
+    fn local_stall_extends_timeouts() {
         let mut rt = Runtime::with_neighbours(1);
         let mut liveness = watch(&mut rt);
         let planned = rt.now;
@@ -319,6 +314,6 @@ mod tests {
         liveness.woken(planned, &mut rt);
         assert_eq!(liveness.slowness(rt.now), Duration::from_secs(3));
         liveness.check(CATALOGUE, &mut rt);
-        assert_eq!(rt.sent(), [], "what it couldn't hear meanwhile counts for nobody");
+        assert_eq!(rt.sent(), [], "a local stall must not count as the neighbour's silence");
     }
 }

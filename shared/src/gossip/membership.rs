@@ -1,13 +1,17 @@
-//! `HyParView` (Leitão, Pereira, Rodrigues, DSN 2007): who is in the active view, how others are found, and who makes room.
+//! Overlay membership with `HyParView` (Leitão, Pereira, Rodrigues, DSN 2007).
 //!
-//! Departing from the paper: a newcomer is also told some neighbours of its contact, which it asks when its walks have
-//! found too few (in small overlays they end where they began); a reply to a shuffle goes back the way the shuffle came
-//! instead of over a link of its own; and those that were lost are looked up from time to time, so that partitions heal.
-//! A neighbour's purpose has no high priority: who has lost all joins anew. Active views have slack, so that a newcomer pushes
-//! hardly anybody out; where its walk ends it is dialled, and may have no room by then.
+//! The passive view is in the [`address_book`]. The active view consists of the neighbours in [`super::links`], and
+//! [`active_view`] holds its admission and eviction policy.
 //!
-//! The passive view is the [`address_book`]; the active view are those of [`super::links`] that are neighbours, and who is
-//! taken into it, or dropped from it, is decided in [`active_view`].
+//! Differences from the paper:
+//!
+//! - A joining node also learns some neighbours of its contact node, and dials them if its random walks find too few
+//!   peers. In small overlays, walks often end where they started.
+//! - A shuffle reply retraces the walk instead of using a new connection.
+//! - Failed peers are probed periodically so that partitions heal.
+//! - There is no high-priority neighbour request. A node that loses all neighbours joins again.
+//! - Active views have slack, so a join rarely evicts a neighbour.
+//! - The last peer of a walk dials the joining node, which may be full by then.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -34,22 +38,20 @@ pub mod contacts;
 pub mod names;
 pub mod walks;
 
-/// How long a node may be without a neighbour before it says so. A guess: joins take a second, restarts a few.
+/// How long a node may have no neighbours before it reports isolation. Joins take about a second, restarts a few.
 const ALONE_AFTER: Duration = Duration::from_secs(10);
 
-/// A node's place in the overlay.
+/// A node's `HyParView` membership state.
 #[derive(Debug)]
 pub struct Membership {
     config: Views,
-    /// Whom it knows, and whom it dials.
     pub contacts: Contacts,
     walks: Walks,
-    /// Since when there has been no neighbour.
+    /// When the active view became empty.
     alone_since: Option<Instant>,
 }
 
 impl Membership {
-    /// A node that knows nobody yet.
     pub fn new(config: Views, rt: &mut Runtime) -> Self {
         let contacts = Contacts::new(config.clone(), rt);
         let pause = config.shuffle.every.delay(0, &mut rt.rng);
@@ -58,9 +60,7 @@ impl Membership {
         Self { config, contacts, walks: Walks::default(), alone_since: Some(rt.now) }
     }
 
-    // --- the active view ------------------------------------------------------------------------------------------
-
-    /// A peer is a neighbour from now on.
+    /// Records that the peer on `link` entered the active view.
     pub fn linked(&mut self, link: LinkId, rt: &mut Runtime) {
         let Some(Link { role, content, .. }) = rt.links.get(link) else { return };
         let (&Role::Neighbour { peer, addr }, content) = (role, *content) else { return };
@@ -71,7 +71,7 @@ impl Membership {
         rt.event(NodeEvent::NeighbourUp { peer, addr, content });
     }
 
-    /// A link with a peer or a stranger is closed.
+    /// Updates the address book after a link closes, and seeks a replacement if it led to a neighbour.
     pub fn closed(&mut self, link: &Link, reason: Reason, ended: Ended, rt: &mut Runtime) {
         let announced = link.role.peer().map(|(_, addr)| addr);
         let dialled = link.dialled_addr().filter(|dialled| Some(*dialled) != announced);
@@ -87,7 +87,7 @@ impl Membership {
         }
     }
 
-    /// A neighbour is gone: another is sought at once, and views are exchanged sooner.
+    /// Reacts to losing a neighbour: seeks a replacement immediately and shortens the shuffle interval.
     fn unlinked(&mut self, rt: &mut Runtime) {
         if rt.links.active() == 0 {
             self.alone_since = Some(rt.now);
@@ -97,7 +97,7 @@ impl Membership {
         self.walks.hasten();
     }
 
-    /// Nobody is reached for long: people may have to help.
+    /// Emits [`NodeEvent::Alone`] if the node knows peer addresses but has no neighbours.
     pub fn tell_that_i_am_alone(&self, rt: &mut Runtime) {
         let Some(since) = self.alone_since.filter(|_| !rt.leaving) else { return };
         rt.deadlines.set(Deadline::Alone, rt.now + ALONE_AFTER);
@@ -106,9 +106,9 @@ impl Membership {
         }
     }
 
-    // --- newcomers (section 4.2) ----------------------------------------------------------------------------------
+    // Joins (section 4.2)
 
-    /// Whether somebody is taken into the active view that dialled with a purpose.
+    /// Whether to admit `peer`, which dialled with `purpose`, to the active view.
     pub fn takes(&self, purpose: Purpose, peer: PeerId, census: &Census, rt: &Runtime) -> bool {
         active_view::takes(purpose, rt.links.active(), &self.config, || match census.is_on() {
             false => Overlay::Unknown,
@@ -117,12 +117,12 @@ impl Membership {
         })
     }
 
-    /// Which neighbour goes for a newcomer with a purpose, if there are too many.
+    /// Returns the neighbour to evict if admitting `newcomer` overfilled the active view.
     pub fn whom_to_drop(&self, newcomer: (LinkId, Purpose), tree: &Tree, rt: &mut Runtime) -> Option<LinkId> {
         active_view::whom_to_drop(newcomer, &rt.links, &self.config, |link| tree.uses(link), &mut rt.rng)
     }
 
-    /// Others that a new neighbour could turn to.
+    /// Samples the active and passive views for addresses to include in `Welcome`.
     pub fn others_for_neighbour(&self, rt: &mut Runtime) -> Vec<SocketAddr> {
         let Shuffle { active, passive, .. } = self.config.shuffle;
         let mut others: Vec<SocketAddr> = rt.links.neighbours().map(|neighbour| neighbour.addr).collect();
@@ -130,18 +130,18 @@ impl Membership {
         rt.rng.sample(others, active + passive)
     }
 
-    /// Others that somebody could turn to with whom a link ends.
+    /// Samples the passive view for addresses to include in `Goodbye`.
     pub fn others_for_stranger(&self, rt: &mut Runtime) -> Vec<SocketAddr> {
         if rt.leaving { Vec::new() } else { self.contacts.book().sample(self.config.shuffle.passive, &mut rt.rng) }
     }
 
-    /// Sends a newcomer's address on walks.
+    /// Sends `ForwardJoin` for a joining peer to all other neighbours.
     pub fn announce_newcomer(&self, newcomer: LinkId, addr: SocketAddr, rt: &mut Runtime) {
         let others = rt.links.neighbours_but(newcomer);
         rt.send(others, PeerMessage::ForwardJoin { addr, ttl: self.config.join_walk });
     }
 
-    /// A newcomer's walk has come here: it goes on, or this node dials the newcomer.
+    /// Handles `ForwardJoin`: forwards it, or dials the joining peer if the walk ends here.
     pub fn forward_join(
         &mut self,
         from: LinkId,
@@ -151,7 +151,7 @@ impl Membership {
     ) {
         let mine = addr == rt.me.listen || rt.links.neighbours().any(|neighbour| neighbour.addr == addr);
         let next = rt.rng.pick(rt.links.neighbours_but(from)).filter(|_| ttl > 0);
-        // Some of those that are dialled are full: as many again may be on the way.
+        // Some dialled peers will be full, so allow up to twice the maximum view size.
         let room = self.contacts.under_way(rt) < 2 * self.config.active_max;
         if ttl == self.config.passive_walk {
             self.contacts.learn(vec![addr], originals, rt);
@@ -167,9 +167,9 @@ impl Membership {
         }
     }
 
-    // --- shuffles (section 4.4) -----------------------------------------------------------------------------------
+    // Shuffles (section 4.4)
 
-    /// Begins an exchange of passive views with whoever its walk ends at.
+    /// Starts a shuffle, which exchanges addresses with the peer at the end of a random walk.
     pub fn shuffle(&mut self, rt: &mut Runtime) {
         let Shuffle { walk: ttl, active, passive, every, soon } = self.config.shuffle;
         let pause = every.delay(self.walks.doublings(soon), &mut rt.rng);
@@ -184,7 +184,7 @@ impl Membership {
         rt.send(vec![next], PeerMessage::Shuffle { walk, ttl, addrs });
     }
 
-    /// A shuffle's walk has come here: it goes on, or is answered.
+    /// Handles `Shuffle`: forwards it, or replies if the walk ends here.
     pub fn shuffled(
         &mut self,
         from: LinkId,
@@ -205,7 +205,7 @@ impl Membership {
         self.contacts.learn(addrs, originals, rt);
     }
 
-    /// An answer to a shuffle has come here, on its way back.
+    /// Handles `ShuffleReply`: relays it towards the initiator, or learns its addresses if this node is the initiator.
     pub fn shuffle_replied(&mut self, walk: u64, addrs: Vec<SocketAddr>, originals: &Originals, rt: &mut Runtime) {
         match self.walks.back(walk) {
             Some(Way::To(back)) => rt.send(vec![back], PeerMessage::ShuffleReply { walk, addrs }),
@@ -230,7 +230,7 @@ mod tests {
         Originals::new(Views::default().redial_lost)
     }
 
-    /// A node that knows these addresses.
+    /// Creates membership state with `hosts` in the passive view.
     fn membership(hosts: &[u8], rt: &mut Runtime) -> Membership {
         let mut membership = Membership::new(Views::default(), rt);
         membership.contacts.learn(hosts.iter().copied().map(addr).collect(), &originals(), rt);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomers_walk_goes_on_and_ends_with_a_dial() {
+    fn forward_join_is_forwarded_until_ttl_expires() {
         let mut rt = Runtime::with_neighbours(2);
         let mut membership = membership(&[], &mut rt);
         membership.forward_join(LinkId(1), (addr(50), 4), &originals(), &mut rt);
@@ -255,16 +255,16 @@ mod tests {
         membership.forward_join(LinkId(1), (addr(50), 0), &originals(), &mut rt);
         assert_eq!(dialled(&mut rt), [addr(50)]);
         membership.forward_join(LinkId(1), (addr(2), 0), &originals(), &mut rt);
-        assert_eq!(dialled(&mut rt), [], "it is a neighbour");
+        assert_eq!(dialled(&mut rt), [], "the peer is already a neighbour");
     }
 
     #[test]
-    fn a_shuffle_is_answered_where_its_walk_ends_and_the_answer_goes_back() {
+    fn shuffle_reply_retraces_the_walk() {
         let mut rt = Runtime::with_neighbours(2);
         let mut membership = membership(&[60], &mut rt);
         membership.shuffled(LinkId(1), (7, 3), vec![addr(70)], &originals(), &mut rt);
         assert!(matches!(rt.sent().as_slice(), [(LinkId(2), PeerMessage::Shuffle { walk: 7, ttl: 2, .. })]));
-        assert!(!membership.contacts.book().knows(&addr(70)), "it only passed");
+        assert!(!membership.contacts.book().knows(&addr(70)), "a forwarded shuffle must not change the passive view");
         membership.shuffle_replied(7, vec![addr(80)], &originals(), &mut rt);
         assert!(matches!(rt.sent().as_slice(), [(LinkId(1), PeerMessage::ShuffleReply { walk: 7, .. })]));
         membership.shuffled(LinkId(1), (8, 1), vec![addr(70)], &originals(), &mut rt);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shuffle_of_this_node_tells_of_it_and_brings_others() {
+    fn shuffle_sends_own_address_and_learns_from_reply() {
         let mut rt = Runtime::with_neighbours(1);
         let mut membership = membership(&[60], &mut rt);
         membership.shuffle(&mut rt);
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_neighbour_for_long_says_so_if_it_knows_anybody() {
+    fn isolation_is_reported_only_with_known_addresses() {
         let mut rt = Runtime::with_neighbours(0);
         for (hosts, told) in [(&[60][..], true), (&[], false)] {
             let membership = membership(hosts, &mut rt);
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_of_a_lost_neighbour_is_kept_and_another_is_sought_at_once() {
+    fn failed_neighbour_is_remembered_and_replaced() {
         let mut rt = Runtime::with_neighbours(1);
         let mut membership = membership(&[], &mut rt);
         membership.linked(LinkId(1), &mut rt);

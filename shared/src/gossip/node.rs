@@ -1,7 +1,6 @@
-//! One peer's protocol state: `handle(now, input)`, `poll_output()` until it is empty, sleep until `next_wake()`.
+//! One peer's protocol state machine. Call `handle(now, input)`, drain `poll_output()`, then sleep until `next_wake()`.
 //!
-//! A node is its parts, each a state machine of its own: it hands them what comes, and does what follows from one for the
-//! others. What all of them act through is the [`Runtime`].
+//! The node dispatches inputs to its components and coordinates them. The components share a [`Runtime`].
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -34,11 +33,11 @@ mod lines;
 mod news;
 mod opening;
 
-/// Outputs that the messages that came at once may bring before the rest of them is refused: twice what the largest
-/// graft is answered with.
+/// Maximum outputs that one batch of messages may cause before its link is closed. Twice the size of the largest graft
+/// response.
 const MAX_OUTPUTS: usize = 16_384;
 
-/// One peer.
+/// The gossip state machine of one peer.
 #[derive(Debug)]
 pub struct Node {
     rt: Runtime,
@@ -50,18 +49,18 @@ pub struct Node {
     anti_entropy: AntiEntropy,
     census: Census,
     originals: Originals,
-    /// Whether peers of the original system may take part.
+    /// Whether legacy JSON-lines peers are accepted.
     takes_originals: bool,
-    /// Where the peer of the same id is for which this one stays out, until it is known to be gone.
+    /// While this node is on standby, the address of the older peer with the same ID.
     older: Option<SocketAddr>,
-    /// What is counted here, and not by a part.
+    /// Counters that no component owns.
     stats: Stats,
-    /// When this node wants to be woken.
+    /// The next scheduled wake-up.
     planned: Instant,
 }
 
 impl Node {
-    /// A node that starts `now` with what it kept, and knows nobody yet.
+    /// Creates a node with a restored `catalogue` and no known peers. `seed` initialises its random number generator.
     pub fn new(me: Identity, config: Config, catalogue: Catalogue, seed: u64, now: Instant) -> Self {
         let mut rt = Runtime::new(me, &config, seed, now);
         Self {
@@ -81,9 +80,9 @@ impl Node {
         }
     }
 
-    /// Takes one thing that happened. The outputs must be drained before the next.
+    /// Processes one input. The caller must drain [`Node::poll_output`] before the next call.
     pub fn handle(&mut self, now: Instant, input: Input) {
-        debug_assert!(self.rt.waiting() == 0, "a driver drains the outputs after each input");
+        debug_assert!(self.rt.waiting() == 0, "the driver must drain all outputs after each input");
         self.rt.now = now;
         self.liveness.woken(self.planned, &mut self.rt);
         match input {
@@ -120,32 +119,30 @@ impl Node {
         self.planned = self.rt.deadlines.next(self.rt.leaving).unwrap_or(now);
     }
 
-    /// The next thing to do, in order.
+    /// Returns the next action for the driver to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.rt.poll_output()
     }
 
-    /// When to come back with [`Input::Wake`] if nothing else happens.
+    /// Returns when the driver must send [`Input::Wake`] if no other input arrives.
     pub fn next_wake(&self) -> Instant {
         self.planned
     }
 
-    /// What this node knows of every file.
     pub fn catalogue(&self) -> &Catalogue {
         self.updates.catalogue()
     }
 
-    /// What this node knows of every peer.
     pub fn census(&self) -> &Census {
         &self.census
     }
 
-    /// The active view.
+    /// Returns the IDs of the peers in the active view.
     pub fn neighbours(&self) -> impl Iterator<Item = PeerId> {
         self.rt.links.neighbours().map(|neighbour| neighbour.peer)
     }
 
-    /// The active view with the round trip of each link, where one was measured, and whether news is pushed on it.
+    /// Returns each neighbour's ID, its round-trip time if measured, and whether its link uses eager push.
     pub fn active_view(&self) -> impl Iterator<Item = (PeerId, Option<Duration>, bool)> {
         self.rt.links.neighbours().map(|neighbour| {
             let round_trip = self.rt.links.get(neighbour.link).and_then(|link| link.detector.round_trip());
@@ -153,17 +150,17 @@ impl Node {
         })
     }
 
-    /// The links on which it pushes news.
+    /// Returns the links on which this node eagerly pushes broadcasts.
     pub fn eager(&self) -> impl Iterator<Item = LinkId> {
         self.tree.eager()
     }
 
-    /// The addresses that this node knows.
+    /// Returns all addresses in the address book.
     pub fn known(&self) -> impl Iterator<Item = SocketAddr> {
         self.membership.contacts.book().addrs()
     }
 
-    /// What has happened since it started, in numbers.
+    /// Returns the counters accumulated since the node started.
     pub fn stats(&self) -> Stats {
         Stats {
             applied: self.updates.applied(),
@@ -175,9 +172,7 @@ impl Node {
         }
     }
 
-    // --- time -------------------------------------------------------------------------------------------------
-
-    /// Does what is due, and what follows each input.
+    /// Fires expired timers and flushes pending work. Runs after every input.
     fn tick(&mut self) {
         let (now, mut former) = (self.rt.now, None);
         while let Some(deadline) = self.rt.deadlines.due_after(former, now) {
@@ -197,12 +192,11 @@ impl Node {
         deadlines.put(Deadline::Tree, self.tree.next_wake());
     }
 
-    /// Does what is due.
     fn meet(&mut self, deadline: Deadline) {
         match deadline {
             Deadline::Links => {
                 self.check_links();
-                // Somebody who was given up just now may have been the partner: then another is, and has a deadline.
+                // Closing a link can change the heartbeat partner, whose ping must then be scheduled.
                 if self.rt.deadlines.is_due(Deadline::Links, self.rt.now) {
                     self.check_links();
                 }
@@ -214,12 +208,12 @@ impl Node {
             Deadline::Clocks => updates::clocks_agree(&mut self.rt),
             Deadline::Twin => self.no_twin(),
             Deadline::Alone => self.membership.tell_that_i_am_alone(&mut self.rt),
-            // These follow each input: what comes can bring them forward.
+            // `tick` handles these after every input, because any input can make them due.
             Deadline::Record | Deadline::Originals | Deadline::Tree => {}
         }
     }
 
-    /// Asks the silent for a sign of life, closes the dead, and compares again.
+    /// Sends due pings, closes dead links and starts deferred reconciliations.
     fn check_links(&mut self) {
         let findings = self.liveness.check(self.updates.catalogue().total(), &mut self.rt);
         for peer in findings.suspects {
@@ -232,9 +226,7 @@ impl Node {
         self.anti_entropy.tick(sets, &mut self.rt);
     }
 
-    // --- driver -----------------------------------------------------------------------------------------------
-
-    /// A person named an address.
+    /// Adds a seed address configured by the operator.
     fn named(&mut self, addr: SocketAddr) {
         if self.originals.knows(&addr) {
             self.originals.learn(addr, true, self.rt.now);
@@ -243,15 +235,15 @@ impl Node {
         }
     }
 
-    /// A change's origin listens at an address. Where it isn't part of the overlay yet, it becomes that: whoever wants the
-    /// content finds it then.
+    /// Probes an update's origin peer if it is not in the census, so that it joins the overlay and peers can fetch its
+    /// blobs.
     fn meet_origin(&mut self, origin: PeerId, addr: SocketAddr) {
         if self.census.of(origin).is_none() && self.membership.contacts.book().is_dialable(&addr) {
             self.membership.contacts.look_up(addr, &self.originals, &mut self.rt);
         }
     }
 
-    /// A link takes nothing now.
+    /// Suspends broadcasts on a link whose send queue is full.
     fn congested(&mut self, link: LinkId) {
         self.tree.congested(link);
         self.originals.congested(link);
@@ -260,7 +252,7 @@ impl Node {
         }
     }
 
-    /// It takes something again.
+    /// Resumes sending on a link after congestion and resynchronises the remote peer.
     fn drained(&mut self, link: LinkId) {
         match self.rt.links.get(link).map(|link| link.role) {
             Some(Role::Original { .. }) => self.originals.drained(link, self.rt.now),
@@ -272,8 +264,6 @@ impl Node {
             Some(Role::Stranger | Role::Asked { .. } | Role::Client | Role::Expected { .. }) | None => {}
         }
     }
-
-    // --- messages ---------------------------------------------------------------------------------------------
 
     fn heard(&mut self, id: LinkId, message: PeerMessage) {
         match self.rt.links.heard(id, self.rt.now) {
@@ -292,7 +282,7 @@ impl Node {
         let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
         match (role, message) {
             (Role::Expected { .. }, _) => self.close(id, Reason::NotAnOriginal),
-            // A driver tells the two ways of speaking apart.
+            // The driver delivers legacy traffic as `Input::Lines`.
             (Role::Original { .. }, _) => {}
             (_, PeerMessage::Goodbye { reason, leaving, others }) => {
                 self.told_goodbye(id, Reason::told(reason), leaving, others);
@@ -301,7 +291,7 @@ impl Node {
             (Role::Stranger, _) => self.refuse(id, Reason::BeforeHello),
             (_, PeerMessage::Hello(_)) => self.refuse(id, Reason::SecondHello),
             (_, PeerMessage::Unknown { .. }) => self.stats.unknown += 1,
-            // The driver has taken it.
+            // Handled by the driver.
             (_, PeerMessage::Revocations(_)) => {}
             (Role::Asked { peer, addr }, PeerMessage::Welcome { others }) => self.welcomed(id, (peer, addr), others),
             (_, PeerMessage::Ping { nonce, catalogue, partner }) => {
@@ -318,7 +308,7 @@ impl Node {
                 if let Some(addr) = content_at.filter(|addr| !addr.ip().is_loopback() || remote.ip().is_loopback()) {
                     self.meet_origin(update.origin, addr);
                 }
-                // What is taken now would reach nobody if it has to stay out again.
+                // An update accepted now would not spread if this node returned to standby.
                 let taken = match self.older {
                     Some(_) => self.updates.reject(&update, Refusal::StandsBy, &mut self.rt),
                     None => self.publish(&update),
@@ -330,7 +320,7 @@ impl Node {
             }
             (_, PeerMessage::Request(set, wanted)) => anti_entropy::wanted(id, set, &wanted, sets, &mut self.rt),
             (Role::Neighbour { peer, .. }, message) => self.neighbourly(id, peer, message),
-            // What was on its way when a link ended or was refused.
+            // Ignore messages that were in flight when the link was closed or rejected.
             (Role::Asked { .. }, _) => {}
             (Role::Client, message) if message.is_answer() => {}
             (Role::Client, _) => self.refuse(id, Reason::NoNeighbour),
@@ -361,7 +351,7 @@ impl Node {
             }
             PeerMessage::State { entries, rest } => self.state((id, peer), &entries, rest),
             PeerMessage::Records { entries, rest } => self.records(id, &entries, rest),
-            // A second welcome comes with a link that both sides dialled; the others were dealt with or are a client's.
+            // Simultaneous dials can cause a second `Welcome`. The rest are handled by the caller or meant for clients.
             PeerMessage::Welcome { .. }
             | PeerMessage::Revocations(_)
             | PeerMessage::Hello(_)

@@ -1,23 +1,21 @@
-//! Peers of the original system, which speak JSON lines ([`crate::wire::lines`]): where they are, and what they have
-//! been told.
+//! Tracks legacy JSON-lines peers ([`crate::wire::lines`]) and keeps them up to date.
 //!
-//! An original writes on the connections that it dials and reads those that it accepts, so each side dials the other:
+//! A legacy peer writes to the connections it dials and reads from those it accepts, so each side dials the other:
 //!
 //! ```text
-//!   original                                          this node
-//!   │ ── hello {from} ───────────────────────────────▶ │   on its connection; nothing is answered there
-//!   │ ── state {files, peers}, each 2 s ─────────────▶ │
-//!   │ ◀───────────────────────────── (connection) ──── │   dialled by this node, which waits:
-//!   │ ── hello {from} ───────────────────────────────▶ │   an original speaks first; so it is one
+//!   legacy peer                                       this node
+//!   │ ── hello {from} ───────────────────────────────▶ │   inbound connection; no responses are sent
+//!   │ ── state {files, peers}, every 2 s ────────────▶ │
+//!   │ ◀───────────────────────────── (connection) ──── │   this node dials back and waits
+//!   │ ── hello {from} ───────────────────────────────▶ │   confirms that the peer is a legacy peer
 //!   │ ◀────────────── hello, state in several lines ── │
-//!   │ ◀────────────────────────────────────── event ── │   for each change, as it is applied here
+//!   │ ◀────────────────────────────────────── event ── │   one for each applied update
 //!
 //!   bridge ── event ──▶ this node                             connect, one line, close
 //! ```
 //!
-//! Nobody is taken for an original because of what others say: only who speaks lines first is told anything. An address
-//! is in the [address book](super::membership::address_book) or here, never in both, so no original is ever offered to
-//! peers as one of them.
+//! Nothing is sent to an address until it has sent a JSON line itself. An address is either here or in the [address
+//! book](super::membership::address_book), never both, so legacy peers are never advertised as overlay members.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -35,47 +33,46 @@ use crate::time::Instant;
 use crate::wire::lines::{self, Line, LineMessage};
 use crate::wire::peer::{Key, Wanted};
 
-/// Originals that are dialled and told. A guess: each costs a link, and every original dials every other anyway.
+/// Maximum legacy peers that a node dials. Each costs a link, and legacy peers form a full mesh among themselves
+/// anyway.
 pub const MAX_ORIGINALS: usize = 16;
-/// After one more failure in a row an original is forgotten: with the pauses of `Views::redial_lost` after one to two
-/// minutes. One that comes back dials by itself.
+/// Consecutive failures tolerated before a legacy peer is removed: one to two minutes with `Views::redial_lost`. A peer
+/// that recovers dials in again.
 const MAX_FAILURES: u32 = 9;
-/// A link that lasted this long was good: what failed before it doesn't count any more. A guess: some of its dial
-/// loops.
+/// A link that stays up this long resets the failure count. Covers several redial cycles of a legacy peer.
 const LASTING: Duration = Duration::from_secs(10);
-/// The pause between two dials, whomever they are for, so that nobody can have us flood others by naming them. A guess:
-/// ten a second hurt nobody, and the last of 16 originals waits no longer than for its own next state.
+/// Minimum interval between any two legacy dials, so that forged hellos cannot make this node flood other hosts. All 16
+/// peers can still be dialled within one 2 s state interval.
 const DIAL_EVERY: Duration = Duration::from_millis(100);
-/// How soon one that gives a sign of life is dialled again at the latest. About the original's pause.
+/// Maximum redial delay after a legacy peer shows that it is alive. Roughly the legacy implementation's own delay.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
-/// How often it is looked whether there are other peers to tell of. The original's pause between two states.
+/// How often to check for peer list changes to send. Equal to the legacy protocol's state interval.
 const PEERS_EVERY: Duration = Duration::from_secs(2);
 
-/// The originals that this node knows.
+/// The known legacy peers and the data still to be sent to them.
 #[derive(Debug)]
 pub struct Originals {
-    /// The pause before one that was lost is dialled again.
     redial: Backoff,
     known: BTreeMap<SocketAddr, Original>,
-    /// When one may be dialled again.
+    /// Earliest time of the next dial.
     dial_at: Instant,
-    /// Lamport's clock, as the original has it.
+    /// The legacy protocol's Lamport clock.
     clock: u64,
-    /// Changes that were applied since the originals were last told.
+    /// Applied updates not yet sent to legacy peers.
     changes: Vec<(FileId, Version)>,
-    /// The peers that all of them were told of, and when to look whether there are others.
+    /// The peer list last sent. It is checked for changes at `peers_at`.
     peers: Vec<SocketAddr>,
     peers_at: Instant,
-    /// When the next part of a state may be told.
+    /// When the next catalogue page may be sent.
     state_at: Instant,
-    /// Lines that weren't understood.
+    /// Number of lines that failed to parse.
     not_understood: u64,
 }
 
 #[derive(Debug)]
 struct Original {
     usage: Usage,
-    /// A person named it: it is never forgotten.
+    /// Whether the operator configured this peer as a seed. Seeds are never evicted.
     named: bool,
     failures: u32,
     not_before: Instant,
@@ -88,21 +85,19 @@ enum Usage {
     Linked(Told),
 }
 
-/// How far one original has been told.
+/// Progress of sending the catalogue to one connected legacy peer.
 #[derive(Debug)]
 struct Told {
     link: LinkId,
     since: Instant,
-    /// From where on the catalogue is still to be told.
+    /// First key of the next catalogue page, or `None` once all pages are sent.
     next: Option<Key>,
-    /// It takes nothing now.
     congested: bool,
-    /// Something changed meanwhile, so that all has to be told again.
+    /// Whether a change was skipped during congestion, so that the full state must be resent.
     missed: bool,
 }
 
 impl Originals {
-    /// None is known. `redial`: the pause before one that was lost is dialled again.
     pub fn new(redial: Backoff) -> Self {
         Self {
             redial,
@@ -117,8 +112,8 @@ impl Originals {
         }
     }
 
-    /// An address where an original may be. Returns whether it is taken: if there is no room, one that fails
-    /// gives way, but those that a person names are always taken.
+    /// Adds a presumed legacy peer and returns whether it was accepted. A full table must evict a failing peer first,
+    /// but configured seeds (`named`) are always accepted.
     pub fn learn(&mut self, addr: SocketAddr, named: bool, now: Instant) -> bool {
         if let Some(known) = self.known.get_mut(&addr) {
             known.named |= named;
@@ -132,24 +127,24 @@ impl Originals {
         true
     }
 
-    /// The one that failed most often goes.
+    /// Evicts the non-seed peer with the most failures. Returns false if none has failed.
     fn make_room(&mut self) -> bool {
         let failing = self.known.iter().filter(|(_, known)| known.failures > 0 && !known.named);
         let gone = failing.max_by_key(|(_, known)| known.failures).map(|(addr, _)| *addr);
         gone.is_some_and(|gone| self.known.remove(&gone).is_some())
     }
 
-    /// Whether an address is one of theirs, as far as is known.
+    /// Whether `addr` is tracked as a legacy peer.
     pub fn knows(&self, addr: &SocketAddr) -> bool {
         self.known.contains_key(addr)
     }
 
-    /// Another kind of peer is there. Returns whether a person named it.
+    /// Removes an address that is not a legacy peer after all. Returns whether it was a configured seed.
     pub fn forget(&mut self, addr: &SocketAddr) -> bool {
         self.known.remove(addr).is_some_and(|known| known.named)
     }
 
-    /// One that is to be dialled now; it counts as being dialled from now on.
+    /// Returns the next address that is due and marks it as being dialled.
     pub fn poll_dial(&mut self, now: Instant) -> Option<SocketAddr> {
         if now < self.dial_at {
             return None;
@@ -161,12 +156,11 @@ impl Originals {
         Some(*addr)
     }
 
-    /// Whether an address is being dialled as an original's.
     pub fn is_dialling(&self, addr: &SocketAddr) -> bool {
         self.known.get(addr).is_some_and(|known| matches!(known.usage, Usage::Dialling))
     }
 
-    /// It spoke on the link that was dialled: it is an original, and is to be told everything.
+    /// Confirms a dialled address as a legacy peer and schedules sending it the full state.
     pub fn linked(&mut self, addr: SocketAddr, link: LinkId, now: Instant) {
         let Some(known) = self.known.get_mut(&addr) else { return };
         let told = Told { link, since: now, next: Some(Key(0)), congested: false, missed: false };
@@ -174,7 +168,8 @@ impl Originals {
         self.state_at = now;
     }
 
-    /// A dial failed (`link`: absent), or the link that was dialled is closed: it is tried again, or forgotten.
+    /// Handles a closed outbound link, or a failed dial if `link` is `None`. Schedules a redial, or removes the peer
+    /// after too many failures.
     pub fn lost(&mut self, addr: SocketAddr, link: Option<LinkId>, now: Instant, rng: &mut Rng) {
         let Some(known) = self.known.get_mut(&addr) else { return };
         match &known.usage {
@@ -190,7 +185,7 @@ impl Originals {
         }
     }
 
-    /// When there is something to do without anything's happening.
+    /// Returns when the next dial, peer list check or catalogue page is due.
     pub fn next_wake(&self) -> Option<Instant> {
         let idle = self.known.values().filter(|known| matches!(known.usage, Usage::Idle));
         let dial_at = idle.map(|known| known.not_before.max(self.dial_at)).min();
@@ -199,39 +194,38 @@ impl Originals {
         [dial_at, peers_at, state_at].into_iter().flatten().min()
     }
 
-    // --- what is told ---------------------------------------------------------------------------------------------
-
-    /// Something was received that carries the sender's clock.
+    /// Advances the Lamport clock past a received timestamp.
     pub fn heard(&mut self, ts: u64) {
         self.clock = self.clock.max(ts).saturating_add(1);
     }
 
-    /// The clock for something that is sent.
+    /// Advances the Lamport clock and returns the timestamp for an outgoing line.
     pub fn stamp(&mut self) -> u64 {
         self.clock = self.clock.saturating_add(1);
         self.clock
     }
 
-    /// A change was applied here, which whoever listens is to be told.
+    /// Queues an applied update for the connected legacy peers.
     pub fn changed(&mut self, file: &FileId, version: Version) {
         if self.told().next().is_some() {
             self.changes.push((file.clone(), version));
         }
     }
 
-    /// The changes that are to be told, and on which links: not to who told them, at `except`.
+    /// Takes the queued updates and returns them with the links to send them on, skipping the peer at `except`.
     pub fn poll_changes(&mut self, except: Option<SocketAddr>) -> (Vec<LinkId>, Vec<(FileId, Version)>) {
         let changes = std::mem::take(&mut self.changes);
         let links = if changes.is_empty() { Vec::new() } else { self.poll_ready(except) };
         (links, changes)
     }
 
-    /// Who is to be told a part of the catalogue, and from where on.
+    /// Returns a link that is ready for a catalogue page, and the page's first key.
     pub fn poll_state(&self) -> Option<(LinkId, Key)> {
         self.told().filter(|told| told.has_more()).find_map(|told| Some((told.link, told.next?)))
     }
 
-    /// A part was told on a link; `next` is what is left. The next part follows once the driver has written this one.
+    /// Records that a catalogue page was sent on `link`. The page that starts at `next` follows once the driver has
+    /// written this one.
     pub fn told_state(&mut self, link: LinkId, next: Option<Key>, now: Instant) {
         self.state_at = now;
         if let Some(told) = self.told_on(link) {
@@ -239,12 +233,12 @@ impl Originals {
         }
     }
 
-    /// Whether it is time to look whether there are other peers to tell of.
+    /// Whether it is time to check the peer list for changes.
     pub fn are_peers_due(&self, now: Instant) -> bool {
         now >= self.peers_at && self.told().next().is_some()
     }
 
-    /// The links on which these peers are to be told: none if they are the same as before.
+    /// Returns the links on which to send `peers`, or none if the list is unchanged.
     pub fn poll_peers(&mut self, now: Instant, peers: &[SocketAddr]) -> Vec<LinkId> {
         self.peers_at = now + PEERS_EVERY;
         if self.peers == peers {
@@ -254,13 +248,14 @@ impl Originals {
         self.poll_ready(None)
     }
 
-    /// The links on which something new can be told, but for the original at `except`; the others miss it.
+    /// Returns the links ready for an incremental update, skipping the peer at `except`. Marks congested links for a
+    /// full resend.
     fn poll_ready(&mut self, except: Option<SocketAddr>) -> Vec<LinkId> {
         let mut ready = Vec::new();
         for (addr, known) in &mut self.known {
             let Usage::Linked(told) = &mut known.usage else { continue };
             if told.next == Some(Key(0)) {
-                // It is going to be told everything.
+                // This peer is about to receive the full state.
                 continue;
             }
             told.missed |= told.congested;
@@ -271,14 +266,14 @@ impl Originals {
         ready
     }
 
-    /// A link takes nothing now.
+    /// Suspends sending on a link whose send queue is full.
     pub fn congested(&mut self, link: LinkId) {
         if let Some(told) = self.told_on(link) {
             told.congested = true;
         }
     }
 
-    /// It takes something again: the rest of the state, or all of it where something was missed.
+    /// Resumes sending after congestion. Restarts the full state transfer if a change was skipped.
     pub fn drained(&mut self, link: LinkId, now: Instant) {
         self.state_at = now;
         if let Some(told) = self.told_on(link) {
@@ -289,10 +284,8 @@ impl Originals {
         }
     }
 
-    // --- lines ----------------------------------------------------------------------------------------------------
-
-    /// Dials those that are to be dialled, and tells the others what is to be told. `known`: the peers that this node
-    /// knows.
+    /// Dials the legacy peers that are due, and sends pending updates, peer lists and catalogue pages. `known` supplies
+    /// the peer addresses to advertise.
     pub fn tend(&mut self, known: impl Fn(&Runtime) -> Vec<SocketAddr>, catalogue: &Catalogue, rt: &mut Runtime) {
         if rt.leaving {
             return;
@@ -311,14 +304,14 @@ impl Originals {
         }
     }
 
-    /// Tells the changes that were applied since the last time, but not who told them, at `except`.
+    /// Sends the queued updates to all legacy peers other than `except`.
     pub fn tell_changes(&mut self, except: Option<SocketAddr>, rt: &mut Runtime) {
         let (links, changes) = self.poll_changes(except);
         let events = changes.into_iter().map(|(file, version)| LineMessage::Event { file, version });
         self.say(links, events, rt);
     }
 
-    /// Tells a page of the files, from a key on. The driver says when the link takes no more.
+    /// Sends the catalogue page that starts at `from`. The driver applies backpressure by reporting congestion.
     fn tell_state(
         &mut self,
         (link, from): (LinkId, Key),
@@ -334,7 +327,7 @@ impl Originals {
         self.told_state(link, rest.map(|(_, key)| key), rt.now);
     }
 
-    /// Introduces this node, which listens at `own`, to one that was dialled and is an original.
+    /// Sends a legacy hello that advertises `own`, if legacy peers can dial that address.
     pub fn introduce_myself(&mut self, link: LinkId, own: Option<SocketAddr>, rt: &mut Runtime) {
         self.say(vec![link], own.filter(can_be_told).map(|from| LineMessage::Hello { from }), rt);
     }
@@ -349,12 +342,12 @@ impl Originals {
         }
     }
 
-    /// How many lines couldn't be understood since the start.
+    /// Returns the number of lines that have failed to parse.
     pub fn lines_not_understood(&self) -> u64 {
         self.not_understood
     }
 
-    /// A line from `remote` couldn't be understood.
+    /// Counts and reports a line from `remote` that failed to parse.
     pub fn not_understood(&mut self, remote: SocketAddr, reason: String, rt: &mut Runtime) {
         self.not_understood += 1;
         rt.event(NodeEvent::NotUnderstood { remote, reason, lines: self.not_understood });
@@ -375,17 +368,18 @@ impl Originals {
     }
 }
 
-/// This node and the peers that it knows, as far as an original can dial them.
+/// Returns this node's address and those of known peers, omitting any that legacy peers cannot dial.
 fn peers_to_tell(known: impl Fn(&Runtime) -> Vec<SocketAddr>, rt: &Runtime) -> Vec<SocketAddr> {
     std::iter::once(rt.me.listen).chain(known(rt)).filter(can_be_told).collect()
 }
 
-/// Where this node listens, if that is the same for all.
+/// Returns this node's listen address, unless it is a wildcard.
 fn own_addr(rt: &Runtime) -> Option<SocketAddr> {
     Some(rt.me.listen).filter(|addr| !addr.ip().is_unspecified())
 }
 
-/// The original can't dial an address with more than one colon, and would find itself everywhere.
+/// Whether legacy peers can dial `addr`. They cannot parse IPv6 addresses, and a wildcard would connect them to their
+/// own host.
 fn can_be_told(addr: &SocketAddr) -> bool {
     addr.is_ipv4() && !addr.ip().is_unspecified()
 }
@@ -406,7 +400,7 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], u16::try_from(1000 + number).unwrap()))
     }
 
-    /// Fails each dial, and says how many there were until it was forgotten, at most 100.
+    /// Fails every dial and returns the number of attempts until the peer is removed, up to 100.
     fn dials(originals: &mut Originals) -> usize {
         let mut rng = Rng::from_seed(1);
         let mut count = 0;
@@ -419,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn an_original_that_stays_away_is_forgotten_unless_a_person_named_it() {
+    fn unreachable_peer_is_removed_unless_seed() {
         let mut originals = Originals::new(PAUSE);
         originals.learn(addr(1), false, Instant::START);
         assert_eq!(dials(&mut originals), 10);
@@ -428,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_memory_only_one_that_fails_gives_way() {
+    fn bounded_memory_only_failing_peers_are_evicted() {
         let (mut originals, now) = (Originals::new(PAUSE), Instant::START);
         for number in 0..100 {
             assert_eq!(originals.learn(addr(number), false, now), number < MAX_ORIGINALS);
@@ -439,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_never_goes_back() {
+    fn lamport_clock_is_monotonic() {
         let mut originals = Originals::new(PAUSE);
         originals.heard(102);
         assert_eq!(originals.stamp(), 104);
@@ -450,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn who_missed_a_change_while_congested_is_told_all_again() {
+    fn update_missed_during_congestion_triggers_full_resend() {
         let (mut originals, now, link) = (Originals::new(PAUSE), Instant::START, LinkId(1));
         originals.learn(addr(1), false, now);
         originals.linked(addr(1), link, now);

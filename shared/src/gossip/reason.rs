@@ -1,116 +1,113 @@
-//! Why links end and changes aren't taken: each reason once, with its text, and the name under which it is counted.
+//! Reasons for closing a link or rejecting an update, with their messages and counter names.
 
 use std::net::SocketAddr;
 
 use crate::ids::ClusterName;
 use crate::wire::peer::MAJOR;
 
-/// Why a link ends, or a connection doesn't become one.
+/// Why a link was closed or a connection was rejected.
+///
+/// The message is sent in `Goodbye`. Peers match some messages by text ([`Reason::told`]), so those must not change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    // --- what the other side did ---
-    /// It says more in a second than it may.
+    // Protocol violations
+    /// The remote peer exceeded the message rate limit.
     #[error("too many messages")]
     TooManyMessages,
-    /// The same in JSON lines.
-    #[error("too many lines")]
+    /// A legacy peer exceeded the message rate limit.
+    #[error("too many lines per second")]
     TooManyLines,
-    /// What it said at once leads to more answers than there may be.
+    /// One batch of requests would cause too many responses.
     #[error("too much asked at once")]
     TooMuchAsked,
-    /// There are as many links as may be, in all or with its address.
+    /// The total or per-IP connection limit was reached.
     #[error("too many links")]
     TooManyLinks,
-    /// It speaks another major version.
-    #[error("protocol version {0}; this peer speaks {MAJOR}")]
+    /// The remote peer uses a different major protocol version.
+    #[error("unsupported protocol version {0}; this peer speaks {MAJOR}")]
     OtherVersion(u16),
-    /// It belongs to another overlay.
+    /// The remote peer has a different cluster name.
     #[error("cluster {theirs:?}; this peer is in {:?}", own.as_str())]
-    OtherCluster {
-        /// Its own.
-        theirs: String,
-        /// This node's.
-        own: ClusterName,
-    },
-    /// It said something before it said who it is.
-    #[error("a message before hello")]
+    OtherCluster { theirs: String, own: ClusterName },
+    /// The first message was not `Hello`.
+    #[error("received a message before hello")]
     BeforeHello,
-    /// It said once more who it is.
-    #[error("a second hello")]
+    /// The remote peer sent `Hello` twice.
+    #[error("received a second hello")]
     SecondHello,
-    /// It wants what only the side that dialled may want, or the other way round.
-    #[error("an unexpected purpose")]
+    /// The purpose in `Hello` is invalid for the direction of the connection.
+    #[error("received a hello with an unexpected purpose")]
     UnexpectedPurpose,
-    /// It is a client, and says what only neighbours say.
-    #[error("a client that speaks as a neighbour")]
+    /// A client sent a message reserved for neighbours.
+    #[error("client sent a message reserved for neighbours")]
     NoNeighbour,
-    /// It speaks JSON lines, and peers of the original aren't wanted.
-    #[error("JSON lines, which are turned off")]
+    /// The remote end sent JSON lines, but the legacy protocol is disabled.
+    #[error("the legacy JSON lines protocol is disabled")]
     LinesTurnedOff,
-    /// What came can't be read, as the driver says.
+    /// The driver could not decode the incoming data.
     #[error("{0}")]
     Unreadable(String),
 
-    // --- who parts in peace ---
-    /// There is no room for one more neighbour.
+    // Graceful closes
+    /// The active view is full.
     #[error("full")]
     Full,
-    /// Another neighbour needs the room.
+    /// The peer was evicted from the active view to admit another.
     #[error("making room")]
     MakingRoom,
-    /// There is a better link with the same peer.
+    /// The link duplicates another link to the same peer.
     #[error("another link is in use")]
     AnotherLink,
-    /// This node is at the other end, too.
+    /// This node dialled itself.
     #[error("this is myself")]
     Myself,
-    /// A peer of the same id is linked already.
-    #[error("a peer of the same id is linked already, from {0}")]
+    /// A peer with the same ID is already connected from the given address.
+    #[error("a peer with the same id is already connected from {0}")]
     Twin(SocketAddr),
-    /// The other side is the younger of two peers of one id.
-    #[error("a peer of the same id that began earlier goes on; start this one with --new-identity")]
+    /// The remote peer has this node's ID and started later.
+    #[error("an older peer has the same id; restart the newer one with --new-identity")]
     Younger,
-    /// This node is the younger of two peers of one id, and the other side is the older.
-    #[error("this is the younger of two peers of one id")]
+    /// The remote peer has this node's ID and started earlier.
+    #[error("duplicate peer id: yielding to the older peer")]
     IsYounger,
-    /// This node has met its older twin.
-    #[error("stays out: another peer has the same id")]
+    /// This node is going on standby because an older peer has its ID.
+    #[error("entering standby: another peer has the same id")]
     StaysOut,
-    /// This node is being stopped.
+    /// The node is shutting down.
     #[error("leaving")]
     Leaving,
-    /// The other side said why, and it is none of these.
+    /// Any other reason received in a `Goodbye`.
     #[error("{0}")]
     Told(String),
 
-    // --- what is broken ---
-    /// It didn't say who it is, or whether it takes this node in.
+    // Failures
+    /// The handshake timed out.
     #[error("no hello")]
     NoHello,
-    /// Nothing comes any more.
+    /// The remote peer stopped responding.
     #[error("silent")]
     Silent,
-    /// It was taken for a peer of the original, and isn't one.
-    #[error("not an original")]
+    /// A presumed legacy peer responded in the binary protocol.
+    #[error("not a legacy JSON-lines peer")]
     NotAnOriginal,
-    /// The connection is gone, as the driver says.
+    /// The driver reported that the connection failed or closed.
     #[error("{0}")]
     Lost(String),
 }
 
 impl Reason {
-    /// What the other side means with its reason.
+    /// Parses the reason text of a received `Goodbye`.
     pub fn told(text: String) -> Self {
         let known = [Self::Full, Self::MakingRoom, Self::AnotherLink, Self::Leaving];
         known.into_iter().find(|reason| reason.to_string() == text).unwrap_or(Self::Told(text))
     }
 
-    /// Whether nothing is wrong: there is no room, or another link.
+    /// Whether this is a routine rejection: a full active view or a duplicate link.
     pub fn is_no_fault(&self) -> bool {
         matches!(self, Self::Full | Self::AnotherLink)
     }
 
-    /// The name under which it is counted: without what is particular to one case.
+    /// Returns the label used for this reason in counters.
     pub fn name(&self) -> &'static str {
         match self {
             Self::TooManyMessages => "too_many_messages",
@@ -143,25 +140,24 @@ impl Reason {
     }
 }
 
-/// Why a change isn't taken.
+/// Why an update was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Its file's name is longer than names may be.
-    #[error("its name is too long")]
+    #[error("the file name is too long")]
     LongName,
-    /// Its version is too far above the known one.
-    #[error("its version is too far ahead")]
+    /// The version exceeds the known one by more than the allowed step.
+    #[error("the version is too far ahead of the known version")]
     VersionJump,
-    /// There are as many files as may be.
+    /// The catalogue has reached its file limit.
     #[error("there are too many files")]
     TooManyFiles,
-    /// A client hands it over while another peer has this one's identity.
-    #[error("this peer stands by: another one has its identity")]
+    /// A client submitted the update while this node was on standby for a duplicate identity.
+    #[error("this peer is on standby: another peer has the same identity")]
     StandsBy,
 }
 
 impl Refusal {
-    /// Whether it may be taken later, or by another peer.
+    /// Whether the rejection is temporary, so that a retry or another peer may succeed.
     pub fn passes(self) -> bool {
         match self {
             Self::TooManyFiles | Self::StandsBy => true,
@@ -169,7 +165,7 @@ impl Refusal {
         }
     }
 
-    /// The name under which it is counted.
+    /// Returns the label used for this rejection in counters.
     pub fn name(self) -> &'static str {
         match self {
             Self::LongName => "long_name",
@@ -185,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_other_side_says_is_known_by_its_text() {
+    fn goodbye_reason_is_parsed_from_text() {
         assert_eq!(Reason::told("full".to_owned()), Reason::Full);
         assert_eq!(Reason::told(Reason::AnotherLink.to_string()), Reason::AnotherLink);
         let other = Reason::told("the moon".to_owned());

@@ -1,4 +1,4 @@
-//! The last broadcasts, to answer grafts with.
+//! A cache of recent broadcasts for serving grafts.
 
 use std::collections::VecDeque;
 
@@ -8,31 +8,27 @@ use crate::time::Instant;
 use crate::wire::broadcast::{IdRange, MessageId};
 use crate::wire::peer::Payload;
 
-/// Something on its way.
+/// A broadcast payload and its hop count.
 #[derive(Debug, Clone)]
 pub struct Pushed {
-    /// Over how many links it has come.
     pub hops: u16,
-    /// What it says.
     pub payload: Payload,
 }
 
-/// How a broadcast came.
+/// The path by which a broadcast first arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Route {
-    /// Over which link; absent for this node's own.
+    /// The incoming link, or `None` for this node's own broadcasts.
     pub from: Option<LinkId>,
-    /// Over how many links in all.
     pub hops: u16,
 }
 
-/// Broadcasts to answer grafts with. Most are never asked for: to keep one costs no more than its place in a queue, and
-/// to find those that are wanted one pass over it.
+/// A cache of recent broadcasts for serving grafts. Most are never requested, so this is a plain queue with cheap
+/// inserts and linear lookups.
 #[derive(Debug)]
 pub struct Recent {
-    /// In the order in which they came.
+    /// Cached broadcasts in arrival order.
     kept: VecDeque<Kept>,
-    /// How many and how long they are kept at most.
     limits: Retention,
 }
 
@@ -40,18 +36,17 @@ pub struct Recent {
 struct Kept {
     id: MessageId,
     came: Instant,
-    /// Over which link; absent for this node's own.
+    /// The incoming link, or `None` for this node's own broadcasts.
     from: Option<LinkId>,
     pushed: Pushed,
 }
 
 impl Recent {
-    /// Nothing yet; how many and how long they are to be kept at most.
     pub fn new(limits: Retention) -> Self {
         Self { kept: VecDeque::new(), limits }
     }
 
-    /// Keeps one more; the oldest gives way where there are as many as there may be.
+    /// Caches a broadcast, evicting the oldest if the cache is full.
     pub fn keep(&mut self, id: MessageId, from: Option<LinkId>, pushed: Pushed, now: Instant) {
         while self.kept.len() >= self.limits.count {
             self.kept.pop_front();
@@ -59,13 +54,13 @@ impl Recent {
         self.kept.push_back(Kept { id, came: now, from, pushed });
     }
 
-    /// How one came, and over how many links, if it is still here. Looks at all that came later.
+    /// Returns the incoming link and hop count of a cached broadcast. Scans from newest to oldest.
     pub fn route_of(&self, id: MessageId) -> Option<Route> {
         let kept = self.kept.iter().rev().find(|kept| kept.id == id)?;
         Some(Route { from: kept.from, hops: kept.pushed.hops })
     }
 
-    /// Forgets those that came too long ago, and gives back the room of a crowd that is over.
+    /// Evicts expired broadcasts and releases the capacity left over from a burst.
     pub fn forget_the_old(&mut self, now: Instant) {
         while self.kept.front().is_some_and(|kept| now - kept.came > self.limits.time) {
             self.kept.pop_front();
@@ -75,8 +70,8 @@ impl Recent {
         }
     }
 
-    /// Those of some ranges that are still here, each once, in the order in which they came. Of ranges that overlap (nobody's
-    /// honest request) one may count for all.
+    /// Returns the cached broadcasts within `ranges`, once each and in arrival order. Overlapping ranges, which correct
+    /// peers never request, may match only in part.
     pub fn of_ranges(&self, ranges: &[IdRange]) -> impl Iterator<Item = (MessageId, &Pushed)> {
         let mut ranges = ranges.to_vec();
         ranges.sort_unstable_by_key(|range| (range.source, range.first));
@@ -107,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bounded_memory_the_last_ones_are_kept_whatever_their_order(
+        fn bounded_memory_cache_keeps_latest_arrivals(
             ids in proptest::collection::vec((0..3_u64, 1..20_u64, 0..4_u64), 0..60),
             limit in 1..30_usize,
             (first, length) in (1..20_u64, 0..20_u64),

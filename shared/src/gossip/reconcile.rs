@@ -1,34 +1,33 @@
-//! Range-based set reconciliation (Meyer, "Range-Based Set Reconciliation", 2022, section 3): two sides compare the
-//! sums of ranges, divide those that differ, and list the small ones. Cost follows the difference.
+//! Range-based set reconciliation (Meyer, 2022, section 3). Two peers compare range fingerprints, split the ranges that
+//! differ and exchange item sets for small ones, so the cost depends on the size of the difference.
 //!
-//! Here a range is a prefix of the entries' hashed names ([`super::ledger`]), so both sides divide at the same places
-//! and nothing about a comparison has to be remembered: each message is answered from the set alone. Entries are only
-//! sent when they are asked for, page by page, so that neither side is flooded.
+//! Ranges are prefixes of hashed entry names ([`super::ledger`]). Both sides therefore split at the same boundaries and
+//! need no session state. Entries are sent only on request, one page at a time, to avoid flooding either side.
 
 use std::collections::BTreeSet;
 
 use crate::gossip::ledger::{EVERYTHING, Entry, Ledger};
 use crate::wire::peer::{Claim, Key, MAX_CLAIMS, MAX_ENTRIES, MAX_KEYS, PeerMessage, Prefix, Set, Wanted};
 
-/// Keys that are listed in answer to one message, give or take a claim's: 256 honest claims ask for about 32 each. What
-/// is left unanswered is found by the next comparison.
+/// Soft limit on the keys listed in response to one message. A normal message has up to 256 ranges of about 32 keys
+/// each. The next reconciliation covers any remainder.
 const MAX_ANSWER_KEYS: usize = 16 * MAX_KEYS;
 
-/// What follows from a neighbour's claims.
+/// The response to a neighbour's `Reconcile` message.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// To be claimed in turn.
+    /// Fingerprints and item sets to send back.
     pub claims: Vec<Claim>,
-    /// To be asked for.
+    /// Entries to request from the neighbour.
     pub wanted: Vec<Wanted>,
 }
 
-/// What begins a comparison.
+/// Returns the fingerprint of the whole set, which opens a reconciliation.
 pub fn initial_claim<T: Entry>(ledger: &Ledger<T>) -> Claim {
     Claim::Fingerprint(EVERYTHING, ledger.total())
 }
 
-/// Compares a neighbour's claims with what is here.
+/// Compares a neighbour's fingerprints and item sets with the local set and builds the response.
 pub fn answer<T: Entry>(ledger: &Ledger<T>, claims: &[Claim]) -> Answer {
     let mut answer = Answer::default();
     let mut listed = 0;
@@ -68,7 +67,7 @@ fn keys_in(claim: &Claim) -> usize {
     }
 }
 
-/// The parts of a range in short, or all of it where it isn't divided any further.
+/// Responds with the fingerprints of the subranges of `range`, or with its item set if it is a leaf.
 fn divide<T: Entry>(ledger: &Ledger<T>, range: Prefix, answer: &mut Answer) {
     let parts: Vec<Claim> =
         range.children().filter_map(|part| ledger.short(part).map(|short| Claim::Fingerprint(part, short))).collect();
@@ -77,7 +76,7 @@ fn divide<T: Entry>(ledger: &Ledger<T>, range: Prefix, answer: &mut Answer) {
     }
     match list(ledger, range) {
         Some(all) => answer.claims.push(all),
-        // Somebody found names that hash into one range.
+        // Too many keys to list, as with names crafted to share a hash prefix. Fetch the whole range.
         None => answer.wanted.push(Wanted::Range(range, Key(0))),
     }
 }
@@ -88,7 +87,8 @@ fn list<T: Entry>(ledger: &Ledger<T>, range: Prefix) -> Option<Claim> {
     (all.len() <= MAX_KEYS).then_some(Claim::ItemSet(range, all))
 }
 
-/// Against a complete list: asks for what is lacking here, and tells what is lacking there.
+/// Compares a neighbour's item set for `range` with the local one. Requests the entries this node lacks and lists those
+/// the neighbour lacks.
 fn compare<T: Entry>(ledger: &Ledger<T>, range: Prefix, theirs: &[(Key, u64)], answer: &mut Answer) {
     want(ledger, theirs, answer);
     let known: BTreeSet<&(Key, u64)> = theirs.iter().collect();
@@ -113,7 +113,7 @@ fn want<T: Entry>(ledger: &Ledger<T>, theirs: &[(Key, u64)], answer: &mut Answer
     }
 }
 
-/// The entries that a neighbour wants, at most a page of them, and what is left of its range.
+/// Returns one page of the requested entries and, if more remain, the cursor of the next page.
 pub fn page<T: Entry>(ledger: &Ledger<T>, wanted: &Wanted) -> (Vec<T>, Option<(Prefix, Key)>) {
     match wanted {
         Wanted::Keys(keys) => {
@@ -127,7 +127,7 @@ pub fn page<T: Entry>(ledger: &Ledger<T>, wanted: &Wanted) -> (Vec<T>, Option<(P
     }
 }
 
-/// Claims as messages of allowed size.
+/// Packs `claims` into `Reconcile` messages within the size limits.
 pub fn messages(set: Set, claims: Vec<Claim>) -> impl Iterator<Item = PeerMessage> {
     let mut claims = claims.into_iter().peekable();
     std::iter::from_fn(move || {
@@ -163,7 +163,7 @@ mod tests {
         Arc::new(FileUpdate::injected(id, Version(version), Stamp(version), PeerId([7; 32])))
     }
 
-    /// What one comparison took: messages in both directions, their bytes, and those of the entries alone.
+    /// Cost of one reconciliation: one-way trips, total bytes and bytes of entries alone.
     #[derive(Debug, Default)]
     struct Cost {
         half_trips: usize,
@@ -171,7 +171,7 @@ mod tests {
         entries: usize,
     }
 
-    /// Both sides' fetches, message by message, until nothing is left to say.
+    /// Reconciles two catalogues to completion and returns the cost.
     fn reconcile(a: &mut Catalogue, b: &mut Catalogue) -> Cost {
         let mut cost = Cost::default();
         let sides = [a, b];
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_gets_everything_for_little_more_than_its_bytes() {
+    fn initial_sync_overhead_is_at_most_30_percent() {
         let mut a: Catalogue = (0..100_000).map(|file| update(file, 1)).collect();
         let mut b = Catalogue::default();
         let cost = reconcile(&mut a, &mut b);

@@ -1,10 +1,11 @@
-//! Which source the tree is improved for. One tree serves all sources, and what is a detour for one is a short cut for
-//! another: if it followed each of them in turn, it would never have a shape. So all peers count distances from one
-//! source, the root, which from the broadcasts alone they all choose alike: the first that they hear of; the one that
-//! sends most, if there is one; of two overlays that become one, the smaller.
+//! Elects the root: the broadcast source for which the shared tree is optimised.
 //!
-//! Nothing depends on it but the shape of the tree. While others send and the root has nothing to say, it sends a
-//! beacon from time to time; if none comes, another source takes its place.
+//! A shortcut for one source is a detour for another, so optimising for every source would never converge. All peers
+//! instead derive one root from the broadcasts they receive: the first source seen, replaced by any source that sends a
+//! clear majority. When two overlays merge, the root with the smaller ID wins.
+//!
+//! The root affects only the shape of the tree. An idle root sends periodic beacons while other peers broadcast, and is
+//! replaced if they stop.
 
 use std::time::Duration;
 
@@ -15,34 +16,32 @@ use crate::time::Instant;
 use crate::wire::broadcast::{MessageId, Source};
 use crate::wire::peer::Payload;
 
-/// How long a root may be silent while others send. A guess: some of the longest pauses between two beacons.
+/// How long the root may be silent before another source replaces it. Several times the longest beacon interval.
 const HOLDS: Duration = Duration::from_mins(1);
-/// By how many broadcasts a source must be ahead of all others together to become the root. A guess: chance alone
-/// doesn't bring this about where only three send in turn.
+/// Lead in broadcasts over all other sources combined that makes a source the root. Unlikely to arise at random among
+/// three equally active sources.
 const MAJORITY: u32 = 16;
 
-/// How a broadcast arrival.
+/// The incoming link and hop count of a broadcast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
-    /// Which.
     pub id: MessageId,
-    /// Over which link; absent for this node's own.
+    /// The incoming link, or `None` for this node's own broadcasts.
     pub link: Option<LinkId>,
-    /// Over how many links in all.
     pub hops: u16,
 }
 
-/// A node's opinion of who the root is.
+/// A node's local view of which source is the root of the broadcast tree.
 #[derive(Debug)]
 pub struct Root {
     own: Source,
-    /// The root's newest broadcast, and when it was last heard of.
+    /// The root's newest broadcast, and when the root was last active.
     chosen: Option<(Arrival, Instant)>,
-    /// The source that has sent most of late, and by how much it leads (Boyer and Moore's majority vote, 1981).
+    /// Candidate for the most active source, with its margin in `lead` (Boyer-Moore majority vote, 1981).
     leader: Option<Source>,
     lead: u32,
     beacon: Backoff,
-    /// When this node last sent something of its own.
+    /// When this node last published a broadcast.
     spoke: Instant,
     beacon_at: Option<Instant>,
     /// Beacons that this node has sent since it became the root.
@@ -50,28 +49,28 @@ pub struct Root {
 }
 
 impl Root {
-    /// A node that has heard nothing yet. `beacon`: the pause between two beacons.
+    /// Creates an election with no root yet. `beacon` sets the interval between beacons.
     pub fn new(own: Source, beacon: Backoff) -> Self {
         let (chosen, leader, lead) = (None, None, 0);
         Self { own, chosen, leader, lead, beacon, spoke: Instant::START, beacon_at: None, beacons: 0 }
     }
 
-    /// Whether nothing has been heard yet.
+    /// Whether no root has been chosen yet.
     pub fn is_unknown(&self) -> bool {
         self.chosen.is_none()
     }
 
-    /// Whether it is this one.
+    /// Whether `source` is the current root.
     pub fn is(&self, source: Source) -> bool {
         self.chosen.is_some_and(|(newest, _)| newest.id.source == source)
     }
 
-    /// How its newest broadcast arrival.
+    /// Returns how the root's newest broadcast arrived.
     pub fn newest(&self) -> Option<Arrival> {
         self.chosen.map(|(newest, _)| newest)
     }
 
-    /// A source has sent something. With a beacon it says that it takes itself for the root.
+    /// Updates the root election with a broadcast. A beacon means that its source considers itself the root.
     pub fn heard(&mut self, arrival: Arrival, payload: &Payload, now: Instant, rng: &mut Rng) {
         let (source, beacon) = (arrival.id.source, matches!(payload, Payload::Beacon));
         if !beacon {
@@ -85,31 +84,31 @@ impl Root {
         if source == self.own {
             (self.spoke, self.beacon_at) = (now, None);
         } else if !matches!(payload, Payload::Record(_)) {
-            // Where only records go over the tree, it needs no better shape.
+            // Census traffic alone does not justify optimising the tree.
             self.plan_beacon(now, rng);
         }
     }
 
-    /// Whether another source takes its place.
+    /// Whether `source` should replace the current root.
     fn gives_way_to(&self, source: Source, beacon: bool, now: Instant) -> bool {
         self.chosen.is_none_or(|(newest, heard)| {
             (beacon && source < newest.id.source) || now - heard > HOLDS || self.is_ahead(source)
         })
     }
 
-    /// When [`Root::beacon_due`] has an answer.
+    /// Returns when the next beacon is due.
     pub fn next_wake(&self) -> Option<Instant> {
         self.beacon_at
     }
 
-    /// Whether this node, as the root, is to send a beacon now.
+    /// Returns whether this node is the root and must send a beacon now. Clears the expired timer.
     pub fn beacon_due(&mut self, now: Instant) -> bool {
         let due = self.beacon_at.take_if(|at| *at <= now).is_some() && self.is(self.own);
         self.beacons = self.beacons.saturating_add(u32::from(due));
         due
     }
 
-    /// Others send: if this node is the root, they must hear from it, too.
+    /// Schedules a beacon if this node is the root. Called when another source broadcasts.
     fn plan_beacon(&mut self, now: Instant, rng: &mut Rng) {
         if !self.is(self.own) {
             self.beacons = 0;
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_stays_while_others_send_in_turn() {
+    fn first_source_stays_root_without_majority() {
         let mut root = rooted();
         for round in 0..50 {
             hear(&mut root, Source(100 + round % 3), false, 1);
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn who_sends_most_takes_over() {
+    fn majority_source_becomes_root() {
         let mut root = rooted();
         for _ in 0..=MAJORITY {
             hear(&mut root, OTHER, false, 1);
@@ -178,14 +177,14 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_one_is_replaced() {
+    fn silent_root_is_replaced() {
         let mut root = rooted();
         hear(&mut root, OTHER, false, 61);
         assert!(root.is(OTHER));
     }
 
     #[test]
-    fn of_two_that_send_beacons_the_smaller_stays() {
+    fn smaller_source_wins_between_competing_roots() {
         let mut root = rooted();
         hear(&mut root, OTHER, true, 1);
         assert!(root.is(FIRST));
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_root_sends_beacons_while_others_send_and_only_then() {
+    fn root_sends_beacons_only_while_others_broadcast() {
         let mut root = Root::new(OWN, BEACON);
         hear(&mut root, OWN, false, 0);
         assert!(root.next_wake().is_none());

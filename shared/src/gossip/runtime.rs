@@ -1,5 +1,5 @@
-//! What every part of a node acts through, as foca's `runtime.rs`: who it is, what time it is, chance, the links, the
-//! deadlines, and what is to be done. It decides nothing.
+//! The context shared by a node's components: identity, time, randomness, links, timers and the output queue. Modelled
+//! on foca's `runtime.rs`; it contains no protocol policy.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,35 +14,30 @@ use crate::time::Instant;
 use crate::wire::broadcast::Source;
 use crate::wire::peer::{Incarnation, PeerMessage};
 
-/// Bits of a source's number: what is 8 bytes on the wire.
+/// Bits in a random source ID. 56 bits encode as an 8-byte varint.
 const SOURCE_BITS: u32 = 56;
 
-/// What the parts of one node share.
+/// State shared by all components of a node.
 #[derive(Debug)]
 pub struct Runtime {
-    /// When the present input came.
+    /// Time of the input being processed.
     pub now: Instant,
-    /// Who this node is.
     pub me: Identity,
-    /// Its present life.
+    /// This node's current incarnation.
     pub life: Incarnation,
-    /// Whether it is leaving for good: it dials nobody and takes nobody in.
+    /// Whether the node is leaving or on standby, and so neither dials nor accepts peers.
     pub leaving: bool,
-    /// Chance.
     pub rng: Rng,
-    /// The open links.
     pub links: Links,
-    /// When something is to be done.
     pub deadlines: Deadlines,
-    /// When wall time was read last, and what it was, in milliseconds since 1970.
+    /// The last wall-clock reading: when it was taken, and the Unix time in milliseconds.
     wall: (Instant, u64),
-    /// A link on which something was said without an answer is looked at after this.
+    /// Delay between sending a message and checking the link for a response.
     busy_ping: Duration,
     outputs: VecDeque<Output>,
 }
 
 impl Runtime {
-    /// A node that starts `now`, with no links.
     pub fn new(me: Identity, config: &Config, seed: u64, now: Instant) -> Self {
         let mut rng = Rng::from_seed(seed);
         let life = Incarnation { started: me.began_ms, source: Source(rng.below(1 << SOURCE_BITS)) };
@@ -60,18 +55,18 @@ impl Runtime {
         }
     }
 
-    /// Wall time, in milliseconds since 1970.
+    /// Returns the current Unix time in milliseconds.
     pub fn wall_ms(&self) -> u64 {
         let (read_at, wall_ms) = self.wall;
         wall_ms.saturating_add(millis(self.now - read_at))
     }
 
-    /// A clock on the wall was looked at: it may have been set.
+    /// Resynchronises with the system clock, which may have been adjusted.
     pub fn set_wall(&mut self, wall_ms: u64) {
         self.wall = (self.now, wall_ms);
     }
 
-    /// Says the same on some links; addresses as those at the other ends have to understand them.
+    /// Queues `message` on each link in `to`, rewriting loopback addresses for recipients on other machines.
     pub fn send(&mut self, to: Vec<LinkId>, message: PeerMessage) {
         if to.is_empty() {
             return;
@@ -96,41 +91,39 @@ impl Runtime {
         }
     }
 
-    /// Answers on a link: what shows that this node lives, and asks for no sign of life in turn.
+    /// Queues a response. Unlike [`Runtime::send`], this does not make the failure detector expect traffic in return.
     pub fn answer(&mut self, link: LinkId, message: PeerMessage) {
         self.push(Output::Send { to: vec![link], message });
     }
 
-    /// Tells people something.
+    /// Queues an event for logging and monitoring.
     pub fn event(&mut self, event: NodeEvent) {
         self.push(Output::Event(event));
     }
 
-    /// Has something done.
+    /// Queues an output for the driver.
     pub fn push(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
-    /// The next thing to do.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// How much is to be done.
+    /// Returns the number of queued outputs.
     pub fn waiting(&self) -> usize {
         self.outputs.len()
     }
 }
 
-/// A duration in whole milliseconds.
+/// Converts a duration to whole milliseconds, saturating on overflow.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 impl Runtime {
-    /// A node of peer 100 for tests of one part, ten minutes after its start, with neighbours 1, 2, ... on links of these
-    /// numbers.
+    /// Creates a test runtime for peer 100, ten minutes after its start, with neighbours and link IDs `1..=count`.
     pub fn with_neighbours(count: u8) -> Self {
         let me = Identity {
             peer: crate::ids::PeerId([100; 32]),
@@ -147,7 +140,7 @@ impl Runtime {
         rt
     }
 
-    /// One more neighbour, which dialled this node.
+    /// Adds a neighbour on an inbound link.
     pub fn add_neighbour(&mut self, number: u8) -> LinkId {
         let (link, addr) = (LinkId(number.into()), std::net::SocketAddr::from(([10, 0, 0, number], 1)));
         self.links.open(link, addr, None, self.now);
@@ -156,17 +149,17 @@ impl Runtime {
         link
     }
 
-    /// Lets time pass.
+    /// Advances the clock.
     pub fn pass(&mut self, time: Duration) {
         self.now = self.now + time;
     }
 
-    /// All that is to be done, in order.
+    /// Drains all queued outputs.
     pub fn outputs(&mut self) -> Vec<Output> {
         std::iter::from_fn(|| self.poll_output()).collect()
     }
 
-    /// The messages among [`Runtime::outputs`], each with its first receiver.
+    /// Drains the outputs and returns the sent messages, each with its first recipient.
     pub fn sent(&mut self) -> Vec<(LinkId, PeerMessage)> {
         let sent = |output| match output {
             Output::Send { to, message } => to.first().map(|to| (*to, message)),

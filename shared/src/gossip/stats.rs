@@ -1,30 +1,30 @@
-//! What has happened to a node, in numbers.
+//! Counters of a gossip node.
 
 use std::collections::BTreeMap;
 
-/// What has happened to a node since it started.
+/// Counters accumulated since a node started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Changes that replaced what was known of their file.
+    /// Updates applied to the catalogue.
     pub applied: u64,
-    /// Changes that came over links: news, and known already.
+    /// Updates received from neighbours, as (new, already known).
     pub received: (u64, u64),
-    /// Changes that weren't taken, by [`Refusal::name`](crate::gossip::reason::Refusal::name).
+    /// Rejected updates, by [`Refusal::name`](crate::gossip::reason::Refusal::name).
     pub rejected: BTreeMap<&'static str, u64>,
-    /// Broadcasts that came once more.
+    /// Duplicate broadcasts received.
     pub duplicates: u64,
-    /// Messages of kinds that it doesn't know, broadcasts among them.
+    /// Messages and broadcast payloads of an unknown kind.
     pub unknown: u64,
-    /// JSON lines that it didn't understand.
+    /// Legacy JSON lines that failed to parse.
     pub not_understood: u64,
-    /// Links that ended, by [`Reason::name`](crate::gossip::reason::Reason::name).
+    /// Closed links, by [`Reason::name`](crate::gossip::reason::Reason::name).
     pub closed: BTreeMap<&'static str, u64>,
-    /// How often somebody did what it may not do, in the same way; most links that end for that are among the closed ones.
+    /// Protocol violations, by reason. Most are also counted in `closed`.
     pub offences: BTreeMap<&'static str, u64>,
 }
 
 impl Stats {
-    /// Every number with its name, but for those that are 0.
+    /// Returns the name and value of every non-zero counter.
     pub fn numbers(&self) -> Vec<(String, u64)> {
         let Self { applied, received: (news, known), rejected, duplicates, unknown, not_understood, closed, offences } =
             self;
@@ -45,7 +45,7 @@ impl Stats {
     }
 }
 
-/// Counts one more of a name.
+/// Increments the counter called `name`.
 pub fn count(counts: &mut BTreeMap<&'static str, u64>, name: &'static str) {
     *counts.entry(name).or_default() += 1;
 }

@@ -1,18 +1,18 @@
-//! Which broadcasts have come: for each source the number up to which all are here, and what came beyond. Duplicates
-//! are known for good, and gaps are seen at once, in memory of the number of sources.
+//! Tracks received broadcasts by source: a contiguous prefix of sequence numbers, plus out-of-order runs. This detects
+//! gaps and arbitrarily old duplicates in memory proportional to the number of sources.
 
 use std::collections::BTreeMap;
 
 use crate::time::Instant;
 use crate::wire::broadcast::{IdRange, MessageId, Source};
 
-/// Of a source that is first heard of by an announcement, so many of the last broadcasts are missed; its past before
-/// them, and before the first broadcast that came, is left to the reconciliation. A guess: what a link holds in flight.
+/// How many of an unknown source's latest announced broadcasts count as missing: roughly one link's traffic in flight.
+/// Earlier ones, like those before the first broadcast received, are left to anti-entropy.
 const MISSED_PAST: u64 = 64;
-/// Where there is no room for another source, one of so many is forgotten.
+/// A full table evicts one in this many sources at a time.
 const FORGOTTEN_AT_ONCE: usize = 4;
 
-/// All sources.
+/// The sequence numbers received from each broadcast source.
 #[derive(Debug)]
 pub struct Streams {
     known: BTreeMap<Source, Stream>,
@@ -20,26 +20,25 @@ pub struct Streams {
     gaps_max: usize,
 }
 
-/// One source. There are as many of them as peers: each is to be small.
+/// The sequence numbers received from one source. Kept small because there is one per peer.
 #[derive(Debug)]
 struct Stream {
-    /// All up to this have come.
+    /// Every sequence number up to this one was received or abandoned.
     all_to: u64,
-    /// What came beyond, if something did.
+    /// Runs of sequence numbers received after a gap.
     ahead: Option<Box<Runs>>,
     heard: Instant,
 }
 
-/// First and last of each run of numbers.
+/// Maps the first sequence number of each run to its last.
 type Runs = BTreeMap<u64, u64>;
 
 impl Streams {
-    /// Knows no source.
     pub fn new(sources_max: usize, gaps_max: usize) -> Self {
         Self { known: BTreeMap::new(), sources_max, gaps_max }
     }
 
-    /// A broadcast has come. Returns whether for the first time.
+    /// Records a received broadcast. Returns false if it is a duplicate.
     pub fn note(&mut self, id: MessageId, now: Instant) -> bool {
         if !self.known.contains_key(&id.source) {
             self.make_room();
@@ -53,7 +52,7 @@ impl Streams {
         fresh
     }
 
-    /// What is missing up to the end of `range` isn't asked for any more: it is left to the reconciliation.
+    /// Abandons all gaps up to the end of `range`, leaving them to anti-entropy.
     pub fn give_up(&mut self, range: IdRange) {
         if let Some(stream) = self.known.get_mut(&range.source) {
             stream.all_to = stream.all_to.max(range.last);
@@ -61,7 +60,7 @@ impl Streams {
         }
     }
 
-    /// The parts of `range` that haven't come.
+    /// Returns the subranges of `range` that have not been received.
     pub fn missing(&self, range: IdRange) -> Vec<IdRange> {
         let IdRange { source, first, last } = range;
         let Some(stream) = self.known.get(&source) else {
@@ -87,7 +86,6 @@ impl Streams {
         missing
     }
 
-    /// How many of a range haven't come.
     pub fn count_missing(&self, range: IdRange) -> u64 {
         self.missing(range)
             .iter()
@@ -95,7 +93,7 @@ impl Streams {
             .fold(0, u64::saturating_add)
     }
 
-    /// How many of a range have come, or were given up.
+    /// Counts the broadcasts in `range` that were received or abandoned.
     pub fn received(&self, range: IdRange) -> u64 {
         let IdRange { source, first, last } = range;
         let Some(stream) = self.known.get(&source) else { return 0 };
@@ -106,7 +104,7 @@ impl Streams {
         count(first, stream.all_to).saturating_add(beyond)
     }
 
-    /// Extends a range at whose end nothing has come yet to all that will follow.
+    /// Makes `range` open-ended if it extends past the newest broadcast received.
     pub fn open(&self, range: &mut IdRange) {
         let newest = self.known.get(&range.source).map_or(0, Stream::newest);
         if newest < range.last {
@@ -114,7 +112,7 @@ impl Streams {
         }
     }
 
-    /// What is missing before a broadcast that has come.
+    /// Returns the range from the first missing broadcast to just before `id`, if there is a gap.
     pub fn gap_before(&self, id: MessageId) -> Option<IdRange> {
         let stream = self.known.get(&id.source)?;
         let first = stream.all_to.checked_add(1)?;
@@ -122,8 +120,8 @@ impl Streams {
         (range.first <= range.last).then_some(range)
     }
 
-    /// Where there are as many as there may be, those that have been silent the longest give way: some at once, so that
-    /// looking for them costs each made-up source little.
+    /// Evicts the least recently active sources if the table is full. Evicting in batches amortises the scan under a
+    /// flood of forged sources.
     fn make_room(&mut self) {
         if self.known.len() < self.sources_max {
             return;
@@ -164,13 +162,13 @@ impl Stream {
         let last = seq.checked_add(1).and_then(|after| ahead.remove(&after)).unwrap_or(seq);
         ahead.insert(first, last);
         if ahead.len() > gaps_max {
-            // The oldest gap is left to the reconciliation.
+            // Leave the oldest gap to anti-entropy.
             self.all_to = ahead.first_key_value().map_or(self.all_to, |(first, _)| first - 1);
         }
         true
     }
 
-    /// Joins what has come ahead with the rest where no gap is left between them.
+    /// Extends the contiguous prefix with the runs that now adjoin it.
     fn join_first(&mut self) {
         let Some(ahead) = &mut self.ahead else { return };
         while let Some(run) = ahead.first_entry().filter(|run| *run.key() <= self.all_to.saturating_add(1)) {
@@ -194,7 +192,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn convergence_whatever_the_order_each_broadcast_is_new_once(seqs in proptest::collection::vec(1..60_u64, 1..200)) {
+        fn convergence_each_broadcast_is_new_once_in_any_order(seqs in proptest::collection::vec(1..60_u64, 1..200)) {
             let mut streams = Streams::new(8, 64);
             let mut seen = BTreeSet::from([1]);
             streams.note(MessageId { source: SOURCE, seq: 1 }, Instant::START);
@@ -215,7 +213,7 @@ mod tests {
         }
 
         #[test]
-        fn bounded_memory_no_order_makes_more_runs_than_allowed(seqs in proptest::collection::vec(1..u64::MAX, 1..200)) {
+        fn bounded_memory_run_count_is_limited(seqs in proptest::collection::vec(1..u64::MAX, 1..200)) {
             let mut streams = Streams::new(8, 16);
             for seq in seqs {
                 streams.note(MessageId { source: SOURCE, seq }, Instant::START);
@@ -225,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_up_is_missing_no_more() {
+    fn abandoned_ranges_are_not_missing() {
         let mut streams = Streams::new(8, 64);
         for seq in [1, 4, 5, 9] {
             streams.note(MessageId { source: SOURCE, seq }, Instant::START);
@@ -239,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_memory_the_source_that_was_silent_longest_gives_way() {
+    fn bounded_memory_least_recent_source_is_evicted() {
         let mut streams = Streams::new(4, 16);
         for number in 0..100 {
             let id = MessageId { source: Source(number), seq: 1 };
@@ -249,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_memory_a_quarter_of_the_sources_gives_way_at_once() {
+    fn bounded_memory_eviction_removes_a_quarter_of_sources() {
         let mut streams = Streams::new(16, 16);
         for number in 0..17 {
             streams.note(MessageId { source: Source(number), seq: 1 }, Instant::from_micros(number));

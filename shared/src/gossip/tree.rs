@@ -1,23 +1,19 @@
-//! Plumtree (Leitão, Pereira, Rodrigues, "Epidemic Broadcast Trees", SRDS 2007): news is pushed along a tree of links,
-//! and announced on all others, so that whoever misses it can ask.
+//! Plumtree (Leitão, Pereira, Rodrigues, "Epidemic Broadcast Trees", SRDS 2007). Broadcasts are pushed along a spanning
+//! tree (eager push) and announced on all other links (lazy push), so that peers can request any they miss.
 //!
-//! One tree serves all sources (section 3.8 of the paper discusses this): in it no broadcast comes twice to anybody,
-//! whoever sends it. Where this departs from the paper:
+//! All sources share one tree (section 3.8), which delivers each broadcast once per peer. Differences from the paper:
 //!
-//! - Names are (source, number), so an announcement is a range of numbers and not a list of hashes, and "have I got
-//!   it?" is answered for good ([`super::streams`]).
-//! - An announcement waits, and isn't made to a neighbour that announces the same: short after a change of the tree,
-//!   when gaps are likely, milliseconds; up to seconds when the tree has proved itself and little comes. The paper's
-//!   section 3.4 leaves this policy open.
-//! - How long an announced broadcast may take to come by itself follows the link's round trip, and how long others took
-//!   (the paper's section 3.5 has one constant for all).
-//! - Whether one side of a link pushes is decided by the other alone, and who gets the same twice gives up the longer
-//!   way, not the slower, and never the last ([`Tree::on_duplicate`]): a crowd cuts hardly anybody off.
-//! - The tree is only improved (section 3.8) for one source, which all peers choose alike ([`super::root`]), so that
-//!   it comes to rest whoever sends.
-//! - When a link of the tree is gone, all other links are pushed on until they prove redundant again (the paper's
-//!   section 3.6 waits for announcements), since more than one neighbour may be gone.
-//! - A link that can't keep up is left out ([`Tree::congested`]), and reconciles when it can again.
+//! - Message IDs are (source, sequence number) pairs. Announcements are therefore ranges instead of hash lists, and
+//!   duplicate detection does not expire ([`super::streams`]).
+//! - Announcements are delayed, by milliseconds after a tree change and up to seconds on a stable, quiet tree. They are
+//!   dropped if the neighbour announces the same range first. Section 3.4 leaves this policy open.
+//! - The graft timeout adapts to the round-trip time and to recent push delays. Section 3.5 uses a constant.
+//! - The receiver alone decides whether each direction of a link is eager. A duplicate prunes the longer path rather
+//!   than the slower one, and never the last ([`Tree::on_duplicate`]), so bursts rarely detach peers.
+//! - The tree is optimised (section 3.8) only for one elected source ([`super::root`]), so that it converges.
+//! - When a tree link fails, all other links become eager until pruned, since several neighbours may have failed.
+//!   Section 3.6 waits for announcements.
+//! - A congested link is skipped ([`Tree::congested`]) and reconciled once it drains.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -36,7 +32,7 @@ use crate::wire::peer::{Payload, PeerMessage};
 
 mod repair;
 
-/// A node's part of the tree.
+/// One node's Plumtree state.
 #[derive(Debug)]
 pub struct Tree {
     config: Broadcast,
@@ -47,14 +43,13 @@ pub struct Tree {
     recent: Recent,
     graft_timers: GraftTimers,
     branches: BTreeMap<LinkId, Branch>,
-    /// What is to be sent, and to whom.
+    /// Queued messages and their recipients.
     outgoing: VecDeque<(Vec<LinkId>, PeerMessage)>,
-    /// Broadcasts that came more than once.
+    /// Number of duplicate broadcasts received.
     pub duplicates: u64,
 }
 
 impl Tree {
-    /// A node without neighbours.
     pub fn new(own: Source, config: Broadcast) -> Self {
         Self {
             own,
@@ -70,36 +65,33 @@ impl Tree {
         }
     }
 
-    /// Returns what is to be sent next, and to whom.
+    /// Returns the next queued message and its recipients.
     pub fn poll_outgoing(&mut self) -> Option<(Vec<LinkId>, PeerMessage)> {
         self.outgoing.pop_front()
     }
 
-    /// Returns how many messages are to be sent.
     pub fn outgoing_count(&self) -> usize {
         self.outgoing.len()
     }
 
-    /// When [`Tree::tick`] has something to do.
+    /// Returns when [`Tree::tick`] is next due.
     pub fn next_wake(&self) -> Option<Instant> {
         let announcements = self.branches.values().filter_map(Branch::lazy_push_at);
         announcements.chain(self.graft_timers.next_wake()).chain(self.root.next_wake()).min()
     }
 
-    /// The links on which news is pushed.
+    /// Returns the links on which this node eagerly pushes broadcasts.
     pub fn eager(&self) -> impl Iterator<Item = LinkId> {
         self.branches.iter().filter(|(_, branch)| branch.is_outbound_eager()).map(|(link, _)| *link)
     }
 
-    /// Whether news is pushed on a link, one way at least.
+    /// Whether `link` is eager in at least one direction.
     pub fn uses(&self, link: LinkId) -> bool {
         self.branches.get(&link).is_some_and(|branch| branch.is_outbound_eager() || branch.is_inbound_eager())
     }
 
-    // --- links ------------------------------------------------------------------------------------------------
-
-    /// A neighbour is there. Its link is part of the tree until it proves redundant (section 3.6) where there is no
-    /// tree yet; later (departing from the paper), only where no other link is.
+    /// Adds a neighbour. Its link starts eager only if no tree has formed yet or this node has no parent. In the paper
+    /// (section 3.6), every new link starts eager.
     pub fn linked(&mut self, link: LinkId) {
         let in_tree = self.root.is_unknown() || !self.branches.values().any(Branch::is_inbound_eager);
         self.branches.insert(link, Branch::new(in_tree));
@@ -109,8 +101,8 @@ impl Tree {
         self.unsettle_all();
     }
 
-    /// A neighbour is gone. Returns the links that are part of the tree again in its place; what was missed in between
-    /// must be reconciled on them.
+    /// Removes a neighbour. If it was a parent, grafts all lazy links and returns them; the caller must reconcile on
+    /// these to recover missed broadcasts.
     pub fn unlinked(&mut self, link: LinkId, now: Instant) -> Vec<LinkId> {
         let Some(gone) = self.branches.remove(&link) else { return Vec::new() };
         self.graft_timers.gone(link, now);
@@ -129,38 +121,36 @@ impl Tree {
         mended
     }
 
-    /// The link takes nothing until [`Tree::drained`].
+    /// Suspends broadcasts on `link` until [`Tree::drained`].
     pub fn congested(&mut self, link: LinkId) {
         if let Some(branch) = self.branches.get_mut(&link) {
             branch.congested();
         }
     }
 
-    /// The link takes something again. Returns how many broadcasts it missed, which must be reconciled.
+    /// Resumes broadcasts on `link`. Returns the number withheld, which the caller must deliver by reconciliation.
     pub fn drained(&mut self, link: LinkId) -> u64 {
         self.branches.get_mut(&link).map_or(0, Branch::drained)
     }
 
-    /// How long an answer usually takes on a link.
+    /// Updates the round-trip timeout of `link`.
     pub fn measured(&mut self, link: LinkId, wait: Duration) {
         if let Some(branch) = self.branches.get_mut(&link) {
             branch.measured(wait);
         }
     }
 
-    /// Gaps are likely for a while: announcements are to be quick again.
+    /// Resets the announcement backoff on every link, because gaps are likely after a topology change.
     fn unsettle_all(&mut self) {
         self.branches.values_mut().for_each(Branch::unsettle);
     }
 
-    /// They are to push to this node from now on.
+    /// Sends an empty `Graft`, which asks the recipients to switch to eager push.
     fn ask_to_push(&mut self, to: Vec<LinkId>) {
         self.outgoing.push_back((to, PeerMessage::Graft(Vec::new())));
     }
 
-    // --- news -------------------------------------------------------------------------------------------------
-
-    /// Sends something of this node's own.
+    /// Broadcasts `payload` with this node as the source.
     pub fn publish(&mut self, payload: Payload, now: Instant, rng: &mut Rng) {
         self.published += 1;
         let id = MessageId { source: self.own, seq: self.published };
@@ -168,12 +158,12 @@ impl Tree {
         self.spread(id, Pushed { hops: 0, payload }, None, now, rng);
     }
 
-    /// A broadcast came. Returns whether for the first time.
+    /// Records a received broadcast. Returns false if it is a duplicate.
     pub fn note(&mut self, id: MessageId, now: Instant) -> bool {
         self.streams.note(id, now)
     }
 
-    /// Passes a noted broadcast on.
+    /// Forwards a broadcast received on `link`. Call [`Tree::note`] first.
     pub fn pass_on(&mut self, link: LinkId, id: MessageId, pushed: Pushed, now: Instant, rng: &mut Rng) {
         if self.branches.get_mut(&link).is_some_and(|branch| branch.ask_for_both_ways(now)) {
             self.ask_to_push(vec![link]);
@@ -200,10 +190,8 @@ impl Tree {
         self.recent.keep(id, from, pushed, now);
     }
 
-    // --- grafts and announcements -------------------------------------------------------------------------------
-
-    /// A neighbour wants to be pushed to, beginning with some broadcasts. Returns whether all of them that have come
-    /// are still here; the others must be reconciled.
+    /// Handles `Graft`: switches `link` to eager push and resends the `wanted` broadcasts. Returns false if some have
+    /// left the cache, in which case the caller must reconcile.
     pub fn grafted(&mut self, link: LinkId, wanted: &[IdRange], now: Instant) -> bool {
         let Some(branch) = self.branches.get_mut(&link) else { return true };
         if branch.grafted(!wanted.is_empty(), now) {
@@ -219,7 +207,7 @@ impl Tree {
         sent == came
     }
 
-    /// A neighbour has some broadcasts.
+    /// Handles `IHave`: starts graft timers for missing broadcasts and checks for a shorter path to the root.
     pub fn announced(&mut self, link: LinkId, all: &[Announced], now: Instant, rng: &mut Rng) {
         for Announced { range, hops } in all {
             let missing = self.streams.missing(*range);
@@ -238,9 +226,7 @@ impl Tree {
         }
     }
 
-    // --- shape ------------------------------------------------------------------------------------------------
-
-    /// A duplicate came, over so many hops: one link of the tree is redundant (section 3.5).
+    /// Handles a duplicate broadcast by pruning a redundant link (Plumtree, section 3.5).
     pub fn on_duplicate(&mut self, link: LinkId, id: MessageId, hops: u16, now: Instant) {
         self.duplicates += 1;
         let Some(branch) = self.branches.get_mut(&link) else { return };
@@ -256,9 +242,11 @@ impl Tree {
         }
     }
 
-    /// Returns which link to prune where a broadcast came over `link`, too. The paper prunes the one over which the
-    /// duplicate came. In a crowd that is now one link and then the other, and two peers that choose each other as parents
-    /// are cut off together. Here the longer way from the root is pruned: shortest ways form no circle.
+    /// Chooses the link to prune after a duplicate arrived on `link`.
+    ///
+    /// The paper prunes the link that delivered the duplicate. Under load that link alternates, and two peers can
+    /// detach from the tree by choosing each other as parent. Pruning the longer path from the root avoids this,
+    /// because shortest paths form no cycle.
     fn redundant_link(&self, link: LinkId, id: MessageId, hops: u16) -> Option<LinkId> {
         let Some(Route { from: Some(first), hops: first_hops }) = self.recent.route_of(id) else { return Some(link) };
         let first_is_parent = self.branches.get(&first).is_some_and(Branch::is_inbound_eager);
@@ -278,14 +266,15 @@ impl Tree {
         self.outgoing.push_back((vec![link], PeerMessage::Prune));
     }
 
-    /// A neighbour doesn't want to be pushed to any more.
+    /// Handles `Prune` by switching `link` to lazy push.
     pub fn pruned(&mut self, link: LinkId, now: Instant) {
         if let Some(branch) = self.branches.get_mut(&link) {
             branch.pruned(now);
         }
     }
 
-    /// Section 3.8: a neighbour that is nearer to the source than the present parent becomes the parent.
+    /// Makes an announcer the parent if it is sufficiently closer to the root than the current one (Plumtree, section
+    /// 3.8).
     fn optimise(&mut self, link: LinkId, range: IdRange, hops: u16, now: Instant) {
         let Some(newest) = self.root.newest().filter(|newest| newest.id.seq == range.last) else { return };
         let Some(parent) = newest.link.filter(|parent| *parent != link) else { return };
@@ -300,9 +289,7 @@ impl Tree {
         }
     }
 
-    // --- time -------------------------------------------------------------------------------------------------
-
-    /// Does what is due. `slowness`: how late this node is for its own deadlines.
+    /// Sends due announcements, grafts and beacons. `slowness` is this node's scheduling lag.
     pub fn tick(&mut self, now: Instant, slowness: Duration, rng: &mut Rng) {
         self.graft_timers.slowed(slowness);
         self.recent.forget_the_old(now);

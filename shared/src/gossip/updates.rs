@@ -1,4 +1,4 @@
-//! Changes: which are taken, what they make of the catalogue, and when whoever handed one over hears that it is kept.
+//! Validates file updates, applies them to the catalogue and acknowledges client submissions once they are on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,39 +19,39 @@ use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
 pub mod journal;
 
-/// How long after the last change that shows it a clock counts as wrong. A guess: several times what an operator needs to
-/// see it, a fraction of what one remembers.
+/// How long the clock skew warning lasts after the last skewed update. Long enough for an operator to notice it.
 const WRONG_FOR: Duration = Duration::from_mins(10);
 
-/// What a node knows of the files.
+/// A node's catalogue, with the validation and persistence state of its updates.
 #[derive(Debug)]
 pub struct Updates {
     limits: Limits,
-    /// A change that is older than this must have come everywhere by itself, if it could.
+    /// Age by which broadcast should have delivered an update to every reachable peer.
     settled_after: Duration,
     catalogue: Catalogue,
-    /// [`Catalogue::files`], kept up with each change.
+    /// Cached value of [`Catalogue::files`].
     files: u32,
     applied: u64,
-    /// Changes that came over links: news, and known already.
+    /// Updates received from neighbours, as (new, already known).
     received: (u64, u64),
     rejected: BTreeMap<&'static str, u64>,
     journal: Journal,
 }
 
-/// What became of a change that was to be taken.
+/// The result of trying to apply an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Taken {
-    /// It is news: others are to be told.
+    /// The update was new and should be propagated.
     Applied,
-    /// It was known, or a later one is.
+    /// The catalogue already has this update or a newer one.
     Known,
-    /// It can't be taken, of which people have been told.
+    /// The update was rejected, and [`NodeEvent::Rejected`] was emitted.
     Refused(Refusal),
 }
 
 impl Updates {
-    /// A node that starts with what it kept. `settled_after`: how old a change is that must have come by itself.
+    /// Starts from a restored `catalogue`. `settled_after` is the age by which broadcast should have delivered an
+    /// update.
     pub fn new(limits: Limits, settled_after: Duration, catalogue: Catalogue) -> Self {
         let files = catalogue.files();
         Self {
@@ -66,34 +66,31 @@ impl Updates {
         }
     }
 
-    /// What is known of every file.
     pub fn catalogue(&self) -> &Catalogue {
         &self.catalogue
     }
 
-    /// How many files there are; deleted ones don't count.
+    /// Returns the number of files, excluding deleted ones.
     pub fn files(&self) -> u32 {
         self.files
     }
 
-    /// How many changes were news since the start.
+    /// Returns the number of updates applied since the node started.
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// How many changes came over links since the start: news, and what was known already.
+    /// Returns the numbers of new and of already known updates received from neighbours.
     pub fn received(&self) -> (u64, u64) {
         self.received
     }
 
-    /// How many changes weren't taken since the start, by [`Refusal::name`].
+    /// Returns the number of rejected updates by [`Refusal::name`].
     pub fn rejected(&self) -> &BTreeMap<&'static str, u64> {
         &self.rejected
     }
 
-    // --- changes --------------------------------------------------------------------------------------------------
-
-    /// A change that begins its way here: this node's own, a client's, or an original's.
+    /// Validates and applies an update from this node, a client or a legacy peer.
     pub fn publish(&mut self, update: &Arc<FileUpdate>, rt: &mut Runtime) -> Taken {
         let key = update.key();
         let known = self.catalogue.get(key);
@@ -108,7 +105,7 @@ impl Updates {
         Taken::Applied
     }
 
-    /// A change came over a link, over so many hops if it was pushed.
+    /// Validates and applies an update from a neighbour. `hops` is `None` if anti-entropy fetched it.
     pub fn receive(&mut self, from: PeerId, update: &Arc<FileUpdate>, hops: Option<u16>, rt: &mut Runtime) -> Taken {
         let key = update.key();
         let present = self.catalogue.get(key);
@@ -117,7 +114,7 @@ impl Updates {
             return self.reject(update, refusal, rt);
         }
         let was_there = present.is_some_and(|present| !present.deleted);
-        // A page of the catalogue may hold what has come meanwhile: only its news is worth telling.
+        // A fetched page may repeat updates that arrived in the meantime. Report only the new ones.
         if !known || hops.is_some() {
             let count = if known { &mut self.received.1 } else { &mut self.received.0 };
             *count += 1;
@@ -130,15 +127,15 @@ impl Updates {
         Taken::Applied
     }
 
-    /// A change isn't taken: counted and told. Returns what became of it.
+    /// Counts and reports a rejected update.
     pub fn reject(&mut self, update: &FileUpdate, refusal: Refusal, rt: &mut Runtime) -> Taken {
         count(&mut self.rejected, refusal.name());
         rt.event(NodeEvent::Rejected { file: update.file.clone(), reason: refusal });
         Taken::Refused(refusal)
     }
 
-    /// Whether a change is within the limits, given what is known of its file. Its stamp has none: whose clock is wrong
-    /// can't be told, and a change of an honest peer is never to be refused for it.
+    /// Checks an update against the limits. The timestamp is not checked: the local clock could be the wrong one, and
+    /// skew must never reject a valid update.
     fn check(&self, update: &FileUpdate, known: Option<&Arc<FileUpdate>>) -> Result<(), Refusal> {
         if update.name.len() > MAX_NAME_BYTES {
             return Err(Refusal::LongName);
@@ -152,12 +149,12 @@ impl Updates {
         Ok(())
     }
 
-    /// Whether a moment, in milliseconds since 1970, is further ahead than clocks may differ.
+    /// Whether `wall_ms` (Unix milliseconds) is further ahead of the local clock than the allowed skew.
     pub fn is_future(&self, wall_ms: u64, rt: &Runtime) -> bool {
         wall_ms > rt.wall_ms().saturating_add(millis(self.limits.future))
     }
 
-    /// Says once that a clock is wrong, if a change is further ahead than clocks may differ.
+    /// Raises or extends the clock skew warning if the update's timestamp is too far in the future.
     fn compare_clocks(&self, update: &FileUpdate, rt: &mut Runtime) {
         let wall_ms = update.stamp.wall_ms();
         if !self.is_future(wall_ms, rt) {
@@ -170,12 +167,13 @@ impl Updates {
         rt.deadlines.set(Deadline::Clocks, rt.now + WRONG_FOR);
     }
 
-    /// Whether a change was made so long ago that the tree must have brought it everywhere, if it could.
+    /// Whether `update` is old enough that broadcast should have delivered it to every reachable peer.
     pub fn is_settled(&self, update: &FileUpdate, rt: &Runtime) -> bool {
         update.stamp.wall_ms().saturating_add(millis(self.settled_after)) < rt.wall_ms()
     }
 
-    /// Takes news in, and has it kept. `was_there`: whether the file was known and not deleted.
+    /// Stores an update in the catalogue and asks the driver to persist it. `was_there` is true if the file was known
+    /// and not deleted.
     fn apply(&mut self, key: Key, update: &Arc<FileUpdate>, was_there: bool, rt: &mut Runtime) {
         self.compare_clocks(update, rt);
         self.catalogue.put(key, update.clone());
@@ -189,9 +187,7 @@ impl Updates {
         rt.push(Output::Persist { seq: self.journal.next_seq(), update: update.clone() });
     }
 
-    // --- answers to clients ---------------------------------------------------------------------------------------
-
-    /// Answers who handed a change over, now or once it is on disk. `taken`: what became of it.
+    /// Responds to a client's `Submit`. Rejections are sent immediately; `Accepted` waits until the update is on disk.
     pub fn submitted(&mut self, client: LinkId, request: u64, taken: Taken, rt: &mut Runtime) {
         let answer = match taken {
             Taken::Refused(refusal) if refusal.passes() => {
@@ -208,7 +204,7 @@ impl Updates {
         rt.send(vec![client], answer);
     }
 
-    /// All that was to be kept up to a seq is on disk.
+    /// Acknowledges the submissions that were waiting for writes up to `seq`.
     pub fn on_persisted(&mut self, seq: JournalSeq, rt: &mut Runtime) {
         while let Some((client, requests)) = self.journal.poll_persisted(seq) {
             for request in requests {
@@ -217,13 +213,13 @@ impl Updates {
         }
     }
 
-    /// A link is gone: nobody waits there for an answer.
+    /// Drops the pending acknowledgements of a disconnected client.
     pub fn gone(&mut self, client: LinkId) {
         self.journal.gone(client);
     }
 }
 
-/// No change has shown for a while that a clock is wrong.
+/// Clears the clock skew warning.
 pub fn clocks_agree(rt: &mut Runtime) {
     rt.deadlines.stop(Deadline::Clocks);
     rt.event(NodeEvent::ClocksAgree);
@@ -247,7 +243,7 @@ mod tests {
         Updates::new(Limits::default(), Duration::from_secs(2), Catalogue::default())
     }
 
-    /// How many files there are after each change, as people are told.
+    /// Returns the file count from each `Applied` event.
     fn counts(rt: &mut Runtime) -> Vec<u32> {
         let count = |output| match output {
             Output::Event(NodeEvent::Applied { files, .. }) => Some(files),
@@ -257,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn news_is_applied_once_and_kept() {
+    fn update_is_applied_and_persisted_once() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(0), updates());
         assert_eq!(updates.publish(&update(2, false), &mut rt), Taken::Applied);
         assert!(matches!(rt.outputs().last(), Some(Output::Persist { seq: JournalSeq(1), .. })));
@@ -277,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_a_limit_is_not_taken_and_people_are_told() {
+    fn update_over_limit_is_rejected_and_reported() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(0), updates());
         let jump = update(Limits::default().version_step + 1, false);
         assert_eq!(updates.receive(FROM, &jump, Some(1), &mut rt), Taken::Refused(Refusal::VersionJump));
@@ -286,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_hears_of_its_change_when_it_is_on_disk() {
+    fn submission_is_acknowledged_once_persisted() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(1), updates());
         let taken = updates.publish(&update(1, false), &mut rt);
         updates.submitted(CLIENT, 5, taken, &mut rt);

@@ -1,4 +1,4 @@
-//! What an address means that somebody says: on another machine, loopback and "listens everywhere" mean that machine.
+//! Translates loopback and wildcard addresses in messages between machines.
 //!
 //! ```text
 //!   P (0.0.0.0:9001, local neighbour Q at 127.0.0.1:9002)         R, linked with P at 10.0.0.1
@@ -6,30 +6,30 @@
 //!   │ ── Shuffle {0.0.0.0:9001, 0.0.0.0:9002} ─────────────────▶ │   P, and Q at 10.0.0.1:9002
 //! ```
 //!
-//! So an unspecified IP address means the sender's machine, as the receiver sees it; it is replaced before anything else
-//! is done with it, and loopback addresses never leave their machine.
+//! On the wire, a wildcard IP stands for the sender's machine. The receiver replaces it with the connection's remote IP
+//! before processing the message. Loopback addresses are sent to other machines as wildcards.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::wire::peer::PeerMessage;
 
-/// Where nobody is: what was said can't be reached from here.
+/// Placeholder for an advertised address that this node cannot reach.
 const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// The address that somebody means who is seen at `remote`.
+/// Resolves an address advertised by the peer at `remote`, replacing a wildcard or loopback IP with that peer's IP.
 pub fn meant(said: SocketAddr, remote: SocketAddr) -> SocketAddr {
     let (ip, seen) = (said.ip(), remote.ip());
     if !(ip.is_unspecified() || ip.is_loopback() && !seen.is_loopback()) {
         said
     } else if seen.is_ipv6() && ip.is_ipv4() {
-        // Who listens on IPv4 only can't be reached at the IPv6 address that it has, too.
+        // An IPv4-only listener is not reachable at its host's IPv6 address.
         NOWHERE
     } else {
         SocketAddr::new(seen, said.port())
     }
 }
 
-/// A message as other machines are told it, where that differs.
+/// Returns `message` with loopback IPs replaced by wildcards for sending to another machine, or `None` if it has none.
 pub fn as_others_are_told(message: &PeerMessage) -> Option<PeerMessage> {
     if !message.kind().tells_addrs {
         return None;
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_means_the_senders_machine_is_read_as_where_it_is_seen() {
+    fn local_addresses_resolve_to_sender_ip() {
         for (said, remote, expected) in [
             ("10.0.0.9:1", "10.0.0.2:7", "10.0.0.9:1"),
             ("0.0.0.0:1", "10.0.0.2:7", "10.0.0.2:1"),

@@ -1,5 +1,4 @@
-//! What is being fetched of what neighbours have and this node lacks: from one of them at a time, so that nothing is
-//! fetched twice.
+//! Fetches the entries that reconciliation found missing, from one neighbour at a time to avoid duplicate downloads.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -8,61 +7,58 @@ use crate::gossip::io::LinkId;
 use crate::time::Instant;
 use crate::wire::peer::{Key, MAX_WANTED, Prefix, Set, Wanted};
 
-/// Requests that are under way at once: enough to keep a link of 100 ms busy with pages of 256 entries.
+/// Maximum requests in flight: enough to keep a 100 ms link busy with pages of 256 entries.
 const WINDOW: usize = MAX_WANTED;
-/// Requests that wait. A comparison that brings more is answered in part and made again.
+/// Maximum queued requests. Any excess is dropped and found again by repeating the reconciliation.
 const MAX_REQUESTS: usize = 4096;
-/// A fetch from which nothing has come for this long is taken up with somebody else. As long as a hello may take.
+/// A fetch that receives nothing for this long is abandoned. Equal to the handshake timeout.
 const STALLED: Duration = Duration::from_secs(5);
-/// After this long it's the turn of somebody else who has something, so that nobody is fetched from for ever. A guess:
-/// some 300,000 files on a link of 100 ms.
+/// Maximum duration of a fetch while other neighbours are waiting. A heuristic: about 300,000 files on a 100 ms link.
 const TURN: Duration = Duration::from_secs(30);
 
-/// What is being fetched, if anything is.
+/// The fetch in progress, if any, and the neighbours queued behind it.
 #[derive(Debug, Default)]
 pub struct Fetch {
     current: Option<Current>,
-    /// Those that have something too; they are compared with anew afterwards.
+    /// Links that also offered missing entries. They are reconciled again after the current fetch.
     waiting: BTreeSet<(LinkId, Set)>,
 }
 
-/// A fetch from one neighbour.
+/// A fetch in progress from one neighbour.
 #[derive(Debug)]
 struct Current {
     link: LinkId,
     requests: VecDeque<(Set, Wanted)>,
     under_way: usize,
     began: Instant,
-    /// When something last came.
+    /// When the last page arrived.
     progress: Instant,
-    /// Whether something came that was news.
+    /// Whether any page held new entries that other neighbours may lack.
     news: bool,
 }
 
-/// A page of entries that came.
+/// Summary of a received page of entries.
 #[derive(Debug, Clone, Copy)]
 pub struct Page {
-    /// Of which set.
     pub set: Set,
-    /// What is left of the wanted range.
+    /// The range and start key of the next page, if there is one.
     pub rest: Option<(Prefix, Key)>,
-    /// Whether others are to be told of what was news in it.
+    /// Whether the page held new entries that other neighbours may lack.
     pub news: bool,
 }
 
-/// A fetch that is over.
+/// The outcome of a completed or abandoned fetch.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// From whom.
     pub link: LinkId,
-    /// Whether it brought news, so that others must be told.
+    /// Whether the fetch brought new entries that other neighbours may lack.
     pub news: bool,
-    /// Who said meanwhile that it has something.
+    /// Links that offered missing entries during the fetch.
     pub waiting: BTreeSet<(LinkId, Set)>,
 }
 
 impl Fetch {
-    /// A neighbour has these. While another one is being fetched from, it is only remembered that it has some.
+    /// Queues requests for `link`. If a fetch from another neighbour is in progress, only marks `link` as waiting.
     pub fn request(&mut self, link: LinkId, set: Set, wanted: Vec<Wanted>, now: Instant) {
         if wanted.is_empty() {
             return;
@@ -81,7 +77,7 @@ impl Fetch {
         }
     }
 
-    /// The next thing to ask for, and whom.
+    /// Returns the next request to send, unless the in-flight window is full.
     pub fn poll_request(&mut self) -> Option<(LinkId, Set, Wanted)> {
         let current = self.current.as_mut().filter(|current| current.under_way < WINDOW)?;
         let (set, wanted) = current.requests.pop_front()?;
@@ -89,7 +85,7 @@ impl Fetch {
         Some((current.link, set, wanted))
     }
 
-    /// A page came. Returns the fetch that is over with it.
+    /// Records a received page. Returns the outcome if this completes the fetch.
     pub fn came(&mut self, link: LinkId, page: Page, now: Instant) -> Option<Fetched> {
         let current = self.current.as_mut().filter(|current| current.link == link)?;
         current.under_way = current.under_way.saturating_sub(1);
@@ -102,15 +98,15 @@ impl Fetch {
         if is_over { self.end() } else { None }
     }
 
-    /// A link is gone, or too slow. Returns the fetch that is over with that.
+    /// Removes a closed or timed-out link. Returns the outcome if this ends the current fetch.
     pub fn gone(&mut self, link: LinkId) -> Option<Fetched> {
         self.waiting.retain(|(waiting, _)| *waiting != link);
         self.current.as_ref().filter(|current| current.link == link)?;
         self.end()
     }
 
-    /// From whom something is being fetched, and when that is given up: when nothing comes, or, since others have
-    /// something too, when it was long their turn.
+    /// Returns the link of the current fetch and its deadline: the stall timeout or, if earlier and other neighbours
+    /// are waiting, the end of its time slice.
     pub fn until(&self) -> Option<(LinkId, Instant)> {
         let current = self.current.as_ref()?;
         let stalled = current.progress + STALLED;
@@ -148,20 +144,20 @@ mod tests {
     }
 
     #[test]
-    fn who_has_something_too_waits_for_its_turn() {
+    fn second_neighbour_waits_for_current_fetch() {
         let mut fetch = Fetch::default();
         fetch.request(ONE, Set::Catalogue, all(), at(0));
         fetch.request(OTHER, Set::Census, all(), at(0));
         assert_eq!(fetch.poll_request().unwrap().0, ONE);
         assert_eq!(fetch.poll_request(), None);
-        assert_eq!(fetch.came(OTHER, LAST, at(1)), None, "nothing was asked of it");
+        assert_eq!(fetch.came(OTHER, LAST, at(1)), None, "no request was sent on this link");
         let waiting = [(OTHER, Set::Census)].into();
         assert_eq!(fetch.came(ONE, LAST, at(1)), Some(Fetched { link: ONE, news: true, waiting }));
         assert_eq!(fetch.until(), None);
     }
 
     #[test]
-    fn the_rest_of_a_range_is_asked_for() {
+    fn next_page_is_requested() {
         let mut fetch = Fetch::default();
         fetch.request(ONE, Set::Catalogue, all(), at(0));
         fetch.poll_request();
@@ -171,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fetch_is_given_up_when_nothing_comes_and_earlier_where_others_wait() {
+    fn fetch_times_out_earlier_when_others_wait() {
         let mut fetch = Fetch::default();
         fetch.request(ONE, Set::Catalogue, [all(), all()].concat(), at(0));
         fetch.poll_request();

@@ -1,26 +1,27 @@
-//! Two peers of one identity, as when a data directory was copied. Each life of a peer says in its hello when it began: of
-//! two that live, the younger stays out. It looks after a while whether the older still answers, and comes back if it
-//! doesn't.
+//! Resolves duplicate peer IDs, typically caused by copying a data directory.
 //!
-//! Who is linked with the one and greeted by the other tells that one where the first is ([`super::twin_of`]). So both meet,
-//! and each knows for certain that the other lives. Whoever isn't linked with both hears of the other by its record.
+//! Each `Hello` carries the start time of the sender's incarnation. Of two live peers with one ID, the younger goes on
+//! standby, probes the older periodically and rejoins once the older stops responding.
+//!
+//! A third peer that is linked to one and dialled by the other passes on the first one's address ([`super::twin_of`]),
+//! so that the two connect and confirm the conflict. Otherwise they discover each other through census records.
 
 use crate::gossip::runtime::Runtime;
 use crate::wire::census::Record;
 use crate::wire::peer::Incarnation;
 
-/// Who says hello with this node's own id.
+/// Classifies the sender of a `Hello` that carries this node's own ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Myself {
-    /// This node itself: it has dialled itself.
+    /// This node dialled itself.
     Itself,
-    /// A twin that began earlier: this node stays out.
+    /// The sender started earlier, so this node goes on standby.
     Older,
-    /// A twin that began later: that one stays out.
+    /// The sender started later and must go on standby.
     Younger,
 }
 
-/// Who says hello with this node's own id, in some life as far as it says. The smaller life is the older.
+/// Compares this node's incarnation with that of a sender with the same ID. The smaller incarnation is older.
 pub fn meet(theirs: Option<Incarnation>, mine: Incarnation) -> Myself {
     match theirs {
         Some(theirs) if theirs < mine => Myself::Older,
@@ -29,7 +30,7 @@ pub fn meet(theirs: Option<Incarnation>, mine: Incarnation) -> Myself {
     }
 }
 
-/// Whether a record of this node's own id is from a twin that began later, and may still live.
+/// Whether a census record with this node's ID comes from a younger incarnation that may still be running.
 pub fn is_of_younger(record: &Record, rt: &Runtime) -> bool {
     let life = Incarnation { started: record.started, source: record.source };
     life > rt.life && !record.left && !rt.leaving
@@ -41,7 +42,7 @@ mod tests {
     use crate::wire::broadcast::Source;
 
     #[test]
-    fn of_two_lives_the_one_that_began_earlier_goes_on() {
+    fn older_incarnation_wins() {
         let life = |started, source| Incarnation { started, source: Source(source) };
         assert_eq!(meet(Some(life(1, 9)), life(2, 0)), Myself::Older);
         assert_eq!(meet(Some(life(2, 1)), life(2, 0)), Myself::Younger);

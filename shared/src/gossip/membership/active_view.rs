@@ -1,4 +1,4 @@
-//! Who is taken into the active view, and whom a full peer drops for a newcomer.
+//! Admission and eviction policy of the active view.
 
 use crate::gossip::config::Views;
 use crate::gossip::io::LinkId;
@@ -6,19 +6,19 @@ use crate::gossip::links::Links;
 use crate::rng::Rng;
 use crate::wire::peer::Purpose;
 
-/// What is known of somebody that asks for a place: whether it is of this node's overlay already, which nobody knows
-/// without a census.
+/// Whether the census places a candidate neighbour in this node's overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlay {
-    /// It can be reached over neighbours.
+    /// The candidate is reachable through existing links.
     Mine,
-    /// It can't.
+    /// The candidate is not reachable through existing links.
     Another,
-    /// Nobody knows.
+    /// The census is disabled.
     Unknown,
 }
 
-/// Whether somebody is taken in who dialled with a purpose; `overlay` is only asked where that matters.
+/// Whether to admit a peer that dialled with `purpose` to an active view of size `active`. `overlay` is evaluated only
+/// for probes.
 pub fn takes(purpose: Purpose, active: usize, config: &Views, overlay: impl Fn() -> Overlay) -> bool {
     let room = active < config.active_max;
     match purpose {
@@ -33,13 +33,14 @@ pub fn takes(purpose: Purpose, active: usize, config: &Views, overlay: impl Fn()
     }
 }
 
-/// Who goes if there are too many neighbours: one on whose link nothing is pushed, if there is one (departing from
-/// `HyParView`, section 4.2, which chooses by chance alone), so that the tree stays whole.
+/// Returns the neighbour to evict if the active view is over capacity.
 ///
-/// For who joins, the youngest goes: its own walks are under way by then, and those of all who follow begin at
-/// neighbours that have been here for long. Where many join through one peer, its neighbours would else be the last
-/// who did, their walks would end among themselves, and the overlay would be as long as it is large. What was but a
-/// probe isn't worth a link of the tree.
+/// Prefers lazy links to keep the broadcast tree intact, whereas `HyParView` (section 4.2) chooses at random. A probe
+/// never displaces a tree link.
+///
+/// A join evicts the newest neighbour, whose random walks have already started. Otherwise a contact node with many
+/// joins would have only recent joiners as neighbours, their walks would end among themselves, and the overlay's
+/// diameter would grow linearly.
 pub fn whom_to_drop(
     (newcomer, purpose): (LinkId, Purpose),
     links: &Links,
@@ -79,7 +80,7 @@ mod tests {
         Views { active: 2, active_max: 3, ..Views::default() }
     }
 
-    /// Neighbours on links 0, 1, 2, ..., each a second younger than the one before.
+    /// Creates `count` neighbours on links 0, 1, 2, ..., opened one second apart.
     fn links(count: u8) -> Links {
         let mut links = Links::new(Limits::default());
         for number in 0..count {
@@ -98,30 +99,30 @@ mod tests {
     }
 
     #[test]
-    fn nobody_goes_while_there_is_room() {
+    fn no_eviction_within_capacity() {
         assert_eq!(dropped(Purpose::Join, 3, &[]), None);
     }
 
     #[test]
-    fn for_who_joins_the_youngest_goes_that_the_tree_does_not_need() {
+    fn join_evicts_newest_lazy_link() {
         assert_eq!(dropped(Purpose::Join, 4, &[2]), Some(1));
         assert_eq!(dropped(Purpose::Join, 4, &[0, 1, 2]), Some(2));
     }
 
     #[test]
-    fn a_link_of_the_tree_goes_for_a_neighbour_only_if_there_is_no_other() {
+    fn tree_link_is_evicted_last() {
         assert_eq!(dropped(Purpose::Neighbour, 4, &[0, 2]), Some(1));
         assert!(dropped(Purpose::Neighbour, 4, &[0, 1, 2]).is_some_and(|gone| gone < 3));
     }
 
     #[test]
-    fn a_probe_is_not_worth_a_link_of_the_tree() {
+    fn probe_never_evicts_tree_link() {
         assert_eq!(dropped(Purpose::Probe, 4, &[0, 1, 2]), Some(3));
         assert_eq!(dropped(Purpose::Probe, 4, &[0, 1]), Some(2));
     }
 
     #[test]
-    fn who_joins_is_always_taken_and_a_probe_only_from_another_overlay_or_where_some_are_lacking() {
+    fn admission_depends_on_purpose_and_reachability() {
         let takes = |purpose, active, overlay| takes(purpose, active, &config(), || overlay);
         assert!(takes(Purpose::Join, 3, Overlay::Mine));
         assert!(takes(Purpose::Neighbour, 2, Overlay::Mine) && !takes(Purpose::Neighbour, 3, Overlay::Another));

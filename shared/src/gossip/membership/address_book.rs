@@ -1,5 +1,5 @@
-//! The addresses that a node knows: `HyParView`'s passive view, and beyond it those that were lost, for the healing of
-//! partitions (which the paper leaves open).
+//! Known peer addresses: the `HyParView` passive view, plus a reserve of failed and evicted addresses for healing
+//! partitions, which the paper does not cover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -10,33 +10,33 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::peer::Purpose;
 
-/// A bounded book of addresses.
+/// A bounded set of peer addresses with their dial state and backoff.
 #[derive(Debug)]
 pub struct AddressBook {
     known: BTreeMap<SocketAddr, Contact>,
     /// Addresses that turned out to be this node's own.
     own: BTreeSet<SocketAddr>,
     views: Views,
-    /// When somebody was last lost.
+    /// When a peer that was presumed alive last failed.
     last_loss: Option<Instant>,
     counts: Counts,
 }
 
-/// How many of the known are of a kind: a newcomer asks that for each address that it hears of.
+/// Cached address counts, which avoid a scan for every address learned.
 #[derive(Debug, Default)]
 struct Counts {
     passive: usize,
     reserve: usize,
-    /// Being dialled to become neighbours.
+    /// Addresses being dialled to fill the active view.
     seeking: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Contact {
     usage: Usage,
-    /// Nothing speaks against its being alive: it is in the passive view.
+    /// True if the peer is presumed alive; false if the address is in the reserve.
     in_passive_view: bool,
-    /// A person named it: it is never forgotten.
+    /// Whether the operator configured this address as a seed. Seeds are never evicted.
     named: bool,
     failures: u32,
     not_before: Instant,
@@ -49,29 +49,28 @@ enum Usage {
     Linked,
 }
 
-/// Which of the known addresses.
+/// Selects one of the address book's two pools.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     /// The passive view.
     Passive,
-    /// Those that didn't answer the last time or fell silent, and those that had to give way in the passive view: what
-    /// is left when nearly everybody dies.
+    /// Addresses that failed or were evicted from the passive view. A last resort after mass failure.
     Reserve,
 }
 
 impl AddressBook {
-    /// Knows nobody but the node's own address.
+    /// Creates an empty book for the node that listens on `own`.
     pub fn new(own: SocketAddr, views: Views) -> Self {
         Self { known: BTreeMap::new(), own: [own].into(), views, last_loss: None, counts: Counts::default() }
     }
 
-    /// Takes an address into the passive view, where somebody else gives way if it is full. Returns whether it is news.
+    /// Adds an address to the passive view, evicting another if the view is full. Returns whether the address was new.
     pub fn learn(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) -> bool {
         if !self.is_dialable(&addr) {
             return false;
         }
         if self.knows(&addr) {
-            // Somebody has seen it since it was lost here, or is wrong: it will be dialled when it's due.
+            // The peer may have recovered. Its dial backoff still applies.
             self.change(&addr, |contact| contact.in_passive_view = true);
             return false;
         }
@@ -81,23 +80,21 @@ impl AddressBook {
         true
     }
 
-    /// Whether somebody else may be at an address.
+    /// Whether `addr` is a valid unicast address other than this node's own.
     pub fn is_dialable(&self, addr: &SocketAddr) -> bool {
         let nowhere = addr.port() == 0 || addr.ip().is_unspecified() || addr.ip().is_multicast();
         !nowhere && !self.own.contains(addr)
     }
 
-    /// Whether an address is in the book.
     pub fn knows(&self, addr: &SocketAddr) -> bool {
         self.known.contains_key(addr)
     }
 
-    /// Whether a person named an address.
+    /// Whether the operator configured `addr` as a seed.
     pub fn is_named(&self, addr: &SocketAddr) -> bool {
         self.known.get(addr).is_some_and(|contact| contact.named)
     }
 
-    /// Whether nobody is known.
     pub fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
@@ -107,14 +104,14 @@ impl AddressBook {
         self.known.get(addr).is_some_and(|contact| contact.usage != Usage::Idle)
     }
 
-    /// A person named an address.
+    /// Adds a configured seed address, which is never evicted.
     pub fn name(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         self.learn(addr, now, rng);
         self.change(&addr, |contact| contact.named = true);
     }
 
-    /// Its peer left for good, and needs not be dialled again; or so somebody says who gave this address as its own.
-    /// One that a person named is kept, as one that was lost.
+    /// Removes the address of a peer that left the overlay. A seed is only marked as failed, because any peer can claim
+    /// an address as its own.
     pub fn left(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         if self.known.get(&addr).is_some_and(|contact| contact.named) {
             return self.lost(addr, now, rng);
@@ -122,22 +119,21 @@ impl AddressBook {
         self.forget(&addr);
     }
 
-    /// Forgets an address: its peer left for good, announces another one, or is of another kind. Returns whether a
-    /// person named it.
+    /// Removes an address. Returns whether it was a configured seed.
     pub fn forget(&mut self, addr: &SocketAddr) -> bool {
         self.take(addr).is_some_and(|contact| contact.named)
     }
 
-    /// Learns that an address is this node's own.
+    /// Marks `addr` as this node's own, so that it is not dialled again.
     pub fn is_own(&mut self, addr: SocketAddr) {
         self.take(&addr);
-        // Bounded by what was in the book: only dialled addresses come here.
+        // Only addresses dialled from the book reach this point.
         if self.own.len() < self.views.reserve {
             self.own.insert(addr);
         }
     }
 
-    /// The address is in use: not to be dialled.
+    /// Marks `addr` as connected, which excludes it from dialling.
     pub fn linked(&mut self, addr: SocketAddr, now: Instant) {
         if !self.is_dialable(&addr) {
             return;
@@ -146,17 +142,17 @@ impl AddressBook {
         self.put(addr, Contact { usage: Usage::Linked, in_passive_view: true, named, failures: 0, not_before: now });
     }
 
-    /// The address is being dialled.
+    /// Marks `addr` as being dialled.
     pub fn dialling(&mut self, addr: SocketAddr, purpose: Purpose) {
         self.change(&addr, |contact| contact.usage = Usage::Dialling(purpose));
     }
 
-    /// Whether the address is known and nobody talks to it.
+    /// Whether `addr` is known and neither connected nor being dialled.
     pub fn is_idle(&self, addr: &SocketAddr) -> bool {
         self.known.get(addr).is_some_and(|contact| contact.usage == Usage::Idle)
     }
 
-    /// What the address is being dialled for.
+    /// Returns the purpose of the pending dial to `addr`.
     pub fn purpose(&self, addr: &SocketAddr) -> Option<Purpose> {
         match self.known.get(addr)?.usage {
             Usage::Dialling(purpose) => Some(purpose),
@@ -164,17 +160,17 @@ impl AddressBook {
         }
     }
 
-    /// How many addresses are being dialled to become neighbours.
+    /// Returns the number of pending dials to fill the active view.
     pub fn seeking(&self) -> usize {
         self.counts.seeking
     }
 
-    /// A link ended in peace, or somebody had no room: the address stays in the passive view.
+    /// Returns `addr` to the passive view after a graceful close or a rejection by a full peer.
     pub fn released(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         self.ended(addr, now, true, rng);
     }
 
-    /// A dial failed, or a link broke.
+    /// Moves `addr` to the reserve after a failed dial or a broken link.
     pub fn lost(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         if self.known.get(&addr).is_some_and(|contact| contact.in_passive_view) {
             self.last_loss = Some(now);
@@ -196,40 +192,40 @@ impl AddressBook {
         self.put(addr, Contact { usage: Usage::Idle, in_passive_view, failures, not_before: now + delay, ..contact });
     }
 
-    /// One address that may be dialled now, each as likely as the others.
+    /// Picks a random idle address whose backoff has expired.
     pub fn pick(&self, standing: Standing, now: Instant, rng: &mut Rng) -> Option<SocketAddr> {
         let due: Vec<SocketAddr> =
             self.idle(standing).filter(|(_, contact)| contact.not_before <= now).map(|(addr, _)| addr).collect();
         rng.pick(due)
     }
 
-    /// When the next address may be dialled.
+    /// Returns the earliest time at which an address in the pool may be dialled.
     pub fn next_due(&self, standing: Standing) -> Option<Instant> {
         self.idle(standing).map(|(_, contact)| contact.not_before).min()
     }
 
-    /// One of those beyond the passive view, whether its time has come or not.
+    /// Picks a random reserve address, ignoring backoff.
     pub fn pick_reserve(&self, rng: &mut Rng) -> Option<SocketAddr> {
         rng.pick(self.idle(Standing::Reserve).map(|(addr, _)| addr).collect::<Vec<_>>())
     }
 
-    /// How long to wait between two looks at somebody beyond the active view.
+    /// Returns the interval between partition probes: 1/32 of the time since the last failure, within the configured
+    /// bounds.
     pub fn probe_pause(&self, now: Instant) -> Duration {
         let Pause { shortest, longest } = self.views.probe_every;
         self.last_loss.map_or(longest, |at| ((now - at) / 32).clamp(shortest, longest))
     }
 
-    /// At most `limit` of the passive view, by chance.
+    /// Returns up to `limit` random addresses from the passive view.
     pub fn sample(&self, limit: usize, rng: &mut Rng) -> Vec<SocketAddr> {
         rng.sample(self.idle(Standing::Passive).map(|(addr, _)| addr).collect(), limit)
     }
 
-    /// The passive view.
     pub fn passive_view(&self) -> impl Iterator<Item = SocketAddr> {
         self.idle(Standing::Passive).map(|(addr, _)| addr)
     }
 
-    /// How many are in the passive view.
+    /// Returns the size of the passive view.
     pub fn passive(&self) -> usize {
         self.counts.passive
     }
@@ -273,8 +269,8 @@ impl AddressBook {
         }
     }
 
-    /// Somebody gives way where there are as many as there may be: in the passive view by chance, to those beyond it;
-    /// and there the one that failed most often, for good.
+    /// Evicts one address if the pool is full. The passive view moves a random address to the reserve; the reserve
+    /// drops the non-seed address with the most failures.
     fn make_room(&mut self, standing: Standing, limit: usize, rng: &mut Rng) {
         match standing {
             Standing::Passive if self.counts.passive >= limit => {
@@ -298,7 +294,7 @@ impl AddressBook {
 }
 
 impl Counts {
-    /// The count that a contact belongs to, if any.
+    /// Returns the counter that includes `contact`, if any.
     fn of(&mut self, contact: Contact) -> Option<&mut usize> {
         match (contact.usage, contact.in_passive_view) {
             (Usage::Idle, true) => Some(&mut self.passive),

@@ -1,5 +1,4 @@
-//! Whom a node knows, whom it dials to find neighbours (`HyParView`, section 4.3), and whom it looks up so that partitions
-//! heal.
+//! Chooses which peers to dial, both to fill the active view (`HyParView`, section 4.3) and to heal partitions.
 
 use std::net::SocketAddr;
 
@@ -16,32 +15,31 @@ use crate::gossip::runtime::Runtime;
 use crate::time::Instant;
 use crate::wire::peer::Purpose;
 
-/// Addresses of one peer that are remembered while it is linked. A guess: two networks of both families, and some.
+/// Maximum alternative addresses tracked per linked peer. Enough for two dual-stack networks, with headroom.
 const MAX_ALIASES: usize = 8;
 
-/// Whom a node knows, and how it finds neighbours among them.
+/// A node's known addresses and seed host names, and the policy for dialling them.
 #[derive(Debug)]
 pub struct Contacts {
     config: Views,
     book: AddressBook,
     names: Names,
-    /// Attempts to find a neighbour that failed since the last that succeeded.
+    /// Consecutive failed attempts to find a neighbour.
     failed: u32,
 }
 
 /// How a link ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// One side had no room, or has another link with the other.
+    /// Closed gracefully, for example because an active view was full or the link was a duplicate.
     Peacefully,
-    /// The other side is gone, or misbehaved.
+    /// The remote peer failed or violated the protocol.
     Broken,
-    /// The other side leaves for good.
+    /// The remote peer left the overlay.
     Left,
 }
 
 impl Contacts {
-    /// Nobody yet.
     pub fn new(config: Views, rt: &mut Runtime) -> Self {
         let (now, Pause { shortest, longest }) = (rt.now, config.probe_every);
         rt.deadlines.set(Deadline::Seek, now);
@@ -50,19 +48,16 @@ impl Contacts {
         Self { config, book, names: Names::default(), failed: 0 }
     }
 
-    /// The addresses that this node knows.
     pub fn book(&self) -> &AddressBook {
         &self.book
     }
 
-    /// Whether nobody is known.
+    /// Whether no address or host name is known.
     pub fn is_empty(&self) -> bool {
         self.book.is_empty() && self.names.is_empty()
     }
 
-    // --- addresses ------------------------------------------------------------------------------------------------
-
-    /// Takes addresses into the passive view; those of originals are none of peers.
+    /// Adds addresses to the passive view, skipping those of legacy peers.
     pub fn learn(&mut self, addrs: Vec<SocketAddr>, originals: &Originals, rt: &mut Runtime) {
         for addr in addrs {
             if !originals.knows(&addr) && self.book.learn(addr, rt.now, &mut rt.rng) {
@@ -74,7 +69,7 @@ impl Contacts {
         }
     }
 
-    /// What was known before a restart is worth a try, no more: it's no news to anybody.
+    /// Restores addresses saved before a restart, without emitting [`NodeEvent::Learned`].
     pub fn recall(&mut self, addrs: &[SocketAddr], rt: &mut Runtime) {
         for addr in addrs {
             self.book.learn(*addr, rt.now, &mut rt.rng);
@@ -82,34 +77,34 @@ impl Contacts {
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
-    /// A person named an address.
+    /// Adds a seed address and starts looking for neighbours.
     pub fn named(&mut self, addr: SocketAddr, rt: &mut Runtime) {
         self.pin(addr, rt);
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
-    /// A person named an address at which there is a link already.
+    /// Marks an already connected address as a seed.
     pub fn pin(&mut self, addr: SocketAddr, rt: &mut Runtime) {
         self.book.name(addr, rt.now, &mut rt.rng);
     }
 
-    /// A person named a host, under whose name others may be found each time.
+    /// Adds a seed host name and starts looking for neighbours.
     pub fn host_named(&mut self, name: HostName, rt: &mut Runtime) {
         self.names.add(name);
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
-    /// No peer is at an address. Returns whether a person named it.
+    /// Removes an address. Returns whether it was a configured seed.
     pub fn forget(&mut self, addr: &SocketAddr) -> bool {
         self.book.forget(addr)
     }
 
-    /// An address is this node's own.
+    /// Marks `addr` as this node's own, so that it is not dialled again.
     pub fn is_own(&mut self, addr: SocketAddr) {
         self.book.is_own(addr);
     }
 
-    /// Somebody tells of a peer at an address, which is looked up unless that is under way.
+    /// Learns `addr` and probes it, unless it is already connected or being dialled.
     pub fn look_up(&mut self, addr: SocketAddr, originals: &Originals, rt: &mut Runtime) {
         self.book.learn(addr, rt.now, &mut rt.rng);
         if self.book.is_idle(&addr) {
@@ -117,12 +112,10 @@ impl Contacts {
         }
     }
 
-    // --- seeking neighbours (section 4.3) -------------------------------------------------------------------------
-
-    /// Dials until enough neighbours are there or on the way.
+    /// Dials peers until neighbours and pending dials reach the target size of the active view.
     pub fn seek(&mut self, originals: &Originals, rt: &mut Runtime) {
         let now = rt.now;
-        // Alone, it joins anew, through one contact at a time; else it asks several.
+        // An isolated node rejoins through one contact at a time.
         let (purpose, wanted) =
             if rt.links.active() == 0 { (Purpose::Join, 1) } else { (Purpose::Neighbour, self.config.active) };
         let mut under_way = self.under_way(rt);
@@ -149,12 +142,12 @@ impl Contacts {
         rt.deadlines.set(Deadline::Seek, again_at);
     }
 
-    /// Neighbours that are there, and those that may soon be.
+    /// Returns the number of neighbours plus pending neighbour requests.
     pub fn under_way(&self, rt: &Runtime) -> usize {
         rt.links.active() + self.sought_now(rt)
     }
 
-    /// How many are dialled, or have been and have still to answer, to become neighbours.
+    /// Counts the pending dials and handshakes that could add a neighbour.
     fn sought_now(&self, rt: &Runtime) -> usize {
         let asked = rt.links.iter().filter(|(_, link)| matches!(link.role, Role::Stranger | Role::Asked { .. }));
         let awaited = asked.filter(|(_, link)| link.purpose().is_some_and(|purpose| purpose != Purpose::Probe)).count();
@@ -166,7 +159,8 @@ impl Contacts {
         rt.deadlines.hasten(Deadline::Seek, rt.now + pause);
     }
 
-    /// An original named peers to a node that may have no other way to find any.
+    /// Schedules a prompt join attempt if the node is isolated. Called when a legacy peer, possibly its only source of
+    /// addresses, supplies new ones.
     pub fn seek_alone(&self, rt: &mut Runtime) {
         if rt.links.active() == 0 {
             let pause = self.config.redial.delay(0, &mut rt.rng);
@@ -174,34 +168,32 @@ impl Contacts {
         }
     }
 
-    /// A neighbour is gone: another is sought at once.
+    /// Resets the backoff and looks for a neighbour immediately.
     pub fn seek_anew(&mut self, rt: &mut Runtime) {
         self.failed = 0;
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
-    /// An attempt to find a neighbour failed.
+    /// Backs off after a failed attempt to find a neighbour.
     pub fn seek_later(&mut self, rt: &mut Runtime) {
         self.failed = self.failed.saturating_add(1);
         let pause = self.config.seek.delay(self.failed, &mut rt.rng) / 4;
         rt.deadlines.set(Deadline::Seek, rt.now + pause);
     }
 
-    /// An attempt to find a neighbour led to an original.
+    /// Tries the next candidate immediately after a dial reached a legacy peer.
     pub fn found_an_original(&mut self, rt: &mut Runtime) {
         self.failed = self.failed.saturating_add(1);
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
-    /// This node joined through a contact at that time, which started walks: they find better neighbours than the contact's
-    /// own, even if the contact has needed its room for the next one since.
+    /// Delays further dials after a join, so that its `ForwardJoin` walks can finish. They find better neighbours than
+    /// the contact node's own, even if the contact has since evicted this node.
     pub fn await_walks(&self, joined: Instant, rt: &mut Runtime) {
         rt.deadlines.set(Deadline::Seek, rt.now.max(joined + self.config.join_patience));
     }
 
-    // --- dials ----------------------------------------------------------------------------------------------------
-
-    /// Dials an address; where an original is, that is its own affair.
+    /// Dials `addr`, unless it belongs to a legacy peer: [`Originals`] dials those.
     pub fn dial(&mut self, addr: SocketAddr, purpose: Purpose, originals: &Originals, rt: &mut Runtime) {
         if originals.knows(&addr) {
             return;
@@ -215,24 +207,24 @@ impl Contacts {
         rt.push(Output::DialName { name });
     }
 
-    /// What an address was dialled for.
+    /// Returns the purpose of the pending dial to `addr`, defaulting to a neighbour request.
     pub fn purpose(&self, addr: &SocketAddr) -> Purpose {
         self.book.purpose(addr).unwrap_or(Purpose::Neighbour)
     }
 
-    /// Nobody answers at an address.
+    /// Moves `addr` to the reserve and, unless the dial was a probe, tries the next candidate.
     pub fn dial_failed(&mut self, addr: SocketAddr, rt: &mut Runtime) {
         let probe = self.book.purpose(&addr) == Some(Purpose::Probe);
         self.book.lost(addr, rt.now, &mut rt.rng);
         self.hasten_probe(rt);
         if !probe {
-            // The next one may be better: nothing was taken from anybody.
+            // No backoff is needed, because a failed dial puts no load on any peer.
             rt.deadlines.set(Deadline::Seek, rt.now);
         }
     }
 
-    /// A name led to an address that answers. Returns whether the link is to be used, like any other with a dialled address:
-    /// not where there is one already.
+    /// Handles a connection made through a seed host name. Returns whether to keep it: false if the resolved address is
+    /// already in use or is this node's own.
     pub fn name_reached(&mut self, name: &HostName, addr: SocketAddr, originals: &Originals, rt: &mut Runtime) -> bool {
         let purpose = self.names.reached(name, addr).unwrap_or(Purpose::Neighbour);
         let is_wanted = !self.is_talked_to(&addr, originals) && self.book.is_dialable(&addr);
@@ -243,19 +235,20 @@ impl Contacts {
         is_wanted
     }
 
-    /// A name led to nobody.
+    /// Reports a failed dial of a seed host name and schedules another attempt.
     pub fn name_failed(&mut self, name: &HostName, reason: String, rt: &mut Runtime) {
         rt.event(NodeEvent::Unreached { place: name.0.to_string(), reason, is_named: true });
         self.names.failed(name);
         self.seek_soon(rt);
     }
 
-    /// Whether there is a link with an address, or will be.
+    /// Whether `addr` is connected, is being dialled or belongs to a legacy peer.
     fn is_talked_to(&self, addr: &SocketAddr, originals: &Originals) -> bool {
         self.book.is_in_use(addr) || originals.knows(addr)
     }
 
-    /// A dial led to nobody who takes this node in. That somebody has no room, or another link, is nothing to tell of.
+    /// Emits [`NodeEvent::Unreached`] for a failed or rejected dial, if the target is a seed or this node is isolated.
+    /// Routine rejections (full view, duplicate link) are not reported.
     pub fn not_taken(&self, addr: Option<SocketAddr>, reason: &Reason, rt: &mut Runtime) {
         let Some(addr) = addr.filter(|_| !reason.is_no_fault() && !rt.leaving) else { return };
         let name = self.names.that_led_to(&addr);
@@ -267,9 +260,7 @@ impl Contacts {
         rt.event(NodeEvent::Unreached { place, reason: reason.to_string(), is_named });
     }
 
-    // --- links ----------------------------------------------------------------------------------------------------
-
-    /// Who listens at an address is a neighbour from now on. `dialled`: the address at which it was reached.
+    /// Records a new neighbour that advertises `addr`. `dialled` is the address that this node dialled, if any.
     pub fn linked(&mut self, addr: SocketAddr, dialled: Option<SocketAddr>, rt: &mut Runtime) {
         if let Some(alias) = dialled.filter(|dialled| *dialled != addr && !self.book.is_named(dialled)) {
             self.book.forget(&alias);
@@ -283,7 +274,7 @@ impl Contacts {
         self.failed = 0;
     }
 
-    /// The peer of a link was met at other addresses, too: they needn't be dialled while the link is open.
+    /// Records alternative addresses of the peer on `link`, so that they are not dialled while the link is open.
     pub fn is_also_at(&mut self, link: LinkId, addrs: [Option<SocketAddr>; 2], rt: &mut Runtime) {
         let Some(link) = rt.links.get_mut(link) else { return };
         let announced = link.role.peer().map(|(_, addr)| addr);
@@ -302,7 +293,7 @@ impl Contacts {
         }
     }
 
-    /// The link with who was at an address has ended.
+    /// Updates the address book after the link to `addr` closes.
     pub fn unlinked(&mut self, addr: SocketAddr, ended: Ended, rt: &mut Runtime) {
         match ended {
             Ended::Peacefully => self.book.released(addr, rt.now, &mut rt.rng),
@@ -311,9 +302,8 @@ impl Contacts {
         }
     }
 
-    // --- partitions -----------------------------------------------------------------------------------------------
-
-    /// Looks up somebody beyond the passive view, or else of it.
+    /// Dials one peer outside the active view to heal a possible partition. Prefers the reserve, then seed host names,
+    /// then the passive view.
     pub fn probe(&mut self, census: &Census, originals: &Originals, rt: &mut Runtime) {
         let (now, pause) = (rt.now, self.book.probe_pause(rt.now));
         rt.deadlines.set(Deadline::Probe, now + rt.rng.duration(pause / 2, pause));
@@ -321,7 +311,7 @@ impl Contacts {
             return;
         }
         if rt.links.active() == 0 {
-            // Alone: somebody must be back some time.
+            // An isolated node keeps trying to join, ignoring backoff.
             let idle = self.sought_now(rt) == 0;
             if let Some(addr) = self.anybody(census, rt).filter(|_| idle) {
                 self.dial(addr, Purpose::Join, originals, rt);
@@ -337,7 +327,7 @@ impl Contacts {
         }
     }
 
-    /// Somebody who may be back, or who told of itself once.
+    /// Picks a random address from the reserve or the census for an isolated node to join through.
     fn anybody(&mut self, census: &Census, rt: &mut Runtime) -> Option<SocketAddr> {
         let beyond = self.book.pick_reserve(&mut rt.rng);
         if beyond.is_some() && rt.rng.chance(1, 2) {
@@ -352,7 +342,7 @@ impl Contacts {
         counted.filter(|addr| self.book.is_idle(addr)).or(beyond)
     }
 
-    /// Somebody was lost: soon it's time to look whether it's back.
+    /// Brings the next partition probe forward after a peer failure.
     pub fn hasten_probe(&self, rt: &mut Runtime) {
         let pause = self.book.probe_pause(rt.now);
         let pause = rt.rng.duration(pause / 2, pause);
@@ -383,13 +373,13 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_joins_through_one_and_others_ask_as_many_as_they_lack() {
+    fn seek_dials_one_contact_if_isolated_else_fills_view() {
         let mut rt = Runtime::with_neighbours(0);
         let mut alone = contacts(&[50, 51, 52], &mut rt);
         alone.seek(&originals(), &mut rt);
         assert_eq!(dials(&mut rt), 1);
         alone.seek(&originals(), &mut rt);
-        assert_eq!(dials(&mut rt), 0, "one is under way");
+        assert_eq!(dials(&mut rt), 0, "a join is already pending");
 
         let mut rt = Runtime::with_neighbours(3);
         let mut some = contacts(&[50, 51, 52], &mut rt);
@@ -398,11 +388,11 @@ mod tests {
     }
 
     #[test]
-    fn the_next_one_is_tried_when_a_dial_fails_and_not_when_a_look_up_does() {
+    fn failed_dial_triggers_seek_unless_probing() {
         let mut rt = Runtime::with_neighbours(0);
         let mut contacts = contacts(&[50, 51], &mut rt);
         contacts.seek(&originals(), &mut rt);
-        let Some(Output::Dial { addr }) = rt.poll_output() else { panic!("nobody is dialled") };
+        let Some(Output::Dial { addr }) = rt.poll_output() else { panic!("expected a dial") };
         contacts.dial_failed(addr, &mut rt);
         assert!(rt.deadlines.is_due(Deadline::Seek, rt.now));
         contacts.seek(&originals(), &mut rt);
@@ -413,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_leads_to_a_neighbour_is_not_used_again() {
+    fn host_name_resolving_to_neighbour_is_skipped() {
         let mut rt = Runtime::with_neighbours(1);
         let mut contacts = contacts(&[], &mut rt);
         contacts.linked(addr(1), None, &mut rt);
@@ -427,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn an_originals_address_is_none_of_peers() {
+    fn passive_view_excludes_legacy_peers() {
         let mut rt = Runtime::with_neighbours(0);
         let (mut contacts, mut originals) = (contacts(&[], &mut rt), originals());
         originals.learn(addr(50), false, rt.now);
@@ -436,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn other_addresses_of_a_neighbour_are_in_use_as_far_as_they_are_remembered() {
+    fn aliases_are_bounded_and_marked_in_use() {
         let mut rt = Runtime::with_neighbours(1);
         let mut contacts = contacts(&[], &mut rt);
         for host in 0..100 {

@@ -1,42 +1,42 @@
-//! Walks of shuffles: those that this node begins, and the way back of those that passed here.
+//! Tracks the random walks of shuffles so that replies can retrace them.
 
 use std::collections::VecDeque;
 
 use crate::gossip::io::LinkId;
 use crate::rng::Rng;
 
-/// Walks whose way back is remembered. A guess: a second's worth under heavy churn.
+/// Maximum return paths stored. Estimated to cover one second of heavy churn.
 const MAX_WALKS: usize = 64;
 
-/// The walks of one node.
+/// The shuffle walks that this node started or forwarded.
 #[derive(Debug, Default)]
 pub struct Walks {
-    /// How many this node has begun since its neighbours changed.
+    /// Shuffles started since the shuffle backoff was last reset.
     begun: u32,
     passed: VecDeque<(u64, Way)>,
 }
 
-/// The way back of a walk.
+/// Where to deliver a shuffle reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// It began here.
+    /// This node started the shuffle.
     Here,
-    /// It came over this link.
+    /// Relay the reply on the link from which the shuffle arrived.
     To(LinkId),
 }
 
 impl Walks {
-    /// How often the pause before the next one has doubled, where so many come `soon`.
+    /// Returns the backoff exponent for the next shuffle. It jumps to the maximum after `soon` shuffles.
     pub fn doublings(&self, soon: u32) -> u32 {
         if self.begun < soon { self.begun } else { u32::MAX }
     }
 
-    /// A neighbour is gone: the next ones come soon again.
+    /// Resets the shuffle backoff after the loss of a neighbour.
     pub fn hasten(&mut self) {
         self.begun = self.begun.min(1);
     }
 
-    /// One begins here. Returns its name.
+    /// Starts a walk and returns its random ID.
     pub fn begin(&mut self, rng: &mut Rng) -> u64 {
         self.begun = self.begun.saturating_add(1);
         let walk = rng.below(1 << 32);
@@ -44,7 +44,7 @@ impl Walks {
         walk
     }
 
-    /// One passed here; the oldest is forgotten where there are as many as there may be.
+    /// Stores a walk's return path, evicting the oldest if the table is full.
     pub fn remember(&mut self, walk: u64, way: Way) {
         if self.passed.len() >= MAX_WALKS {
             self.passed.pop_front();
@@ -52,7 +52,7 @@ impl Walks {
         self.passed.push_back((walk, way));
     }
 
-    /// The answer to one passes here, which it does once. Returns the way back, if it is remembered.
+    /// Removes and returns a walk's return path, if it is still stored.
     pub fn back(&mut self, walk: u64) -> Option<Way> {
         let place = self.passed.iter().position(|(known, _)| *known == walk)?;
         self.passed.remove(place).map(|(_, way)| way)
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_goes_back_once_the_way_that_its_walk_came() {
+    fn return_path_is_used_once() {
         let mut walks = Walks::default();
         let own = walks.begin(&mut Rng::from_seed(1));
         walks.remember(own + 1, Way::To(LinkId(7)));
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_memory_the_oldest_walk_is_forgotten() {
+    fn bounded_memory_oldest_walk_is_evicted() {
         let mut walks = Walks::default();
         for walk in 0..100 {
             walks.remember(walk, Way::To(LinkId(walk)));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn shuffles_come_soon_until_there_were_enough_and_after_a_loss() {
+    fn shuffle_backoff_grows_and_resets() {
         let (mut walks, mut rng) = (Walks::default(), Rng::from_seed(1));
         let mut doublings = Vec::new();
         for _ in 0..4 {

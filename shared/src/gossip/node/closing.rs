@@ -1,4 +1,4 @@
-//! The end of a link, and of a node: what each part has to do with that.
+//! Link teardown, leaving the overlay, and standby after a duplicate identity is detected.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,25 +13,23 @@ use crate::gossip::reason::Reason;
 use crate::gossip::stats::count;
 use crate::wire::peer::{MAX_REASON_BYTES, PeerMessage};
 
-/// How long a peer stays out before it looks whether the older one still answers. A guess: costs next to nothing, and far
-/// below what it takes a person to see that one of them is missing.
+/// How often a node on standby checks whether the older peer with its ID is alive. The check is cheap, and failover is
+/// faster than an operator would notice the outage.
 const STAYS_OUT_FOR: Duration = Duration::from_mins(1);
-/// How long the older one may take to answer then. As long as a hello may take.
+/// How long a node on standby waits for the older peer to respond. Equal to the handshake timeout.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
-/// How long nothing may be heard of a younger peer of the same id until it counts as gone: it looks each
-/// [`STAYS_OUT_FOR`], and may be missed once.
+/// Silence after which a younger peer with this node's ID is presumed gone. That peer probes every [`STAYS_OUT_FOR`],
+/// and one probe may be lost.
 pub(super) const TWIN_GONE_AFTER: Duration = Duration::from_mins(3);
 
 impl Node {
-    // --- saying why -----------------------------------------------------------------------------------------------
-
-    /// Closes a link after saying why.
+    /// Sends `Goodbye` with a sample of the passive view and closes the link.
     pub(super) fn goodbye(&mut self, id: LinkId, reason: Reason, ended: Ended) {
         let others = self.membership.others_for_stranger(&mut self.rt);
         self.goodbye_with(id, reason, ended, others);
     }
 
-    /// The same, naming these others that the receiver could turn to.
+    /// Sends `Goodbye` with `others` as alternative contacts and closes the link.
     pub(super) fn goodbye_with(&mut self, id: LinkId, reason: Reason, ended: Ended, others: Vec<SocketAddr>) {
         if let Some(Role::Expected { .. } | Role::Original { .. }) = self.rt.links.get(id).map(|link| link.role) {
             return self.close(id, reason);
@@ -44,19 +42,19 @@ impl Node {
         self.drop_link(id, reason, ended);
     }
 
-    /// Closes a link on which no goodbye would be understood.
+    /// Closes a link without sending `Goodbye`, which legacy peers cannot parse.
     pub(super) fn close(&mut self, id: LinkId, reason: Reason) {
         self.rt.push(Output::Close { link: id });
         self.drop_link(id, reason, Ended::Broken);
     }
 
-    /// Closes a link because of what the other side did.
+    /// Reports a protocol violation and closes the link.
     pub(super) fn refuse(&mut self, id: LinkId, reason: Reason) {
         self.misbehaved_on(id, &reason);
         self.goodbye_with(id, reason, Ended::Broken, Vec::new());
     }
 
-    /// The same where the driver has closed it already.
+    /// Reports malformed input on a link that the driver has already closed.
     pub(super) fn unreadable(&mut self, id: LinkId, reason: Reason) {
         self.misbehaved_on(id, &reason);
         self.drop_link(id, reason, Ended::Broken);
@@ -68,16 +66,14 @@ impl Node {
         }
     }
 
-    /// Somebody did what it may not do.
+    /// Counts and reports a protocol violation.
     pub(super) fn misbehaved(&mut self, remote: SocketAddr, reason: Reason) {
         count(&mut self.stats.offences, reason.name());
         let offences = self.stats.offences.values().sum();
         self.rt.event(NodeEvent::Misbehaved { remote, reason, offences });
     }
 
-    // --- what follows ---------------------------------------------------------------------------------------------
-
-    /// A link is gone.
+    /// Removes a closed link from every component.
     pub(super) fn drop_link(&mut self, id: LinkId, reason: Reason, ended: Ended) {
         let Some(link) = self.rt.links.close(id) else { return };
         count(&mut self.stats.closed, reason.name());
@@ -99,7 +95,7 @@ impl Node {
     fn neighbour_down(&mut self, id: LinkId) {
         let rt = &mut self.rt;
         self.census.neighbours_changed(rt.now, &mut rt.rng);
-        // It may have been the partner.
+        // The neighbour may have been the heartbeat partner.
         rt.deadlines.set(Deadline::Links, rt.now);
         let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
         for mended in self.tree.unlinked(id, rt.now) {
@@ -108,7 +104,7 @@ impl Node {
         self.anti_entropy.gone(id, sets, rt);
     }
 
-    /// A link with an original is closed. Who was dialled as one and didn't speak first isn't one.
+    /// Handles a closed legacy link. A presumed legacy peer that never sent a line moves back to the address book.
     fn original_gone(&mut self, id: LinkId, role: Role) {
         match role {
             Role::Original { dialled: Some(addr) } => {
@@ -130,9 +126,7 @@ impl Node {
         }
     }
 
-    // --- leaving --------------------------------------------------------------------------------------------------
-
-    /// Says goodbye to everybody, and to all of the overlay.
+    /// Broadcasts this node's departure and closes all links.
     pub(super) fn leave(&mut self) {
         self.rt.leaving = true;
         self.rt.deadlines.stop(Deadline::Return);
@@ -141,8 +135,8 @@ impl Node {
         self.close_all(&Reason::Leaving);
     }
 
-    /// Leaves without a word of it to the census: who bears the same id, at `older`, goes on. Only for a while: anybody can
-    /// say a hello, and every peer ends some time.
+    /// Goes on standby because the peer at `older` has the same ID. No departure is broadcast, since the ID stays in
+    /// use. Standby is temporary: the `Hello` could be forged, and the older peer may stop.
     pub(super) fn stay_out(&mut self, older: SocketAddr) {
         self.rt.leaving = true;
         self.older = Some(older);
@@ -151,7 +145,7 @@ impl Node {
         self.close_all(&Reason::StaysOut);
     }
 
-    /// Takes part again, if the older one doesn't answer.
+    /// Probes the older peer with this node's ID, and rejoins the overlay unless it responds in time.
     pub(super) fn come_back(&mut self) {
         let rt = &mut self.rt;
         rt.leaving = false;
@@ -166,7 +160,7 @@ impl Node {
         }
     }
 
-    /// Nobody else with this node's id has been heard of for long, nor where the older one was.
+    /// Clears the duplicate identity state once the other peer is presumed gone.
     pub(super) fn no_twin(&mut self) {
         self.older = None;
         self.rt.deadlines.stop(Deadline::Twin);

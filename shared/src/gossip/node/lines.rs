@@ -1,4 +1,4 @@
-//! What peers of the original system tell, each to the part that it concerns.
+//! Handles JSON lines received from legacy peers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,16 +13,16 @@ use crate::stamp::Stamp;
 use crate::wire::lines::{Line, LineMessage};
 use crate::wire::update::FileUpdate;
 
-/// A change from a line is made equal everywhere: whoever hears the line makes the same one, and a change of ours that
-/// has the same version wins.
+/// Timestamp given to legacy updates. It is fixed so that all peers derive the same update from a line, and zero so
+/// that a native update of the same version wins.
 const STAMP: Stamp = Stamp(0);
 const ORIGIN: PeerId = PeerId([0; 32]);
 
-/// The most peers that are taken from one line. As many as are remembered beyond the passive view.
+/// Maximum peer addresses accepted from one line. Equal to the size of the address book's reserve.
 const MAX_PEERS: usize = 256;
 
 impl Node {
-    /// Lines came on a link.
+    /// Handles a batch of JSON lines received on a link.
     pub(super) fn lines(&mut self, id: LinkId, lines: Vec<Line>) {
         let Some((role, dialled, remote)) = self.rt.links.get(id).map(|link| (link.role, link.dialled, link.remote))
         else {
@@ -58,7 +58,7 @@ impl Node {
         }
     }
 
-    /// What somebody brings who is no link, or not yet.
+    /// Handles JSON lines from a connection that is not registered as a link.
     pub(super) fn brought(&mut self, remote: SocketAddr, lines: Vec<Line>) {
         if !self.takes_originals {
             return self.misbehaved(remote, Reason::LinesTurnedOff);
@@ -71,8 +71,8 @@ impl Node {
         }
     }
 
-    /// The one that was dialled as one of ours answers in lines: it is dialled again, without our hello, which it can't
-    /// read.
+    /// Handles a dialled peer that responded with JSON lines. It cannot parse the binary `Hello`, so the link is closed
+    /// and redialled as a legacy link.
     fn is_an_original_after_all(&mut self, id: LinkId, addr: SocketAddr) {
         self.rt.push(Output::Close { link: id });
         self.rt.links.close(id);
@@ -84,7 +84,7 @@ impl Node {
     fn line(&mut self, (remote, is_dialled): (SocketAddr, bool), line: Line) {
         self.originals.heard(line.ts);
         match line.message {
-            // One that was dialled is known by the address at which it answered.
+            // A dialled peer is identified by the dialled address, not the one it advertises.
             LineMessage::Hello { .. } if is_dialled => {}
             LineMessage::Hello { from } => self.said_to_be_original(meant(from, remote)),
             LineMessage::State { from, files, peers } => {
@@ -96,7 +96,7 @@ impl Node {
         }
     }
 
-    /// Somebody says that it listens at an address and is an original.
+    /// Registers the listen address advertised in a legacy peer's hello.
     fn said_to_be_original(&mut self, addr: SocketAddr) {
         let book = self.membership.contacts.book();
         if !book.is_dialable(&addr) || book.is_in_use(&addr) || self.rt.leaving {
@@ -109,7 +109,7 @@ impl Node {
         }
     }
 
-    /// Takes what is above what is known; `teller` needn't be told it again.
+    /// Publishes the file versions that are newer than the catalogue's, without echoing them back to `teller`.
     fn told_files(&mut self, teller: Option<SocketAddr>, files: BTreeMap<FileId, Version>) {
         self.originals.tell_changes(None, &mut self.rt);
         for (file, version) in files {
@@ -120,7 +120,8 @@ impl Node {
         self.originals.tell_changes(teller, &mut self.rt);
     }
 
-    /// Learns addresses that aren't known. An original never forgets anybody, so it's no sign of life that it names one.
+    /// Learns the unknown addresses in a legacy peer list. Known ones are not refreshed, because legacy peers list dead
+    /// peers forever.
     fn told_peers(&mut self, mut peers: Vec<SocketAddr>) {
         peers.truncate(MAX_PEERS);
         peers.retain(|addr| !self.membership.contacts.book().knows(addr) && !self.originals.knows(addr));
@@ -132,7 +133,7 @@ impl Node {
     }
 }
 
-/// Whether this node dialled it, to tell it what is known here.
+/// Whether `role` is that of an outbound link to a legacy peer.
 fn is_dialled(role: Role) -> bool {
     matches!(role, Role::Original { dialled: Some(_) })
 }

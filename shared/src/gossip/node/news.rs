@@ -1,4 +1,4 @@
-//! What comes and what is passed on: changes, records and suspicions, each to the part that it concerns.
+//! Publishes, receives and forwards file updates, census records and suspicions.
 
 use std::sync::Arc;
 
@@ -20,16 +20,14 @@ use crate::wire::peer::{Key, MAX_RECORD_NEIGHBOURS, Payload, Prefix, Set};
 use crate::wire::update::FileUpdate;
 
 impl Node {
-    /// Sends what the tree wants sent.
+    /// Sends the messages that the broadcast tree has queued.
     pub(super) fn flush_tree(&mut self) {
         while let Some((to, message)) = self.tree.poll_outgoing() {
             self.rt.send(to, message);
         }
     }
 
-    // --- changes --------------------------------------------------------------------------------------------------
-
-    /// A change begins its way here. Returns what became of it.
+    /// Applies an update that enters the overlay at this node, and broadcasts it if it is new.
     pub(super) fn publish(&mut self, update: &Arc<FileUpdate>) -> Taken {
         let taken = self.updates.publish(update, &mut self.rt);
         if taken == Taken::Applied {
@@ -39,7 +37,7 @@ impl Node {
         taken
     }
 
-    /// A change came over a link. Returns whether it was news.
+    /// Applies an update from a neighbour. Returns whether it changed the catalogue.
     fn received(&mut self, from: PeerId, update: &Arc<FileUpdate>, hops: Option<u16>) -> bool {
         let is_news = self.updates.receive(from, update, hops, &mut self.rt) == Taken::Applied;
         if is_news {
@@ -48,7 +46,7 @@ impl Node {
         is_news
     }
 
-    /// A broadcast came: it is passed on if it comes for the first time, whatever it says.
+    /// Delivers a received broadcast and forwards it unless it is a duplicate.
     pub(super) fn broadcast(&mut self, (link, from): (LinkId, PeerId), id: MessageId, pushed: Pushed) {
         let hops = pushed.hops.saturating_add(1);
         let first_time = self.tree.note(id, self.rt.now);
@@ -62,13 +60,13 @@ impl Node {
                 first_time
             }
             Payload::Beacon => first_time,
-            // Nothing is known of it but that those behind may know it.
+            // Forward unknown payloads, because downstream peers may understand them.
             Payload::Unknown(_) => {
                 self.stats.unknown += 1;
                 first_time
             }
         };
-        // What is known or not taken, but no duplicate, is passed on, too: those behind would miss its number.
+        // Stale and rejected updates are forwarded too, or downstream peers would see a sequence gap.
         let now = self.rt.now;
         if first_time || news {
             self.tree.pass_on(link, id, Pushed { hops, ..pushed }, now, &mut self.rt.rng);
@@ -77,7 +75,7 @@ impl Node {
         }
     }
 
-    /// A page of the catalogue came.
+    /// Merges a page of catalogue entries fetched by anti-entropy.
     pub(super) fn state(
         &mut self,
         (link, from): (LinkId, PeerId),
@@ -89,7 +87,7 @@ impl Node {
             if !self.received(from, update, None) {
                 continue;
             }
-            // What is on its way comes to the others, too, without anybody's comparing.
+            // A recent update should still reach the other neighbours by broadcast.
             let is_settled = self.updates.is_settled(update, &self.rt);
             news |= is_settled;
             young |= !is_settled;
@@ -105,15 +103,13 @@ impl Node {
         self.anti_entropy.came(link, page, sets, &mut self.rt);
     }
 
-    // --- records --------------------------------------------------------------------------------------------------
-
-    /// When this node's record is to be sent.
+    /// Returns when to publish this node's census record.
     fn record_due(&self) -> Option<Instant> {
         let is_heard = self.census.is_on() && !self.rt.leaving && self.rt.links.active() > 0;
         self.census.next_due(self.updates.applied()).filter(|_| is_heard)
     }
 
-    /// Sends it where it is due, and plans the next.
+    /// Publishes this node's census record if it is due, and schedules the next one.
     pub(super) fn publish_own_record(&mut self) {
         let (now, mut due) = (self.rt.now, self.record_due());
         if due.is_some_and(|due| due <= now) {
@@ -126,7 +122,7 @@ impl Node {
         self.rt.deadlines.put(Deadline::Record, due);
     }
 
-    /// The last record, so that nobody waits for this node to come back.
+    /// Publishes a final census record that marks this node as having left.
     pub(super) fn tell_that_i_leave(&mut self) {
         if self.census.is_on() {
             self.send_record();
@@ -156,7 +152,8 @@ impl Node {
         self.tree.publish(Payload::Record(record), now, &mut rt.rng);
     }
 
-    /// A record came. Returns whether it is news. One from the future would never be replaced.
+    /// Merges a census record and returns whether it was new. Rejects start times in the future, since later records
+    /// could not supersede them.
     fn take_record(&mut self, record: &Arc<Record>) -> bool {
         if record.peer == self.rt.me.peer {
             if twins::is_of_younger(record, &self.rt) && self.membership.contacts.book().is_dialable(&record.addr) {
@@ -172,7 +169,7 @@ impl Node {
         is_news
     }
 
-    /// A page of the census came.
+    /// Merges a page of census records fetched by anti-entropy.
     pub(super) fn records(&mut self, link: LinkId, entries: &[Arc<Record>], rest: Option<(Prefix, Key)>) {
         for record in entries {
             self.take_record(record);

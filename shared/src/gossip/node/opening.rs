@@ -1,4 +1,4 @@
-//! The beginning of a link: what each part has to do with it until its ends are neighbours.
+//! Link setup, from a new connection through the handshake to admission to the active view.
 
 use std::net::SocketAddr;
 
@@ -17,9 +17,7 @@ use crate::ids::PeerId;
 use crate::wire::peer::{Hello, PeerMessage, Purpose};
 
 impl Node {
-    // --- connections ----------------------------------------------------------------------------------------------
-
-    /// A connection is open; `dialled`: the address that this node dialled.
+    /// Registers a new connection and starts the handshake. `dialled` is `None` for an inbound connection.
     pub(super) fn link_up(&mut self, id: LinkId, remote: SocketAddr, dialled: Option<SocketAddr>) {
         if let Some(addr) = dialled.filter(|addr| self.originals.is_dialling(addr)) {
             return self.expect_original(id, addr);
@@ -37,7 +35,7 @@ impl Node {
         self.handshake.introduce_myself(id, &mut self.rt);
     }
 
-    /// A connection to where an original may be: an original speaks first.
+    /// Registers an outbound connection to a presumed legacy peer, which must send the first line.
     fn expect_original(&mut self, id: LinkId, addr: SocketAddr) {
         self.rt.links.open(id, addr, None, self.rt.now);
         self.rt.links.identify(id, Role::Expected { addr });
@@ -47,7 +45,7 @@ impl Node {
         }
     }
 
-    /// A connection with an original, or its bridge, that has dialled and speaks lines. Nothing said there is read.
+    /// Registers an inbound connection from a legacy peer or bridge, which never reads from it.
     pub(super) fn original_up(&mut self, id: LinkId, remote: SocketAddr) {
         let crowded = self.rt.links.are_too_many(remote);
         self.rt.links.open(id, remote, None, self.rt.now);
@@ -60,7 +58,6 @@ impl Node {
         }
     }
 
-    /// Nobody answers at an address.
     pub(super) fn dial_failed(&mut self, addr: SocketAddr, reason: String) {
         self.membership.contacts.not_taken(Some(addr), &Reason::Lost(reason), &mut self.rt);
         if self.originals.is_dialling(&addr) {
@@ -69,7 +66,7 @@ impl Node {
         self.membership.contacts.dial_failed(addr, &mut self.rt);
     }
 
-    /// Where a name leads to is dialled like any other address, unless it is in use already.
+    /// Registers a connection made through a seed host name, or closes it if the resolved address is already in use.
     pub(super) fn name_reached(&mut self, name: &HostName, link: LinkId, addr: SocketAddr) {
         if self.membership.contacts.name_reached(name, addr, &self.originals, &mut self.rt) {
             self.link_up(link, addr, Some(addr));
@@ -78,9 +75,6 @@ impl Node {
         }
     }
 
-    // --- hello ----------------------------------------------------------------------------------------------------
-
-    /// Somebody says hello.
     pub(super) fn greeted(&mut self, id: LinkId, hello: &Hello) {
         match self.handshake.greeted(id, hello, &mut self.rt) {
             None => {}
@@ -91,7 +85,7 @@ impl Node {
         }
     }
 
-    /// Somebody has this node's own id.
+    /// Handles a `Hello` with this node's own ID: either a self-connection or a duplicate identity.
     fn met_myself(&mut self, id: LinkId, who: Myself, addr: SocketAddr) {
         let dialled = self.rt.links.get(id).and_then(Link::dialled_addr);
         let addr = dialled.unwrap_or(addr);
@@ -115,7 +109,7 @@ impl Node {
         }
     }
 
-    /// A peer has said hello.
+    /// Handles another peer's `Hello`: resolves duplicate identities and links, then proceeds to admission.
     fn met(&mut self, id: LinkId, guest: Guest) {
         let Guest { peer, addr, purpose, .. } = guest;
         if self.originals.forget(&addr) {
@@ -136,7 +130,7 @@ impl Node {
         }
     }
 
-    /// Closes one of two links with the same peer. Returns whether the new one is kept.
+    /// If there are two links to `peer`, closes one. Returns whether the new link is kept.
     fn is_best_link(&mut self, id: LinkId, peer: PeerId, addr: SocketAddr) -> bool {
         match best_link(id, peer, self.rt.me.peer, &self.rt.links) {
             Choice::Only => true,
@@ -153,9 +147,7 @@ impl Node {
         }
     }
 
-    // --- neighbours -----------------------------------------------------------------------------------------------
-
-    /// A peer wants this node as a neighbour.
+    /// Accepts or rejects a peer's request to enter the active view.
     fn asked(&mut self, id: LinkId, peer: PeerId, addr: SocketAddr, purpose: Purpose) {
         if !self.membership.takes(purpose, peer, &self.census, &self.rt) {
             self.rt.links.identify(id, Role::Asked { peer, addr });
@@ -171,7 +163,7 @@ impl Node {
         }
     }
 
-    /// A peer takes this node as a neighbour.
+    /// Handles `Welcome`: the remote peer has accepted this node as a neighbour.
     pub(super) fn welcomed(&mut self, id: LinkId, (peer, addr): (PeerId, SocketAddr), others: Vec<SocketAddr>) {
         let purpose = self.rt.links.get(id).and_then(Link::purpose);
         self.neighbour_up(id, peer, addr);
@@ -188,7 +180,7 @@ impl Node {
         self.membership.linked(id, rt);
         self.tree.linked(id);
         self.census.neighbours_changed(rt.now, &mut rt.rng);
-        // Its round trip is measured at once: deadlines follow it.
+        // Measure the round-trip time now, because timeouts depend on it.
         liveness::probe(id, rt);
         if rt.links.get(id).is_some_and(|link| link.dialled.is_some()) {
             self.anti_entropy.compare_with(id, self.updates.catalogue(), rt);
@@ -202,7 +194,7 @@ impl Node {
         }
     }
 
-    /// The other side closes a link.
+    /// Handles `Goodbye`: closes the link and learns the alternative contacts in `others`.
     pub(super) fn told_goodbye(&mut self, id: LinkId, reason: Reason, leaving: bool, others: Vec<SocketAddr>) {
         let joined = self.rt.links.get(id).filter(|link| link.purpose() == Some(Purpose::Join));
         let joined = joined.filter(|link| matches!(link.role, Role::Neighbour { .. })).map(|link| link.opened);

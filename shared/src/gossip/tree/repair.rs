@@ -1,4 +1,4 @@
-//! What is asked of neighbours that have what is missing, and when (Plumtree, section 3.5).
+//! Tree repair: requests missing broadcasts with `Graft` (Plumtree, section 3.5).
 
 use std::collections::BTreeMap;
 
@@ -12,21 +12,21 @@ use crate::wire::broadcast::IdRange;
 use crate::wire::peer::{MAX_RANGES, PeerMessage};
 
 impl Tree {
-    /// A neighbour has what this node hasn't: plans when to ask for it.
+    /// Starts a graft timer for broadcasts that `announcer` has and this node lacks.
     pub(super) fn miss(&mut self, range: IdRange, announcer: LinkId, now: Instant, rng: &mut Rng) {
         let branch = self.branches.get(&announcer);
         let wait = branch.map_or(Some(FIRST_WAIT), |branch| branch.wait_for_announced(now));
         let urgent = wait.is_some();
         let wait = wait.unwrap_or_else(|| {
-            // All on this side of a cut miss it. Whom chance lets ask first gets it for all (Floyd, Jacobson, McCanne,
-            // Liu, Zhang, "A Reliable Multicast Framework", SIGCOMM 1995, section 3.2: request timers).
+            // All peers in a detached subtree miss the same broadcast. With jitter, the first graft repairs them all
+            // (request timers in Floyd et al., "A Reliable Multicast Framework", SIGCOMM 1995, section 3.2).
             let graft_timeout = self.graft_timers.graft_timeout(branch.map_or(FIRST_WAIT, Branch::wait), now);
             rng.duration(graft_timeout, graft_timeout * 2)
         });
         self.graft_timers.add(range, announcer, Ask { at: now + wait, urgent }, now);
     }
 
-    /// Asks for what is due.
+    /// Sends grafts for the gaps whose timers have expired.
     pub(super) fn graft(&mut self, now: Instant) {
         if self.graft_timers.next_wake().is_none_or(|at| now < at) {
             return;
@@ -48,7 +48,7 @@ impl Tree {
                 self.graft_timers.put_back(gap, now + more);
                 continue;
             }
-            // Each link that is pushed on makes another circle in the tree: one that is already is asked first.
+            // Prefer an existing parent, because each extra eager link adds a cycle to the tree.
             let pushes = |link| self.branches.get(&link).is_some_and(Branch::is_inbound_eager);
             let Some(announcer) = gap.next_announcer(|link| self.branches.contains_key(&link), pushes) else {
                 self.streams.give_up(gap.range);

@@ -1,28 +1,26 @@
-//! Which changes are on disk, and who waits for that.
+//! Tracks which updates are on disk and which clients await an acknowledgement.
 
 use std::collections::BTreeMap;
 
 use crate::gossip::io::{JournalSeq, LinkId};
 
-/// The order in which changes are stored.
+/// Assigns sequence numbers to writes and holds client acknowledgements until the writes are durable.
 #[derive(Debug, Default)]
 pub struct Journal {
-    /// The last seq given out.
     last_issued: JournalSeq,
-    /// The last seq that is on disk.
     last_durable: JournalSeq,
-    /// Submitted changes whose acceptance waits for the disk.
+    /// Request IDs to acknowledge, keyed by the write they wait for and the client's link.
     awaiting_durability: BTreeMap<(JournalSeq, LinkId), Vec<u64>>,
 }
 
 impl Journal {
-    /// The place of the next change.
+    /// Allocates the sequence number of the next write.
     pub fn next_seq(&mut self) -> JournalSeq {
         self.last_issued = JournalSeq(self.last_issued.0 + 1);
         self.last_issued
     }
 
-    /// Returns whether all that was given a place is on disk. If not, it is remembered that a client waits for that.
+    /// Returns true if all writes so far are on disk. Otherwise queues the client's request until they are.
     pub fn await_disk(&mut self, client: LinkId, request: u64) -> bool {
         let stored = self.last_durable >= self.last_issued;
         if !stored {
@@ -31,8 +29,8 @@ impl Journal {
         stored
     }
 
-    /// All up to a seq is on disk. Returns one of the clients that waited for that, and its requests; `None` when there
-    /// is no other.
+    /// Marks writes up to `seq` as durable and returns one client's requests that can now be acknowledged. Call
+    /// repeatedly until it returns `None`.
     pub fn poll_persisted(&mut self, seq: JournalSeq) -> Option<(LinkId, Vec<u64>)> {
         self.last_durable = self.last_durable.max(seq);
         let first = self.awaiting_durability.first_entry().filter(|first| first.key().0 <= seq)?;
@@ -40,7 +38,7 @@ impl Journal {
         Some((client, requests))
     }
 
-    /// A client is gone.
+    /// Drops the pending requests of a disconnected client.
     pub fn gone(&mut self, client: LinkId) {
         self.awaiting_durability.retain(|(_, waiting), _| *waiting != client);
     }
@@ -54,9 +52,9 @@ mod tests {
     const OTHER: LinkId = LinkId(2);
 
     #[test]
-    fn who_hands_a_change_over_waits_until_that_and_all_before_it_are_on_disk() {
+    fn acknowledgement_waits_for_all_earlier_writes() {
         let mut journal = Journal::default();
-        assert!(journal.await_disk(ONE, 7), "there is nothing to wait for");
+        assert!(journal.await_disk(ONE, 7), "no write is pending");
         journal.next_seq();
         assert!(!journal.await_disk(ONE, 8));
         let second = journal.next_seq();
@@ -68,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_answered_whose_link_is_gone() {
+    fn disconnected_client_is_not_acknowledged() {
         let mut journal = Journal::default();
         let seq = journal.next_seq();
         journal.await_disk(ONE, 1);
