@@ -1,6 +1,5 @@
-//! What the core costs: one message through the codec, one change into a catalogue, one comparison of two, one delivery
-//! through a node, and a whole simulated overlay.
-#![expect(clippy::unwrap_used, reason = "a benchmark is no part of the program")]
+//! Benchmarks for the codec, catalogue merging and reconciliation, broadcast forwarding and the simulator.
+#![expect(clippy::unwrap_used, reason = "benchmarks may panic")]
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -22,9 +21,9 @@ use shared::wire::frame::{Decoder, encode};
 use shared::wire::peer::{Hello, MAJOR, MINOR, Payload, PeerMessage, Purpose};
 use shared::wire::update::FileUpdate;
 
-/// Updates of a burst.
+/// Updates per burst.
 const BURST: u64 = 10_000;
-/// What a driver reads at once.
+/// Size of one socket read.
 const READ_BYTES: usize = 16 * 1024;
 
 fn update(n: u64, version: u64) -> FileUpdate {
@@ -48,7 +47,7 @@ fn codec(c: &mut Criterion) {
 fn catalogue(c: &mut Criterion) {
     let mut catalogue: Catalogue = (0..100_000).map(|n| Arc::new(update(n, 1))).collect();
     let mut version = 1;
-    c.bench_function("merge news into 100,000 files", |b| {
+    c.bench_function("merge an update into 100,000 files", |b| {
         b.iter(|| {
             version += 1;
             catalogue.merge(Arc::new(update(version * 7919 % 100_000, version)))
@@ -61,7 +60,7 @@ fn catalogue(c: &mut Criterion) {
     });
 }
 
-/// A node with four neighbours, the first of which pushes to it.
+/// Builds a node with four neighbours.
 fn relay() -> Node {
     let me = Identity {
         peer: PeerId([9; 32]),
@@ -92,7 +91,7 @@ fn relay() -> Node {
     node
 }
 
-/// Frames of `BURST` new files by one source, as they come from a neighbour.
+/// Encodes broadcasts of `BURST` new files from one source.
 fn burst() -> Vec<u8> {
     let frames = (1..=BURST).flat_map(|seq| {
         let id = MessageId { source: Source(1 << 55), seq };
@@ -103,7 +102,7 @@ fn burst() -> Vec<u8> {
     frames.collect()
 }
 
-/// What one delivery costs a node, sockets apart: decoded, merged, kept, encoded for the others.
+/// Measures decoding, merging, caching and re-encoding a broadcast, excluding socket I/O.
 fn delivery(c: &mut Criterion) {
     let bytes = burst();
     let mut group = c.benchmark_group("node");

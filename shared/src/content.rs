@@ -1,8 +1,9 @@
-//! How the bytes of files get everywhere, as far as that can be decided without touching any: a content is cut into chunks
-//! ([`cut`]) that a manifest names ([`builder`], [`manifest`]; [`scanner`] cuts and names), so that each can be verified as it
-//! comes, from whomever; and what is asked of whom ([`fetch`]).
+//! Sans-I/O logic for replicating file content (blobs).
 //!
-//! It is a sibling of [`crate::gossip`], which brings the news; neither knows the other. A driver owns files and sockets.
+//! A blob is split into chunks ([`cut`]) whose hashes are listed in a [`manifest`] (see [`builder`] and [`scanner`]),
+//! so each chunk can be verified on arrival from any peer. [`fetch`] schedules the requests.
+//!
+//! This module is independent of [`crate::gossip`], which replicates metadata. A driver owns the files and sockets.
 
 pub mod bits;
 pub mod builder;

@@ -1,8 +1,8 @@
-//! The protocol in virtual time: the same [`crate::gossip::node::Node`], with links, disks and faults that follow from
-//! one seed. Every message goes through the real encoder and decoder.
+//! Deterministic simulation of the gossip protocol. Runs the real [`crate::gossip::node::Node`] and codec in virtual
+//! time, with links, disks and faults derived from one seed.
 //!
-//! Safety is checked after each step: a peer's version of a file never goes backwards, and nobody knows a change that
-//! nobody made. Once the faults have ended, liveness: peers that can reach each other end with the same catalogue.
+//! Safety is checked after each step: file versions never decrease, and peers hold only published updates. Liveness is
+//! checked once the faults end: connected peers converge on the same catalogue.
 
 pub mod check;
 pub mod host;

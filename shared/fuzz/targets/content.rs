@@ -1,11 +1,10 @@
-//! Any bytes as what comes on a content connection: an error or messages, each of which survives being written and read
-//! again; the bytes of contents between them are skipped.
+//! Fuzzes the content connection decoder. Every decoded message must round-trip. Bulk data between frames is skipped.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use shared::wire::content::frame::{MAX_BULK_BYTES, MAX_FRAME_BYTES, encode, read};
 
-/// Bytes of a frame that aren't its payload.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 
 fuzz_target!(|data: &[u8]| {
@@ -17,7 +16,7 @@ fuzz_target!(|data: &[u8]| {
                 assert!(
                     follow <= MAX_BULK_BYTES && (LENGTH_BYTES + 1..=LENGTH_BYTES + MAX_FRAME_BYTES).contains(&taken)
                 );
-                let again = encode(&message).expect("what was read can be written");
+                let again = encode(&message).expect("failed to re-encode a decoded message");
                 assert_eq!(read(&again), Ok(Some((message, again.len()))));
                 rest = rest.get(taken + follow as usize..).unwrap_or_default();
             }

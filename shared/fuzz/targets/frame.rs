@@ -1,11 +1,10 @@
-//! Any bytes, cut anywhere, through the decoder: an error or messages, each of which survives being written and read
-//! again. The first byte says how long the pieces are.
+//! Fuzzes the peer frame decoder. Every decoded message must round-trip. The first input byte sets the read size.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use shared::wire::frame::{Decoder, MAX_FRAME_BYTES, decode, encode};
 
-/// Bytes of a frame that aren't its payload.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 
 fuzz_target!(|data: &[u8]| {
@@ -16,7 +15,7 @@ fuzz_target!(|data: &[u8]| {
         loop {
             match decoder.next_message() {
                 Ok(Some(message)) => {
-                    let frame = encode(&message).expect("what was read can be written");
+                    let frame = encode(&message).expect("failed to re-encode a decoded message");
                     assert!(frame.len() <= LENGTH_BYTES + MAX_FRAME_BYTES);
                     assert_eq!(decode(&frame[LENGTH_BYTES..]), Ok(message));
                 }

@@ -1,5 +1,5 @@
-//! Any bytes as what is said and kept for a cluster: an error or a value, which survives being written and read again. The first byte
-//! says as what they are read.
+//! Fuzzes the cluster enrolment and storage formats. Every decoded value must round-trip. The first input byte selects
+//! the type.
 #![no_main]
 
 use std::fmt::Debug;
@@ -25,7 +25,7 @@ fuzz_target!(|data: &[u8]| {
 
 fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     if let Ok(value) = read::<T>(bytes) {
-        let again = write(&value).expect("what was read can be written");
+        let again = write(&value).expect("failed to re-encode a decoded value");
         assert_eq!(read::<T>(&again).as_ref(), Ok(&value));
     }
 }

@@ -1,5 +1,5 @@
-//! Any bytes as the original's lines, through the reader: an error or lines, the same ones however the bytes are cut,
-//! and each survives being written and read again. The first byte says how long the pieces are.
+//! Fuzzes the legacy JSON-lines decoder. Every decoded line must round-trip, and the result must not depend on the read
+//! size, which the first input byte sets.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -14,7 +14,7 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// The lines, and what is wrong with what comes behind them.
+/// Returns the decoded lines and the error, if any, that stopped decoding.
 fn read(bytes: &[u8], cut: usize) -> (Vec<Line>, Option<String>) {
     let (mut decoder, mut lines) = (Decoder::default(), Vec::new());
     for piece in bytes.chunks(cut) {
@@ -37,12 +37,12 @@ fn check(line: Line) {
     match encode(&line) {
         Ok(written) => {
             assert!(written.is_ascii() && written.len() <= MAX_WRITTEN_BYTES);
-            let text = written.strip_suffix(b"\n").expect("a line has an end");
-            assert_eq!(decode(text).expect("what was written can be read"), line);
+            let text = written.strip_suffix(b"\n").expect("encoded line has no trailing newline");
+            assert_eq!(decode(text).expect("failed to decode an encoded line"), line);
         }
-        // Nobody writes what nobody understands.
+        // Unrecognised messages cannot be encoded.
         Err(LineError::Json(_)) if matches!(line.message, LineMessage::NotUnderstood { .. }) => {}
-        // More is read than is written.
+        // The decoder accepts longer lines than the encoder writes.
         Err(LineError::TooLong(_)) => {}
         Err(error) => panic!("{line:?}: {error}"),
     }

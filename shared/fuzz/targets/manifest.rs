@@ -1,7 +1,7 @@
-//! Any bytes as root and pages of a manifest: an error, or a manifest that can be written again and whose chunks lie behind
-//! each other. The bytes are asked for by their own hash, as of who lies about a content.
+//! Fuzzes manifest parsing. An accepted manifest must round-trip and have contiguous chunks. The expected hashes are
+//! computed from the input, as a malicious publisher would do.
 //!
-//! The first byte says where the root ends (in steps of 44 bytes), what follows it is a page, for each place of the root.
+//! The first byte sets the root's length in steps of 44 bytes. The bytes after the root are used for every page.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -13,15 +13,15 @@ fuzz_target!(|data: &[u8]| {
     let (root, page) = bytes.split_at((42 + usize::from(*end) * 44).min(bytes.len()));
     let _any = root_of(page);
     let Some(mut root) = root_of(root) else { return };
-    // What the fuzzer can't guess is the hash of the page.
+    // Patch in the page hash, which the fuzzer cannot guess.
     for says in &mut root.pages {
         says.hash = *blake3::hash(page).as_bytes();
         if let Ok(chunks) = says.verify(page) {
-            assert_eq!(encode_page(&chunks).expect("what was read can be written"), (page.to_vec(), *says));
+            assert_eq!(encode_page(&chunks).expect("failed to re-encode a page"), (page.to_vec(), *says));
         }
     }
-    let bytes = root.encode().expect("it was read");
-    let mut manifest = Manifest::open(Root::name(&bytes), &bytes).expect("it was written");
+    let bytes = root.encode().expect("failed to encode the patched root");
+    let mut manifest = Manifest::open(Root::name(&bytes), &bytes).expect("failed to decode the patched root");
     let taken = (0..manifest.pages()).filter(|number| manifest.take_page(*number, page).is_ok()).count();
     assert_eq!(manifest.is_whole(), taken == root.pages.len());
     walk(&manifest, &root.pages);
@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
 
 fn root_of(bytes: &[u8]) -> Option<Root> {
     let root = Root::verify(Root::name(bytes), bytes).ok()?;
-    assert_eq!(root.encode().expect("what was read can be written"), bytes);
+    assert_eq!(root.encode().expect("failed to re-encode the root"), bytes);
     Some(root)
 }
 

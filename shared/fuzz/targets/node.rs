@@ -1,8 +1,7 @@
-//! Whatever strangers say on some links, whenever: the node doesn't panic, what it wants done stays bounded, it doesn't
-//! run in circles, and its versions never go back.
+//! Fuzzes the gossip node with arbitrary peer input. The node must not panic, emit unbounded output, busy-loop or roll
+//! back a file version.
 //!
-//! The input is a script. Each step is one byte that says what happens, one that says to which link, and what that
-//! needs: a frame as it goes over the wire, or a time.
+//! The input is a script. Each step is an opcode byte, a link byte and, if needed, a wire frame or a duration.
 #![no_main]
 
 use std::net::SocketAddr;
@@ -19,15 +18,15 @@ use shared::wire::frame::{decode, encode};
 use shared::wire::lines;
 use shared::wire::peer::{Hello, MAJOR, MINOR, PeerMessage, Purpose};
 
-/// Links that a script may use.
+/// Number of link slots available to a script.
 const LINKS: u8 = 8;
-/// Steps of a script.
+/// Maximum steps per script.
 const STEPS: usize = 200;
-/// Outputs that follow from one step: what the largest graft is answered with, and some.
+/// Maximum outputs per step: the response to the largest graft, plus a margin.
 const MAX_OUTPUTS: usize = 32_768;
-/// Addresses in the book: both its parts, and those in use or being dialled.
+/// Maximum size of the address book, including connected and dialling addresses.
 const MAX_KNOWN: usize = 400;
-/// Wakes in a row without time passing as planned.
+/// Number of timer wake-ups to run after the script.
 const MAX_WAKES: usize = 100;
 
 fuzz_target!(|data: &[u8]| {
@@ -38,10 +37,10 @@ fuzz_target!(|data: &[u8]| {
             break;
         }
     }
-    run.let_time_pass();
+    run.run_timers();
 });
 
-/// What is left of the input.
+/// The unread part of the fuzzer input.
 struct Script<'a>(&'a [u8]);
 
 impl Script<'_> {
@@ -57,7 +56,7 @@ impl Script<'_> {
         Some(u64::from_be_bytes(*bytes))
     }
 
-    /// A frame as on the wire; where its length is wrong, what is left.
+    /// Reads a wire frame, clamping its length to the remaining input.
     fn message(&mut self) -> Option<PeerMessage> {
         let (length, rest) = self.0.split_first_chunk()?;
         let length = usize::try_from(u32::from_be_bytes(*length)).ok()?.min(rest.len());
@@ -71,11 +70,11 @@ fn addr(number: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, number], 9001))
 }
 
-/// A node, and what has been done to it.
+/// The node under test and its driver state.
 struct Run {
     node: Node,
     now: Instant,
-    /// The open links, by the place where the script names them.
+    /// Open links, indexed by script slot.
     links: [Option<LinkId>; LINKS as usize],
     opened: u64,
     dials: Vec<SocketAddr>,
@@ -132,7 +131,7 @@ impl Run {
             }
             (_, Some(link)) => {
                 let message = script.message()?;
-                // Once, or many times at once.
+                // High opcodes deliver a batch of duplicates.
                 let times = if what >= 0xf0 { 64 } else { 1 };
                 self.feed(Input::Messages { link, messages: vec![message; times] });
             }
@@ -151,7 +150,7 @@ impl Run {
         self.feed(Input::LinkUp { link, remote: dialled.unwrap_or(addr(place + 100)), dialled });
     }
 
-    /// So that a script needn't find out how to say hello.
+    /// Completes the handshake, so the fuzzer does not have to discover it.
     fn introduce(&mut self, place: u8, purpose: Purpose) {
         let Some(link) = self.links[usize::from(place)] else { return };
         let hello = Hello {
@@ -182,26 +181,26 @@ impl Run {
         let mut count = 0;
         while let Some(output) = self.node.poll_output() {
             count += 1;
-            self.carry_out(output);
+            self.execute(output);
         }
         assert!(count <= MAX_OUTPUTS, "{count} outputs");
         assert!(self.node.known().count() <= MAX_KNOWN, "{} addresses", self.node.known().count());
         for update in before.iter() {
-            let now = self.node.catalogue().of_file(&update.file).expect("a file isn't forgotten");
+            let now = self.node.catalogue().of_file(&update.file).expect("file disappeared from the catalogue");
             assert!(now.rank() >= update.rank(), "{update:?} went back to {now:?}");
         }
     }
 
-    fn carry_out(&mut self, output: Output) {
+    fn execute(&mut self, output: Output) {
         match output {
             Output::Dial { addr } => self.dials.push(addr),
             Output::DialName { .. } => {}
             Output::Send { message, .. } => {
-                encode(&message).expect("what a node says is within the limits");
+                encode(&message).expect("outgoing message exceeds wire limits");
             }
             Output::SendLines { lines, .. } => {
                 for line in lines {
-                    lines::encode(&line).expect("what a node says is within the limits");
+                    lines::encode(&line).expect("outgoing line exceeds wire limits");
                 }
             }
             Output::Close { link } => {
@@ -214,14 +213,16 @@ impl Run {
         }
     }
 
-    /// A minute, with the node woken when it wants to be: it always wants something later than now.
-    fn let_time_pass(&mut self) {
+    /// Fires the node's timers and checks that the next deadline is in the future.
+    fn run_timers(&mut self) {
         for _ in 0..MAX_WAKES {
             let next = self.node.next_wake().max(self.now + Duration::from_micros(1));
             self.now = next;
             self.feed(Input::Wake);
         }
-        // Whoever plans nothing but the present is woken without end.
-        assert!(self.node.next_wake() > self.now || self.now.as_micros() == u64::MAX, "it runs in circles");
+        assert!(
+            self.node.next_wake() > self.now || self.now.as_micros() == u64::MAX,
+            "node busy-loops: its next deadline is not in the future"
+        );
     }
 }

@@ -1,11 +1,11 @@
-//! A set of chunks, by their numbers: a bit for each.
+//! A bitset of chunk indices.
 
 use crate::wire::content::Run;
 
-/// Bits of a word.
+/// Bits per word.
 const WORD: u32 = u64::BITS;
 
-/// A set of numbers.
+/// A growable bitset with a cached element count.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bits {
     words: Vec<u64>,
@@ -13,29 +13,27 @@ pub struct Bits {
 }
 
 impl Bits {
-    /// All numbers below `end`.
+    /// Returns the set `0..end`.
     pub fn below(end: u32) -> Self {
         let mut all = Self::default();
         all.insert_run(Run { first: 0, count: end });
         all
     }
 
-    /// How many there are.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Whether this one is among them.
     pub fn contains(&self, number: u32) -> bool {
         self.word(number / WORD) & bit(number) != 0
     }
 
-    /// The bits of 64 numbers, from 64 times `place` on.
+    /// Returns the 64-bit word at index `place`, or 0 if out of range.
     pub fn word(&self, place: u32) -> u64 {
         self.words.get(index(place)).copied().unwrap_or(0)
     }
 
-    /// Adds one. Returns whether it is new.
+    /// Inserts `number` and returns whether it was absent.
     pub fn insert(&mut self, number: u32) -> bool {
         let place = index(number / WORD);
         if place >= self.words.len() {
@@ -47,7 +45,7 @@ impl Bits {
         true
     }
 
-    /// Takes one out. Returns whether it was there.
+    /// Removes `number` and returns whether it was present.
     pub fn remove(&mut self, number: u32) -> bool {
         let word = self.words.get_mut(index(number / WORD)).filter(|word| **word & bit(number) != 0);
         let Some(word) = word else { return false };
@@ -56,7 +54,7 @@ impl Bits {
         true
     }
 
-    /// Adds all of a run. Returns how many are new.
+    /// Inserts every index in `run` and returns how many were absent.
     pub fn insert_run(&mut self, run: Run) -> u32 {
         let before = self.count;
         let words = index(run.end().div_ceil(WORD));
@@ -72,7 +70,7 @@ impl Bits {
         self.count - before
     }
 
-    /// Takes out all from `end` on.
+    /// Removes all indices greater than or equal to `end`.
     pub fn truncate(&mut self, end: u32) {
         self.words.truncate(index(end.div_ceil(WORD)));
         if let Some(last) = self.words.get_mut(index(end / WORD)) {
@@ -81,7 +79,7 @@ impl Bits {
         self.count = self.words.iter().map(|word| word.count_ones()).sum();
     }
 
-    /// What is in it, as runs, in order.
+    /// Iterates over runs of consecutive indices in ascending order.
     pub fn runs(&self) -> impl Iterator<Item = Run> {
         let words = u32::try_from(self.words.len()).unwrap_or(u32::MAX);
         let mut from = 0;
@@ -94,7 +92,7 @@ impl Bits {
     }
 }
 
-/// A run as words: the place of each, and its bits.
+/// Returns the `(word index, bit mask)` pairs that cover `run`.
 pub fn words_of(run: Run) -> impl Iterator<Item = (u32, u64)> {
     let (first, end) = (run.first, run.end());
     (first / WORD..end.div_ceil(WORD)).map(move |place| {
@@ -104,7 +102,7 @@ pub fn words_of(run: Run) -> impl Iterator<Item = (u32, u64)> {
     })
 }
 
-/// The first number from `start` on whose bit is set, then from 0 on; of `words` words that a function tells.
+/// Finds the first set bit at or after `start`, wrapping around, in the bitset `word(0)..word(words)`.
 pub fn next_around(words: u32, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
     next(words, start, &word).or_else(|| next(words.min(start.div_ceil(WORD)), 0, &word))
 }
@@ -137,7 +135,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set(steps in vec((any::<bool>(), 0_u32..300), 0..200), end in 0_u32..300) {
+        fn behaves_like_btree_set(steps in vec((any::<bool>(), 0_u32..300), 0..200), end in 0_u32..300) {
             let (mut bits, mut set) = (Bits::default(), BTreeSet::new());
             for (adds, number) in steps {
                 if adds {
@@ -157,7 +155,7 @@ mod tests {
         }
 
         #[test]
-        fn a_run_is_added_as_its_numbers_are(runs in vec((0_u32..300, 0_u32..200), 0..9)) {
+        fn insert_run_matches_single_inserts(runs in vec((0_u32..300, 0_u32..200), 0..9)) {
             let (mut at_once, mut one_by_one) = (Bits::default(), Bits::default());
             for (first, count) in runs {
                 let new = (first..first + count).filter(|number| one_by_one.insert(*number)).count();
@@ -168,7 +166,7 @@ mod tests {
         }
 
         #[test]
-        fn the_next_one_is_the_next_of_the_ring(set in btree_set(0_u32..256, 0..20), start in 0_u32..256) {
+        fn search_wraps_around(set in btree_set(0_u32..256, 0..20), start in 0_u32..256) {
             let mut bits = Bits::default();
             for number in &set {
                 bits.insert(*number);
@@ -179,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn all_below_an_end_are_one_run() {
+    fn below_yields_one_run() {
         assert_eq!(Bits::below(130).runs().collect::<Vec<_>>(), [Run { first: 0, count: 130 }]);
         assert_eq!(Bits::below(0).runs().next(), None);
     }

@@ -1,40 +1,40 @@
-//! Makes the manifest of a content whose chunks become known one by one. It gives each page out as soon as it is complete,
-//! and keeps one page and what the root says of the others.
+//! Builds a manifest incrementally. Pages are returned as they fill, so only the current page and the root's page
+//! references stay in memory.
 
 use crate::ids::{ContentHash, ManifestHash};
 use crate::wire::manifest::{Chunk, MAX_PAGE_CHUNKS, ManifestError, PageRef, Root, encode_page};
 
-/// A page has so many chunks at least, but for the last: with the most chunks of a content its pages fit the root.
+/// Minimum chunks in every page but the last. Ensures that the largest blob's page references fit in the root.
 const MIN_PAGE_CHUNKS: usize = 512;
-/// Behind that many it ends at the first chunk whose hash begins with so many zero bits, so that what is inserted into a
-/// content changes the pages around it, and not all behind it: as with the chunks themselves. Some 1,000 chunks a page.
+/// Past its minimum size, a page ends at the first chunk whose hash has this many leading zero bits, giving about 1,000
+/// chunks per page. Content-defined boundaries mean an insertion changes only nearby pages.
 const PAGE_END_BITS: u32 = 9;
 
-/// A manifest that is being made.
+/// Builds a manifest from a stream of chunks.
 #[derive(Debug, Default)]
 pub struct ManifestBuilder {
-    /// The chunks of the page that isn't complete.
+    /// Chunks of the current page.
     chunks: Vec<Chunk>,
     pages: Vec<PageRef>,
     size_bytes: u64,
 }
 
-/// A manifest that is complete.
+/// The result of [`ManifestBuilder::finish`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Made {
-    /// Its name.
+    /// Hash of the encoded root, which identifies the manifest.
     pub name: ManifestHash,
-    /// The bytes of its root.
+    /// The encoded root.
     pub root: Vec<u8>,
-    /// The bytes of its last page; `None` where there is none that hasn't been given out.
+    /// The encoded last page, unless `push` has already returned every page.
     pub last_page: Option<Vec<u8>>,
 }
 
 impl ManifestBuilder {
-    /// The next chunk. Returns the bytes of the page that it completes.
+    /// Appends a chunk. Returns the encoded page if the chunk completes one.
     ///
     /// # Errors
-    /// When it is empty or too long.
+    /// Fails if a chunk in the completed page is empty or too long.
     pub fn push(&mut self, chunk: Chunk) -> Result<Option<Vec<u8>>, ManifestError> {
         self.chunks.push(chunk);
         self.size_bytes += u64::from(chunk.len_bytes);
@@ -43,10 +43,10 @@ impl ManifestBuilder {
         if is_full { self.end_page().map(Some) } else { Ok(None) }
     }
 
-    /// There are no more chunks, and all their bytes together have this hash.
+    /// Completes the manifest. `content` is the hash of the whole blob.
     ///
     /// # Errors
-    /// When there were more than a content may have.
+    /// Fails if the blob has too many chunks.
     pub fn finish(mut self, content: ContentHash) -> Result<Made, ManifestError> {
         let last_page = if self.chunks.is_empty() { None } else { Some(self.end_page()?) };
         let root = Root { size_bytes: self.size_bytes, content, pages: self.pages }.encode()?;
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn all_chunks_are_in_it_in_their_order() {
+    fn lists_chunks_in_order() {
         let (pages, made) = build((0..5000).map(chunk));
         let root = Root::verify(made.name, &made.root).unwrap();
         assert_eq!((root.size_bytes, root.content), (5_000_000, ContentHash([9; 32])));
@@ -102,14 +102,14 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_that_never_ends_a_page_fills_it() {
+    fn page_without_boundary_ends_at_max_size() {
         let same = Chunk { hash: ChunkHash([0xff; 32]), len_bytes: 1 };
         let (pages, made) = build(std::iter::repeat_n(same, MAX_PAGE_CHUNKS + 1));
         assert_eq!((pages.len(), Root::verify(made.name, &made.root).unwrap().size_bytes), (2, 1821));
     }
 
     #[test]
-    fn as_many_chunks_as_may_be_fit_and_no_more() {
+    fn chunk_limit_is_enforced() {
         let ends = Chunk { hash: ChunkHash([0; 32]), len_bytes: 1 };
         let most = usize::try_from(crate::wire::manifest::MAX_CHUNKS).unwrap();
         let mut builder = ManifestBuilder::default();

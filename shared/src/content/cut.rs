@@ -1,63 +1,61 @@
-//! Where a content is cut: `FastCDC` in its version of 2020 (Xia and others, "The Design of Fast Content-Defined Chunking
-//! for Data Deduplication Based Storage Systems", IEEE TPDS 31), with the tables and masks of the crate `fastcdc`. What
-//! is inserted into a file moves its cuts along, so that the chunks behind it stay what they were.
+//! Content-defined chunking with `FastCDC` 2020 (Xia et al., "The Design of Fast Content-Defined Chunking for Data
+//! Deduplication Based Storage Systems", IEEE TPDS 31). An insertion changes only the chunks around it.
 //!
-//! The crate wants the longest chunk in one piece of memory. The hash that decides is made of the bytes since the last cut
-//! and needs none of them again, so here they are looked at as they come, wherever they lie, and none is kept. Where the
-//! crate leaves a content's very last byte out of sight if its chunk's length is odd, it is looked at here.
+//! The tables and masks come from the `fastcdc` crate. That crate needs a maximum-size chunk in contiguous memory,
+//! whereas this implementation streams without buffering. Unlike the crate, it also hashes the final byte of an
+//! odd-length last chunk.
 //!
-//! How long chunks are follows from where they begin and not from the size, which isn't known while a content streams in:
-//! a file that grows is cut as before.
+//! Chunk sizes depend on the offset rather than the total size, which is unknown while streaming. Appending to a file
+//! therefore preserves its earlier boundaries.
 
 use fastcdc::v2020::{MASKS, get_gear_with_seed};
 
-/// Makes our cuts others than those of all who use the tables as they are. "grapevin".
+/// Gear table seed (ASCII "grapevin"), so that boundaries differ from those of the stock tables.
 const SEED: u64 = 0x6772_6170_6576_696e;
-/// Chunks have this length on average, in bytes, as long as they begin below [`DOUBLED_FROM`].
+/// Average size of chunks that start below [`DOUBLED_FROM`].
 const AVERAGE_BYTES: u32 = 64 << 10;
-/// From this offset on it is twice as long, and again from each doubling of the offset.
+/// The average chunk size doubles at this offset, and again each time the offset doubles.
 const DOUBLED_FROM: u64 = 1 << 30;
-/// It is doubled that often at most: 1 MiB, so that 64 GiB are some 100,000 chunks.
+/// Caps the average chunk size at 1 MiB, so a 64 GiB blob has about 100,000 chunks.
 const MAX_DOUBLINGS: u32 = 4;
-/// How much stricter than the average demands the hash is judged below it, and how much less strictly above it, in bits:
-/// section 3.3 of the paper, "normalized chunking" of level 2.
+/// Normalized chunking level (section 3.3 of the paper): bits added to the boundary mask below the average size and
+/// removed above it.
 const NORMALIZATION: u32 = 2;
 
-/// Finds the cuts of one content.
+/// Finds the chunk boundaries of a byte stream.
 #[derive(Debug)]
 pub struct Cutter {
     tables: Box<Tables>,
     rule: Rule,
-    /// Where the chunk begins that is being looked at.
+    /// Start offset of the current chunk.
     offset: u64,
-    /// How many of its bytes have come.
+    /// Bytes consumed in the current chunk.
     len_bytes: u32,
-    /// The hash of those behind the shortest length.
+    /// Rolling hash of the bytes past the minimum chunk size.
     hash: u64,
 }
 
-/// Where a chunk lies.
+/// The byte range of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cut {
-    /// Its first byte.
     pub offset: u64,
-    /// Its length; never 0.
+    /// Always nonzero.
     pub len_bytes: u32,
 }
 
-/// How long a chunk may be.
+/// Size limits and boundary masks for one chunk.
 #[derive(Debug, Clone, Copy)]
 struct Rule {
     shortest: u32,
     average: u32,
     longest: u32,
-    /// What decides below the average.
+    /// Boundary mask used below the average size.
     strict: u64,
-    /// What decides above it.
+    /// Boundary mask used above the average size.
     loose: u64,
 }
 
-/// What each byte adds to the hash: once as it is, once for the first of a pair.
+/// Gear hash tables for the two bytes of a pair. `first` is `second` shifted left by one bit.
 #[derive(Debug)]
 struct Tables {
     second: [u64; 256],
@@ -71,13 +69,13 @@ impl Default for Cutter {
 }
 
 impl Cutter {
-    /// Goes on with a content at this offset, where a chunk begins.
+    /// Resumes chunking at `offset`, which must be a chunk boundary.
     pub fn at(offset: u64) -> Self {
         Self { tables: Box::new(Tables::new()), rule: Rule::at(offset), offset, len_bytes: 0, hash: 0 }
     }
 
-    /// Looks at bytes that follow those before. Returns how many of them belong to the present chunk, and that chunk if it
-    /// ends with them; then the others are to be pushed again.
+    /// Consumes bytes up to the next boundary. Returns the number consumed and the completed chunk, if any. The caller
+    /// must push unconsumed bytes again.
     pub fn push(&mut self, bytes: &[u8]) -> (usize, Option<Cut>) {
         let mut rest = bytes;
         while let Some((mask, room)) = self.rule.stretch(self.len_bytes) {
@@ -96,7 +94,7 @@ impl Cutter {
         (bytes.len() - rest.len(), Some(self.cut()))
     }
 
-    /// The content ends here. Returns what is left of it, if anything is.
+    /// Ends the stream and returns the final chunk, if any bytes are pending.
     pub fn finish(mut self) -> Option<Cut> {
         (self.len_bytes > 0).then(|| self.cut())
     }
@@ -109,8 +107,7 @@ impl Cutter {
     }
 }
 
-/// How long a chunk that begins at this offset is on average, in bytes; the shortest one is a quarter of that, and the
-/// longest four times as long.
+/// Returns the average size of a chunk starting at `offset`. Chunks range from a quarter to four times this size.
 pub fn average_bytes(offset: u64) -> u32 {
     let doublings = u64::BITS - (offset / DOUBLED_FROM).leading_zeros();
     AVERAGE_BYTES << doublings.min(MAX_DOUBLINGS)
@@ -125,8 +122,8 @@ impl Rule {
         Self { shortest: average / 4, average, longest: average * 4, strict, loose }
     }
 
-    /// With what the next bytes of a chunk of this length are judged, if at all, and how many they are; `None` where it has
-    /// its longest length.
+    /// Returns the mask, if any, that applies after `len_bytes` bytes of a chunk, and for how many more bytes it
+    /// applies. Returns `None` at the maximum size.
     fn stretch(&self, len_bytes: u32) -> Option<(Option<u64>, usize)> {
         let (mask, end) = match len_bytes {
             len if len < self.shortest => (None, self.shortest),
@@ -147,8 +144,8 @@ impl Tables {
         tables
     }
 
-    /// The place of the first byte behind which the hash has none of the mask's bits. Two bytes at a time, as in section
-    /// 3.4 of the paper: the first one's hash is shifted once too often, and so is what it is compared with.
+    /// Returns the index of the first byte at which `hash & mask` is zero. Rolls two bytes per step (section 3.4 of the
+    /// paper), so for the first byte both hash and mask are shifted by one extra bit.
     fn find(&self, hash: &mut u64, bytes: &[u8], mask: u64) -> Option<usize> {
         let (pairs, last) = bytes.as_chunks::<2>();
         for (place, [first, second]) in pairs.iter().enumerate() {
@@ -167,7 +164,7 @@ impl Tables {
     }
 }
 
-#[expect(clippy::indexing_slicing, reason = "a byte is below 256")]
+#[expect(clippy::indexing_slicing, reason = "a u8 always indexes a 256-entry table")]
 fn of_byte(table: &[u64; 256], byte: u8) -> u64 {
     table[usize::from(byte)]
 }
@@ -190,7 +187,7 @@ mod tests {
         from_fn(|| Some(rng.any().to_le_bytes())).flatten().take(len).collect()
     }
 
-    /// The lengths of the chunks, of bytes that come in pieces of these lengths, again and again.
+    /// Feeds `bytes` in slices whose sizes cycle through `pieces`, and returns the chunk lengths.
     fn cut_in_pieces(mut cutter: Cutter, mut bytes: &[u8], pieces: &[usize]) -> Vec<u32> {
         let (mut cuts, mut offset) = (Vec::new(), cutter.offset);
         for piece in pieces.iter().cycle() {
@@ -225,7 +222,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn it_is_cut_alike_however_it_comes(seed: u64, len in 0_usize..1_000_000, pieces in vec(1_usize..200_000, 1..5)) {
+        fn boundaries_do_not_depend_on_read_size(seed: u64, len in 0_usize..1_000_000, pieces in vec(1_usize..200_000, 1..5)) {
             let bytes = noise(seed, len);
             let lens = cut_in_pieces(Cutter::default(), &bytes, &pieces);
             prop_assert_eq!(&lens, &cut(&bytes));
@@ -239,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_crate_itself_cuts_alike() {
+    fn matches_fastcdc_crate() {
         for (seed, offset) in [(1, 0), (2, 0), (3, GIB), (4, 64 * GIB)] {
             let bytes = noise(seed, 24 << 20);
             let average = average_bytes(offset) as usize;
@@ -252,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_stay_where_they_were_yesterday() {
+    fn boundaries_are_stable() {
         let near = cut(&noise(4711, 1 << 20));
         let lens =
             [79018, 66412, 96678, 76328, 83360, 32924, 118_667, 84904, 66825, 66379, 26589, 77188, 118_754, 54550];
@@ -269,21 +266,21 @@ mod tests {
     }
 
     #[test]
-    fn what_never_says_where_is_cut_at_the_longest_length() {
+    fn data_without_boundaries_is_split_at_max_size() {
         assert_eq!(cut(&vec![0; 600_000]), [262_144, 262_144, 75_712]);
         assert_eq!(cut(&vec![0; 262_144]), [262_144]);
         assert!(cut(&[]).is_empty());
     }
 
     #[test]
-    fn the_offset_decides_how_long_chunks_are() {
+    fn chunk_size_grows_with_offset() {
         let averages = [0, GIB - 1, GIB, 2 * GIB - 1, 2 * GIB, 4 * GIB, 8 * GIB, 64 * GIB, u64::MAX];
         assert_eq!(averages.map(|offset| average_bytes(offset) >> 10), [64, 64, 128, 128, 256, 512, 1024, 1024, 1024]);
         assert_eq!(cut_in_pieces(Cutter::at(GIB - 1), &vec![0; 1 << 20], &[999]), [262_144, 524_288, 262_144]);
     }
 
     #[test]
-    fn an_insertion_changes_the_chunks_around_it_alone() {
+    fn insertion_changes_only_nearby_chunks() {
         let old = noise(5, 4 << 20);
         let new = [&old[..10_000], &noise(6, 4096)[..], &old[10_000..]].concat();
         let (mut before, mut after) = (cut(&old), cut(&new));

@@ -1,26 +1,27 @@
-//! What is asked of whom next, so that contents get here: a state machine that owns no socket, file, clock or chance.
+//! Schedules blob downloads from multiple peers. A deterministic state machine with no I/O or clock of its own.
 //!
 //! ```text
-//!   fetcher                                        source
-//!   │ ── Interest {manifest} ────────────────────▶ │   of all contents that it is fetching, to all it is connected with
-//!   │ ◀──────────────────── Have {all, or runs} ── │   and again when it has more
-//!   │ ── AskRoot, AskPages ──────────────────────▶ │   of one source at a time
-//!   │ ◀───────────────────────── Root, Page, … ─── │   each verified by its name. The driver looks what is here already
-//!   │ ── AskChunks {run} ────────────────────────▶ │   of all sources at once, each chunk of one of them
-//!   │ ◀─────────────────── Chunks {run}, bytes ─── │   each verified; a wrong one: the source is left for a while
+//!   fetcher                             source
+//!   │ ── Interest {manifest} ─────────▶ │  for every active transfer, to every source
+//!   │ ◀───────── Have {all, or runs} ── │  repeated as the source gains chunks
+//!   │ ── AskRoot, AskPages ───────────▶ │  to one source at a time
+//!   │ ◀─────────────── Root, Page, … ── │  verified by hash; the driver then finds local chunks
+//!   │ ── AskChunks {run} ─────────────▶ │  to all sources in parallel
+//!   │ ◀───────── Chunks {run}, bytes ── │  verified by hash
 //! ```
 //!
-//! - A source is asked for a window ahead (`source`). Of what it has, the content with the least to go is asked for, but
-//!   each gets a sixteenth of what is asked for, if it has been waiting for that (`asking`).
-//! - Of who has everything, where others fetch the same, a peer asks for its own share first, then for what nobody relays
-//!   yet; for what others relay only if they take too long (`choice`, `homes`). Those who relay are asked for all
-//!   they have. So a content leaves its origin about once, and streams through those who relay.
-//! - Each chunk has one owner. Only the last percent is asked of a second one, if the first takes long.
-//! - A source that brings nothing for 2 s is left, and so is, for a while, one that lies; one below a quarter of the median pace
-//!   (`pace`) rests. What was asked of it is asked of others at once. So is the last that is missing, if who is asked for it
-//!   needs long and somebody far faster has nothing to do.
-//! - Where nobody has what is missing, that is told, and somebody is sought with back-off, without end. Meanwhile others that
-//!   wait have their turn.
+//! - Requests are pipelined within a window per source. The transfer with the fewest missing bytes goes first, but each
+//!   is guaranteed a minimum share (a sixteenth, or less when many are active).
+//! - A *seed* had the whole blob from the start; a *relay* serves chunks while still downloading. Relays are asked for
+//!   all they have. Seeds are asked first for the chunks assigned to this peer, then for chunks no relay has, and for
+//!   the rest only if the relays are slow. The origin therefore uploads about one copy.
+//! - Each chunk is requested from one source. In the endgame (the last 1%), overdue chunks are also requested from a
+//!   second.
+//! - A source is disconnected after 2 s of silence, banned temporarily for corrupt data, and put in backoff below a
+//!   quarter of the median throughput. Its requests are reassigned at once. An idle, much faster source also takes over
+//!   overdue requests.
+//! - A transfer without a source is reported, retries discovery indefinitely with backoff, and yields its slot to
+//!   queued transfers.
 //!
 //! A driver feeds a [`Fetcher`] with [`Input`]s, drains its [`Output`]s after each, and wakes it at `next_wake`.
 
@@ -49,7 +50,7 @@ mod source;
 mod sources;
 mod transfer;
 
-/// Fetches contents.
+/// The download scheduler of one peer.
 #[derive(Debug)]
 pub struct Fetcher {
     me: PeerId,
@@ -57,26 +58,26 @@ pub struct Fetcher {
     now: Instant,
     sources: BTreeMap<SourceId, Source>,
     transfers: BTreeMap<ManifestHash, Transfer>,
-    /// Those of them that have begun.
+    /// Transfers in progress.
     active: BTreeSet<ManifestHash>,
-    /// The others.
+    /// Transfers waiting for a slot or for disk space.
     waiting: Waiting,
     requests: BTreeMap<RequestId, Request>,
     last_request: u32,
-    /// Who has sent what isn't right.
+    /// Peers that have sent corrupt data.
     liars: BTreeMap<PeerId, Liar>,
-    /// Connections with them: nothing is asked there for now.
+    /// Open connections to banned peers, unused until the ban expires.
     avoided: BTreeMap<SourceId, PeerId>,
     room_bytes: u64,
-    /// Bytes that were ever asked for.
+    /// Total bytes requested across all transfers.
     asked_bytes: u64,
-    /// When what could be asked for more is looked at again.
+    /// When to retry scheduling for sources with spare capacity.
     look_at: Option<Instant>,
     outputs: VecDeque<Output>,
 }
 
 impl Fetcher {
-    /// One that wants nothing yet, for this peer.
+    /// Creates an idle fetcher for peer `me`.
     pub fn new(me: PeerId, seed: u64, now: Instant) -> Self {
         Self {
             me,
@@ -97,7 +98,7 @@ impl Fetcher {
         }
     }
 
-    /// Takes what happened. All outputs are to be drained before the next.
+    /// Processes one input. Drain all outputs before calling this again.
     pub fn handle(&mut self, now: Instant, input: Input) {
         debug_assert!(self.outputs.is_empty(), "outputs weren't drained");
         self.now = now.max(self.now);
@@ -124,12 +125,12 @@ impl Fetcher {
         self.meet_deadlines();
     }
 
-    /// The next thing to do.
+    /// Returns the next action for the driver to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When it is to be woken if nothing happens; `None` if it needs not be.
+    /// Returns when the driver must next send [`Input::Wake`], if a timer is pending.
     pub fn next_wake(&self) -> Option<Instant> {
         let sources = self.sources.values().flat_map(|source| [source.is_silent_at(), source.rests_until(self.now)]);
         let active = self.active.iter().filter_map(|name| self.transfers.get(name));
@@ -145,22 +146,22 @@ impl Fetcher {
             .min()
     }
 
-    /// Whether nothing is wanted.
+    /// Returns whether there are no active or queued transfers.
     pub fn is_idle(&self) -> bool {
         self.transfers.is_empty()
     }
 
-    /// The manifest of a content that is being fetched, as far as it is known.
+    /// Returns a transfer's manifest, which may still lack pages.
     pub fn manifest(&self, name: ManifestHash) -> Option<&Manifest> {
         self.transfers.get(&name)?.manifest.as_ref()
     }
 
-    /// How many bytes of a content that is being fetched aren't here.
+    /// Returns the number of bytes a transfer is still missing.
     pub fn rest_bytes(&self, name: ManifestHash) -> Option<u64> {
         self.transfers.get(&name).map(|transfer| transfer.rest_bytes)
     }
 
-    /// The chunks of a content that is being fetched which are here, as runs.
+    /// Returns the runs of chunks that a transfer has stored locally.
     pub fn held(&self, name: ManifestHash) -> impl Iterator<Item = Run> {
         self.transfers.get(&name).into_iter().flat_map(|transfer| transfer.have.runs())
     }

@@ -1,4 +1,4 @@
-//! The whole vocabulary between a fetcher and its driver.
+//! Inputs and outputs exchanged between a fetcher and its driver.
 
 use std::time::Duration;
 
@@ -6,297 +6,149 @@ use crate::ids::{ContentHash, ManifestHash, PeerId};
 use crate::wire::content::{Held, Refusal, Run};
 use crate::wire::manifest::ManifestError;
 
-/// Names a content connection for as long as it is open. The driver never uses a number twice.
+/// Identifies a content connection. The driver never reuses an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SourceId(pub u64);
 
-/// Names what was asked for. A fetcher doesn't use a number twice within four billion.
+/// Identifies a request. IDs wrap around after 2³² requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u32);
 
-/// What happens to a fetcher.
+/// An event that the driver passes to the fetcher.
 #[derive(Debug)]
 pub enum Input {
-    /// Nothing but time has passed: a deadline is due.
+    /// A timer has expired.
     Wake,
-    /// A content is wanted.
+    /// Starts downloading a blob.
     Want {
-        /// Its manifest, by which it is named from here on.
+        /// Identifies the transfer in later inputs and outputs.
         manifest: ManifestHash,
-        /// The hash of its bytes.
         content: ContentHash,
-        /// Its size in bytes.
         size_bytes: u64,
-        /// Whether its bytes are on the disk already, where others have them: then it needs no room.
+        /// The blob is already in shared local storage, so it needs no extra space.
         is_near: bool,
     },
-    /// It isn't any more: there is a newer version.
-    Forget {
-        /// Its manifest.
-        manifest: ManifestHash,
-    },
-    /// The answer to [`Output::Look`]: chunks that are here already, and right.
-    Present {
-        /// The manifest.
-        manifest: ManifestHash,
-        /// Which; none if nothing is.
-        runs: Vec<Run>,
-    },
-    /// The answer to [`Output::Check`], unless chunks are lost ([`Input::Lost`]).
+    /// Cancels a download, for example because a newer version exists.
+    Forget { manifest: ManifestHash },
+    /// Response to [`Output::Look`]: the verified chunks that exist locally.
+    Present { manifest: ManifestHash, runs: Vec<Run> },
+    /// Response to [`Output::Check`]. The driver sends [`Input::Lost`] instead if it finds damaged chunks.
     Checked {
-        /// The manifest.
         manifest: ManifestHash,
-        /// Whether all chunks together have the hash of the content.
+        /// Whether the assembled blob matches its content hash.
         is_right: bool,
     },
-    /// Chunks that were thought to be here aren't: what is on the disk isn't what it was.
-    Lost {
-        /// The manifest.
-        manifest: ManifestHash,
-        /// Which.
-        runs: Vec<Run>,
-    },
-    /// How many bytes may be written, all that is being fetched included.
-    Room {
-        /// So many.
-        bytes: u64,
-    },
-    /// A connection with somebody is open, who may have something.
-    SourceUp {
-        /// Its name.
-        source: SourceId,
-        /// Who.
-        peer: PeerId,
-    },
-    /// It is closed.
-    SourceDown {
-        /// Its name.
-        source: SourceId,
-    },
-    /// A source has this, besides what it said before.
-    Have {
-        /// Who.
-        source: SourceId,
-        /// Of what.
-        manifest: ManifestHash,
-        /// What.
-        held: Held,
-    },
-    /// A source has given a content up.
-    Gone {
-        /// Who.
-        source: SourceId,
-        /// What.
-        manifest: ManifestHash,
-    },
-    /// The answer to [`Output::AskRoot`].
-    Root {
-        /// From whom.
-        source: SourceId,
-        /// To what.
-        request: RequestId,
-        /// The bytes.
-        bytes: Vec<u8>,
-    },
-    /// One of the answers to [`Output::AskPages`].
-    Page {
-        /// From whom.
-        source: SourceId,
-        /// To what.
-        request: RequestId,
-        /// The page's number.
-        number: u32,
-        /// The bytes.
-        bytes: Vec<u8>,
-    },
-    /// Bytes of chunks have come.
-    Bytes {
-        /// From whom.
-        source: SourceId,
-        /// To what.
-        request: RequestId,
-        /// How many.
-        count: u32,
-    },
-    /// All bytes of a chunk have come.
+    /// Stored chunks turned out to be missing or damaged on disk.
+    Lost { manifest: ManifestHash, runs: Vec<Run> },
+    /// Sets the disk space available to all transfers, including active ones.
+    Room { bytes: u64 },
+    /// A connection to a potential source opened.
+    SourceUp { source: SourceId, peer: PeerId },
+    /// A connection to a source closed.
+    SourceDown { source: SourceId },
+    /// A source advertised chunks, in addition to those it advertised before.
+    Have { source: SourceId, manifest: ManifestHash, held: Held },
+    /// A source discarded a blob.
+    Gone { source: SourceId, manifest: ManifestHash },
+    /// Response to [`Output::AskRoot`].
+    Root { source: SourceId, request: RequestId, bytes: Vec<u8> },
+    /// One page of the response to [`Output::AskPages`].
+    Page { source: SourceId, request: RequestId, number: u32, bytes: Vec<u8> },
+    /// Chunk data arrived. Drives throughput measurement and flow control.
+    Bytes { source: SourceId, request: RequestId, count: u32 },
+    /// A complete chunk arrived.
     Chunk {
-        /// From whom.
         source: SourceId,
-        /// To what.
         request: RequestId,
-        /// The chunk's number.
         chunk: u32,
-        /// Whether they have its hash. Then it is kept already.
+        /// Whether the chunk matches its hash. If so, the driver has already stored it.
         is_right: bool,
     },
-    /// A request isn't answered, or not to its end.
-    Refused {
-        /// By whom.
-        source: SourceId,
-        /// Which.
-        request: RequestId,
-        /// Why.
-        why: Refusal,
-    },
+    /// A source rejected all or the remainder of a request.
+    Refused { source: SourceId, request: RequestId, why: Refusal },
 }
 
-/// What a fetcher wants done.
+/// An action or notification for the fetcher's driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Be told what a source has of a content.
-    Interest {
-        /// Whom to ask.
-        source: SourceId,
-        /// Of what.
-        manifest: ManifestHash,
-    },
-    /// Be told no longer.
-    NoInterest {
-        /// By whom.
-        source: SourceId,
-        /// Of what.
-        manifest: ManifestHash,
-    },
-    /// Ask for the root of a manifest.
-    AskRoot {
-        /// Whom.
-        source: SourceId,
-        /// The request's name.
-        request: RequestId,
-        /// Of what.
-        manifest: ManifestHash,
-    },
-    /// Ask for pages of a manifest.
-    AskPages {
-        /// Whom.
-        source: SourceId,
-        /// The request's name.
-        request: RequestId,
-        /// Of what.
-        manifest: ManifestHash,
-        /// Which.
-        pages: Run,
-    },
-    /// Ask for chunks.
-    AskChunks {
-        /// Whom.
-        source: SourceId,
-        /// The request's name.
-        request: RequestId,
-        /// Of what.
-        manifest: ManifestHash,
-        /// Which.
-        chunks: Run,
-    },
-    /// What was asked for is of no use any more; nothing of it is told to the fetcher.
-    Cancel {
-        /// Of whom.
-        source: SourceId,
-        /// What.
-        request: RequestId,
-    },
-    /// Close a connection. The fetcher has forgotten it already.
-    Leave {
-        /// Which.
-        source: SourceId,
-        /// Who is there.
-        peer: PeerId,
-        /// Why.
-        fault: Fault,
-    },
-    /// The manifest is known: look what of it is here already. Answered by [`Input::Present`].
-    Look {
-        /// The manifest.
-        manifest: ManifestHash,
-    },
-    /// All chunks are here: look whether they have the hash of the content together. Answered by [`Input::Checked`].
-    Check {
-        /// The manifest.
-        manifest: ManifestHash,
-    },
-    /// Nobody is known who has it: somebody is to be found.
-    Seek {
-        /// The manifest.
-        manifest: ManifestHash,
-    },
-    /// A content has no source and leaves its place to others: nothing of it is asked for before it is looked at anew.
-    Rest {
-        /// The manifest.
-        manifest: ManifestHash,
-    },
-    /// How a content stands has changed.
-    State {
-        /// The manifest.
-        manifest: ManifestHash,
-        /// How it stands now.
-        state: State,
-    },
-    /// A source isn't asked for a while, as it is slow.
-    Slow {
-        /// Who.
-        source: SourceId,
-        /// For how long.
-        time: Duration,
-    },
+    /// Subscribe to a source's chunk availability for a blob.
+    Interest { source: SourceId, manifest: ManifestHash },
+    /// Cancel an [`Output::Interest`] subscription.
+    NoInterest { source: SourceId, manifest: ManifestHash },
+    /// Request a manifest root.
+    AskRoot { source: SourceId, request: RequestId, manifest: ManifestHash },
+    /// Request manifest pages.
+    AskPages { source: SourceId, request: RequestId, manifest: ManifestHash, pages: Run },
+    /// Request a run of chunks.
+    AskChunks { source: SourceId, request: RequestId, manifest: ManifestHash, chunks: Run },
+    /// Cancel a request and discard any further responses to it.
+    Cancel { source: SourceId, request: RequestId },
+    /// Close a connection. The fetcher has already removed the source.
+    Leave { source: SourceId, peer: PeerId, fault: Fault },
+    /// Find the manifest's chunks that exist locally, and respond with [`Input::Present`].
+    Look { manifest: ManifestHash },
+    /// Verify the assembled blob against its content hash, and respond with [`Input::Checked`].
+    Check { manifest: ManifestHash },
+    /// Find and connect to a peer that has the blob.
+    Seek { manifest: ManifestHash },
+    /// A transfer without a source gave up its slot. No chunks are requested until the next [`Output::Look`].
+    Rest { manifest: ManifestHash },
+    /// A transfer changed state.
+    State { manifest: ManifestHash, state: State },
+    /// A slow source is in backoff for `time`.
+    Slow { source: SourceId, time: Duration },
 }
 
-/// How a content stands.
+/// The state of a transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// It waits for those before it.
+    /// Queued behind other transfers.
     Waiting,
-    /// It waits for room.
+    /// Waiting for disk space.
     NoRoom,
-    /// It is being fetched.
     Fetching,
-    /// Nobody is known who has what is missing. It is tried again for ever.
+    /// No known peer has the missing data. The fetcher retries indefinitely.
     NoSource(Lack),
-    /// All of it is here, and is being checked.
+    /// All chunks have arrived and the blob is being verified.
     Checking,
-    /// All of it is here. The fetcher has forgotten it.
+    /// The blob is complete and verified. The fetcher has removed the transfer.
     Done,
-    /// It can't be had, whoever has it. The fetcher has forgotten it.
+    /// The download cannot succeed from any source. The fetcher has removed the transfer.
     Failed(Failure),
 }
 
-/// Why there is no source.
+/// The reason a transfer has no source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Lack {
-    /// There is no connection to anybody.
-    #[error("nobody offers it")]
+    #[error("no peer offers the file")]
     Nobody,
-    /// Those who are connected don't have what is missing.
-    #[error("nobody who is connected has what is missing")]
+    #[error("no connected peer has the missing chunks")]
     Incomplete,
-    /// Those who had it have given it up: there is a newer version.
-    #[error("who had it has given it up")]
+    /// The sources discarded the blob, usually for a newer version.
+    #[error("the source peers no longer store this version")]
     GivenUp,
 }
 
-/// Why a content can't be had.
+/// The reason a transfer failed permanently.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Its manifest breaks a limit.
-    #[error("its manifest is bad")]
+    /// The manifest is malformed or exceeds a limit.
+    #[error("the file's manifest is invalid")]
     BadManifest(#[source] ManifestError),
-    /// Its manifest is another content's.
-    #[error("its manifest is another content's")]
+    #[error("the manifest does not match the file's hash or size")]
     OtherContent,
-    /// Its chunks aren't the content that they should be together.
-    #[error("its chunks aren't its content")]
+    #[error("the assembled chunks do not match the file's hash")]
     WrongSum,
 }
 
-/// Why a source is left.
+/// The reason a source is disconnected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// What it sent isn't what was asked for. It isn't asked for a while, the longer the more often.
-    #[error("it sends what isn't right")]
+    /// Data failed hash verification. The peer is banned temporarily, for longer after each offence.
+    #[error("the peer sent corrupt data")]
     Lied,
-    /// It sent what nobody asked for.
-    #[error("it sends what wasn't asked for")]
+    #[error("the peer sent unrequested data")]
     Unasked,
-    /// Nothing came of what it was asked for.
-    #[error("it doesn't answer")]
+    #[error("the peer did not respond in time")]
     Silent,
 }

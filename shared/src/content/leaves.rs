@@ -1,17 +1,20 @@
-//! What of a chunk has changed: who wants it says what it has in its place, leaf by leaf, and gets only the others. As the
-//! blocks of rsync (Tridgell, 1999), but each is compared with its own place alone: what has moved is found by its chunk.
+//! Delta transfer within a chunk. The downloader sends a checksum for each fixed-size block (leaf) of its old data and
+//! receives only the leaves that differ.
+//!
+//! Unlike rsync (Tridgell, 1999), leaves are compared only at the same offset, because chunking already finds moved
+//! data.
 
 use std::iter::repeat;
 use std::ops::Range;
 
 use crate::wire::content::{LEAF_BYTES, Run, SUM_BYTES};
 
-/// The sums of the leaves of these bytes, behind each other.
+/// Returns the concatenated checksums of each leaf in `bytes`.
 pub fn sums(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(LEAF_BYTES).flat_map(sum).collect()
 }
 
-/// The leaves of `bytes` that have other sums than these, in order.
+/// Returns the leaves of `bytes` whose checksums differ from `sums`, in order.
 pub fn changed(bytes: &[u8], sums: &[u8]) -> Vec<Run> {
     let known = sums.as_chunks().0.iter().map(Some).chain(repeat(None));
     let mut changed: Vec<Run> = Vec::new();
@@ -25,19 +28,19 @@ pub fn changed(bytes: &[u8], sums: &[u8]) -> Vec<Run> {
     changed
 }
 
-/// How many bytes these leaves have of a chunk of `chunk_bytes`.
+/// Returns the total size of `leaves` within a chunk of `chunk_bytes`.
 pub fn len_bytes(leaves: &[Run], chunk_bytes: u32) -> u32 {
     let chunk_bytes = usize::try_from(chunk_bytes).unwrap_or(usize::MAX);
     let bytes = leaves.iter().map(|run| place(*run, chunk_bytes).len()).sum::<usize>();
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-/// The bytes of these leaves, behind each other.
+/// Extracts and concatenates the given leaves.
 pub fn take(bytes: &[u8], leaves: &[Run]) -> Vec<u8> {
     leaves.iter().flat_map(|run| bytes.get(place(*run, bytes.len())).unwrap_or_default()).copied().collect()
 }
 
-/// Puts `new` in the places of these leaves, as [`take`] took them.
+/// Overwrites the given leaves with `new`, the output of [`take`].
 pub fn put(bytes: &mut [u8], leaves: &[Run], mut new: &[u8]) {
     for run in leaves {
         let place = place(*run, bytes.len());
@@ -69,7 +72,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_has_changed_makes_of_the_former_bytes_the_new_ones(
+        fn delta_reconstructs_new_bytes(
             len in 1..40_000_usize,
             former_len in 0..40_000_usize,
             places in vec(0..40_000_usize, 0..6),

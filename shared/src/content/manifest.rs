@@ -1,9 +1,9 @@
-//! The manifest of a content that is to be fetched: its pages are taken in any order, each verified as it comes.
+//! An in-memory manifest whose pages can be added in any order and are verified on arrival.
 
 use crate::ids::{ChunkHash, ContentHash, ManifestHash};
 use crate::wire::manifest::{Chunk, ManifestError, PageRef, Root, encode_page};
 
-/// A manifest, or as much of it as is known.
+/// The list of a blob's chunks. Some pages may still be missing.
 #[derive(Debug, Clone)]
 pub struct Manifest {
     name: ManifestHash,
@@ -13,39 +13,36 @@ pub struct Manifest {
     missing: usize,
 }
 
-/// A page, known or not.
+/// A manifest page, which may not be loaded yet.
 #[derive(Debug, Clone)]
 struct Page {
     says: PageRef,
-    /// The number of its first chunk, and where that begins.
+    /// Index of the page's first chunk, which starts at byte `offset`.
     first: u32,
     offset: u64,
-    /// Its chunks, each with the place where it ends.
+    /// Hash and end offset of each chunk, once the page is loaded.
     chunks: Option<Box<[(ChunkHash, u64)]>>,
 }
 
-/// One chunk, and where its bytes are.
+/// A chunk's hash and byte range within its blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// The hash of its bytes.
     pub hash: ChunkHash,
-    /// Where it begins.
     pub offset: u64,
-    /// Its length in bytes.
     pub len_bytes: u32,
 }
 
 impl Manifest {
-    /// The manifest of this name, whose root has these bytes; no page is known yet.
+    /// Verifies an encoded root against the hash `name` and returns a manifest with no pages loaded.
     ///
     /// # Errors
-    /// When the bytes are another root's, or break a limit.
+    /// Fails if the root does not match `name`, is malformed or exceeds a limit.
     pub fn open(name: ManifestHash, root: &[u8]) -> Result<Self, ManifestError> {
         Ok(Self::of_root(name, Root::verify(name, root)?))
     }
 
-    /// The manifest of this name, if the content consists of one chunk: then it follows from hash and size of the content,
-    /// and nobody needs to be asked.
+    /// Derives the manifest of an empty or single-chunk blob from its hash and size, which saves fetching it. Returns
+    /// `None` if the result does not match `name`.
     pub fn of_one_chunk(name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<Self> {
         let chunk = Chunk { hash: ChunkHash(content.0), len_bytes: u32::try_from(size_bytes).ok()? };
         let page = if size_bytes == 0 { None } else { Some(encode_page(&[chunk]).ok()?) };
@@ -72,12 +69,12 @@ impl Manifest {
         Self { name, size_bytes: root.size_bytes, content: root.content, pages, missing }
     }
 
-    /// The root in what [`Manifest::to_bytes`] wrote, unverified.
+    /// Extracts the unverified root from the output of [`Manifest::to_bytes`].
     pub fn root_of(bytes: &[u8]) -> Option<&[u8]> {
         split(bytes).map(|(root, _pages)| root)
     }
 
-    /// The manifest of this name that [`Manifest::to_bytes`] wrote; `None` if the bytes are anything else.
+    /// Parses the output of [`Manifest::to_bytes`]. Returns `None` if it is invalid or does not match `name`.
     pub fn from_bytes(name: ManifestHash, bytes: &[u8]) -> Option<Self> {
         let (root, mut rest) = split(bytes)?;
         let mut manifest = Self::open(name, root).ok()?;
@@ -90,7 +87,7 @@ impl Manifest {
         rest.is_empty().then_some(manifest)
     }
 
-    /// All of it in one piece, for a file; `None` while a page isn't known.
+    /// Serializes the root and all pages for storage. Returns `None` if a page is missing.
     pub fn to_bytes(&self) -> Option<Vec<u8>> {
         let root = self.root()?;
         let mut bytes = u32::try_from(root.len()).ok()?.to_be_bytes().to_vec();
@@ -101,13 +98,13 @@ impl Manifest {
         Some(bytes)
     }
 
-    /// The bytes of its root.
+    /// Encodes the manifest root.
     pub fn root(&self) -> Option<Vec<u8>> {
         let pages = self.pages.iter().map(|page| page.says).collect();
         Root { size_bytes: self.size_bytes, content: self.content, pages }.encode().ok()
     }
 
-    /// The bytes of a page; `None` where there is none, or it isn't known.
+    /// Encodes a page. Returns `None` if it is out of range or not loaded.
     pub fn page_bytes(&self, number: u32) -> Option<Vec<u8>> {
         let page = self.page(number)?;
         let mut offset = page.offset;
@@ -119,48 +116,47 @@ impl Manifest {
         Some(encode_page(&chunks).ok()?.0)
     }
 
-    /// Its name.
+    /// Returns the hash that identifies the manifest.
     pub fn name(&self) -> ManifestHash {
         self.name
     }
 
-    /// The content's size in bytes.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// The BLAKE3 hash of the content's bytes.
+    /// Returns the BLAKE3 hash of the whole blob.
     pub fn content(&self) -> ContentHash {
         self.content
     }
 
-    /// How many pages it has.
+    /// Returns the page count.
     pub fn pages(&self) -> u32 {
         u32::try_from(self.pages.len()).unwrap_or(u32::MAX)
     }
 
-    /// How many chunks it has.
+    /// Returns the chunk count.
     pub fn chunks(&self) -> u32 {
         self.pages.last().map_or(0, |page| page.first + page.says.chunks)
     }
 
-    /// Whether all pages are known.
+    /// Returns whether all pages are loaded.
     pub fn is_whole(&self) -> bool {
         self.missing == 0
     }
 
-    /// The first page from `from` on that isn't known.
+    /// Returns the first missing page at or after `from`.
     pub fn missing_page(&self, from: u32) -> Option<u32> {
         (from..self.pages()).find(|number| self.page(*number).is_some_and(|page| page.chunks.is_none()))
     }
 
-    /// Takes a page. One that is known already changes nothing.
+    /// Verifies and loads a page. Loading it again has no effect.
     ///
     /// # Errors
-    /// When there is no page of this number, or the bytes are another one, or break a limit.
+    /// Fails if `number` is out of range, or the page does not match its hash or exceeds a limit.
     pub fn take_page(&mut self, number: u32, bytes: &[u8]) -> Result<(), ManifestError> {
         let place = usize::try_from(number).unwrap_or(usize::MAX);
-        let page = self.pages.get_mut(place).ok_or(ManifestError::WrongName("a page"))?;
+        let page = self.pages.get_mut(place).ok_or(ManifestError::WrongName("manifest page"))?;
         let chunks = page.says.verify(bytes)?;
         let mut end = page.offset;
         let ends = chunks.into_iter().map(|chunk| {
@@ -173,7 +169,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// A chunk by its number; `None` where there is none, or its page isn't known.
+    /// Looks up a chunk. Returns `None` if it is out of range or its page is not loaded.
     pub fn chunk(&self, number: u32) -> Option<Place> {
         let behind = self.pages.partition_point(|page| page.first <= number);
         let page = self.pages.get(behind.checked_sub(1)?)?;
@@ -184,8 +180,8 @@ impl Manifest {
         Some(Place { hash, offset, len_bytes: u32::try_from(end - offset).ok()? })
     }
 
-    /// The number of the chunk that the byte at `offset` is in; of one behind the last byte, how many chunks there are. The page
-    /// must be known.
+    /// Returns the index of the chunk containing `offset`, or the chunk count if `offset` is past the end. The page
+    /// must be loaded.
     pub fn chunk_at(&self, offset: u64) -> u32 {
         let behind = self.pages.partition_point(|page| page.offset <= offset);
         let Some(page) = behind.checked_sub(1).and_then(|number| self.pages.get(number)) else { return 0 };
@@ -193,7 +189,7 @@ impl Manifest {
         page.first + u32::try_from(within).unwrap_or(u32::MAX)
     }
 
-    /// The length of a chunk in bytes; 0 where it isn't known.
+    /// Returns a chunk's length, or 0 if unknown.
     pub fn len_bytes(&self, number: u32) -> u32 {
         self.chunk(number).map_or(0, |place| place.len_bytes)
     }
@@ -203,7 +199,7 @@ impl Manifest {
     }
 }
 
-/// The root, and the pages behind it.
+/// Splits a serialized manifest into its root and pages.
 fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?)
@@ -218,7 +214,7 @@ mod tests {
         Chunk { hash: ChunkHash(*blake3::hash(&number.to_be_bytes()).as_bytes()), len_bytes: 1000 + number }
     }
 
-    /// The name, the root and the pages of a manifest.
+    /// Returns the hash, root and pages of a manifest with `count` chunks.
     fn build(count: u32) -> (ManifestHash, Vec<u8>, Vec<Vec<u8>>) {
         let mut builder = ManifestBuilder::default();
         let mut pages: Vec<_> = (0..count).filter_map(|number| builder.push(chunk(number)).unwrap()).collect();
@@ -228,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_taken_in_any_order_and_each_once() {
+    fn pages_load_in_any_order() {
         let (name, root, pages) = build(4000);
         let mut manifest = Manifest::open(name, &root).unwrap();
         assert_eq!((manifest.chunks(), manifest.missing_page(0), manifest.chunk(3)), (4000, Some(0), None));
@@ -259,17 +255,17 @@ mod tests {
     }
 
     #[test]
-    fn another_page_is_refused_and_changes_nothing() {
+    fn wrong_page_is_rejected() {
         let (name, root, pages) = build(4000);
         let mut manifest = Manifest::open(name, &root).unwrap();
         for number in [0, 99, u32::MAX] {
-            assert_eq!(manifest.take_page(number, &pages[1]), Err(ManifestError::WrongName("a page")));
+            assert_eq!(manifest.take_page(number, &pages[1]), Err(ManifestError::WrongName("manifest page")));
         }
         assert_eq!(manifest.missing_page(0), Some(0));
     }
 
     #[test]
-    fn the_manifest_of_one_chunk_follows_from_the_content() {
+    fn single_chunk_manifest_is_derived_from_hash_and_size() {
         for bytes in [&b"grapevine"[..], b""] {
             let (content, len) = (ContentHash(*blake3::hash(bytes).as_bytes()), bytes.len());
             let mut builder = ManifestBuilder::default();

@@ -1,35 +1,34 @@
-//! Makes the manifest of a content as its bytes come: cuts them, hashes each chunk, and lists them.
+//! Builds a manifest from a byte stream by chunking and hashing it.
 
 use crate::content::builder::ManifestBuilder;
 use crate::content::cut::{Cut, Cutter};
 use crate::ids::{ChunkHash, ContentHash, ManifestHash};
 use crate::wire::manifest::{Chunk, ManifestError};
 
-/// A content that is being cut. It keeps what the manifest says so far, and none of the bytes.
+/// Computes a blob's manifest without buffering its data.
 #[derive(Debug, Default)]
 pub struct Scanner {
     cutter: Cutter,
-    /// Of the chunk that hasn't ended.
+    /// Hashes the current chunk.
     hasher: Box<blake3::Hasher>,
     builder: ManifestBuilder,
-    /// The complete pages, behind each other.
+    /// Completed pages, encoded and concatenated.
     pages: Vec<u8>,
 }
 
-/// The manifest of a content that was cut.
+/// The manifest produced by a [`Scanner`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scanned {
-    /// Its name.
     pub name: ManifestHash,
-    /// All of it, as [`Manifest::to_bytes`](super::manifest::Manifest::to_bytes) has it.
+    /// The manifest in the format of [`Manifest::to_bytes`](super::manifest::Manifest::to_bytes).
     pub bytes: Vec<u8>,
 }
 
 impl Scanner {
-    /// The next bytes of the content.
+    /// Consumes the next bytes of the blob.
     ///
     /// # Errors
-    /// When it has more chunks than a content may have.
+    /// Fails if a completed page exceeds a manifest limit.
     pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), ManifestError> {
         while !bytes.is_empty() {
             let (taken, cut) = self.cutter.push(bytes);
@@ -43,10 +42,10 @@ impl Scanner {
         Ok(())
     }
 
-    /// All bytes have come, and have this hash together.
+    /// Completes the manifest. `content` is the hash of the whole blob.
     ///
     /// # Errors
-    /// When it has more chunks than a content may have.
+    /// Fails if the blob has too many chunks.
     pub fn finish(mut self, content: ContentHash) -> Result<Scanned, ManifestError> {
         if let Some(cut) = std::mem::take(&mut self.cutter).finish() {
             self.end_chunk(cut)?;
@@ -78,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manifest_names_each_chunk_of_the_content_however_it_comes() {
+    fn manifest_lists_every_chunk_for_any_read_size() {
         let mut rng = Rng::from_seed(1);
         let bytes: Vec<u8> = std::iter::from_fn(|| Some(rng.any().to_le_bytes())).flatten().take(3_000_000).collect();
         let scanned = scan(&bytes, 100_000);
@@ -95,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_one_chunk_has_the_manifest_that_follows_from_it() {
+    fn single_chunk_scan_matches_derived_manifest() {
         for bytes in [&b"grapevine"[..], b""] {
             let (scanned, content) = (scan(bytes, 4), ContentHash(*blake3::hash(bytes).as_bytes()));
             let size_bytes = u64::try_from(bytes.len()).unwrap();

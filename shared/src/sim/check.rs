@@ -1,4 +1,4 @@
-//! The promises that a run is held to.
+//! Invariants checked during a simulation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,57 +8,37 @@ use crate::gossip::node::Node;
 use crate::ids::{FileId, Version};
 use crate::wire::update::FileUpdate;
 
-/// A broken promise.
+/// A violated safety or liveness invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    /// A peer's catalogue went back.
-    #[error("host {host} went back from version {from} to {to} of {file}")]
-    WentBack {
-        /// Where.
-        host: usize,
-        /// Which file.
-        file: FileId,
-        /// The version before.
-        from: Version,
-        /// The version after.
-        to: Version,
-    },
-    /// A peer knows what nobody published.
-    #[error("host {host} knows {file} v{version}, which nobody published")]
-    Invented {
-        /// Where.
-        host: usize,
-        /// Which file.
-        file: FileId,
-        /// Which version.
-        version: Version,
-    },
-    /// Two peers that can reach each other don't know the same.
-    #[error("hosts {a} and {b} are in one overlay and differ after {after:?}")]
+    /// A file's version decreased in a peer's catalogue.
+    #[error("host {host} rolled {file} back from version {from} to {to}")]
+    WentBack { host: usize, file: FileId, from: Version, to: Version },
+    /// A peer holds an update that was never published.
+    #[error("host {host} has {file} v{version}, which was never published")]
+    Invented { host: usize, file: FileId, version: Version },
+    /// Two connected peers have different catalogues.
+    #[error("hosts {a} and {b} are connected, but their catalogues still differ after {after:?}")]
     Diverged {
-        /// One.
         a: usize,
-        /// The other.
         b: usize,
-        /// How long after the end of the faults.
+        /// Time since the faults ended.
         after: Duration,
     },
-    /// Two peers of which one knows the other's address never came together.
+    /// Two peers stayed in separate overlays although one knows the other's address.
     #[error("host {a} knows the address of host {b}, yet they are in different overlays after {after:?}")]
     Apart {
-        /// One.
         a: usize,
-        /// The other.
         b: usize,
-        /// How long after the end of the faults.
+        /// Time since the faults ended.
         after: Duration,
     },
 }
 
-/// What a node told that it applied is what it knows now, somebody published it, and its version didn't go back.
+/// Checks and returns a node's catalogue entry for `file` after it applied an update.
 ///
 /// # Errors
-/// The promise that the step broke.
+/// Fails if the entry was never published or is older than `before`.
 pub fn applied(
     host: usize,
     node: &Node,

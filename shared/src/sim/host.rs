@@ -12,47 +12,45 @@ use crate::ids::{FileId, PeerId, Version};
 use crate::time::Instant;
 use crate::wire::update::FileUpdate;
 
-/// A host between one start and the next: what is under way to a former life is lost.
+/// One incarnation of a host. Events addressed to an earlier incarnation are dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Life {
-    /// Which host.
     pub host: usize,
-    /// Its how many-th start.
+    /// The host's start count when this incarnation began.
     pub start: u32,
 }
 
-/// A place where a node may run.
+/// A simulated machine.
 #[derive(Debug, Default)]
 pub struct Host {
-    /// What runs there.
+    /// The running node; `None` while the host is down.
     pub node: Option<Box<Node>>,
-    /// How often it was started.
     pub starts: u32,
-    /// The links that it hasn't closed.
+    /// Links that this host has not closed.
     pub links: BTreeSet<LinkId>,
-    /// What survives a kill.
+    /// The committed catalogue, which survives a crash.
     pub disk: Catalogue,
-    /// What is on its way to the disk.
+    /// Updates waiting to be committed to disk.
     pub uncommitted: Vec<(JournalSeq, Arc<FileUpdate>)>,
-    /// The versions that its node has told to be applied, since its start.
+    /// Last applied version of each file, used to detect rollbacks.
     pub applied: BTreeMap<FileId, Version>,
-    /// Which side of a partition it is on; packets only travel within one.
+    /// Partition group. Packets travel only within a group.
     pub side: u8,
-    /// Stopped, as by SIGSTOP: what comes waits.
+    /// Suspended as if by SIGSTOP. Incoming events are queued.
     pub paused: bool,
-    /// How much later comes what it says and hears.
+    /// Extra latency on all traffic to and from this host.
     pub slow: Duration,
-    /// When its node is to be woken.
+    /// The node's next scheduled wake-up.
     pub wake_at: Option<Instant>,
 }
 
-/// Simulated hosts listen at 10.0.0.0 upwards: an address is a number.
+/// Returns a host's listen address: 10.0.0.0 plus its index.
 pub fn addr(host: usize) -> SocketAddr {
     let number = 0x0a00_0000 + u32::try_from(host).unwrap_or(u32::MAX >> 1);
     SocketAddr::from((number.to_be_bytes(), 9001))
 }
 
-/// The host at an address; beyond all hosts where there is none.
+/// Returns the host index for an address. The index is out of range if no host has that address.
 pub fn host_at(addr: SocketAddr) -> usize {
     match addr {
         SocketAddr::V4(v4) => usize::try_from(v4.ip().to_bits().wrapping_sub(0x0a00_0000)).unwrap_or(usize::MAX),
@@ -60,12 +58,12 @@ pub fn host_at(addr: SocketAddr) -> usize {
     }
 }
 
-/// Returns the id of the file that a scenario gives this number; each has one.
+/// Returns the ID of a scenario's numbered file. Never `None` in practice.
 pub fn file_id(number: u32) -> Option<FileId> {
     format!("file-{number}").parse().ok()
 }
 
-/// Who runs at a host: a hash, as ids of real peers are.
+/// Derives a host's peer ID by hashing, so IDs are distributed like real ones.
 pub fn peer_id(host: usize) -> PeerId {
     PeerId(*blake3::hash(&u64::try_from(host).unwrap_or(u64::MAX).to_be_bytes()).as_bytes())
 }

@@ -1,4 +1,4 @@
-//! The simulated network: how long packets take, and which arrive.
+//! The simulated network: latency, bandwidth, loss, duplication and reordering.
 
 use std::time::Duration;
 
@@ -7,62 +7,62 @@ use crate::rng::Rng;
 use crate::sim::host::Life;
 use crate::time::Instant;
 
-/// What a network does to packets.
+/// Parameters of the simulated network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
-    /// The shortest and the longest time that packets take; each link has its own in between.
+    /// Range from which each link's base latency is drawn.
     pub latency: (Duration, Duration),
-    /// What may be added to it, packet by packet.
+    /// Maximum random delay added to each message.
     pub jitter: Duration,
-    /// Messages of 1,000 that never arrive. (TCP would send them again: this is harsher.)
+    /// Messages dropped per 1,000. Harsher than TCP, which would retransmit them.
     pub lost: u64,
-    /// Messages of 1,000 that arrive twice.
+    /// Messages duplicated per 1,000.
     pub duplicated: u64,
-    /// Messages of 1,000 that take ten times as long, so that later ones overtake them.
+    /// Messages per 1,000 that take ten times as long, which reorders them.
     pub delayed: u64,
-    /// What a link carries, in bytes a second; 0: no limit.
+    /// Bytes per second per link; 0 means unlimited.
     pub bandwidth: u64,
 }
 
 impl Network {
-    /// 10 to 50 ms, and nothing goes wrong.
+    /// Returns a reliable network with 10 to 50 ms latency.
     pub fn good() -> Self {
         let ms = Duration::from_millis;
         Self { latency: (ms(10), ms(50)), jitter: ms(1), lost: 0, duplicated: 0, delayed: 0, bandwidth: 0 }
     }
 }
 
-/// One connection.
+/// A simulated connection between two hosts.
 #[derive(Debug)]
 pub struct Wire {
-    /// Who is at its ends.
     pub ends: [Life; 2],
-    /// Which ends have not closed it.
+    /// Whether each end is still open.
     pub open: [bool; 2],
     latency: Duration,
-    /// When the first thing said (the hello) arrives at each end: nothing overtakes it.
+    /// Arrival time of the hello at each end. No message may arrive earlier.
     first_at: [Option<Instant>; 2],
-    /// When the last thing said so far arrives at each end: the end of the connection doesn't overtake it.
+    /// Latest scheduled arrival at each end. A close may not arrive earlier.
     last_at: [Instant; 2],
-    /// When each direction has carried all that it was given.
+    /// When each direction finishes transmitting its queued bytes.
     free_at: [Instant; 2],
 }
 
 impl Wire {
-    /// A connection that opens now.
+    /// Opens a connection with a random base latency.
     pub fn new(ends: [Life; 2], network: &Network, rng: &mut Rng, now: Instant) -> Self {
         let latency = rng.duration(network.latency.0, network.latency.1);
         Self { ends, open: [true; 2], latency, first_at: [None; 2], last_at: [now; 2], free_at: [now; 2] }
     }
 
-    /// The number of the end that isn't `life`'s.
+    /// Returns the index of the end opposite `life`.
     pub fn peer_end(&self, life: Life) -> Option<usize> {
         self.ends.iter().position(|end| *end != life)
     }
 
-    /// When a message of `bytes` arrives at an end; not at all, or twice. `ordered`: nothing overtakes it, and it
-    /// overtakes nothing, nor is it repeated, since that would be an offence and not what a network does. `slow`: what the
-    /// hosts at both ends add to its time.
+    /// Returns a message's arrival times at end `to`: none if lost, two if duplicated.
+    ///
+    /// An `ordered` message is never duplicated and never overtakes another, which would be a protocol violation.
+    /// `slow` is the extra latency of both hosts.
     pub fn arrivals(
         &mut self,
         to: usize,
@@ -99,34 +99,32 @@ impl Wire {
         arrivals
     }
 
-    /// When the end of the connection is noticed at an end.
+    /// Returns when end `to` observes that the connection closed.
     pub fn end_arrives(&self, to: usize, now: Instant) -> Instant {
         self.last_at.get(to).map_or(now, |last_at| (*last_at).max(now + self.latency))
     }
 }
 
-/// All connections. They are numbered from 1 on, and no number is used twice.
+/// All connections, indexed by link ID. IDs start at 1 and are never reused.
 #[derive(Debug, Default)]
 pub struct Wires(Vec<Option<Wire>>);
 
 impl Wires {
-    /// One more.
+    /// Adds a connection and returns its ID.
     pub fn open(&mut self, wire: Wire) -> LinkId {
         self.0.push(Some(wire));
         LinkId(u64::try_from(self.0.len()).unwrap_or(u64::MAX))
     }
 
-    /// One that is open.
     pub fn get(&self, link: LinkId) -> Option<&Wire> {
         self.0.get(place(link)?)?.as_ref()
     }
 
-    /// The same, to be used.
     pub fn get_mut(&mut self, link: LinkId) -> Option<&mut Wire> {
         self.0.get_mut(place(link)?)?.as_mut()
     }
 
-    /// Neither end uses it any more.
+    /// Removes a connection that both ends have closed.
     pub fn close(&mut self, link: LinkId) {
         if let Some(wire) = place(link).and_then(|place| self.0.get_mut(place)) {
             *wire = None;

@@ -1,4 +1,4 @@
-//! What the run of a named scenario came to: the same for `grapevine simulate`, the page's simulator and the tests.
+//! The result of a named scenario, shared by `grapevine simulate`, the dashboard's simulator and the tests.
 
 use std::time::Duration;
 
@@ -9,30 +9,27 @@ use crate::sim::report::Report;
 use crate::sim::scenario::{Name, Scenario};
 use crate::sim::world::World;
 
-/// How long, in virtual time after the last fault, all must agree. The longest pause between two looks at somebody
-/// beyond the active view is 2 minutes.
+/// Virtual time allowed for convergence after the last fault. Must exceed the longest interval between probes outside
+/// the active view (2 minutes).
 pub const CONVERGE_LIMIT: Duration = Duration::from_mins(5);
 
 /// A run's outcome, as `grapevine simulate --json` prints it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Outcome {
-    /// What happened.
     pub scenario: String,
-    /// What all chance followed from.
     pub seed: u64,
-    /// After the last fault until all who can reach each other knew the same, in milliseconds of virtual time.
+    /// Virtual milliseconds from the last fault until all connected peers converged.
     pub converged_ms: u64,
-    /// What it was like.
     #[serde(flatten)]
     pub report: Report,
-    /// A hash of everything that arrived anywhere, and when.
+    /// Hash of every delivered message and its arrival time.
     pub digest: String,
 }
 
-/// Runs a named scenario with so many peers.
+/// Runs a named scenario until it converges.
 ///
 /// # Errors
-/// The first promise that was broken.
+/// Returns the first invariant violation.
 pub fn simulate(scenario: Name, peers: usize, seed: u64) -> Result<Outcome, Violation> {
     let mut world = World::new(Scenario::named(scenario, peers, seed));
     let converged = world.run(CONVERGE_LIMIT)?;
@@ -40,7 +37,7 @@ pub fn simulate(scenario: Name, peers: usize, seed: u64) -> Result<Outcome, Viol
 }
 
 impl Outcome {
-    /// That of a run of a named scenario whose peers agreed so long after the last fault.
+    /// Summarizes a run that took `converged` to converge after its last fault.
     pub fn of(world: &World, converged: Duration, scenario: Name, seed: u64) -> Self {
         Self {
             scenario: scenario.to_string(),

@@ -1,32 +1,30 @@
-//! What is going to happen, by time, then in the order in which it was put in.
+//! The simulator's event queue, ordered by time and then by insertion.
 
 use std::collections::VecDeque;
 
 use crate::time::Instant;
 
-/// One for what happens now, and one for each bit of a moment.
+/// One bucket for the current time and one per timestamp bit.
 const BUCKETS: usize = 65;
 
-/// A queue of future events: a radix heap (Ahuja, Mehlhorn, Orlin, Tarjan, "Faster Algorithms for the Shortest Path
-/// Problem", JACM 1990, section 2), which works since time doesn't go back. What is due at the same moment is always in
-/// the same bucket, in the order in which it came.
+/// A radix heap of future events (Ahuja, Mehlhorn, Orlin and Tarjan, "Faster Algorithms for the Shortest Path Problem",
+/// JACM 1990, section 2). Relies on monotonic time. Simultaneous events keep their insertion order.
 #[derive(Debug)]
 pub struct Queue<T> {
-    /// What happens at `now`.
+    /// Events due at `now`.
     due: VecDeque<T>,
-    /// What happens later, by the highest bit in which its moment differs from `now`.
+    /// Future events, bucketed by the highest bit in which their time differs from `now`.
     later: Vec<Vec<(Instant, T)>>,
     now: Instant,
 }
 
 impl<T> Queue<T> {
-    /// Nothing is going to happen.
     pub fn new() -> Self {
         let later = std::iter::repeat_with(Vec::new).take(BUCKETS).collect();
         Self { due: VecDeque::new(), later, now: Instant::START }
     }
 
-    /// `what` will happen at `at`; now, if that is past.
+    /// Schedules an event for `at`, or for now if `at` has passed.
     pub fn push(&mut self, at: Instant, what: T) {
         let differs = at.as_micros() ^ self.now.as_micros();
         let bucket = usize::try_from(u64::BITS - differs.leading_zeros()).unwrap_or(0);
@@ -37,7 +35,7 @@ impl<T> Queue<T> {
         }
     }
 
-    /// What happens next, if it is before `end`. Nothing is put in before that any more.
+    /// Pops the next event if it is due before `end`, advancing the queue's clock to it.
     pub fn pop_before(&mut self, end: Instant) -> Option<(Instant, T)> {
         if self.due.is_empty() {
             self.advance(end)?;
@@ -48,7 +46,7 @@ impl<T> Queue<T> {
         self.due.pop_front().map(|what| (self.now, what))
     }
 
-    /// Goes on to the next moment at which something happens, if it is before `end`.
+    /// Advances to the next event time if it is before `end`.
     fn advance(&mut self, end: Instant) -> Option<()> {
         let place = self.later.iter().position(|bucket| !bucket.is_empty())?;
         let bucket = self.later.get_mut(place)?;
@@ -58,7 +56,7 @@ impl<T> Queue<T> {
         for (at, what) in sooner.drain(..) {
             self.push(at, what);
         }
-        // All went to lower buckets; the room that they had is for what comes.
+        // Every event moved to a lower bucket. Reuse the allocation.
         self.later.get_mut(place).map(|bucket| *bucket = sooner)
     }
 }

@@ -1,6 +1,6 @@
-//! What a run was like, in the terms of the papers: relative message redundancy (Plumtree, SRDS 2007, section 4.1),
-//! last delivery hop (the same), and when the last peer had each update.
-#![expect(clippy::float_arithmetic, reason = "figures for people; nothing in the simulation follows from them")]
+//! Simulation metrics: delivery latency, relative message redundancy and last delivery hop (Plumtree, SRDS 2007,
+//! section 4.1).
+#![expect(clippy::float_arithmetic, reason = "floats are only reported and never affect the simulation")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::ids::{FileId, Version};
 use crate::time::Instant;
 use crate::wire::update::FileUpdate;
 
-/// Counts while a run goes on.
+/// Collects metrics during a run.
 #[derive(Debug)]
 pub struct Tally {
     from: Instant,
@@ -22,78 +22,71 @@ pub struct Tally {
     deliveries: u64,
 }
 
-/// Frames of one kind.
+/// Traffic totals for one message kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Sent {
-    /// How many.
     pub frames: u64,
-    /// Their bytes.
     pub bytes: u64,
 }
 
-/// One update.
+/// Propagation data for one update.
 #[derive(Debug)]
 struct Round {
     file: FileId,
     version: Version,
     publisher: usize,
     at: Instant,
-    /// When it was applied where.
+    /// The hosts that applied the update, and when.
     applied: Vec<(usize, Instant)>,
-    /// How often it came over a link.
+    /// Copies received, including duplicates.
     copies: u64,
     last_hop: u16,
 }
 
-/// What a run was like.
+/// Summary metrics of a simulation run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
-    /// Updates that count.
+    /// Updates published after the warm-up.
     pub updates: usize,
     /// Peers that were alive at the end.
     pub peers: usize,
-    /// Deliveries that there should have been: one for each update and peer alive at the end, but its publisher, where
-    /// somebody in that peer's overlay has the update.
+    /// Expected deliveries: one per update and surviving peer other than the publisher, if any peer in the same overlay
+    /// has the update.
     pub expected: u64,
-    /// How many of them there weren't.
+    /// Expected deliveries that did not happen.
     pub lost: u64,
-    /// Deliveries that there couldn't be: whoever had the update is dead, or in an overlay of its own.
+    /// Deliveries that were impossible because every holder of the update is dead or in another overlay.
     pub unreachable: u64,
-    /// Relative message redundancy, the mean over all updates: copies for each delivery, less one.
+    /// Mean relative message redundancy: copies received per delivery, minus one.
     pub rmr: f64,
-    /// The last delivery's hops, the mean over all updates.
+    /// Mean last delivery hop: the highest hop count at which an update was delivered.
     pub ldh: f64,
-    /// The last delivery's hops, at worst.
+    /// Highest hop count of any delivery.
     pub ldh_max: u16,
-    /// From the publication to the last delivery.
+    /// Time from publishing an update to its last delivery.
     pub last_delivery_ms: Spread,
-    /// Of the peers alive at the end, the part that got the first update after the fault within a second.
+    /// Fraction of surviving peers that received the first update after the fault within one second.
     pub first_after_fault: f64,
-    /// From the fault until every later update took at most 10 times the median; 0 without a fault.
+    /// Time from the fault until delivery latency stayed within 10 times the median; 0 without a fault.
     pub heal_ms: f64,
-    /// Bytes of frames, all kinds, for each delivery.
+    /// Bytes sent per delivery, including control traffic.
     pub bytes_per_delivery: f64,
-    /// Frames that aren't news, for each delivery.
+    /// Control (non-update) frames sent per delivery.
     pub control_per_delivery: f64,
-    /// Frames that were sent since counting began, by kind.
+    /// Traffic after the warm-up, by message kind.
     pub sent: BTreeMap<&'static str, Sent>,
 }
 
-/// A distribution.
+/// Summary statistics of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Spread {
-    /// The mean.
     pub mean: f64,
-    /// The median.
     pub p50: f64,
-    /// The 99th percentile.
     pub p99: f64,
-    /// The largest.
     pub max: f64,
 }
 
 impl Spread {
-    /// Of some values.
     pub fn of(mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         let at = |share: usize| {
@@ -105,12 +98,12 @@ impl Spread {
 }
 
 impl Tally {
-    /// Counts from a moment on.
+    /// Creates a collector that ignores activity before `from`.
     pub fn new(from: Instant) -> Self {
         Self { from, rounds: Vec::new(), by_name: BTreeMap::new(), sent: BTreeMap::new(), deliveries: 0 }
     }
 
-    /// An update was published.
+    /// Starts tracking a published update.
     pub fn published(&mut self, publisher: usize, update: &FileUpdate, at: Instant) {
         if at < self.from {
             return;
@@ -120,7 +113,7 @@ impl Tally {
         self.rounds.push(Round { file, version, publisher, at, applied: Vec::new(), copies: 0, last_hop: 0 });
     }
 
-    /// It was applied somewhere.
+    /// Records that `host` applied an update.
     pub fn applied(&mut self, host: usize, update: &FileUpdate, now: Instant) {
         let round = self.by_name.get(&(update.file.clone(), update.version));
         if let Some(round) = round.and_then(|place| self.rounds.get_mut(*place))
@@ -131,7 +124,7 @@ impl Tally {
         }
     }
 
-    /// It came over a link; by a catalogue exchange where its hops aren't known.
+    /// Records a received copy of an update. `hops` is `None` if it arrived through anti-entropy.
     pub fn received(&mut self, file: &FileId, version: Version, hops: Option<u16>, fresh: bool) {
         if let Some(round) = self.by_name.get(&(file.clone(), version)).and_then(|place| self.rounds.get_mut(*place)) {
             round.copies += 1;
@@ -141,7 +134,7 @@ impl Tally {
         }
     }
 
-    /// Something was sent.
+    /// Records a sent frame.
     pub fn sent(&mut self, kind: &'static str, bytes: usize, now: Instant) {
         if now < self.from {
             return;
@@ -151,7 +144,7 @@ impl Tally {
         sent.bytes += u64::try_from(bytes).unwrap_or(0);
     }
 
-    /// All of it together. `alive`: who runs at the end.
+    /// Computes the report for the peers still `alive` at the end of the run.
     pub fn report<'a>(&self, alive: impl Iterator<Item = Survivor<'a>>, fault_at: Instant) -> Report {
         let alive: BTreeMap<usize, Survivor<'_>> = alive.map(|survivor| (survivor.host, survivor)).collect();
         let Deliveries { expected, lost, unreachable } = self.deliveries(&alive);
@@ -206,14 +199,12 @@ impl Tally {
     }
 }
 
-/// Who runs at the end.
+/// A peer still running at the end of a simulation.
 #[derive(Debug, Clone, Copy)]
 pub struct Survivor<'a> {
-    /// Which host.
     pub host: usize,
-    /// The same for all that reach each other over neighbours, another one for any other.
+    /// Identifies the peer's connected component of the overlay.
     pub overlay: usize,
-    /// What it knows.
     pub catalogue: &'a Catalogue,
 }
 
@@ -230,7 +221,7 @@ struct Deliveries {
     unreachable: u64,
 }
 
-/// m / (n - 1) - 1 for one update; of one that nobody else got there is none.
+/// Returns an update's relative message redundancy, m / (n - 1) - 1, or `None` if it was never delivered.
 fn redundancy(round: &Round) -> Option<f64> {
     let deliveries = count(round.applied.len());
     (deliveries > 0.0).then(|| float(round.copies) / deliveries - 1.0)

@@ -1,4 +1,4 @@
-//! Faults and workload as data, and how a seed becomes one.
+//! Simulation scenarios: workloads and fault schedules generated from a seed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,87 +9,85 @@ use crate::gossip::config::Config;
 use crate::rng::Rng;
 use crate::sim::network::Network;
 
-/// Overlays beyond this size are simulated without a census: every peer's record at every peer is n² records.
+/// Larger overlays run without the census (the replicated peer directory), which needs n² records in total.
 const CENSUS_MAX: usize = 512;
-/// The longest pause between one peer's join and the next's.
+/// Maximum interval between joins.
 const JOIN_EVERY: Duration = Duration::from_millis(20);
-/// The longest time that all the joins take: in a large overlay they come quicker.
+/// Maximum duration of the join phase. Large overlays shorten the interval to fit.
 const JOINS: Duration = Duration::from_secs(20);
-/// Rounds before those that count: the first floods, and its duplicates prune the tree.
+/// Unmeasured warm-up broadcasts. The first floods the overlay, and its duplicates prune the tree.
 const WARM_UP: u32 = 10;
-/// Rounds that count.
+/// Number of measured broadcasts.
 const ROUNDS: u32 = 30;
 
-/// What a run consists of.
+/// The complete input of a simulation run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scenario {
-    /// The seed that everything else in the run follows from.
+    /// Seed for all randomness in the run.
     pub seed: u64,
-    /// Peers that may exist.
+    /// Number of hosts, running or not.
     pub hosts: usize,
-    /// How they behave.
+    /// Protocol configuration of every node.
     pub config: Config,
-    /// What is between them.
     pub network: Network,
-    /// How long a commit to disk takes at most.
+    /// Maximum latency of a disk commit.
     pub commit: Duration,
-    /// What is done to the peers, by time.
+    /// Actions and their times since the start of the run.
     pub actions: Vec<(Duration, Action)>,
-    /// From when on updates count in the report.
+    /// End of the warm-up. Earlier updates are excluded from the report.
     pub measured_from: Duration,
-    /// When the last fault that a report counts from happens; the beginning where there is none.
+    /// Time from which recovery is measured; zero if there is no such fault.
     pub fault_at: Duration,
-    /// When the last action is over and links are good again.
+    /// Time at which the actions are over and the network heals.
     pub faults_end: Duration,
 }
 
-/// Something done to the peers. Numbers name hosts.
+/// An action on the simulation. `usize` fields are host indices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// It starts, with what its disk has, knowing the address of another.
+    /// Starts the first host from its disk state, with the second as its contact.
     Start(usize, usize),
-    /// It says goodbye and stops.
+    /// Shuts the host down gracefully.
     Leave(usize),
-    /// It stops at once; what wasn't committed is lost.
+    /// Crashes the host, losing uncommitted updates.
     Kill(usize),
-    /// Its packets to those on other sides vanish, and theirs to it.
+    /// Moves the host to a partition group. Packets between groups are dropped.
     Partition(usize, u8),
-    /// It is stopped, as by SIGSTOP, or goes on.
+    /// Suspends the host as if by SIGSTOP (`true`), or resumes it.
     Pause(usize, bool),
-    /// From now on all that it says and hears comes so many milliseconds later.
+    /// Sets the host's extra latency in milliseconds.
     Slow(usize, u32),
-    /// A file gets its next version there.
+    /// Publishes the next version of the numbered file from the host.
     Publish(usize, u32),
-    /// From now on so many messages of 1,000 never arrive.
+    /// Sets the network's loss rate in messages per 1,000.
     Lose(u64),
 }
 
-/// The scenarios that have a name.
+/// The built-in scenarios.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Name {
     /// One peer publishes.
     OneSender,
-    /// Each update is another peer's.
+    /// A random peer publishes each update.
     RandomSenders,
-    /// So many of 100 die at once, and others go on publishing.
+    /// This percentage of peers crashes at once, and the rest keep publishing.
     Kill(u32),
-    /// Two halves lose each other for a minute, and both go on publishing.
+    /// The network splits in half for a minute, and both halves keep publishing.
     Partition,
-    /// Peers join, leave and die all the time.
+    /// Peers continually join, leave and crash.
     Churn,
-    /// One message of twenty never arrives.
+    /// The network drops 5% of messages.
     Loss,
-    /// A bit of everything.
+    /// A random mix of faults.
     Chaos,
 }
 
-/// There is no such scenario.
+/// The error returned when parsing an unknown scenario name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no such scenario; there are {names}", names = Name::ALL.map(|name| name.to_string()).join(", "))]
+#[error("unknown scenario; expected one of: {names}", names = Name::ALL.map(|name| name.to_string()).join(", "))]
 pub struct UnknownScenario;
 
 impl Name {
-    /// All of them.
     pub const ALL: [Self; 10] = [
         Self::OneSender,
         Self::RandomSenders,
@@ -126,7 +124,7 @@ impl FromStr for Name {
     }
 }
 
-/// A scenario that is being put together, action by action.
+/// Builds a scenario's action list.
 struct Script {
     rng: Rng,
     hosts: usize,
@@ -136,7 +134,7 @@ struct Script {
 }
 
 impl Script {
-    /// All hosts join through the first.
+    /// Starts a script in which every host joins through host 0.
     fn new(hosts: usize, seed: u64) -> Self {
         let mut actions = vec![(Duration::ZERO, Action::Start(0, 0))];
         let mut now = Duration::from_millis(100);
@@ -152,7 +150,7 @@ impl Script {
         self.actions.push((self.now, action));
     }
 
-    /// New files, each by a host that `by` chooses.
+    /// Publishes `rounds` new files, each from a host chosen by `by`.
     fn publish(&mut self, rounds: u32, every: Duration, mut by: impl FnMut(&mut Rng) -> usize) {
         for _ in 0..rounds {
             let host = by(&mut self.rng);
@@ -169,7 +167,7 @@ impl Script {
 }
 
 impl Scenario {
-    /// The named scenario with so many peers.
+    /// Builds a built-in scenario with `hosts` peers.
     pub fn named(name: Name, hosts: usize, seed: u64) -> Self {
         let mut script = Script::new(hosts, seed);
         let second = Duration::from_secs(1);
@@ -205,8 +203,8 @@ impl Scenario {
         Self { seed, hosts, config, network, commit, actions: script.actions, measured_from, fault_at, faults_end }
     }
 
-    /// A random run: between 2 and 14 hosts that join one after the other, and then leave, die, come back, stop, are cut
-    /// off and publish for 30 seconds.
+    /// Builds a random scenario: 2 to 14 hosts join, leave, crash, restart, pause, are partitioned and publish for 30
+    /// seconds.
     pub fn chaos(seed: u64) -> Self {
         let mut rng = Rng::from_seed(seed);
         let hosts = 2 + usize::try_from(rng.below(13)).unwrap_or(0);
@@ -276,7 +274,7 @@ fn partition(script: &mut Script) -> Duration {
     script.now
 }
 
-/// Every 200 ms somebody dies, leaves or comes back, for a minute; each second somebody publishes.
+/// Kills, stops or restarts a random host every 200 ms for a minute, and publishes once per second.
 fn churn(script: &mut Script) {
     for step in 0..300 {
         let (host, contact) = (script.any_host(), script.any_host());

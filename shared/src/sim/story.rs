@@ -1,5 +1,4 @@
-//! The story of a run: what the server tells of its own peers, told of simulated ones, so that who watches needn't know
-//! the difference.
+//! Converts simulated activity into the server's event format, so the dashboard can display either.
 
 use std::ops::Range;
 
@@ -14,17 +13,17 @@ use crate::wire::overview::{Kept, Overview};
 use crate::wire::queue::ChangeKind;
 use crate::wire::update::FileUpdate;
 
-/// Something that is told of a run.
+/// An item in a simulation's event log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
-    /// A peer is about to start with what its disk holds.
+    /// The catalogue a peer loads from disk as it starts.
     Kept(Kept),
-    /// Something happened.
+    /// An event in the format of the server's event stream.
     Happened(Entry),
 }
 
 impl Told {
-    /// Takes it over into what was known before.
+    /// Applies this item to `overview`.
     pub fn fold_into(self, overview: &mut Overview) {
         match self {
             Self::Kept(kept) => overview.load(kept),
@@ -33,7 +32,7 @@ impl Told {
     }
 }
 
-/// What has been told of some hosts and not taken yet.
+/// Buffers the events of the observed hosts.
 #[derive(Debug)]
 pub(super) struct Story {
     ours: Range<usize>,
@@ -43,12 +42,12 @@ pub(super) struct Story {
 }
 
 impl Story {
-    /// Nothing was told yet of these hosts.
+    /// Creates an empty log that observes the hosts in `ours`.
     pub(super) fn of(ours: Range<usize>) -> Self {
         Self { ours, of_nodes: story::Story::default(), seq: 0, told: Vec::new() }
     }
 
-    /// A host starts with what its disk holds; `at_ms`: when, in milliseconds since 1970.
+    /// Records a host starting from its disk state. `at_ms` is Unix time in milliseconds.
     pub(super) fn started(&mut self, host: usize, disk: &Catalogue, at_ms: u64) {
         if self.ours.contains(&host) {
             self.told.push(Told::Kept(story::kept(peer_id(host), disk)));
@@ -57,7 +56,6 @@ impl Story {
         }
     }
 
-    /// A host stops.
     pub(super) fn stopped(&mut self, host: usize, state: PeerState, at_ms: u64) {
         if self.ours.contains(&host) {
             for event in self.of_nodes.stopped(peer_id(host), state) {
@@ -66,7 +64,7 @@ impl Story {
         }
     }
 
-    /// A host is stopped, or goes on.
+    /// Records a pause as an injected fault, and a resume as its removal.
     pub(super) fn paused(&mut self, host: usize, paused: bool, at_ms: u64) {
         if self.ours.contains(&host) {
             let number = u32::try_from(host).unwrap_or(u32::MAX);
@@ -76,7 +74,7 @@ impl Story {
         }
     }
 
-    /// A host is given a new version of a file, as the server is by who uploads it.
+    /// Records a published update as an upload.
     pub(super) fn published(&mut self, host: usize, update: &FileUpdate, at_ms: u64) {
         if self.ours.contains(&host) {
             let change = if update.version == Version::FIRST { ChangeKind::Uploaded } else { ChangeKind::Updated };
@@ -85,7 +83,7 @@ impl Story {
         }
     }
 
-    /// The node of a host says that something happened to it.
+    /// Records an event emitted by a host's node.
     pub(super) fn heard(&mut self, host: usize, event: &NodeEvent, at_ms: u64) {
         if self.ours.contains(&host)
             && let Some(event) = self.of_nodes.heard(peer_id(host), event)
@@ -94,7 +92,7 @@ impl Story {
         }
     }
 
-    /// Returns what was told since this was asked the last time.
+    /// Drains the buffered events.
     pub(super) fn take(&mut self) -> Vec<Told> {
         std::mem::take(&mut self.told)
     }

@@ -1,5 +1,5 @@
-//! Hosts and the queue: the second driver of [`Node`], after the server's. What a scenario does to the
-//! hosts is in [`actions`], what goes over links in [`links`], how a run ends in [`agreement`].
+//! The simulator's event loop, which drives one [`Node`] per host. See [`actions`] for scenario actions, [`links`] for
+//! message delivery and [`agreement`] for convergence checks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,11 +26,11 @@ mod actions;
 mod agreement;
 mod links;
 
-/// How long a dial to a host that doesn't run takes to fail.
+/// Time until a dial to a stopped host is refused.
 const DIAL_FAILS_AFTER: Duration = Duration::from_millis(5);
-/// How long a dial takes to fail when nothing at all comes back, as the server's driver has it.
+/// Dial timeout across a partition. Matches the server's.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
-/// Wall time when a run begins, in milliseconds since 1970: far enough from 0 that nothing saturates.
+/// Unix time in milliseconds at the start of a run. Large enough that no subtraction saturates.
 const BEGAN_MS: u64 = 1_700_000_000_000;
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ enum Scheduled {
     Wake { host: Life },
 }
 
-/// A run.
+/// A running simulation: hosts, network and virtual clock.
 #[derive(Debug)]
 pub struct World {
     scenario: Scenario,
@@ -51,34 +51,32 @@ pub struct World {
     now: Instant,
     queue: Queue<Scheduled>,
     hosts: Vec<Host>,
-    /// By the numbers of their links.
     wires: Wires,
-    /// What comes is decoded with it.
     decoder: Decoder,
-    /// What a node wants done, while that is carried out.
+    /// Reusable buffer for node outputs.
     outputs: Vec<Output>,
     published: BTreeMap<(FileId, Version), Vec<FileUpdate>>,
-    /// What came for paused hosts.
+    /// Events queued for paused hosts.
     waiting: BTreeMap<usize, Vec<Scheduled>>,
     tally: Tally,
-    /// What is told to who watches, if anybody does: it costs a peer's every event.
+    /// Event log for the dashboard. Optional, because it processes every node event.
     story: Option<Story>,
     trace: blake3::Hasher,
 }
 
-/// What disturbs the hosts of a run at one moment.
+/// A summary of the active faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Faults {
-    /// How many hosts are on another side of a partition than most are at first.
+    /// Number of hosts partitioned from the default group.
     pub parted: usize,
-    /// How many hear and say everything later.
+    /// Number of hosts with extra latency.
     pub slow: usize,
-    /// How many messages of 1,000 never arrive.
+    /// Messages dropped per 1,000.
     pub lost_per_mille: u64,
 }
 
 impl World {
-    /// The run of a scenario, before its first step.
+    /// Creates a simulation and schedules the scenario's actions.
     pub fn new(scenario: Scenario) -> Self {
         let mut queue = Queue::new();
         for (at, action) in &scenario.actions {
@@ -101,20 +99,19 @@ impl World {
         }
     }
 
-    /// The same, for somebody who watches it with [`World::take_story`] as if these hosts were the peers of one server: of
-    /// all others she is told what these hear.
+    /// Records events for [`World::take_story`], treating the hosts in `ours` as one server's local peers. Other hosts
+    /// are visible only through them.
     #[must_use]
     pub fn with_story(self, ours: Range<usize>) -> Self {
         Self { story: Some(Story::of(ours)), ..self }
     }
 
-    /// What has happened since this was asked the last time, in order; nothing without [`World::with_story`]. It grows
-    /// until it is asked for.
+    /// Drains the event log, which grows without bound between calls. Empty unless [`World::with_story`] was called.
     pub fn take_story(&mut self) -> Vec<Told> {
         self.story.as_mut().map(Story::take).unwrap_or_default()
     }
 
-    /// What the run was like.
+    /// Computes the metrics of the run so far.
     pub fn report(&self) -> Report {
         let overlays = self.overlays();
         let alive = self.nodes().map(|(host, node)| {
@@ -124,20 +121,20 @@ impl World {
         self.tally.report(alive, Instant::START + self.scenario.fault_at)
     }
 
-    /// A hash of everything that arrived anywhere, and when: the same for the same seed, on every target.
+    /// Returns a hash of every delivered message and its arrival time. A seed gives the same digest on every platform.
     pub fn digest(&self) -> String {
         self.trace.finalize().to_hex().to_string()
     }
 
-    /// The nodes that run.
+    /// Iterates over running nodes and their host indices.
     pub fn nodes(&self) -> impl Iterator<Item = (usize, &Node)> {
         self.hosts.iter().enumerate().filter_map(|(index, host)| Some((index, host.node.as_deref()?)))
     }
 
-    /// Runs until a moment.
+    /// Advances virtual time to `end`.
     ///
     /// # Errors
-    /// The first promise that was broken.
+    /// Returns the first invariant violation.
     pub fn run_until(&mut self, end: Instant) -> Result<(), Violation> {
         while let Some((at, happening)) = self.queue.pop_before(end) {
             self.now = at;
@@ -159,7 +156,7 @@ impl World {
         }
     }
 
-    /// What happens to a paused host waits.
+    /// Queues the event if its host is paused, and returns it otherwise.
     fn unless_paused(&mut self, happening: Scheduled) -> Option<Scheduled> {
         let to = match &happening {
             Scheduled::Act(_) => return Some(happening),
@@ -176,12 +173,10 @@ impl World {
         Some(happening)
     }
 
-    /// Now, in milliseconds since 1970.
+    /// Returns the simulated Unix time in milliseconds.
     fn wall_ms(&self) -> u64 {
         BEGAN_MS + self.now.as_micros() / 1000
     }
-
-    // --- nodes --------------------------------------------------------------------------------------------------
 
     fn life(&self, index: usize) -> Option<Life> {
         let host = self.hosts.get(index)?;
@@ -205,7 +200,7 @@ impl World {
         Ok(())
     }
 
-    /// Plans a wake, unless an earlier one is planned: that looks again.
+    /// Schedules a wake-up unless an earlier one is pending, which will reschedule when it fires.
     fn plan_wake(&mut self, life: Life, at: Instant) {
         let at = at.max(self.now + Duration::from_micros(1));
         let host = self.hosts.get_mut(life.host);
@@ -215,7 +210,7 @@ impl World {
         }
     }
 
-    /// Wakes a node, unless it wants to be woken later by now, or an earlier wake has replaced this one.
+    /// Wakes a node unless its deadline has moved or this wake-up was superseded.
     fn wake(&mut self, life: Life) -> Result<(), Violation> {
         if self.life(life.host) != Some(life) {
             return Ok(());
@@ -246,7 +241,7 @@ impl World {
                 };
                 self.queue.push(self.now + after, Scheduled::Dialled { from: life, addr });
             }
-            // Simulated hosts have no names.
+            // The simulator has no DNS.
             Output::DialName { name } => self.feed(life, Input::NameFailed { name, reason: String::new() })?,
             Output::Send { to, message } => self.send(life, &to, &message),
             Output::SendLines { to, lines } => self.send_lines(life, &to, &lines),

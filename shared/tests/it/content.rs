@@ -1,4 +1,4 @@
-//! Content connections. Here: a snapshot of every message; a change in it is a change of protocol, see docs/PROTOCOL.md.
+//! Snapshots every content connection message. A changed snapshot is a protocol change; see docs/PROTOCOL.md.
 
 use std::fmt::Write;
 
@@ -53,7 +53,7 @@ pub(crate) fn messages() -> Vec<ContentMessage> {
 }
 
 #[test]
-fn every_message_on_content_connections_looks_as_yesterday() {
+fn content_messages_match_snapshot() {
     let mut text = String::new();
     for message in messages() {
         let bytes = encode(&message).unwrap();

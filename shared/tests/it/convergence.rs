@@ -1,5 +1,5 @@
-//! Promise 2: peers that can reach each other end with the same catalogue, whatever happened before. Random seeds; a
-//! failure prints its own and the command that replays it.
+//! Checks that connected peers converge on one catalogue after any faults. Seeds are random; a failure prints its
+//! replay command.
 
 use std::time::Duration;
 
@@ -9,12 +9,11 @@ use shared::sim::world::World;
 
 use crate::seeds::seeds;
 
-/// How long after the end of the faults everybody must agree: the longest pause between two looks at somebody beyond
-/// the active view, and some.
+/// Time allowed for convergence: the longest interval between probes outside the active view, plus a margin.
 const LIMIT: Duration = Duration::from_mins(5);
-/// Seeds of chaos that each run of the tests tries.
+/// Number of seeds for the chaos scenario.
 const CHAOS: u64 = 1000;
-/// Seeds of each scenario with one kind of fault.
+/// Number of seeds for each single-fault scenario.
 const EACH: u64 = 40;
 
 /// Runs one seed; `test` is the name of the test that replays it.
@@ -34,8 +33,8 @@ fn peers(seed: u64) -> usize {
     4 + usize::try_from(seed % 21 * 5 % 21).unwrap()
 }
 
-/// Runs the seeds of a scenario. Nothing may be missing anywhere at the end; but for churn, where what somebody alone
-/// knew may have died with it.
+/// Runs a scenario over many seeds and checks that every update arrives. Under churn, an update may be lost with its
+/// only holder.
 fn check_named(test: &str, name: Name) {
     let mut longest = Duration::ZERO;
     for seed in seeds(EACH) {
@@ -47,32 +46,32 @@ fn check_named(test: &str, name: Name) {
         );
         longest = longest.max(after);
     }
-    println!("{name}: the slowest run agreed {longest:?} after its faults ended");
+    println!("{name}: the slowest run converged {longest:?} after its faults ended");
 }
 
 #[test]
-fn convergence_of_all_connected_peers_after_chaos() {
+fn convergence_after_chaos() {
     let longest = seeds(CHAOS).map(|seed| check("after_chaos", Scenario::chaos(seed)).0).max();
-    println!("chaos: the slowest run agreed {longest:?} after its faults ended");
+    println!("chaos: the slowest run converged {longest:?} after its faults ended");
 }
 
 #[test]
-fn convergence_of_all_connected_peers_after_churn() {
+fn convergence_after_churn() {
     check_named("after_churn", Name::Churn);
 }
 
 #[test]
-fn convergence_of_all_connected_peers_after_a_partition() {
+fn convergence_after_a_partition() {
     check_named("after_a_partition", Name::Partition);
 }
 
 #[test]
-fn convergence_of_all_connected_peers_after_losses() {
+fn convergence_after_losses() {
     check_named("after_losses", Name::Loss);
 }
 
 #[test]
-fn convergence_of_all_connected_peers_after_deaths() {
+fn convergence_after_deaths() {
     for percent in [30, 50, 80] {
         check_named("after_deaths", Name::Kill(percent));
     }

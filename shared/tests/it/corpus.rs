@@ -1,5 +1,4 @@
-//! The fuzz targets' corpus: one input for each message of the protocol, recorded lines, and whatever was found worth
-//! keeping. Here all of it goes through the decoders, without a fuzzer.
+//! Checks that the fuzz corpus covers every protocol message, and runs it through the decoders without a fuzzer.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,7 +14,7 @@ use crate::content;
 use crate::lines::RECORDED;
 use crate::wire::messages;
 
-/// Bytes of a frame's length.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// The largest input that is checked in.
 const MAX_INPUT_BYTES: usize = 4096;
@@ -31,12 +30,12 @@ fn inputs(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     all
 }
 
-#[expect(clippy::disallowed_methods, reason = "a person renews the corpus; the core itself reads nothing")]
+#[expect(clippy::disallowed_methods, reason = "the variable only controls regenerating the corpus")]
 fn renews() -> bool {
     std::env::var("GRAPEVINE_RENEW").is_ok()
 }
 
-/// Whether the corpus has this input under this name.
+/// Asserts that a corpus file equals `input`, rewriting it first if `GRAPEVINE_RENEW` is set.
 fn check(target: &str, name: &str, input: &[u8]) {
     let path = folder(target).join(name);
     if renews() {
@@ -44,10 +43,10 @@ fn check(target: &str, name: &str, input: &[u8]) {
         fs::write(&path, input).unwrap();
     }
     let there = fs::read(&path).unwrap_or_default();
-    assert!(there == input, "{} is old: GRAPEVINE_RENEW=1 cargo test -p shared corpus", path.display());
+    assert!(there == input, "{} is stale; run GRAPEVINE_RENEW=1 cargo test -p shared corpus", path.display());
 }
 
-/// A script of the target `node`: two peers join, both say all of this, and time passes.
+/// Builds a script for the `node` fuzz target: two peers join, both send `frames`, and time advances.
 fn script(frames: &[Vec<u8>]) -> Vec<u8> {
     let mut script = vec![1, 0, 1, 1];
     for link in [0, 1] {
@@ -61,7 +60,7 @@ fn script(frames: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn corpus_has_every_message_of_the_protocol() {
+fn corpus_has_every_peer_message() {
     let mut all = Vec::new();
     for (number, message) in messages().enumerate() {
         let frame = encode(&message).unwrap();
@@ -77,7 +76,7 @@ fn corpus_has_every_message_of_the_protocol() {
 }
 
 #[test]
-fn corpus_of_frames_goes_through_the_decoder() {
+fn corpus_frames_round_trip() {
     for (path, input) in inputs("frame") {
         assert!(input.len() <= MAX_INPUT_BYTES, "{}", path.display());
         let (cut, bytes) = input.split_first().unwrap();
@@ -99,7 +98,7 @@ fn corpus_of_frames_goes_through_the_decoder() {
 }
 
 #[test]
-fn corpus_has_the_lines_that_an_original_said() {
+fn corpus_has_recorded_legacy_lines() {
     let mut all = String::new();
     for (name, line) in ["hello", "state", "event"].into_iter().zip(RECORDED) {
         let line = format!("{line}\n");
@@ -110,7 +109,7 @@ fn corpus_has_the_lines_that_an_original_said() {
 }
 
 #[test]
-fn corpus_has_the_lines_and_texts_that_an_original_would_get_over_with() {
+fn corpus_has_loosely_formatted_legacy_input() {
     for (name, line) in [
         ("version-as-text", r#"  {"type": "event", "file_id": "a", "version": "4", "ts": "7"}"#),
         ("version-with-point", r#"{"type": "event", "file_id": "a", "version": 2.0}"#),
@@ -129,7 +128,7 @@ fn corpus_has_the_lines_and_texts_that_an_original_would_get_over_with() {
 }
 
 #[test]
-fn corpus_of_lines_goes_through_the_decoder() {
+fn corpus_lines_round_trip() {
     for (path, input) in inputs("lines") {
         assert!(input.len() <= MAX_INPUT_BYTES, "{}", path.display());
         let (cut, bytes) = input.split_first().unwrap();
@@ -138,7 +137,7 @@ fn corpus_of_lines_goes_through_the_decoder() {
             decoder.push(piece);
             loop {
                 match decoder.next_line() {
-                    // It is only read.
+                    // Unrecognised messages cannot be encoded.
                     Ok(Some(lines::Line { message: lines::LineMessage::NotUnderstood { .. }, .. })) => {}
                     Ok(Some(line)) => {
                         let written = lines::encode(&line).unwrap();
@@ -153,7 +152,7 @@ fn corpus_of_lines_goes_through_the_decoder() {
 }
 
 #[test]
-fn corpus_of_broker_messages_goes_through_the_parser() {
+fn corpus_broker_messages_round_trip() {
     for (path, body) in inputs("queue") {
         if let Ok(event) = FileEvent::read(&body) {
             let again = FileEvent::read(&serde_json::to_vec(&event).unwrap()).unwrap();
@@ -163,7 +162,7 @@ fn corpus_of_broker_messages_goes_through_the_parser() {
 }
 
 #[test]
-fn corpus_has_manifests_and_what_isnt_quite_one() {
+fn corpus_has_valid_and_invalid_manifests() {
     let chunk = |number| Chunk { hash: ChunkHash([number; 32]), len_bytes: 65_536 };
     let (page, says) = encode_page(&[chunk(1), chunk(2)]).unwrap();
     let root = Root { size_bytes: 131_072, content: ContentHash([3; 32]), pages: vec![says] }.encode().unwrap();
@@ -177,7 +176,7 @@ fn corpus_has_manifests_and_what_isnt_quite_one() {
 }
 
 #[test]
-fn corpus_of_manifests_goes_through_the_reader() {
+fn corpus_manifests_round_trip() {
     for (path, input) in inputs("manifest") {
         let (end, bytes) = input.split_first().unwrap();
         let root = &bytes[..(42 + usize::from(*end) * 44).min(bytes.len())];
@@ -188,7 +187,7 @@ fn corpus_of_manifests_goes_through_the_reader() {
 }
 
 #[test]
-fn corpus_has_every_message_of_content_connections() {
+fn corpus_has_every_content_message() {
     let mut all = Vec::new();
     for (number, message) in content::messages().into_iter().enumerate() {
         let frame = encode_content(&message).unwrap();
@@ -200,7 +199,7 @@ fn corpus_has_every_message_of_content_connections() {
 }
 
 #[test]
-fn corpus_of_content_messages_goes_through_the_reader() {
+fn corpus_content_messages_round_trip() {
     for (path, input) in inputs("content") {
         let mut rest = &input[..];
         while let Ok(Some((message, taken))) = read_content(rest) {

@@ -1,5 +1,5 @@
-//! A tree among peers that take turns, each for long, as many processes on few cores do: what is quicker now isn't a
-//! moment later, and still hardly anybody may be cut off.
+//! Tests the broadcast tree under CPU contention. Peers run in long time slices, so the fastest path keeps changing;
+//! pruning must still rarely disconnect the tree.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,17 +16,17 @@ use shared::wire::peer::{Payload, PeerMessage};
 const PEERS: u64 = 12;
 const NEIGHBOURS: u64 = 4;
 const BROADCASTS: u64 = 600;
-/// How many come before the first turn ends.
+/// Broadcasts published between scheduling rounds.
 const AT_ONCE: u64 = 50;
-/// Messages that a peer takes in a turn at most.
+/// Maximum messages a peer handles per time slice.
 const TURN: u64 = 80;
 
 const CROWDS: u64 = 200;
-/// In so many of them somebody is cut off and would have to ask. Where the slower way is pruned, as in the paper (let
-/// `Tree::superfluous` give `Some(link)`), in all 200.
+/// Maximum runs in which a peer is disconnected from the tree and would need a graft. Pruning the slower path as in the
+/// Plumtree paper (`Tree::superfluous` returning `Some(link)`) fails all 200.
 const CROWDS_WITH_A_CUT: usize = 4;
 
-/// Peers, and what is on its way: by receiver and sender.
+/// Broadcast trees and their in-flight messages, keyed by `(receiver, sender)`.
 struct Crowd {
     trees: BTreeMap<u64, Tree>,
     on_the_way: BTreeMap<(u64, u64), VecDeque<PeerMessage>>,
@@ -36,7 +36,7 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// All links are the tree's at first. A link's name is the neighbour's number.
+    /// Builds a random overlay in which every link is eager. A link's ID is the neighbour's index.
     fn new(seed: u64) -> Self {
         let tree = |peer| (peer, Tree::new(Source(100 + peer), Broadcast::default()));
         let mut crowd = Self {
@@ -84,7 +84,7 @@ impl Crowd {
         }
     }
 
-    /// Somebody, by chance, takes much of what waits on one of its links. Returns whether there was anything.
+    /// Delivers a batch of messages on a random link. Returns `false` if none are pending.
     fn turn(&mut self) -> bool {
         let waiting: Vec<(u64, u64)> =
             self.on_the_way.iter().filter(|(_, queue)| !queue.is_empty()).map(|(link, _)| *link).collect();
@@ -111,13 +111,13 @@ impl Crowd {
             }
             PeerMessage::Prune => tree.pruned(link, self.now),
             PeerMessage::Graft(wanted) => assert!(tree.grafted(link, &wanted, self.now)),
-            other => panic!("{other:?}: nobody's time has come"),
+            other => panic!("unexpected message before any timer fired: {other:?}"),
         }
     }
 }
 
 #[test]
-fn convergence_in_a_crowd_hardly_anybody_is_cut_off_and_little_comes_twice() {
+fn convergence_under_contention_keeps_tree_connected_and_pruned() {
     let mut cut_off = Vec::new();
     for seed in 0..CROWDS {
         let mut crowd = Crowd::new(seed);
@@ -140,7 +140,7 @@ fn convergence_in_a_crowd_hardly_anybody_is_cut_off_and_little_comes_twice() {
             while crowd.turn() {}
         }
         let again = crowd.duplicates() - before;
-        assert!(again <= PEERS * NEIGHBOURS, "{again} duplicates after the crowd of seed {seed}");
+        assert!(again <= PEERS * NEIGHBOURS, "seed {seed}: {again} duplicates after contention ended");
     }
-    assert!(cut_off.len() <= CROWDS_WITH_A_CUT, "somebody would have to ask after the crowds of seeds {cut_off:?}");
+    assert!(cut_off.len() <= CROWDS_WITH_A_CUT, "the tree was disconnected for seeds {cut_off:?}");
 }

@@ -1,6 +1,5 @@
-//! Fetching, in virtual time: contents arrive whole or it is told why not, whatever sources do; what is asked of whom keeps
-//! to its rules (looked at in [`net`], at each step); and what few have spreads fast and leaves them about once. A failure
-//! prints its seed and the command that replays it.
+//! Tests the fetcher in virtual time: downloads complete or report why not, whatever sources do, and the origin uploads
+//! about one copy. [`net`] checks scheduling invariants at each step. A failure prints its replay command.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,9 +19,9 @@ mod net;
 use content::{Content, random_chunks};
 use net::{Net, Vice};
 
-/// Seeds that each run of the tests tries.
+/// Number of seeds per randomized test.
 const SEEDS: u64 = 1000;
-/// Bytes a second, as of a usual network.
+/// Typical upload bandwidth in bytes per second.
 const UP: u64 = 100_000_000;
 const LATENCY: Duration = Duration::from_millis(1);
 
@@ -34,7 +33,6 @@ fn all_done(net: &Net, nodes: impl IntoIterator<Item = usize>, name: ManifestHas
     nodes.into_iter().all(|node| net.is_done(node, name))
 }
 
-/// How many percent a part is.
 fn percent(part: u64, whole: u64) -> u64 {
     part * 100 / whole
 }
@@ -47,7 +45,7 @@ fn check(test: &str, run: impl Fn(u64)) {
     }
 }
 
-/// A vice, more or less probable.
+/// Picks a random misbehaviour, or none.
 fn vice(rng: &mut Rng) -> Vice {
     let moment = at(rng.below(3000));
     match rng.below(8) {
@@ -60,8 +58,7 @@ fn vice(rng: &mut Rng) -> Vice {
     }
 }
 
-/// Any peers, connected anyhow, with any vices but for the last, which is honest, has everything and stays: who wants the
-/// content gets it, whole.
+/// Checks that honest peers finish downloading in a random topology with faulty peers and one reliable origin.
 fn chaos(seed: u64) {
     let mut rng = Rng::from_seed(seed);
     let count = usize::try_from(3 + rng.below(6)).unwrap();
@@ -77,7 +74,7 @@ fn chaos(seed: u64) {
         net.give_vice(node, vice);
         net.nodes[node].up = up / (1 + rng.below(20));
     }
-    // Some have it from before.
+    // Sometimes add a second seed.
     if rng.chance(1, 2) {
         net.publish(0, spare);
     }
@@ -98,11 +95,12 @@ fn chaos(seed: u64) {
 }
 
 #[test]
-fn fetch_brings_everything_from_whoever_is_bad_while_one_is_good() {
-    check("while_one_is_good", chaos);
+fn fetch_completes_with_one_honest_source() {
+    check("with_one_honest_source", chaos);
 }
 
-/// The only one who has it vanishes, or gives it up: who hasn't got it says that there is no source, and who has has all.
+/// Checks that when the only source disappears or discards the blob, all downloaders either finish or report
+/// `NoSource`.
 fn orphans(seed: u64) {
     let mut rng = Rng::from_seed(seed);
     let count = usize::try_from(2 + rng.below(5)).unwrap();
@@ -114,20 +112,20 @@ fn orphans(seed: u64) {
     (1..count).for_each(|node| net.want(node, name));
     net.run_until(Duration::from_mins(5), |_| false);
     let are_done = (1..count).filter(|node| net.is_done(*node, name)).count();
-    assert!(are_done == 0 || are_done == count - 1, "seed {seed}: {are_done} of {count} have it");
+    assert!(are_done == 0 || are_done == count - 1, "seed {seed}: only {are_done} of {count} peers finished");
     for node in (1..count).filter(|node| !net.is_done(*node, name)) {
         let state = net.state(node, name);
         assert!(matches!(state, Some(State::NoSource(_))), "seed {seed}: {state:?}");
-        assert!(net.nodes[node].seeks >= 4, "seed {seed}: it doesn't seek any more");
+        assert!(net.nodes[node].seeks >= 4, "seed {seed}: source discovery stopped");
     }
 }
 
 #[test]
-fn fetch_says_that_there_is_no_source_where_nobody_has_all() {
-    check("where_nobody_has_all", orphans);
+fn fetch_reports_no_source_after_origin_loss() {
+    check("after_origin_loss", orphans);
 }
 
-/// Versions follow each other while they are fetched: the last one arrives, and what they have in common comes once.
+/// Replaces versions mid-download and checks that the last one arrives without refetching shared chunks.
 fn versions(seed: u64) {
     let mut rng = Rng::from_seed(seed);
     let mut net = Net::new(seed, 4, 20 << 20, LATENCY);
@@ -154,18 +152,18 @@ fn versions(seed: u64) {
     let ever: u64 = ever.iter().map(|(_, len)| u64::from(*len)).sum();
     for node in 0..3 {
         let got = net.nodes[node].got;
-        // A request that is cancelled may be on its way.
+        // Allow for data already in flight when a request was cancelled.
         assert!(got <= ever + (12 << 20), "seed {seed}: {got} of {ever}");
     }
 }
 
 #[test]
-fn fetch_brings_of_versions_that_follow_each_other_what_is_new() {
-    check("what_is_new", versions);
+fn fetch_reuses_chunks_across_versions() {
+    check("across_versions", versions);
 }
 
 #[test]
-fn a_content_leaves_its_source_about_once() {
+fn origin_uploads_about_one_copy() {
     for (seed, chunks, limit) in [(1, 1000, 150), (2, 8000, 125), (3, 200, 150)] {
         let mut net = Net::new(seed, 9, UP, LATENCY);
         let name = net.publish(0, Content::random(seed, chunks));
@@ -184,7 +182,7 @@ fn a_content_leaves_its_source_about_once() {
 }
 
 #[test]
-fn a_content_leaves_its_source_about_once_where_not_all_are_its_neighbours() {
+fn origin_uploads_at_most_two_copies_in_sparse_overlay() {
     let mut net = Net::new(5, 16, UP, LATENCY);
     let name = net.publish(0, Content::random(5, 2000));
     for node in 0..16 {
@@ -201,7 +199,7 @@ fn a_content_leaves_its_source_about_once_where_not_all_are_its_neighbours() {
 }
 
 #[test]
-fn a_content_streams_through_a_chain() {
+fn blob_streams_through_a_chain() {
     let mut net = Net::new(6, 5, UP, LATENCY);
     let name = net.publish(0, Content::random(6, 2000));
     (0..4).for_each(|node| net.connect(node, node + 1));
@@ -210,13 +208,17 @@ fn a_content_streams_through_a_chain() {
     let when = |node: usize| net.nodes[node].states[&name].1;
     let ideal = Duration::from_micros(net.contents[&name].size_bytes * 1_000_000 / UP);
     println!("chain: first {:?}, last {:?}, ideal {ideal:?}", when(1), when(4));
-    assert!(when(4) - when(1) <= Duration::from_millis(150), "the last one has it {:?} later", when(4) - when(1));
+    assert!(
+        when(4) - when(1) <= Duration::from_millis(150),
+        "the last peer finished {:?} after the first",
+        when(4) - when(1)
+    );
     assert!(when(4) - Instant::START < ideal * 5 / 4);
     assert_eq!(percent(net.nodes[0].sent, net.contents[&name].size_bytes), 100);
 }
 
 #[test]
-fn who_comes_late_fetches_from_all_who_have_it() {
+fn late_peer_downloads_from_all_sources() {
     let mut net = Net::new(7, 6, UP / 5, LATENCY);
     let content = Content::random(7, 1000);
     let others: Vec<_> = (0..4).map(|_| Content::new(content.chunks.clone())).collect();
@@ -232,7 +234,7 @@ fn who_comes_late_fetches_from_all_who_have_it() {
 }
 
 #[test]
-fn a_liar_is_left_at_once_and_asked_again_after_a_while() {
+fn corrupt_source_is_banned_temporarily() {
     let mut net = Net::new(8, 3, UP, LATENCY);
     net.finds = true;
     let content = Content::random(8, 500);
@@ -245,18 +247,18 @@ fn a_liar_is_left_at_once_and_asked_again_after_a_while() {
     assert!(net.run_until(Duration::from_mins(1), |net| net.is_done(2, name)));
     let liar = net.nodes[1].peer;
     assert_eq!(net.nodes[2].left, [(liar, Fault::Lied)]);
-    // It comes back, and its disk has been mended meanwhile.
+    // The peer reconnects with its disk repaired.
     net.connect(1, 2);
     net.give_vice(1, Vice::None);
     let other = net.publish(1, Content::random(9, 50));
     net.want(2, other);
-    assert!(!net.run_until(Duration::from_secs(1), |net| net.is_done(2, other)), "it isn't asked at once");
+    assert!(!net.run_until(Duration::from_secs(1), |net| net.is_done(2, other)), "the ban should still apply");
     assert!(net.run_until(Duration::from_mins(1), |net| net.is_done(2, other)));
     assert_eq!(net.nodes[2].left, [(liar, Fault::Lied)]);
 }
 
 #[test]
-fn who_says_nothing_for_two_seconds_is_left_and_its_chunks_come_from_others() {
+fn silent_source_is_replaced_after_two_seconds() {
     let mut net = Net::new(9, 3, 2_000_000, LATENCY);
     let content = Content::random(9, 300);
     let copy = Content::new(content.chunks.clone());
@@ -272,7 +274,7 @@ fn who_says_nothing_for_two_seconds_is_left_and_its_chunks_come_from_others() {
 }
 
 #[test]
-fn who_is_slow_rests_unless_it_alone_has_what_is_missing() {
+fn slow_source_is_used_only_as_last_resort() {
     let mut net = Net::new(10, 3, 10_000_000, LATENCY);
     let content = Content::random(10, 1500);
     let copy = Content::new(content.chunks.clone());
@@ -291,7 +293,7 @@ fn who_is_slow_rests_unless_it_alone_has_what_is_missing() {
 }
 
 #[test]
-fn who_is_slow_doesnt_hold_up_a_content_that_others_have_too() {
+fn slow_source_does_not_stall_download() {
     for up in [10, 50_000, 200_000] {
         let mut net = Net::new(11, 3, 10_000_000, LATENCY);
         let content = Content::random(11, 20);
@@ -308,7 +310,7 @@ fn who_is_slow_doesnt_hold_up_a_content_that_others_have_too() {
 }
 
 #[test]
-fn small_contents_overtake_and_large_ones_go_on() {
+fn small_blobs_go_first_without_starving_large_ones() {
     let mut net = Net::new(12, 2, 10_000_000, LATENCY);
     net.connect_all();
     let large = net.publish(0, Content::random(12, 2000));
@@ -321,14 +323,14 @@ fn small_contents_overtake_and_large_ones_go_on() {
     }
     let (began, before) = (net.now, net.nodes[1].holds[&large].count());
     assert!(net.run_until(Duration::from_mins(1), |net| small.iter().any(|name| net.is_done(1, *name))));
-    assert!(net.now - began < Duration::from_secs(2), "the first after {:?}", net.now - began);
+    assert!(net.now - began < Duration::from_secs(2), "the first small blob took {:?}", net.now - began);
     assert!(net.run_until(Duration::from_mins(1), |net| small.iter().all(|name| net.is_done(1, *name))));
     let meanwhile = net.nodes[1].holds[&large].count() - before;
     assert!((600 / 20..600 / 8).contains(&meanwhile), "{meanwhile} chunks of the large one, and 600 of small ones");
 }
 
 #[test]
-fn many_small_contents_take_few_round_trips() {
+fn many_small_blobs_take_few_round_trips() {
     let mut net = Net::new(13, 2, UP, Duration::from_millis(10));
     net.connect_all();
     let names: Vec<_> = (0..500).map(|number| net.publish(0, Content::random(1000 + number, 1))).collect();
@@ -340,7 +342,7 @@ fn many_small_contents_take_few_round_trips() {
 }
 
 #[test]
-fn what_doesnt_fit_waits_and_goes_on_by_itself() {
+fn transfer_pauses_and_resumes_with_free_space() {
     let mut net = Net::new(14, 2, UP, LATENCY);
     net.connect_all();
     let (large, small) = (net.publish(0, Content::random(14, 500)), net.publish(0, Content::random(15, 50)));
@@ -353,13 +355,13 @@ fn what_doesnt_fit_waits_and_goes_on_by_itself() {
     net.run_until(Duration::from_millis(100), |_| false);
     assert_eq!(net.state(1, large), Some(&State::Fetching));
     net.room(1, 1 << 20);
-    assert_eq!(net.state(1, large), Some(&State::NoRoom), "the disk has filled up meanwhile");
+    assert_eq!(net.state(1, large), Some(&State::NoRoom), "a full disk should pause the transfer");
     net.room(1, 1 << 30);
     assert!(net.run_until(Duration::from_secs(5), |net| net.is_done(1, large)));
 }
 
 #[test]
-fn what_has_come_takes_room_though_nobody_looks_at_the_disk() {
+fn received_chunks_reduce_free_space() {
     let mut net = Net::new(16, 2, UP, LATENCY);
     net.connect_all();
     let names: Vec<_> = (0..20).map(|seed| net.publish(0, Content::random(seed, 20))).collect();
@@ -375,7 +377,7 @@ fn what_has_come_takes_room_though_nobody_looks_at_the_disk() {
 }
 
 #[test]
-fn nobody_is_told_from_who_has_not_got_it_and_from_who_gave_it_up() {
+fn no_source_reasons_are_distinguished() {
     let mut net = Net::new(16, 3, UP, LATENCY);
     let name = net.publish(0, Content::random(16, 100));
     net.want(1, name);

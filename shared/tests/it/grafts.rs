@@ -1,4 +1,4 @@
-//! Whom a node asks for what it misses, when, and what it gets.
+//! Tests when the broadcast tree grafts and prunes, and which neighbour it picks.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use shared::time::Instant;
 use shared::wire::broadcast::{Announced, IdRange, MessageId, Source};
 use shared::wire::peer::{Payload, PeerMessage};
 
-/// Whose broadcasts they are.
+/// The source of the test broadcasts.
 const SENDER: Source = Source(1);
-/// The neighbour that pushes.
+/// The eager neighbour, which pushes full broadcasts.
 const PARENT: LinkId = LinkId(1);
-/// Neighbours that only announce.
+/// Lazy neighbours, which only announce message IDs.
 const LAZY: [LinkId; 2] = [LinkId(2), LinkId(3)];
 
-/// A node with these neighbours, in a tree that has its shape.
+/// A node in a settled tree, with one eager and two lazy neighbours.
 struct Branching {
     tree: Tree,
     now: Instant,
@@ -47,7 +47,7 @@ impl Branching {
         self.pushed(PARENT, seq);
     }
 
-    /// It came over this link.
+    /// Delivers broadcast `seq` over `link`.
     fn pushed(&mut self, link: LinkId, seq: u64) {
         self.pushed_over(link, MessageId { source: SENDER, seq }, 9);
     }
@@ -78,7 +78,7 @@ impl Branching {
         self.said().into_iter().filter(|(to, _)| to.contains(&link)).map(|(_, message)| message).collect()
     }
 
-    /// Lets time pass, in steps of so much, and gives whom it asked, for what, and after how many milliseconds.
+    /// Ticks every `step` for `limit`. Returns the grafts sent as `(link, first, last, elapsed ms)`.
     fn asks(&mut self, step: Duration, limit: Duration, slowness: Duration) -> Vec<(LinkId, u64, u64, u128)> {
         let began = self.now;
         let mut asked = Vec::new();
@@ -97,20 +97,20 @@ impl Branching {
 }
 
 const STEP: Duration = Duration::from_millis(1);
-/// After it, what was on its way has come.
+/// Long enough for in-flight messages to arrive.
 const LATER: Duration = Duration::from_millis(51);
 const LONG: Duration = Duration::from_secs(20);
 
 #[test]
-fn a_graft_at_the_end_of_what_came_asks_for_all_that_follows() {
+fn graft_for_trailing_gap_is_open_ended() {
     let mut node = Branching::new();
     node.announced(LAZY[0], 2, 5);
     let first = node.asks(STEP, Duration::from_millis(100), Duration::ZERO);
     let [(LinkId(2), 2, u64::MAX, 50..=100)] = first[..] else {
-        panic!("{first:?}: what the neighbour gets until it hears of it belongs to it, too")
+        panic!("expected one open-ended graft, got {first:?}")
     };
 
-    // A hole before what has come already has an end.
+    // A gap before a received message is bounded.
     let mut node = Branching::new();
     node.comes(6);
     let first = node.asks(STEP, Duration::from_millis(40), Duration::ZERO);
@@ -118,12 +118,12 @@ fn a_graft_at_the_end_of_what_came_asks_for_all_that_follows() {
 }
 
 #[test]
-fn a_graft_is_answered_with_all_that_came_until_it_is_heard() {
+fn open_ended_graft_returns_all_cached_broadcasts() {
     let mut node = Branching::new();
     (2..=9).for_each(|seq| node.comes(seq));
     node.said();
     let open = IdRange { source: SENDER, first: 3, last: u64::MAX };
-    assert!(node.tree.grafted(LAZY[0], &[open], node.now), "nothing of it is lost");
+    assert!(node.tree.grafted(LAZY[0], &[open], node.now), "the whole range should be cached");
     let mut pushed = Vec::new();
     for (to, message) in node.said() {
         if let PeerMessage::Broadcast { id, .. } = message {
@@ -133,20 +133,20 @@ fn a_graft_is_answered_with_all_that_came_until_it_is_heard() {
     }
     assert_eq!(pushed, [3, 4, 5, 6, 7, 8, 9]);
     node.comes(10);
-    assert!(node.said().iter().any(|(to, _)| to.contains(&LAZY[0])), "and with all that comes later");
+    assert!(node.said().iter().any(|(to, _)| to.contains(&LAZY[0])), "later broadcasts should be pushed too");
 
     let not_yet = IdRange { first: 11, ..open };
-    assert!(node.tree.grafted(LAZY[0], &[not_yet], node.now), "what isn't here yet needs no reconciliation");
+    assert!(node.tree.grafted(LAZY[0], &[not_yet], node.now), "future broadcasts need no reconciliation");
     node.comes(13);
     let with_a_hole = IdRange { first: 9, ..open };
     assert!(node.tree.grafted(LAZY[0], &[with_a_hole], node.now));
 
     node.asks(Duration::from_secs(11), Duration::from_secs(11), Duration::ZERO);
-    assert!(!node.tree.grafted(LAZY[0], &[open], node.now), "what came and isn't kept any more must be reconciled");
+    assert!(!node.tree.grafted(LAZY[0], &[open], node.now), "evicted broadcasts need reconciliation");
 }
 
 #[test]
-fn who_is_asked_next_is_asked_later_each_time() {
+fn graft_retries_back_off() {
     let mut node = Branching::new();
     for link in LAZY {
         node.announced(link, 2, 5);
@@ -155,11 +155,11 @@ fn who_is_asked_next_is_asked_later_each_time() {
     assert!((50..=100).contains(&asked[0].3), "{asked:?}");
     let pauses: Vec<u128> = asked.windows(2).map(|two| two[1].3 - two[0].3).collect();
     assert_eq!(pauses, [50, 100, 200, 400, 800, 1000, 1000]);
-    assert!(asked.windows(2).all(|two| two[0].0 != two[1].0), "another neighbour each time");
+    assert!(asked.windows(2).all(|two| two[0].0 != two[1].0), "retries should alternate neighbours");
 }
 
 #[test]
-fn when_who_was_asked_is_gone_another_is_asked_at_once() {
+fn graft_is_retried_at_once_after_link_loss() {
     let mut node = Branching::new();
     for link in LAZY {
         node.announced(link, 2, 5);
@@ -171,7 +171,7 @@ fn when_who_was_asked_is_gone_another_is_asked_at_once() {
 }
 
 #[test]
-fn what_begins_to_come_is_waited_for() {
+fn no_graft_while_gap_is_filling() {
     let mut node = Branching::new();
     node.announced(LAZY[0], 2, 500);
     for seq in 2..=500 {
@@ -181,18 +181,18 @@ fn what_begins_to_come_is_waited_for() {
 }
 
 #[test]
-fn liveness_who_was_held_up_reads_before_it_asks_and_is_patient_for_a_while() {
+fn liveness_stalled_node_delays_grafts() {
     let mut node = Branching::new();
     node.announced(LAZY[0], 2, 5);
     let late = Duration::from_millis(300);
-    assert_eq!(node.asks(late, late, late), [], "what came meanwhile isn't read yet");
+    assert_eq!(node.asks(late, late, late), [], "pending input should be read before grafting");
     node.announced(LAZY[0], 2, 6);
     let asked = node.asks(STEP, LONG, late);
-    assert!((650..=1300).contains(&asked[0].3), "{}: twice its own slowness more", asked[0].3);
+    assert!((650..=1300).contains(&asked[0].3), "{} ms: the delay should grow by twice the stall", asked[0].3);
 }
 
 #[test]
-fn of_many_that_miss_the_same_some_ask_much_sooner_than_others() {
+fn graft_delay_is_jittered() {
     let mut waits = Vec::new();
     for seed in 0..100 {
         let mut node = Branching::new();
@@ -205,7 +205,7 @@ fn of_many_that_miss_the_same_some_ask_much_sooner_than_others() {
 }
 
 #[test]
-fn what_several_neighbours_have_is_asked_of_one() {
+fn grafts_prefer_a_single_neighbour() {
     let mut node = Branching::new();
     for source in 10..20 {
         let both = if source % 2 == 0 { LAZY } else { [LAZY[1], LAZY[0]] };
@@ -218,7 +218,7 @@ fn what_several_neighbours_have_is_asked_of_one() {
     assert!(asked.iter().all(|(link, ..)| *link == asked[0].0), "{asked:?}");
 }
 
-/// A node that has just taken a nearer neighbour in the place of its parent.
+/// Builds a node that has just switched to a parent with a shorter path.
 fn handed_over() -> Branching {
     let mut node = Branching::new();
     node.pushed(PARENT, 2);
@@ -231,14 +231,14 @@ fn handed_over() -> Branching {
 }
 
 #[test]
-fn convergence_what_passed_the_new_parent_before_it_heard_of_that_is_asked_for_at_once() {
+fn convergence_broadcasts_missed_during_handover_are_grafted_at_once() {
     let mut node = handed_over();
     node.announced(LAZY[0], 3, 4);
     assert_eq!(node.asks(STEP, STEP, Duration::ZERO), [(LAZY[0], 3, u64::MAX, 1)]);
 }
 
 #[test]
-fn convergence_what_the_new_parent_had_announced_already_is_asked_for_at_once() {
+fn convergence_new_parents_earlier_announcements_are_grafted_at_once() {
     let mut node = Branching::new();
     node.pushed(PARENT, 2);
     for source in [7, 8] {
@@ -249,34 +249,38 @@ fn convergence_what_the_new_parent_had_announced_already_is_asked_for_at_once() 
     node.said();
     node.tree.tick(node.now, Duration::ZERO, &mut node.rng);
     let both = [7, 8].map(|source| IdRange { source: Source(source), first: 1, last: u64::MAX });
-    assert_eq!(node.said(), [(vec![LAZY[0]], PeerMessage::Graft(both.to_vec()))], "for both, in one message");
+    assert_eq!(
+        node.said(),
+        [(vec![LAZY[0]], PeerMessage::Graft(both.to_vec()))],
+        "expected one graft for both sources"
+    );
 }
 
 #[test]
-fn convergence_what_was_on_its_way_from_the_old_parent_doesnt_cost_the_new_one() {
+fn convergence_late_push_from_old_parent_does_not_prune_new_parent() {
     let mut node = handed_over();
     node.tree.pruned(PARENT, node.now);
     node.pushed(PARENT, 3);
     node.pushed(LAZY[0], 3);
-    assert!(!node.said().iter().any(|(_, message)| *message == PeerMessage::Prune), "neither pushes any more");
-    assert_eq!(node.tree.eager().collect::<Vec<_>>(), [LAZY[0]], "and the old one is no parent again");
+    assert!(!node.said().iter().any(|(_, message)| *message == PeerMessage::Prune), "a prune would leave no parent");
+    assert_eq!(node.tree.eager().collect::<Vec<_>>(), [LAZY[0]], "the old parent should stay lazy");
     node.now = node.now + LATER;
     node.pushed(LAZY[0], 4);
     node.pushed(LAZY[1], 4);
-    assert_eq!(node.said_to(LAZY[1]), [PeerMessage::Prune], "who hasn't heard that it is to cease is told again");
+    assert_eq!(node.said_to(LAZY[1]), [PeerMessage::Prune], "an ignored prune should be repeated");
 }
 
-/// A node that a second neighbour pushes to as well.
+/// Builds a node with two eager neighbours.
 fn fed_by_two() -> Branching {
     let mut node = Branching::new();
     assert!(node.tree.grafted(LAZY[0], &[], node.now));
     let again = PeerMessage::Graft(Vec::new());
-    assert_eq!(node.said(), [(vec![LAZY[0]], again)], "a tree for all sources needs both ways");
+    assert_eq!(node.said(), [(vec![LAZY[0]], again)], "a shared tree needs eager links in both directions");
     node
 }
 
 #[test]
-fn of_two_ways_the_longer_is_pruned_whichever_was_quicker() {
+fn longer_path_is_pruned_regardless_of_arrival_order() {
     let id = MessageId { source: SENDER, seq: 2 };
     for (quick, slow, pruned) in [(9, 8, LAZY[0]), (8, 9, PARENT), (8, 8, PARENT)] {
         let mut node = fed_by_two();
@@ -288,16 +292,16 @@ fn of_two_ways_the_longer_is_pruned_whichever_was_quicker() {
 }
 
 #[test]
-fn convergence_who_alone_feeds_a_node_isnt_pruned() {
+fn convergence_only_parent_is_not_pruned() {
     let mut node = Branching::new();
     node.pushed(LAZY[0], 2);
     node.said();
     node.pushed(PARENT, 2);
-    assert_eq!(node.said(), [], "the first copy was the last of a neighbour that was told to cease");
+    assert_eq!(node.said(), [], "the first copy came from an already pruned neighbour");
 }
 
 #[test]
-fn who_feeds_a_node_and_refuses_it_is_asked_again_later() {
+fn parent_that_pruned_is_grafted_again_later() {
     let mut node = Branching::new();
     node.tree.pruned(PARENT, node.now);
     node.comes(2);
@@ -309,7 +313,7 @@ fn who_feeds_a_node_and_refuses_it_is_asked_again_later() {
 }
 
 #[test]
-fn only_who_has_where_a_gap_begins_is_asked() {
+fn graft_targets_neighbour_with_start_of_gap() {
     let mut node = Branching::new();
     node.announced(LAZY[0], 2, 3);
     node.announced(LAZY[1], 2, 9);
@@ -319,7 +323,7 @@ fn only_who_has_where_a_gap_begins_is_asked() {
 }
 
 #[test]
-fn while_more_neighbours_get_it_a_node_waits() {
+fn new_announcement_postpones_graft() {
     let mut node = Branching::new();
     node.announced(LAZY[0], 2, 2);
     assert_eq!(node.asks(STEP, Duration::from_millis(45), Duration::ZERO), []);
@@ -329,9 +333,9 @@ fn while_more_neighbours_get_it_a_node_waits() {
 }
 
 #[test]
-fn much_is_waited_for_longer() {
+fn large_gap_extends_graft_delay() {
     let mut node = Branching::new();
     node.announced(LAZY[0], 2, 1001);
     let asked = node.asks(STEP, LONG, Duration::ZERO);
-    assert!((300..=351).contains(&asked[0].3), "{:?}: a quarter of a second more", asked[0]);
+    assert!((300..=351).contains(&asked[0].3), "{:?}: expected an extra 250 ms", asked[0]);
 }

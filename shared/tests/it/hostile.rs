@@ -1,5 +1,5 @@
-//! Promises 5 and 7: whatever a neighbour says, the node doesn't panic, doesn't loop, holds and says no more than its
-//! named limits allow, and goes on working for the others. One test a limit: each fails if its limit is taken out.
+//! Tests a node against hostile neighbours. It must not panic, busy-loop or exceed its memory and output limits, and
+//! must keep serving honest peers. Each limit has a test that fails without it.
 
 mod addresses;
 mod formats;

@@ -1,5 +1,5 @@
-//! The original's JSON lines. What an original says here was recorded from one (its newest commit, unmodified): the
-//! first three lines of [`RECORDED`], and the bridge's event.
+//! Interoperability with the legacy JSON-lines protocol. [`RECORDED`] was captured from an unmodified legacy peer and
+//! its bridge.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ fn written(line: &Line) -> String {
     String::from_utf8(bytes).unwrap().strip_suffix('\n').unwrap().to_owned()
 }
 
-/// A node at 127.0.0.1:9001 whose time stands still unless it is told otherwise.
+/// A node at 127.0.0.1:9001 with a manual clock.
 struct Peer {
     node: Node,
     now: Instant,
@@ -91,11 +91,11 @@ impl Peer {
         self.feed(Input::Lines { link, lines: parsed(lines) })
     }
 
-    /// An original dials and says where it listens; it is dialled, and speaks.
+    /// Completes a legacy handshake: an inbound hello, a dial back and a second hello.
     fn joined_by_an_original(&mut self) -> Vec<Output> {
         self.up(ACCEPTED, None);
         assert_eq!(dialled(&self.hear(ACCEPTED, &[HELLO])), [addr(ORIGINAL)]);
-        assert_eq!(self.up(DIALLED, Some(ORIGINAL)), [], "an original speaks first");
+        assert_eq!(self.up(DIALLED, Some(ORIGINAL)), [], "the legacy peer sends the first line");
         self.hear(DIALLED, &[HELLO])
     }
 
@@ -103,7 +103,7 @@ impl Peer {
         self.node.catalogue().of_file(&file(name)).map(|known| known.version.0)
     }
 
-    /// Lets time pass. Nobody who is dialled answers.
+    /// Advances time, failing every dial.
     fn wait(&mut self, limit: Duration) -> Vec<Output> {
         let end = self.now + limit;
         let mut all = Vec::new();
@@ -142,13 +142,13 @@ fn learned(outputs: &[Output]) -> Vec<SocketAddr> {
 }
 
 #[test]
-fn recorded_lines_are_read_and_written_byte_for_byte() {
+fn recorded_lines_round_trip_exactly() {
     let lines = parsed(&RECORDED);
     assert_eq!(lines.iter().map(written).collect::<Vec<_>>(), RECORDED);
 }
 
 #[test]
-fn a_recorded_state_brings_files_and_peers() {
+fn recorded_state_adds_files_and_peers() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
     let outputs = peer.hear(ACCEPTED, &RECORDED);
@@ -157,7 +157,7 @@ fn a_recorded_state_brings_files_and_peers() {
 }
 
 #[test]
-fn an_original_is_told_what_is_known_and_then_what_changes() {
+fn legacy_peer_receives_state_then_updates() {
     let mut peer = Peer::new(&[("a", 3), ("f1", 2)]);
     let outputs = peer.joined_by_an_original();
     assert_eq!(
@@ -170,11 +170,11 @@ fn an_original_is_told_what_is_known_and_then_what_changes() {
     let update = FileUpdate::injected(file("f1"), Version(3), Stamp(9), PeerId([5; 32]));
     let outputs = peer.feed(Input::Publish { update: update.into() });
     assert_eq!(told(&outputs, DIALLED), [r#"{"type": "event", "file_id": "f1", "version": 3, "ts": 6}"#]);
-    assert_eq!(told(&outputs, ACCEPTED), [""; 0], "an original doesn't read what it is told on a link that it dialled");
+    assert_eq!(told(&outputs, ACCEPTED), [""; 0], "legacy peers do not read from links they dialled");
 }
 
 #[test]
-fn an_original_is_not_told_what_it_told() {
+fn updates_are_not_echoed_to_legacy_sender() {
     let mut peer = Peer::new(&[]);
     peer.joined_by_an_original();
     let outputs = peer.hear(ACCEPTED, &[RECORDED[1]]);
@@ -183,7 +183,7 @@ fn an_original_is_not_told_what_it_told() {
 }
 
 #[test]
-fn the_bridges_only_line_is_taken_and_passed_on() {
+fn legacy_bridge_event_is_applied_and_forwarded() {
     let mut peer = Peer::new(&[]);
     peer.joined_by_an_original();
     let bridge = LinkId(3);
@@ -195,7 +195,7 @@ fn the_bridges_only_line_is_taken_and_passed_on() {
 }
 
 #[test]
-fn convergence_every_peer_makes_the_same_of_a_line_and_a_change_of_ours_wins() {
+fn convergence_legacy_updates_are_deterministic_and_rank_below_native_ones() {
     let of = |peer: &Peer| peer.node.catalogue().of_file(&file("f1")).cloned().unwrap();
     let (mut one, mut other, mut ours) = (Peer::new(&[]), Peer::new(&[]), Peer::new(&[("f1", 2)]));
     let before = of(&ours);
@@ -211,7 +211,7 @@ fn convergence_every_peer_makes_the_same_of_a_line_and_a_change_of_ours_wins() {
 }
 
 #[test]
-fn a_version_never_goes_back_or_too_far_ahead() {
+fn legacy_version_cannot_regress_or_jump() {
     let mut peer = Peer::new(&[("f1", 5)]);
     peer.up(ACCEPTED, None);
     let outputs =
@@ -222,7 +222,7 @@ fn a_version_never_goes_back_or_too_far_ahead() {
 }
 
 #[test]
-fn a_contact_that_answers_in_lines_is_dialled_again_as_an_original() {
+fn contact_replying_in_json_is_redialled_as_legacy() {
     let mut peer = Peer::new(&[("a", 1)]);
     assert_eq!(dialled(&peer.feed(Input::Contact { addr: addr(ORIGINAL) })), [addr(ORIGINAL)]);
     let outputs = peer.up(ACCEPTED, Some(ORIGINAL));
@@ -231,11 +231,11 @@ fn a_contact_that_answers_in_lines_is_dialled_again_as_an_original() {
     assert_eq!(outputs, [Output::Close { link: ACCEPTED }, Output::Dial { addr: addr(ORIGINAL) }]);
     assert_eq!(peer.up(DIALLED, Some(ORIGINAL)), []);
     assert!(told(&peer.hear(DIALLED, &[HELLO]), DIALLED)[0].contains("hello"));
-    assert_eq!(peer.node.known().count(), 0, "no original among the peers that others are told of");
+    assert_eq!(peer.node.known().count(), 0, "legacy peers must not enter the address book");
 }
 
 #[test]
-fn a_lost_original_is_dialled_again_and_forgotten_unless_a_person_named_it() {
+fn lost_legacy_peer_is_retried_then_forgotten_unless_configured() {
     let mut peer = Peer::new(&[]);
     peer.joined_by_an_original();
     peer.down(ACCEPTED);
@@ -252,7 +252,7 @@ fn a_lost_original_is_dialled_again_and_forgotten_unless_a_person_named_it() {
 }
 
 #[test]
-fn who_is_called_an_original_and_is_none_stays_a_peer() {
+fn supposed_legacy_peer_sending_frames_is_treated_as_native() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
     peer.hear(ACCEPTED, &[HELLO]);
@@ -273,7 +273,7 @@ fn who_is_called_an_original_and_is_none_stays_a_peer() {
 }
 
 #[test]
-fn who_is_called_an_original_and_stays_silent_is_tried_as_a_peer() {
+fn silent_supposed_legacy_peer_is_retried_as_native() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
     peer.hear(ACCEPTED, &[HELLO]);
@@ -283,7 +283,7 @@ fn who_is_called_an_original_and_stays_silent_is_tried_as_a_peer() {
 }
 
 #[test]
-fn that_an_original_names_a_lost_peer_is_no_sign_of_life() {
+fn legacy_peer_list_does_not_reset_dial_backoff() {
     let dials = |again: bool| {
         let mut peer = Peer::new(&[]);
         peer.up(ACCEPTED, None);
@@ -302,21 +302,21 @@ fn that_an_original_names_a_lost_peer_is_no_sign_of_life() {
 }
 
 #[test]
-fn bounded_memory_no_more_originals_are_dialled_than_allowed() {
+fn bounded_memory_legacy_dials() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
     let hellos: Vec<String> =
         (1..100).map(|port| format!(r#"{{"type": "hello", "from": "10.0.0.1:{port}", "ts": 1}}"#)).collect();
     let hellos: Vec<&str> = hellos.iter().map(String::as_str).collect();
     let at_once = dialled(&peer.hear(ACCEPTED, &hellos));
-    assert_eq!(at_once.len(), 1, "nobody is flooded with dials on behalf of somebody else");
+    assert_eq!(at_once.len(), 1, "forged hellos must not trigger a dial flood");
     let mut all: BTreeSet<SocketAddr> = at_once.into_iter().collect();
     all.extend(dialled(&peer.wait(Duration::from_mins(10))));
     assert_eq!(all.len(), 16);
 }
 
 #[test]
-fn an_original_that_writes_a_name_listens_where_it_comes_from() {
+fn legacy_hostname_is_replaced_by_remote_ip() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
     let outputs = peer.hear(ACCEPTED, &[r#"{"type": "hello", "from": "localhost:29021", "ts": 1}"#]);
@@ -324,7 +324,7 @@ fn an_original_that_writes_a_name_listens_where_it_comes_from() {
 }
 
 #[test]
-fn lines_that_are_turned_off_close_the_link() {
+fn disabled_legacy_protocol_closes_link() {
     let mut peer = Peer::with(Config { original: false, ..Config::default() }, &[]);
     peer.up(ACCEPTED, None);
     let outputs = peer.hear(ACCEPTED, &RECORDED);
@@ -333,7 +333,7 @@ fn lines_that_are_turned_off_close_the_link() {
 }
 
 #[test]
-fn lines_beyond_the_rate_close_the_link_whatever_they_say() {
+fn exceeding_line_rate_closes_link() {
     for line in [RECORDED[2], r#"{"type": "bye"}"#] {
         let limits = Limits { burst: 20, messages_per_second: 10, ..Limits::default() };
         let mut peer = Peer::with(Config { limits, ..Config::default() }, &[]);
@@ -341,7 +341,7 @@ fn lines_beyond_the_rate_close_the_link_whatever_they_say() {
         let is_closed = |outputs: &[Output]| outputs.contains(&Output::Close { link: ACCEPTED });
         assert!(!is_closed(&peer.hear(ACCEPTED, &[line; 20])), "a burst is allowed");
         peer.wait(Duration::from_secs(1));
-        assert!(!is_closed(&peer.hear(ACCEPTED, &[line; 10])), "and after a while another");
+        assert!(!is_closed(&peer.hear(ACCEPTED, &[line; 10])), "the allowance should refill");
         let outputs = peer.hear(ACCEPTED, &[line]);
         assert!(is_closed(&outputs), "{line}");
         let reason = |output: &Output| match output {
@@ -353,7 +353,7 @@ fn lines_beyond_the_rate_close_the_link_whatever_they_say() {
 }
 
 #[test]
-fn a_silent_speaker_of_lines_does_not_keep_its_place() {
+fn idle_legacy_link_is_closed() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
     peer.hear(ACCEPTED, &[RECORDED[2]]);

@@ -1,5 +1,5 @@
-//! The simulated overlay, held to figures: how updates spread over links of 10 to 50 ms, and what deaths and partitions
-//! do to it. Fixed seeds; each bound says what it is meant to become, and what was measured.
+//! Performance and recovery bounds for a simulated overlay with 10 to 50 ms links. Seeds are fixed, and each bound
+//! notes its measured value.
 
 mod faults;
 mod life;
@@ -14,10 +14,10 @@ use shared::sim::report::Report;
 use shared::sim::scenario::{Name, Scenario};
 use shared::sim::world::World;
 
-/// How long after the end of the faults everybody must agree.
+/// Time allowed for convergence after the faults end.
 const LIMIT: Duration = Duration::from_mins(5);
 
-/// Runs a scenario to its end. Nothing is lost, nobody is alone, and all are one overlay.
+/// Runs a scenario and asserts that no update is lost and the overlay ends connected.
 fn check(name: Name, peers: usize, seed: u64) -> (Duration, Report) {
     let mut world = World::new(Scenario::named(name, peers, seed));
     let after = world.run(LIMIT).unwrap_or_else(|violation| {
@@ -26,7 +26,7 @@ fn check(name: Name, peers: usize, seed: u64) -> (Duration, Report) {
     let report = world.report();
     println!(
         "{name}, {peers} peers, seed {seed}: rmr {:.3}, ldh {:.1}, last delivery {:.0} ms (max {:.0}), {:.4} within 1 s of \
-         the fault, agreed after {after:?}",
+         the fault, converged after {after:?}",
         report.rmr, report.ldh, report.last_delivery_ms.mean, report.last_delivery_ms.max, report.first_after_fault
     );
     assert_eq!((report.lost, report.unreachable), (0, 0), "of {} deliveries", report.expected);
@@ -34,7 +34,7 @@ fn check(name: Name, peers: usize, seed: u64) -> (Duration, Report) {
     (after, report)
 }
 
-/// How many overlays there are that can't reach each other. Somebody without a neighbour is one.
+/// Counts the overlay's connected components, including isolated peers.
 fn overlays(world: &World) -> usize {
     let by_id: BTreeMap<PeerId, usize> = world.nodes().map(|(host, _)| (peer_id(host), host)).collect();
     let links: BTreeMap<usize, Vec<usize>> = world

@@ -1,7 +1,5 @@
-//! Where peers are, as they and others see it: machines with several addresses, listeners on all of them, names that
-//! move, copied identities. Real nodes on a simulated network, where every message is encoded and decoded.
-//!
-//! Long because the network is only of use here.
+//! Peer addressing: multihomed machines, wildcard listeners, DNS changes and duplicate identities. Runs real nodes and
+//! the real codec on a simulated network.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,9 +16,9 @@ use shared::wire::frame::{decode, encode};
 use shared::wire::peer::PeerMessage;
 use shared::wire::update::FileUpdate;
 
-/// Bytes of a frame's length.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
-/// How long anything takes on this network.
+/// One-way network latency.
 const WAY: Duration = Duration::from_millis(1);
 
 struct Peer {
@@ -30,7 +28,7 @@ struct Peer {
     events: Vec<(Instant, NodeEvent)>,
 }
 
-/// One end of a connection: whose, and how it sees the other.
+/// One end of a connection, with the remote address it observes.
 #[derive(Clone, Copy)]
 struct End {
     peer: usize,
@@ -41,7 +39,7 @@ struct End {
 #[derive(Default)]
 struct Net {
     now: Instant,
-    /// The addresses of the machines.
+    /// The IP addresses of each machine.
     machines: Vec<Vec<IpAddr>>,
     peers: Vec<Peer>,
     names: BTreeMap<&'static str, &'static str>,
@@ -58,7 +56,7 @@ fn id(number: u8) -> PeerId {
     PeerId(*blake3::hash(&[number]).as_bytes())
 }
 
-/// Whether two addresses are in one network.
+/// Returns whether two addresses share a /16 subnet.
 fn are_near(a: IpAddr, b: IpAddr) -> bool {
     match (a, b) {
         (IpAddr::V4(a), IpAddr::V4(b)) => a.octets()[..2] == b.octets()[..2],
@@ -73,7 +71,7 @@ impl Net {
         Self { machines: machines.iter().map(parse).collect(), ..Self::default() }
     }
 
-    /// Each machine with an address in two networks of each family.
+    /// Builds two machines, each on two IPv4 and two IPv6 subnets.
     fn of_two_machines() -> Self {
         Self::new(&[&["10.0.0.1", "10.1.0.1", "fd00::1", "fd01::1"], &["10.0.0.2", "10.1.0.2", "fd00::2", "fd01::2"]])
     }
@@ -101,7 +99,7 @@ impl Net {
         peer
     }
 
-    /// It is gone without a word, and its connections are closed.
+    /// Crashes a peer, closing its connections without a goodbye.
     fn kill(&mut self, peer: usize) {
         self.peers[peer].listen = addr("0.0.0.0:0");
         self.peers[peer].machine = usize::MAX;
@@ -145,7 +143,7 @@ impl Net {
         }
     }
 
-    /// Who listens at an address, and from where one of its machine's addresses reaches it.
+    /// Returns the peer listening at `to` and the source IP that peer `from` would use to reach it.
     fn listener(&self, from: usize, to: SocketAddr) -> Option<(usize, IpAddr)> {
         let own = self.peers.get(from)?.machine;
         let listens = |peer: &Peer| {
@@ -196,7 +194,7 @@ impl Net {
         if !near.remote.ip().is_loopback() {
             let mut told = message.clone();
             told.relocate(|addr| {
-                assert!(!addr.ip().is_loopback(), "{message:?} leaves its machine");
+                assert!(!addr.ip().is_loopback(), "loopback address sent to another machine: {message:?}");
                 addr
             });
         }
@@ -225,7 +223,7 @@ impl Net {
         self.now = end;
     }
 
-    /// Unless the connection is closed by now.
+    /// Delivers an input unless the peer is dead or the link has closed.
     fn deliver(&mut self, peer: usize, input: Input) {
         let link = match &input {
             Input::LinkUp { link, .. } | Input::Messages { link, .. } | Input::NameReached { link, .. } => Some(*link),
@@ -252,26 +250,29 @@ impl Net {
         self.peers[peer].events.iter().filter_map(|(_, event)| pick(event)).collect()
     }
 
-    /// How many neighbours it has lost since a moment.
+    /// Counts the neighbours that `peer` lost after `since`.
     fn losses(&self, peer: usize, since: Instant) -> usize {
         let lost =
             |(at, event): &&(Instant, NodeEvent)| *at > since && matches!(event, NodeEvent::NeighbourDown { .. });
         self.peers[peer].events.iter().filter(lost).count()
     }
 
-    /// A change that one makes comes to all others.
+    /// Publishes an update at `from` and asserts that it reaches every peer in `to`.
     fn check_news_spreads(&mut self, from: usize, to: &[usize]) {
         let stamp = Stamp((1_700_000_000_000 + self.now.as_micros() / 1000) << 16);
         let update = FileUpdate::injected(format!("f{from}").parse().unwrap(), Version(1), stamp, id(99));
         self.feed(from, Input::Publish { update: update.clone().into() });
         self.run(Duration::from_secs(5));
         for peer in to {
-            assert!(self.peers[*peer].node.catalogue().of_file(&update.file).is_some(), "{peer} knows nothing of it");
+            assert!(
+                self.peers[*peer].node.catalogue().of_file(&update.file).is_some(),
+                "peer {peer} missed the update"
+            );
         }
     }
 }
 
-/// Three local peers that listen everywhere, and two on another machine, which know one address of the first machine.
+/// Checks discovery among five peers with wildcard listeners on two machines, given one contact address.
 fn everywhere(listen: &str, loopback: &str, contact: &str) {
     let mut net = Net::of_two_machines();
     let first = net.start(1, 0, &format!("{listen}:9001"), &[]);
@@ -282,7 +283,7 @@ fn everywhere(listen: &str, loopback: &str, contact: &str) {
     let farther = net.start(5, 1, &format!("{listen}:9002"), &local);
     net.run(Duration::from_mins(1));
     for peer in [first, second, third, far, farther] {
-        assert_eq!(net.neighbours(peer), 4, "{peer} has found all others");
+        assert_eq!(net.neighbours(peer), 4, "peer {peer} should link to all others");
     }
     net.check_news_spreads(third, &[first, second, far, farther]);
     net.check_news_spreads(farther, &[first, second, third, far]);
@@ -297,7 +298,7 @@ fn everywhere(listen: &str, loopback: &str, contact: &str) {
 }
 
 #[test]
-fn what_somebody_made_while_alone_is_soon_everywhere() {
+fn update_published_while_isolated_spreads_after_join() {
     for count in 6..=20 {
         let mut net = Net::of_two_machines();
         let mut all = vec![net.start(1, 0, "0.0.0.0:9001", &[])];
@@ -307,22 +308,22 @@ fn what_somebody_made_while_alone_is_soon_everywhere() {
         net.run(Duration::from_mins(2));
         let newcomer = net.start(30, 1, "0.0.0.0:9001", &["10.0.0.1:9001"]);
         assert_eq!(net.neighbours(newcomer), 0);
-        // Also in the moment between a link's opening and its use.
+        // Vary the timing so that some runs publish during the handshake.
         net.run(Duration::from_millis(u64::from(count % 5)));
-        // Partners that both lack it don't find that out from each other.
+        // Anti-entropy between two peers that both lack the update cannot repair it.
         net.check_news_spreads(newcomer, &all);
     }
 }
 
 #[test]
-fn peers_that_listen_everywhere_are_known_by_where_they_are_seen() {
+fn wildcard_listeners_use_observed_addresses() {
     everywhere("0.0.0.0", "127.0.0.1", "10.0.0.1:9001");
     everywhere("[::]", "[::1]", "[fd00::1]:9001");
     everywhere("[::]", "[::1]", "10.1.0.1:9001");
 }
 
 #[test]
-fn two_addresses_of_one_peer_make_no_two_links_and_no_end_of_links() {
+fn multihomed_peer_keeps_one_stable_link() {
     for (listen, contacts) in
         [("0.0.0.0:9001", ["10.0.0.1:9001", "10.1.0.1:9001"]), ("[::]:9001", ["10.0.0.1:9001", "[fd01::1]:9001"])]
     {
@@ -339,10 +340,10 @@ fn two_addresses_of_one_peer_make_no_two_links_and_no_end_of_links() {
 }
 
 #[test]
-fn a_peer_that_cant_be_dialled_back_is_nowhere_else() {
+fn undialable_address_is_not_gossiped() {
     let mut net = Net::of_two_machines();
     let first = net.start(1, 0, "[::]:9001", &[]);
-    // It dials over IPv6 and listens on IPv4 only.
+    // This peer dials over IPv6 but listens only on IPv4.
     let second = net.start(2, 1, "0.0.0.0:9001", &["[fd00::1]:9001"]);
     let third = net.start(3, 0, "[::]:9003", &["[::1]:9001"]);
     net.run(Duration::from_mins(1));
@@ -351,7 +352,7 @@ fn a_peer_that_cant_be_dialled_back_is_nowhere_else() {
 }
 
 #[test]
-fn a_name_is_dialled_again_where_it_leads_to_now() {
+fn hostname_is_resolved_again_on_redial() {
     let mut net = Net::of_two_machines();
     let first = net.start(1, 0, "10.0.0.1:9001", &[]);
     net.names.insert("moves:9001", "10.0.0.1:9001");
@@ -360,7 +361,7 @@ fn a_name_is_dialled_again_where_it_leads_to_now() {
     assert!(net.are_linked(second, 1));
     let settled = net.now;
     net.run(Duration::from_mins(5));
-    assert_eq!(net.losses(second, settled), 0, "a name that leads to a neighbour is left alone");
+    assert_eq!(net.losses(second, settled), 0, "a hostname resolving to a neighbour must not disturb its link");
     let unreached = net.events(second, |event| match event {
         NodeEvent::Unreached { place, reason, is_named: _ } => Some((place.clone(), reason.clone())),
         _ => None,
@@ -385,21 +386,21 @@ fn no_twins(net: &Net, peer: usize) -> usize {
 }
 
 #[test]
-fn who_goes_on_says_when_its_twin_is_gone() {
+fn older_peer_reports_when_duplicate_is_gone() {
     let mut net = Net::of_two_machines();
     net.start(2, 0, "10.0.0.1:9002", &[]);
     let older = net.start(1, 0, "10.0.0.1:9001", &["10.0.0.1:9002"]);
     net.run(Duration::from_secs(10));
     let younger = net.start(1, 1, "10.0.0.2:9001", &["10.0.0.1:9002"]);
     net.run(Duration::from_mins(10));
-    assert_eq!((no_twins(&net, older), no_twins(&net, younger)), (0, 0), "both are still there");
+    assert_eq!((no_twins(&net, older), no_twins(&net, younger)), (0, 0), "both peers are still running");
     net.kill(younger);
     net.run(Duration::from_mins(4));
     assert_eq!(no_twins(&net, older), 1);
 }
 
 #[test]
-fn of_two_peers_with_one_identity_the_younger_stays_out_and_both_say_so() {
+fn younger_duplicate_stands_by_and_both_report_it() {
     let mut net = Net::of_two_machines();
     let other = net.start(2, 0, "10.0.0.1:9002", &[]);
     let older = net.start(1, 0, "10.0.0.1:9001", &["10.0.0.1:9002"]);
@@ -410,14 +411,14 @@ fn of_two_peers_with_one_identity_the_younger_stays_out_and_both_say_so() {
     let (told, seen) = (twins(&net, older), twins(&net, younger));
     assert!(told.iter().all(|twin| *twin == (addr("10.0.0.2:9001"), false)), "{told:?}");
     assert!(seen.iter().all(|twin| *twin == (addr("10.0.0.1:9001"), true)), "{seen:?}");
-    // It looks once a minute whether the older one still answers.
+    // The younger peer probes the older one once a minute.
     assert!((1..=10).contains(&told.len()) && told.len() == seen.len(), "{told:?} {seen:?}");
-    assert_eq!((net.losses(older, settled), net.losses(other, settled)), (0, 0), "nothing flaps");
+    assert_eq!((net.losses(older, settled), net.losses(other, settled)), (0, 0), "links must not flap");
     assert_eq!((net.neighbours(older), net.neighbours(younger)), (1, 0));
 }
 
 #[test]
-fn who_stays_out_comes_back_once_the_older_one_has_ended() {
+fn standby_duplicate_rejoins_after_older_peer_stops() {
     let mut net = Net::of_two_machines();
     let other = net.start(2, 0, "10.0.0.1:9002", &[]);
     let older = net.start(1, 0, "10.0.0.1:9001", &["10.0.0.1:9002"]);
@@ -429,11 +430,11 @@ fn who_stays_out_comes_back_once_the_older_one_has_ended() {
     net.kill(older);
     net.run(Duration::from_mins(2));
     assert!(net.are_linked(other, 1) && net.are_linked(younger, 2));
-    assert_eq!(no_twins(&net, younger), 1, "it says that it takes part again");
+    assert_eq!(no_twins(&net, younger), 1, "the peer should report that it rejoined");
 }
 
 #[test]
-fn who_was_told_to_leave_while_it_stays_out_doesnt_come_back() {
+fn standby_duplicate_does_not_rejoin_after_leave() {
     let mut net = Net::of_two_machines();
     net.start(2, 0, "10.0.0.1:9002", &[]);
     let older = net.start(1, 0, "10.0.0.1:9001", &["10.0.0.1:9002"]);
@@ -447,7 +448,7 @@ fn who_was_told_to_leave_while_it_stays_out_doesnt_come_back() {
 }
 
 #[test]
-fn twins_with_no_neighbour_in_common_find_out_by_their_records() {
+fn distant_duplicates_are_detected_through_census() {
     let mut net = Net::of_two_machines();
     let first = net.start(20, 0, "10.0.0.1:9020", &[]);
     for number in 1..15_u8 {
@@ -467,13 +468,13 @@ fn twins_with_no_neighbour_in_common_find_out_by_their_records() {
 }
 
 #[test]
-fn a_peer_that_comes_back_as_another_life_is_no_twin() {
+fn restarted_peer_is_not_a_duplicate() {
     let mut net = Net::of_two_machines();
     let other = net.start(2, 0, "10.0.0.1:9002", &[]);
     let former = net.start(1, 0, "10.0.0.1:9001", &["10.0.0.1:9002"]);
     net.run(Duration::from_secs(5));
     net.kill(former);
-    // It has moved, too.
+    // Restart at a different address.
     let back = net.start(1, 1, "10.0.0.2:9001", &["10.0.0.1:9002"]);
     net.run(Duration::from_secs(10));
     assert!(net.are_linked(other, 1) && net.are_linked(back, 2));
@@ -481,7 +482,7 @@ fn a_peer_that_comes_back_as_another_life_is_no_twin() {
 }
 
 #[test]
-fn who_reaches_nobody_says_why_and_so_does_who_refuses() {
+fn both_sides_report_why_a_join_failed() {
     let mut net = Net::of_two_machines();
     let strict = net.start(1, 0, "10.0.0.1:9001", &[]);
     let config = Config { cluster: "another".parse().unwrap(), ..Config::default() };
@@ -496,7 +497,7 @@ fn who_reaches_nobody_says_why_and_so_does_who_refuses() {
     }
     let alone = |event: &NodeEvent| if let NodeEvent::Alone { time } = event { Some(time.as_secs()) } else { None };
     assert_eq!(net.events(lost, alone), [10, 20, 30]);
-    assert_eq!(net.events(strict, alone), [0_u64; 0], "it seeks nobody");
+    assert_eq!(net.events(strict, alone), [0_u64; 0], "a peer without contacts does not report isolation");
     let refused = net.events(strict, |event| match event {
         NodeEvent::Misbehaved { reason, .. } => Some(reason.to_string()),
         _ => None,
@@ -505,12 +506,12 @@ fn who_reaches_nobody_says_why_and_so_does_who_refuses() {
 }
 
 #[test]
-fn a_lone_peer_whose_machine_slept_says_once_that_it_is_alone() {
+fn isolation_is_reported_once_after_suspend() {
     let mut net = Net::new(&[&["10.0.0.1"]]);
     let lone = net.start(1, 0, "10.0.0.1:9001", &["10.0.0.9:9001"]);
     net.now = net.now + Duration::from_hours(1);
     net.feed(lone, Input::Wake);
     net.feed(lone, Input::Wake);
     let told = net.events(lone, |event| matches!(event, NodeEvent::Alone { .. }).then_some(()));
-    assert_eq!(told.len(), 1, "what it slept through isn't told after the fact");
+    assert_eq!(told.len(), 1, "reports missed during suspend must not be replayed");
 }

@@ -1,17 +1,16 @@
-//! Which seeds the tests try, and how one of them is tried again.
+//! Seed selection for randomized tests.
 
 use std::ops::Range;
 
-/// The seeds below `count`; or those that a person asks for: `GRAPEVINE_SEED=7` is one, `GRAPEVINE_SEEDS=1000..5000` are
-/// many (`make soak`).
-#[expect(clippy::disallowed_methods, reason = "a person chooses seeds; the core itself reads nothing")]
+/// Returns `0..count`, unless overridden by `GRAPEVINE_SEED=7` or `GRAPEVINE_SEEDS=1000..5000` (`make soak`).
+#[expect(clippy::disallowed_methods, reason = "the variables only select test seeds")]
 pub(crate) fn seeds(count: u64) -> Range<u64> {
     if let Ok(seed) = std::env::var("GRAPEVINE_SEED") {
-        let seed = seed.parse().expect("GRAPEVINE_SEED is a number");
+        let seed = seed.parse().expect("GRAPEVINE_SEED must be a number");
         return seed..seed + 1;
     }
     let Ok(range) = std::env::var("GRAPEVINE_SEEDS") else { return 0..count };
     let (first, end) = range.split_once("..").unwrap_or(("0", &range));
-    let number = |text: &str| text.trim().parse().expect("GRAPEVINE_SEEDS is a number of seeds, or first..end");
+    let number = |text: &str| text.trim().parse().expect("GRAPEVINE_SEEDS must be a count or a range first..end");
     number(first)..number(end)
 }

@@ -1,4 +1,4 @@
-//! The story of a simulated run, folded as the page folds the server's, is what the peers really hold.
+//! Checks that applying a simulation's event log, as the dashboard does, reproduces the peers' real state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,14 +14,14 @@ use shared::time::Instant;
 use shared::wire::event::PeerState;
 use shared::wire::overview::Overview;
 
-/// How far apart the moments are at which story and world are compared.
+/// Interval between comparisons of reported and actual state.
 const STEP: Duration = Duration::from_millis(700);
-/// Long enough for each of 16 peers to tell of itself.
+/// Long enough for each of 16 peers to broadcast its census record.
 const CENSUS: Duration = Duration::from_mins(5);
 
 type Peer = (SocketAddr, Option<u32>, BTreeSet<PeerId>, BTreeMap<FileId, Version>);
 
-/// The peers that run: where, how many files they know, with whom they are linked, and which versions they have.
+/// Returns each running peer's actual address, file count, neighbours and file versions.
 fn held(world: &World) -> BTreeMap<PeerId, Peer> {
     let peer = |(host, node): (usize, &Node)| {
         let versions = node.catalogue().iter().map(|update| (update.file.clone(), update.version)).collect();
@@ -30,7 +30,7 @@ fn held(world: &World) -> BTreeMap<PeerId, Peer> {
     world.nodes().map(peer).collect()
 }
 
-/// The same by what was told.
+/// Returns each running peer's state as reconstructed from events.
 fn told(overview: &Overview) -> BTreeMap<PeerId, Peer> {
     let running = overview.peers.iter().filter(|(_, view)| view.state == PeerState::Up);
     let versions = |peer: &PeerId| {
@@ -40,7 +40,7 @@ fn told(overview: &Overview) -> BTreeMap<PeerId, Peer> {
     running.map(|(peer, view)| (*peer, (view.addr, view.files, view.neighbours.clone(), versions(peer)))).collect()
 }
 
-/// Watches `ours` of a scenario until `end`, looking at each step.
+/// Runs a scenario until `end`, observing the hosts in `ours` and calling `look` after each step.
 fn watch(scenario: Scenario, ours: Range<usize>, end: Duration, look: impl Fn(&World, &Overview)) -> (World, Overview) {
     let (mut world, mut overview) = (World::new(scenario).with_story(ours), Overview::new(100_000, false));
     let mut now = Instant::START;
@@ -60,17 +60,17 @@ fn ids<T>(peers: &BTreeMap<PeerId, T>) -> BTreeSet<PeerId> {
 }
 
 #[test]
-fn story_of_a_simulated_run_adds_up_to_what_its_peers_hold() {
+fn events_reproduce_peer_state() {
     for name in [Name::Churn, Name::Partition] {
         let scenario = Scenario::named(name, 16, 1);
         let end = scenario.faults_end + Duration::from_secs(5);
         let (_, overview) = watch(scenario, 0..16, end, |world, overview| assert_eq!(told(overview), held(world)));
-        assert!(overview.seq > 100 && !overview.files.is_empty(), "something was told");
+        assert!(overview.seq > 100 && !overview.files.is_empty(), "too few events were recorded");
     }
 }
 
 #[test]
-fn story_of_two_peers_tells_of_the_whole_overlay() {
+fn events_of_two_peers_describe_whole_overlay() {
     let scenario = Scenario::named(Name::OneSender, 16, 1);
     let end = scenario.faults_end + CENSUS;
     let (world, overview) = watch(scenario, 0..2, end, |_, _| {});
@@ -89,7 +89,7 @@ fn story_of_two_peers_tells_of_the_whole_overlay() {
 }
 
 #[test]
-fn story_of_two_peers_tells_who_of_the_others_has_left_and_that_of_a_lost_one_nothing_is_known() {
+fn events_distinguish_departed_from_crashed_peers() {
     let mut scenario = Scenario::named(Name::OneSender, 16, 1);
     let at = scenario.faults_end + CENSUS;
     scenario.actions.extend([(at, Action::Leave(7)), (at, Action::Kill(8))]);
@@ -98,5 +98,5 @@ fn story_of_two_peers_tells_who_of_the_others_has_left_and_that_of_a_lost_one_no
     assert!(!shown.contains(&peer_id(7)) && shown.remove(&peer_id(8)));
     assert_eq!(shown, ids(&held(&world)));
     let lost = &overview.peers[&peer_id(8)];
-    assert_eq!((lost.state, lost.files.is_some()), (PeerState::Unknown, true), "what it told last");
+    assert_eq!((lost.state, lost.files.is_some()), (PeerState::Unknown, true), "the last reported data should remain");
 }

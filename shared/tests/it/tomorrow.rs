@@ -1,5 +1,5 @@
-//! Peers of tomorrow among peers of today: they say more in their hello, and broadcast what nobody of today knows.
-//! Nobody loses anything by it.
+//! Forward compatibility: peers of a newer minor version send extra hello fields and unknown broadcast kinds through an
+//! overlay of current peers. No message may be lost.
 
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,26 +23,25 @@ use shared::wire::update::FileUpdate;
 
 use crate::seeds::seeds;
 
-/// Seeds that each run of the tests tries.
+/// Number of seeds to run.
 const SEEDS: u64 = 10;
-/// All peers.
 const PEERS: usize = 30;
-/// Those of tomorrow.
+/// Indices of the peers that run the newer version.
 const TOMORROWS: [usize; 3] = [3, 14, 22];
-/// What each of them broadcasts, and what all others together do.
+/// Broadcasts per newer peer, and also the total number of file updates.
 const NEWS: u64 = 40;
-/// A kind of broadcast that nobody of today knows.
+/// A broadcast kind unknown to the current version.
 const KIND: u8 = 200;
-/// Bytes of a frame's length.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
-/// How long it takes from one half of a peer of tomorrow to the other.
+/// Latency between a node and its extension.
 const INNER_WAY: Duration = Duration::from_millis(1);
-/// How often all peers together may ask for it, of 120 times 29 deliveries: while the tree takes its shape some come late.
-/// Measured over 10 seeds: 2 to 58.
+/// Maximum grafts for unknown broadcasts, out of 120 × 29 deliveries. Some are expected while the tree forms. Measured
+/// over 10 seeds: 2 to 58.
 const MAX_ASKED: u64 = 150;
 const BEGAN_MS: u64 = 1_700_000_000_000;
 
-/// What a peer of tomorrow can beyond a [`Node`] of today, which does all else for it: a neighbour that only this node has.
+/// Models a newer peer's extra features as a private neighbour attached to an ordinary [`Node`].
 #[derive(Default)]
 struct Tomorrow {
     link: Option<LinkId>,
@@ -50,17 +49,17 @@ struct Tomorrow {
     heard: BTreeSet<(MessageId, Box<[u8]>)>,
 }
 
-/// Real nodes, and links that take a while. What goes over one is encoded and decoded.
+/// Real nodes on simulated links that use the real codec.
 struct Overlay {
     rng: Rng,
     now: Instant,
     nodes: Vec<Node>,
     tomorrows: BTreeMap<usize, Tomorrow>,
     queue: BTreeMap<(Instant, u64), (usize, Input)>,
-    /// Of each end of a link the other.
+    /// Maps each end of a link to the other.
     ends: BTreeMap<(usize, LinkId), (usize, LinkId)>,
     count: u64,
-    /// How often anybody asked for what only tomorrow's peers broadcast.
+    /// Number of grafts for unknown broadcasts.
     asked: u64,
     offences: Vec<String>,
 }
@@ -80,7 +79,7 @@ impl Overlay {
         }
     }
 
-    /// One more peer, which knows one of the others.
+    /// Adds a peer that joins through a random existing one.
     fn join(&mut self) {
         let place = self.nodes.len();
         let began_ms = BEGAN_MS + self.now.as_micros() / 1000;
@@ -114,7 +113,7 @@ impl Overlay {
         self.queue.insert((self.now + after, self.count), (place, input));
     }
 
-    /// How long a way takes: always the same, so that nothing overtakes.
+    /// Returns the latency between two peers. It is constant, so messages stay in order.
     fn way(one: usize, other: usize) -> Duration {
         Duration::from_millis(1 + u64::try_from(one * other % 17).unwrap())
     }
@@ -191,7 +190,7 @@ impl Overlay {
         self.now = end;
     }
 
-    /// Unless the link is closed by now.
+    /// Delivers an input unless its link has closed.
     fn deliver(&mut self, place: usize, input: Input) {
         let is_open = match &input {
             Input::LinkUp { link, .. } | Input::Messages { link, .. } => {
@@ -204,8 +203,6 @@ impl Overlay {
             self.feed(place, input);
         }
     }
-
-    // --- tomorrow ---------------------------------------------------------------------------------------------
 
     fn is_of_tomorrow(&self, place: usize, link: LinkId) -> bool {
         self.tomorrows.get(&place).is_some_and(|tomorrow| tomorrow.link == Some(link))
@@ -228,7 +225,7 @@ impl Overlay {
             presence: None,
             features: Vec::new(),
         };
-        // It wants to be pushed to; and what it said may have been on its way on a former link.
+        // Make the link eager, and resend broadcasts that may have been lost with a previous link.
         let messages = [PeerMessage::Hello(hello), PeerMessage::Graft(Vec::new())].into_iter().chain(said).collect();
         self.later(INNER_WAY, place, Input::LinkUp { link, remote: addr(own), dialled: None });
         self.later(INNER_WAY, place, Input::Messages { link, messages });
@@ -270,8 +267,6 @@ impl Overlay {
         }
     }
 
-    // --- today ------------------------------------------------------------------------------------------------
-
     fn today_says(&mut self, place: usize, number: u64) {
         let stamp = Stamp((BEGAN_MS << 16) + self.now.as_micros());
         let file = format!("file-{number}").parse().unwrap();
@@ -284,7 +279,7 @@ fn source_of(tomorrow: usize) -> Source {
     Source(1_000_000 + u64::try_from(tomorrow).unwrap())
 }
 
-/// With a feature that nobody of today knows, and more behind all that they know.
+/// Encodes a hello with a newer minor version, an unknown feature version and trailing bytes.
 fn hello_of_tomorrow(hello: &Hello) -> Vec<u8> {
     let feature = Feature { name: "content".to_owned(), version: 3 };
     let features = hello.features.iter().cloned().chain([feature]).collect();
@@ -311,22 +306,22 @@ fn check(seed: u64) {
     }
     overlay.run(Duration::from_secs(5));
 
-    let replay = format!("replay with GRAPEVINE_SEED={seed} cargo test -p shared tomorrow");
+    let replay = format!("replay with GRAPEVINE_SEED={seed} cargo test -p shared newer_peers");
     assert_eq!(overlay.offences, Vec::<String>::new(), "{replay}");
     for (place, node) in overlay.nodes.iter().enumerate() {
-        assert_eq!(node.catalogue().len(), usize::try_from(NEWS).unwrap(), "{place} misses files; {replay}");
-        assert!(node.neighbours().count() >= 3, "{place} has hardly any neighbours; {replay}");
+        assert_eq!(node.catalogue().len(), usize::try_from(NEWS).unwrap(), "peer {place} is missing files; {replay}");
+        assert!(node.neighbours().count() >= 3, "peer {place} has too few neighbours; {replay}");
     }
     let said: usize = overlay.tomorrows.values().map(|tomorrow| tomorrow.said.len()).sum();
     let heard: BTreeSet<_> = overlay.tomorrows.values().map(|tomorrow| &tomorrow.heard).collect();
-    assert_eq!(heard.len(), 1, "they differ; {replay}");
-    assert!(heard.iter().all(|heard| heard.len() == said), "something is missing; {replay}");
-    println!("seed {seed}: asked {} times for what nobody of today knows", overlay.asked);
-    assert!(overlay.asked <= MAX_ASKED, "asked {} times for what nobody of today knows; {replay}", overlay.asked);
+    assert_eq!(heard.len(), 1, "newer peers received different broadcasts; {replay}");
+    assert!(heard.iter().all(|heard| heard.len() == said), "broadcasts were lost; {replay}");
+    println!("seed {seed}: {} grafts for unknown broadcasts", overlay.asked);
+    assert!(overlay.asked <= MAX_ASKED, "{} grafts for unknown broadcasts; {replay}", overlay.asked);
 }
 
 #[test]
-fn tomorrows_peers_in_the_middle_of_todays_lose_nobody_anything() {
+fn newer_peers_interoperate_without_loss() {
     for seed in seeds(SEEDS) {
         check(seed);
     }

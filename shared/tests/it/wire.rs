@@ -1,4 +1,4 @@
-//! A snapshot of every message of the peer protocol. A change here is a change of protocol: see docs/PROTOCOL.md.
+//! Snapshots every peer protocol message. A changed snapshot is a protocol change; see docs/PROTOCOL.md.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn every_message_looks_as_yesterday() {
+fn peer_messages_match_snapshot() {
     let mut text = String::new();
     for message in messages() {
         let bytes = encode(&message).unwrap();
@@ -141,7 +141,7 @@ fn every_message_looks_as_yesterday() {
     insta::assert_snapshot!(text);
 }
 
-/// The bytes of the examples in PROTOCOL.md: of each line what stands before its explanation.
+/// Extracts the hex examples from docs/PROTOCOL.md, without their annotations.
 fn examples() -> Vec<String> {
     let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/PROTOCOL.md")).unwrap();
     let blocks = text.split("```hex\n").skip(1).map(|rest| rest.split("```").next().unwrap());
@@ -150,7 +150,7 @@ fn examples() -> Vec<String> {
 }
 
 #[test]
-fn the_examples_in_the_protocol_are_frames_as_they_are() {
+fn documented_examples_match_encoded_frames() {
     let frames: Vec<String> = messages().map(|message| hex(&encode(&message).unwrap())).collect();
     let examples = examples();
     assert_eq!(examples.len(), 3);
@@ -160,7 +160,7 @@ fn the_examples_in_the_protocol_are_frames_as_they_are() {
 }
 
 #[test]
-fn every_message_survives_the_wire() {
+fn peer_messages_round_trip() {
     for message in messages() {
         let mut decoder = Decoder::default();
         decoder.push(&encode(&message).unwrap());

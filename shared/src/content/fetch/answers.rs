@@ -1,4 +1,4 @@
-//! What comes of what was asked for.
+//! Handles responses to manifest and chunk requests.
 
 use crate::content::fetch::Fetcher;
 use crate::content::fetch::asking::{Asked, Request};
@@ -11,7 +11,7 @@ use crate::wire::content::{Refusal, Run};
 use crate::wire::manifest::ManifestError;
 
 impl Fetcher {
-    /// A root came.
+    /// Verifies and stores a received manifest root.
     pub(super) fn root(&mut self, source: SourceId, request: RequestId, bytes: &[u8]) {
         let Some(name) = self.manifest_of(source, request, |asked| matches!(asked, Asked::Root)) else { return };
         self.end(request);
@@ -37,7 +37,7 @@ impl Fetcher {
         }
     }
 
-    /// A page came.
+    /// Verifies and stores a received manifest page.
     pub(super) fn page(&mut self, source: SourceId, request: RequestId, number: u32, bytes: &[u8]) {
         let is_asked = |asked: &Asked| matches!(asked, Asked::Pages(pages) if pages.contains(&number));
         let Some(name) = self.manifest_of(source, request, is_asked) else { return };
@@ -62,7 +62,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// Bytes of chunks came.
+    /// Updates the source's throughput and request window for `count` received bytes.
     pub(super) fn bytes(&mut self, source: SourceId, request: RequestId, count: u32) {
         let asked = self.requests.get_mut(&request).filter(|request| request.source == source);
         let Some(Request { asked: Asked::Chunks { left_bytes, .. }, .. }) = asked else { return };
@@ -75,7 +75,7 @@ impl Fetcher {
         self.fill(source);
     }
 
-    /// A chunk came.
+    /// Records a received chunk, or bans the source if the chunk is corrupt.
     pub(super) fn chunk(&mut self, source: SourceId, request: RequestId, chunk: u32, is_right: bool) {
         let Some(name) = self.manifest_of(source, request, |asked| asked.covers(chunk)) else { return };
         if !is_right {
@@ -83,7 +83,7 @@ impl Fetcher {
         }
         let is_open = |request: &Request| request.asked.chunks().any(|asked| asked == chunk);
         if !self.requests.get(&request).is_some_and(is_open) {
-            // It has come from somebody else meanwhile.
+            // Another source delivered the chunk first.
             return;
         }
         let is_twice = self.transfers.get(&name).is_some_and(|transfer| transfer.twice.contains(chunk));
@@ -96,7 +96,7 @@ impl Fetcher {
         self.fill(source);
     }
 
-    /// A chunk of a request has come.
+    /// Marks one chunk of a request as received, ending the request after its last chunk.
     fn came(&mut self, name: RequestId, chunk: u32) {
         let Some(request) = self.requests.get_mut(&name) else { return };
         let Asked::Chunks { first, left, .. } = &mut request.asked else { return };
@@ -110,7 +110,7 @@ impl Fetcher {
         }
     }
 
-    /// A chunk that came was asked of somebody else, too: it needn't come from there.
+    /// Withdraws the duplicate endgame request for a chunk that has arrived.
     fn not_twice(&mut self, manifest: ManifestHash, chunk: u32) {
         let other = self
             .requests
@@ -124,7 +124,7 @@ impl Fetcher {
         }
     }
 
-    /// A request isn't answered, or not to its end.
+    /// Handles a source rejecting all or the remainder of a request.
     pub(super) fn refused(&mut self, source: SourceId, name: RequestId, why: Refusal) {
         let Some(request) = self.requests.get(&name).filter(|request| request.source == source) else { return };
         let manifest = request.manifest;
@@ -145,8 +145,8 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// Of which content a source was asked what it answers. What comes of a request that is over is nothing to it; what
-    /// was never asked for is a reason to leave.
+    /// Matches a response to its request and returns the manifest hash. Ignores responses to finished requests, and
+    /// disconnects a source that sends unrequested data.
     fn manifest_of(
         &mut self,
         source: SourceId,

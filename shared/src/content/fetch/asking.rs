@@ -1,4 +1,4 @@
-//! What is asked of a source, and what isn't any more.
+//! Issues, reassigns and cancels requests.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,18 +14,18 @@ use crate::ids::ManifestHash;
 use crate::time::Instant;
 use crate::wire::content::Run;
 
-/// Each content gets at least this part of what is asked for; where there are many, half of what would be its share.
+/// Each transfer is guaranteed 1/16 of the requested bytes, or half its equal share if that is less.
 const LEAST_SHARE: u64 = 16;
-/// What a content is owed before its turn comes: a request.
+/// How far a transfer must fall behind its guaranteed share to get priority: one full request.
 const OWED_BYTES: u64 = 512 << 10;
-/// A request of the last part is made a second time after so long. A guess.
+/// Age at which a request may be duplicated in the endgame or moved to a faster source. Not tuned.
 const LAST_CHANCE: Duration = Duration::from_millis(500);
-/// Where a source could be asked for more, and isn't, that is looked at again after so long.
+/// Delay before retrying scheduling for a source with spare capacity.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// Who needs longer for what it is asked for holds the others up. A guess.
+/// A source whose backlog takes this long to deliver may lose requests to a faster one. Not tuned.
 const LONG: Duration = Duration::from_secs(2);
 
-/// What is asked of somebody.
+/// An outstanding request to a source.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) source: SourceId,
@@ -34,28 +34,25 @@ pub(super) struct Request {
     pub(super) asked: Asked,
 }
 
-/// What that is.
+/// The data a request covers.
 #[derive(Debug)]
 pub(super) enum Asked {
-    /// The root of a manifest.
     Root,
-    /// The pages that haven't come.
+    /// Manifest pages not yet received.
     Pages(BTreeSet<u32>),
-    /// Chunks.
     Chunks {
-        /// The number of the first.
+        /// Index of the first chunk.
         first: u32,
-        /// How many were asked for.
         count: u32,
-        /// Which haven't come, by their place in the run.
+        /// Bit mask of outstanding chunks, relative to `first`.
         left: u64,
-        /// The bytes that haven't.
+        /// Bytes not yet received.
         left_bytes: u64,
     },
 }
 
 impl Asked {
-    /// The chunks that haven't come.
+    /// Iterates over the outstanding chunks.
     pub(super) fn chunks(&self) -> impl Iterator<Item = u32> + use<> {
         let (first, left) = match self {
             Self::Root | Self::Pages(_) => (0, 0),
@@ -64,7 +61,7 @@ impl Asked {
         (0..u64::BITS).filter(move |place| left & (1 << place) != 0).map(move |place| first + place)
     }
 
-    /// Whether a chunk was asked for, has it come from somebody else meanwhile or not.
+    /// Returns whether the request originally included `chunk`, even if it has since arrived.
     pub(super) fn covers(&self, chunk: u32) -> bool {
         match self {
             Self::Root | Self::Pages(_) => false,
@@ -74,14 +71,14 @@ impl Asked {
 }
 
 impl Fetcher {
-    /// Asks all sources for as much as they may be asked for.
+    /// Fills the request window of every source.
     pub(super) fn fill_all(&mut self) {
         for source in self.sources.keys().copied().collect::<Vec<_>>() {
             self.fill(source);
         }
     }
 
-    /// Asks a source for as much as it may be asked for.
+    /// Fills the request window of `source`, taking work from slow sources if it would be idle.
     pub(super) fn fill(&mut self, source: SourceId) {
         loop {
             while let Some((name, step)) = self.next_step(source) {
@@ -95,8 +92,8 @@ impl Fetcher {
         }
     }
 
-    /// The last request of somebody who is far slower than this source, which has nothing to do and has all of it, too. Who
-    /// hasn't brought anything yet may show once how fast it is.
+    /// Finds the newest overdue request that the idle `source` can take over from a much slower one. A source of
+    /// unknown throughput qualifies, so that it gets measured.
     fn held_up(&self, source: SourceId) -> Option<(RequestId, ManifestHash)> {
         let idle = self.sources.get(&source).filter(|idle| idle.open.is_empty())?;
         if idle.rests_until(self.now).is_some() {
@@ -119,7 +116,7 @@ impl Fetcher {
         self.requests.iter().rev().find(is_late).map(|(name, request)| (*name, request.manifest))
     }
 
-    /// What is to be asked of a source next.
+    /// Chooses the next request for `source` across all transfers.
     fn next_step(&mut self, source: SourceId) -> Option<(ManifestHash, Step)> {
         let in_order = self.in_order(source);
         if in_order.is_empty() {
@@ -148,8 +145,8 @@ impl Fetcher {
         again
     }
 
-    /// The contents that a source may be asked for, the first first: those that have got less than their share, by how much;
-    /// then those of which the least is missing.
+    /// Orders the transfers for `source`: those furthest behind their guaranteed share first, then by fewest missing
+    /// bytes.
     fn in_order(&self, source: SourceId) -> Vec<ManifestHash> {
         let active = self.active.iter().filter_map(|name| Some((name, self.transfers.get(name)?)));
         let asked = active.filter(|(_, transfer)| transfer.holdings.contains_key(&source));
@@ -165,7 +162,7 @@ impl Fetcher {
         (Reverse(if owed < OWED_BYTES { 0 } else { owed }), transfer.rest_bytes)
     }
 
-    /// A chunk of the last ones that is asked of somebody else, and is long in coming.
+    /// In the endgame, picks a chunk that is overdue from another source to request from `source` as well.
     fn last_chance(&self, source: SourceId, name: ManifestHash) -> Option<Run> {
         let transfer = self.transfers.get(&name)?;
         if transfer.phase != Phase::Chunks || !transfer.is_last() {
@@ -205,7 +202,7 @@ impl Fetcher {
         self.outputs.push_back(output);
     }
 
-    /// Nothing is asked of a content any more.
+    /// Cancels all requests of a transfer.
     pub(super) fn stop(&mut self, manifest: ManifestHash) {
         let open = self.requests.iter().filter(|(_, request)| request.manifest == manifest);
         for name in open.map(|(name, _)| *name).collect::<Vec<_>>() {
@@ -213,14 +210,14 @@ impl Fetcher {
         }
     }
 
-    /// A request is of no use any more.
+    /// Ends a request and notifies its source.
     pub(super) fn cancel(&mut self, request: RequestId) {
         if let Some(source) = self.end(request) {
             self.outputs.push_back(Output::Cancel { source, request });
         }
     }
 
-    /// A request is over; what hasn't come of it may be asked of others. Returns whose it was.
+    /// Removes a request, releases its outstanding chunks for reassignment and returns its source.
     pub(super) fn end(&mut self, name: RequestId) -> Option<SourceId> {
         let Request { source, manifest, asked, .. } = self.requests.remove(&name)?;
         if let Some(transfer) = self.transfers.get_mut(&manifest) {

@@ -1,8 +1,8 @@
-//! What is to be asked of a source next, of one content.
+//! Chooses which part of a blob to request from a source.
 //!
-//! Who relays is asked for all that it has and that is missing here. Who had everything from the start is spared while
-//! others relay: it is asked for what nobody relays yet, first of all for this peer's own share ([`super::homes`]), so that
-//! others ask for theirs meanwhile; for what others do relay only if that takes too long.
+//! A relay (a peer that is still downloading) is asked for every missing chunk it has. While relays are active, a seed
+//! is asked only for chunks no relay has, starting with those assigned to this peer ([`super::homes`]). It is asked for
+//! the rest only if the relays are too slow.
 
 use std::time::Duration;
 
@@ -12,45 +12,40 @@ use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::content::{MAX_ASKED_PAGES, Run};
 
-/// The most bytes of one request, one chunk aside. Half the smallest window, so that two are under way.
+/// Maximum bytes per multi-chunk request. Half the minimum window, so two requests are in flight.
 const RUN_BYTES: u64 = 512 << 10;
-/// The most chunks of one request.
+/// Maximum chunks per request.
 const RUN_CHUNKS: u32 = u64::BITS;
-/// Up to this size nobody is spared: it is the round trips that take long. A guess.
+/// Blobs up to this size skip swarm scheduling, because round trips dominate their download time. Not tuned.
 const SMALL_BYTES: u64 = 1 << 20;
-/// So long those who relay may need for what is missing, before whoever has all of it is asked for what they have. A guess.
+/// If relays would need longer than this to deliver the missing bytes, seeds are used as well. Not tuned.
 const RELAYED_SOON: Duration = Duration::from_secs(1);
-/// Nothing has been asked for so long, as others were to relay it: they aren't waited for any longer. A guess.
+/// How long an idle transfer waits for relays before falling back to seeds. Not tuned.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// What is to be asked of a source.
+/// The next request to send to a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The root.
     Root,
-    /// Pages.
     Pages(Run),
-    /// Chunks.
     Chunks(Run),
 }
 
-/// Who asks, when, and how fast sources are.
+/// Fetcher state needed to choose a request.
 pub(super) struct View<'a> {
-    /// This peer.
     pub(super) me: PeerId,
-    /// The time.
     pub(super) now: Instant,
-    /// The bytes a second of a source; 0 while they aren't known.
+    /// Returns a source's throughput in bytes per second, or 0 if unknown.
     pub(super) rate: &'a dyn Fn(SourceId) -> u64,
 }
 
 impl Transfer {
-    /// Whether others fetch it, too, and relay it.
+    /// Returns whether swarm scheduling applies: the blob is large and another downloader is relaying it.
     pub(super) fn is_swarm(&self, now: Instant) -> bool {
         self.size_bytes > SMALL_BYTES && self.holdings.values().any(|holding| self.counts_on(holding, now))
     }
 
-    /// What is to be asked of a source next, of at most so many bytes, one chunk aside.
+    /// Chooses the next request for `source`. Only a single-chunk request may exceed `room_bytes`.
     pub(super) fn step(&mut self, source: SourceId, room_bytes: u64, view: &View<'_>) -> Option<Step> {
         let holding = self.holdings.get(&source)?;
         match self.phase {
@@ -77,7 +72,7 @@ impl Transfer {
         Some(Step::Pages(Run { first, count: (end - first).min(MAX_ASKED_PAGES) }))
     }
 
-    /// The first chunk to ask a source for.
+    /// Chooses the first chunk of the next request to `source`.
     fn start(&mut self, source: SourceId, view: &View<'_>) -> Option<u32> {
         let is_spared = self.is_swarm(view.now) && self.holdings.get(&source).is_some_and(|holding| !holding.relays);
         if is_spared {
@@ -102,15 +97,15 @@ impl Transfer {
         if self.impatient { first.or_else(all) } else { first }
     }
 
-    /// Whether a source that could be asked for more, and isn't, is to be looked at again: it is spared, or others may be slow
-    /// with what they are asked for.
+    /// Returns whether to reconsider an underused source later, because it is a seed held in reserve or outstanding
+    /// requests may become overdue.
     pub(super) fn waits_for_others(&self, source: SourceId, now: Instant) -> bool {
         let relays = self.holdings.get(&source).is_none_or(|holding| holding.relays);
         let is_waiting = self.open > 0 || (!relays && self.is_swarm(now));
         self.phase == Phase::Chunks && is_waiting
     }
 
-    /// As many chunks from there on as may be asked for at once.
+    /// Returns the longest run starting at `first` that fits in one request.
     fn run(&self, source: SourceId, first: u32, room_bytes: u64) -> Option<Run> {
         let holding = self.holdings.get(&source)?;
         let mut bytes = 0;
@@ -132,13 +127,13 @@ impl Transfer {
         self.homes.update(view.me, others, chunks);
     }
 
-    /// Whether who has all is asked for what others relay: they take too long.
+    /// Returns whether the relays are slow enough to request their chunks from a seed.
     fn is_hurried(&self, view: &View<'_>) -> bool {
         if self.impatient {
             return true;
         }
         let best = self.holdings.keys().map(|source| (view.rate)(*source)).max().unwrap_or(0);
-        // Who wasn't asked yet counts as who is the fastest.
+        // Assume that an unmeasured source is as fast as the best one.
         let rate = |source: SourceId| match (view.rate)(source) {
             0 => best,
             rate => rate,

@@ -1,4 +1,4 @@
-//! The contents that are wanted: which are begun when, and how each stands.
+//! Transfer lifecycle: admission, state changes and completion.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use crate::content::manifest::Manifest;
 use crate::ids::ManifestHash;
 use crate::wire::content::Run;
 
-/// Contents that are fetched at a time; others wait. A guess: small ones fill the windows, and no list grows long.
+/// Maximum concurrent transfers. Enough for small blobs to fill the request windows while scans stay short. Not tuned.
 const MAX_ACTIVE: usize = 64;
-/// One that had no source waits at least so long for its next turn. A guess.
+/// Minimum delay before requeueing a transfer that had no source. Not tuned.
 const REST: Duration = Duration::from_secs(1);
 
 impl Fetcher {
-    /// A content is wanted.
+    /// Queues a transfer unless it already exists.
     pub(super) fn want(&mut self, manifest: ManifestHash, mut transfer: Transfer) {
         if self.transfers.contains_key(&manifest) {
             return;
@@ -25,7 +25,7 @@ impl Fetcher {
         self.admit();
     }
 
-    /// A content isn't wanted any more.
+    /// Cancels and removes a transfer.
     pub(super) fn forget(&mut self, manifest: ManifestHash) {
         self.withdraw(manifest);
         if let Some(transfer) = self.transfers.remove(&manifest) {
@@ -35,7 +35,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// So many bytes may be written.
+    /// Sets the available disk space, pausing the largest transfers until the rest fit.
     pub(super) fn room(&mut self, bytes: u64) {
         self.room_bytes = bytes;
         while self.active_bytes() > self.room_bytes {
@@ -46,12 +46,12 @@ impl Fetcher {
         self.admit();
     }
 
-    /// The driver has told which chunks are here already.
+    /// Records the chunks that the driver found locally.
     pub(super) fn present(&mut self, name: ManifestHash, runs: &[Run]) {
         let Some(transfer) = self.transfers.get_mut(&name) else { return };
         match transfer.phase {
             Phase::Looking | Phase::Chunks => transfer.phase = Phase::Chunks,
-            // It is asked again when it matters.
+            // The lookup is repeated when the transfer needs it.
             Phase::Waiting | Phase::Root | Phase::Pages | Phase::Checking => return,
         }
         for run in runs {
@@ -61,7 +61,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// Chunks are here: there is so much less room for others.
+    /// Marks chunks as stored and deducts their size from the available space.
     pub(super) fn keep(&mut self, name: ManifestHash, run: Run) {
         let Some(transfer) = self.transfers.get_mut(&name) else { return };
         let before = transfer.room_bytes();
@@ -69,7 +69,7 @@ impl Fetcher {
         self.room_bytes = self.room_bytes.saturating_sub(before - transfer.room_bytes());
     }
 
-    /// If all chunks of a content are here, it is checked.
+    /// Starts whole-blob verification if no chunk is missing.
     pub(super) fn is_complete(&mut self, name: ManifestHash) {
         let Some(transfer) = self.transfers.get_mut(&name) else { return };
         if transfer.phase == Phase::Chunks && transfer.missing() == 0 {
@@ -79,7 +79,7 @@ impl Fetcher {
         }
     }
 
-    /// Chunks that were here are to be fetched anew.
+    /// Marks stored chunks as missing so that they are fetched again.
     pub(super) fn lost(&mut self, name: ManifestHash, runs: &[Run]) {
         let Some(transfer) = self.transfers.get_mut(&name) else { return };
         if !matches!(transfer.phase, Phase::Chunks | Phase::Checking) {
@@ -91,7 +91,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// The driver has checked it.
+    /// Finishes a transfer with the result of whole-blob verification.
     pub(super) fn checked(&mut self, name: ManifestHash, is_right: bool) {
         if self.transfers.get(&name).is_some_and(|transfer| transfer.phase == Phase::Checking) {
             self.tell(name, if is_right { State::Done } else { State::Failed(Failure::WrongSum) });
@@ -99,13 +99,13 @@ impl Fetcher {
         }
     }
 
-    /// A content can't be had.
+    /// Reports a permanent failure and removes the transfer.
     pub(super) fn fail(&mut self, name: ManifestHash, why: Failure) {
         self.tell(name, State::Failed(why));
         self.forget(name);
     }
 
-    /// Says how a content stands, if that is news.
+    /// Sets a transfer's state and notifies the driver if it changed.
     pub(super) fn tell(&mut self, manifest: ManifestHash, state: State) {
         if let Some(transfer) = self.transfers.get_mut(&manifest).filter(|transfer| transfer.state != state) {
             transfer.state = state.clone();
@@ -113,7 +113,7 @@ impl Fetcher {
         }
     }
 
-    /// The manifest of a content is complete: the driver looks what is here.
+    /// Asks the driver which chunks of a complete manifest exist locally.
     pub(super) fn look(&mut self, name: ManifestHash) {
         if let Some(transfer) = self.transfers.get_mut(&name) {
             (transfer.phase, transfer.seek) = (Phase::Looking, None);
@@ -122,13 +122,13 @@ impl Fetcher {
         }
     }
 
-    /// The bytes that are missing of all that has begun.
+    /// Returns the disk space that active transfers still need.
     fn active_bytes(&self) -> u64 {
         let rest = self.active.iter().filter_map(|name| self.transfers.get(name)).map(Transfer::room_bytes);
         rest.fold(0, u64::saturating_add)
     }
 
-    /// Begins with contents that wait, as long as there is room for them.
+    /// Starts queued transfers while slots and disk space are available.
     pub(super) fn admit(&mut self) {
         while let Some(name) = self.waiting.rested(self.now) {
             if let Some(transfer) = self.transfers.get_mut(&name) {
@@ -149,7 +149,7 @@ impl Fetcher {
         }
     }
 
-    /// Whether one more may begin. If need be, one that has no source gives its place to those that wait.
+    /// Returns whether a slot is free, evicting a transfer that has no source if necessary.
     fn has_place(&mut self) -> bool {
         if self.active.len() < MAX_ACTIVE {
             return true;
@@ -194,7 +194,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// A content that has begun waits again.
+    /// Requeues an active transfer for lack of disk space.
     fn pause(&mut self, name: ManifestHash) {
         self.withdraw(name);
         if let Some(transfer) = self.transfers.get_mut(&name) {
@@ -204,7 +204,7 @@ impl Fetcher {
         self.tell(name, State::NoRoom);
     }
 
-    /// Nothing of a content is asked of anybody any more, nor what anybody has of it.
+    /// Deactivates a transfer, cancelling its requests and availability subscriptions.
     fn withdraw(&mut self, manifest: ManifestHash) {
         self.stop(manifest);
         self.active.remove(&manifest);

@@ -1,35 +1,35 @@
-//! Which chunks a peer fetches first-hand, where several fetch the same content and relay it to each other: each block of
-//! chunks has one of them as its home, by the largest hash (rendezvous hashing: Thaler and Ravishankar, "Using Name-Based
-//! Mappings to Increase Hit Rates", 1998). Who knows of the same peers comes to the same result without a word, so that
-//! what few have is sent once by these, and not once for each.
+//! Divides a blob among the peers downloading it, so that a seed uploads each chunk about once.
+//!
+//! Each block of chunks is assigned to one downloader by rendezvous hashing (Thaler and Ravishankar, "Using Name-Based
+//! Mappings to Increase Hit Rates", 1998). Peers that know the same downloaders agree without coordination.
 
 use crate::content::bits::Bits;
 use crate::ids::PeerId;
 use crate::wire::content::Run;
 
-/// Chunks of a block: half a MiB on average, as much as is asked for at once.
+/// Chunks per block: 512 KiB on average, the size of one request.
 const BLOCK_CHUNKS: u32 = 8;
-/// Blocks whose bits are in one word.
+/// Blocks per bitset word.
 const WORD_BLOCKS: u32 = u64::BITS / BLOCK_CHUNKS;
 
-/// So many of a peer's last blocks are left to it: they are asked for already. What the smallest window holds, and one.
+/// A peer's last blocks are not stolen, because it has already requested them. One more than the minimum window holds.
 const LEFT_TO_IT: u32 = 3;
 
-/// Where the blocks of a content are at home.
+/// Assigns each block of a blob to the downloader responsible for fetching it from a seed.
 #[derive(Debug, Default)]
 pub(super) struct Homes {
     others: Vec<PeerId>,
     chunks: u32,
-    /// The chunks that are at home here.
+    /// Chunks assigned to this peer.
     mine: Bits,
-    /// Of each block where it is at home, and who would be next: places in `others`, or behind its end for this peer.
+    /// Owner and runner-up of each block, as indices into `others`. `others.len()` means this peer.
     blocks: Vec<(usize, usize)>,
-    /// This peer's.
+    /// This peer's rendezvous hash key.
     key: u64,
 }
 
 impl Homes {
-    /// Those of `me`, of so many chunks, where these others fetch them too.
+    /// Recomputes the assignment if the downloaders or the chunk count changed.
     pub(super) fn update(&mut self, me: PeerId, others: Vec<PeerId>, chunks: u32) {
         if (&self.others, self.chunks) == (&others, chunks) {
             return;
@@ -45,14 +45,15 @@ impl Homes {
         }
     }
 
-    /// The chunks that are at home here.
+    /// Returns the chunks assigned to this peer.
     pub(super) fn mine(&self) -> &Bits {
         &self.mine
     }
 
-    /// Where this peer can be of help: the first `open` chunk (told as words of bits) of a block that is at home elsewhere. Whoever is at home
-    /// there has more of them to go than it has asked for, and begins in front; so it is taken from behind. Best where this
-    /// peer would be the next; else anywhere, but not where others help who know the same.
+    /// Picks a block to steal from a peer with a backlog, and returns its first chunk in the bitset `open`.
+    ///
+    /// Owners work from the front, so this prefers the last block for which this peer is runner-up. Otherwise it picks
+    /// by peer key, so that different peers steal different blocks.
     pub(super) fn to_help(&self, open: impl Fn(u32) -> u64) -> Option<u32> {
         let in_block = |block: u32| {
             let bits = open(block / WORD_BLOCKS) >> (block % WORD_BLOCKS * BLOCK_CHUNKS)
@@ -75,7 +76,7 @@ impl Homes {
     }
 }
 
-/// The places of the largest and the second largest weight.
+/// Returns the indices of the two keys with the highest weight for `block`.
 fn first_two(keys: &[u64], block: u32) -> (usize, usize) {
     let mut all = [(0, 0); 2];
     for (place, key) in keys.iter().enumerate() {
@@ -100,7 +101,7 @@ fn key(peer: PeerId) -> u64 {
     peer.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// `SplitMix64`'s last step (Steele, Lea and Flood, 2014).
+/// Computes the rendezvous weight with the `SplitMix64` finalizer (Steele, Lea and Flood, 2014).
 fn weight(key: u64, block: u32) -> u64 {
     let mixed = (key ^ u64::from(block).wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_chunk_has_one_home_and_each_peer_its_share() {
+    fn chunks_are_partitioned_evenly() {
         let peers: Vec<_> = (0_u8..8).map(|number| PeerId(*blake3::hash(&[number]).as_bytes())).collect();
         let homes: Vec<_> = peers
             .iter()
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_next_helps_from_behind_and_leaves_the_last_ones_to_who_is_at_home() {
+    fn runner_up_steals_from_the_end_but_leaves_last_blocks() {
         let mut homes = Homes::default();
         homes.update(PeerId([1; 32]), vec![PeerId([2; 32])], 8 * 100);
         let theirs: Vec<u32> = (0..100).filter(|block| !homes.mine().contains(block * 8)).collect();
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_fetches_all() {
+    fn sole_downloader_is_assigned_all_chunks() {
         let mut homes = Homes::default();
         homes.update(PeerId([1; 32]), Vec::new(), 77);
         assert_eq!(homes.mine().count(), 77);

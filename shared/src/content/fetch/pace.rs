@@ -1,18 +1,18 @@
-//! How fast a source is: bytes a second while it is asked for something.
+//! Estimates a source's throughput, excluding idle time.
 
 use std::time::Duration;
 
 use crate::time::Instant;
 
-/// Over so long a time bytes are counted at least, before they tell a rate. A guess: a busy machine's turns are shorter.
+/// Minimum sample duration, chosen to exceed scheduling delays on a busy machine. Not tuned.
 const WINDOW: Duration = Duration::from_millis(250);
-/// So many windows must have told before the rate is held against a source.
+/// Samples required before a source can be classed as slow.
 const ENOUGH: u32 = 4;
 
-/// The pace of one source.
+/// A moving average of one source's throughput.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Since when it is asked for something without a break, or since the last window ended.
+    /// Start of the current sample; `None` while idle.
     since: Option<Instant>,
     bytes: u64,
     rate: u64,
@@ -20,12 +20,12 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// It is asked for something.
+    /// Starts a sample unless one is running.
     pub(super) fn asked(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
 
-    /// Bytes came. Returns whether the rate is a new one.
+    /// Records received bytes and returns whether the estimate was updated.
     pub(super) fn came(&mut self, bytes: u32, now: Instant) -> bool {
         let Some(since) = self.since else { return false };
         self.bytes += u64::from(bytes);
@@ -40,7 +40,7 @@ impl Pace {
         true
     }
 
-    /// Nothing is asked of it any more. A window that was begun is left out, unless it is the first that tells anything.
+    /// Stops measuring. The partial sample is used only if there is no complete one yet.
     pub(super) fn idle(&mut self, now: Instant) {
         if let Some(since) = self.since.take()
             && self.windows == 0
@@ -51,18 +51,18 @@ impl Pace {
         self.bytes = 0;
     }
 
-    /// Bytes a second; 0 while nothing is known.
+    /// Returns bytes per second, or 0 if unknown.
     pub(super) fn rate(&self) -> u64 {
         self.rate
     }
 
-    /// The same, once it is sure enough to be held against somebody.
+    /// Returns bytes per second once there are enough samples to trust the estimate.
     pub(super) fn sure(&self) -> Option<u64> {
         (self.windows >= ENOUGH).then_some(self.rate)
     }
 }
 
-/// Never 0, which says that nothing is known.
+/// Computes a rate of at least 1, because 0 means unknown.
 fn per_second(bytes: u64, time: Duration) -> u64 {
     let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1);
     (bytes.saturating_mul(1_000_000) / micros).max(1)
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_without_a_request_doesnt_count() {
+    fn idle_time_is_excluded() {
         let mut pace = Pace::default();
         pace.asked(at(0));
         assert!(!pace.came(1000, at(100)));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn one_window_alone_is_held_against_nobody() {
+    fn stable_rate_needs_four_samples() {
         let mut pace = Pace::default();
         pace.asked(at(0));
         for window in 1..=4 {

@@ -5,28 +5,28 @@ use std::collections::BTreeSet;
 use crate::ids::ManifestHash;
 use crate::time::Instant;
 
-/// Of so many that begin, one is the one that has waited longest; the others are the smallest. A guess.
+/// Every nth transfer started is the oldest instead of the smallest, to prevent starvation. Not tuned.
 const OLDEST_OF: u64 = 8;
 
-/// Contents that haven't begun.
+/// Transfers waiting to start.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
-    /// By the bytes that are missing.
+    /// Ordered by missing bytes.
     by_rest: BTreeSet<(u64, ManifestHash)>,
-    /// By when they came.
+    /// Ordered by arrival.
     by_age: BTreeSet<(u64, ManifestHash)>,
-    /// Those that had their turn and no source: when they have the next.
+    /// Transfers deferred for lack of a source, ordered by retry time.
     rested_at: BTreeSet<(Instant, ManifestHash)>,
     came: u64,
     pub(super) begun: u64,
 }
 
-/// The place of one that waits.
+/// The keys needed to remove a transfer from the queue.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Ticket {
     rest_bytes: u64,
     number: u64,
-    /// When it has rested, if it rests.
+    /// Retry time, if the transfer is deferred.
     rested_at: Option<Instant>,
 }
 
@@ -38,13 +38,13 @@ impl Waiting {
         Ticket { rest_bytes, number: self.came, rested_at: None }
     }
 
-    /// One that had no source waits until that time before it waits with the others.
+    /// Defers a transfer that had no source.
     pub(super) fn rest(&mut self, name: ManifestHash, until: Instant) -> Ticket {
         self.rested_at.insert((until, name));
         Ticket { rested_at: Some(until), ..Ticket::default() }
     }
 
-    /// One that has rested by now.
+    /// Removes and returns a deferred transfer whose retry time has passed.
     pub(super) fn rested(&mut self, now: Instant) -> Option<ManifestHash> {
         self.rested_at.first().filter(|(at, _)| *at <= now).copied().map(|first| {
             self.rested_at.remove(&first);
@@ -52,7 +52,7 @@ impl Waiting {
         })
     }
 
-    /// When the next one has rested.
+    /// Returns the earliest retry time of a deferred transfer.
     pub(super) fn next_rested(&self) -> Option<Instant> {
         self.rested_at.first().map(|(at, _)| *at)
     }
@@ -65,13 +65,13 @@ impl Waiting {
         }
     }
 
-    /// The next one to begin.
+    /// Returns the next transfer to start.
     pub(super) fn next(&self) -> Option<ManifestHash> {
         let first = if self.begun % OLDEST_OF == OLDEST_OF - 1 { self.by_age.first() } else { self.by_rest.first() };
         first.map(|(_, name)| *name)
     }
 
-    /// The smallest one.
+    /// Returns the transfer with the fewest missing bytes.
     pub(super) fn smallest(&self) -> Option<ManifestHash> {
         self.by_rest.first().map(|(_, name)| *name)
     }

@@ -1,4 +1,4 @@
-//! Who may have something: sources come and go, rest, are left, and are missed.
+//! Manages the set of sources: connections, timeouts, bans and discovery.
 
 use std::time::Duration;
 
@@ -11,32 +11,31 @@ use crate::ids::{ManifestHash, PeerId};
 use crate::time::Instant;
 use crate::wire::content::Held;
 
-/// A source below this part of the median pace is slow. From the requirement.
+/// A source is slow if its throughput is below the median divided by this factor.
 pub(super) const SLOW_PART: u64 = 4;
-/// Who sent what isn't right isn't asked for so long: one whose disk is damaged looks at it when it is told, and has other
-/// contents to give; who goes on is asked ever less. A guess.
+/// Ban duration for sending corrupt data. Starts short, because an honest peer with a damaged blob rechecks it when
+/// notified and can still serve other blobs. Not tuned.
 const LIAR: Backoff = Backoff { first: Duration::from_secs(4), longest: Duration::from_mins(10) };
-/// Liars that are remembered. Who may make up any number of ids is no better remembered; a guess: 2 MiB.
+/// Caps the ban table at about 2 MiB. A larger one would not stop an attacker who can mint peer IDs.
 const MAX_LIARS: usize = 1 << 15;
-/// Somebody who has what nobody has is sought again.
+/// Backoff between attempts to discover a source.
 const SEEK: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(1) };
 
-/// Somebody who has sent what isn't right.
+/// The temporary ban of a peer that sent corrupt data.
 #[derive(Debug)]
 pub(super) struct Liar {
-    /// It isn't asked before.
     until: Instant,
-    /// How often it has done so.
+    /// Number of offences.
     times: u32,
 }
 
 impl Fetcher {
-    /// Whether a peer isn't asked for anything now, since it has sent what isn't right.
+    /// Returns whether `peer` is currently banned for sending corrupt data.
     pub fn avoids(&self, peer: PeerId) -> bool {
         self.liars.get(&peer).is_some_and(|liar| liar.until > self.now)
     }
 
-    /// A connection is open. Who is there may ask for contents in any case.
+    /// Registers a new connection. A banned peer stays connected so that it can still download from this peer.
     pub(super) fn source_up(&mut self, source: SourceId, peer: PeerId) {
         if self.avoids(peer) {
             self.avoided.insert(source, peer);
@@ -51,7 +50,7 @@ impl Fetcher {
         }
     }
 
-    /// A source says what it has.
+    /// Records the chunks a source advertises and fills its request window.
     pub(super) fn told(&mut self, source: SourceId, manifest: ManifestHash, held: &Held) {
         if let Some(transfer) = self.transfers.get_mut(&manifest) {
             transfer.told(source, held, self.now);
@@ -59,7 +58,7 @@ impl Fetcher {
         self.fill(source);
     }
 
-    /// A source has given a content up.
+    /// Handles a source announcing that it has discarded a blob.
     pub(super) fn gone(&mut self, source: SourceId, manifest: ManifestHash) {
         let open = self.requests.iter().filter(|(_, asked)| asked.source == source && asked.manifest == manifest);
         for name in open.map(|(name, _)| *name).collect::<Vec<_>>() {
@@ -72,7 +71,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// A connection is closed.
+    /// Removes a source and reassigns its requests.
     pub(super) fn drop_source(&mut self, source: SourceId) {
         self.avoided.remove(&source);
         let Some(somebody) = self.sources.remove(&source) else { return };
@@ -87,7 +86,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// A source isn't good enough.
+    /// Disconnects a faulty source, and bans its peer if it sent corrupt data.
     pub(super) fn leave(&mut self, source: SourceId, fault: Fault) {
         let Some(peer) = self.sources.get(&source).map(|source| source.peer) else { return };
         if fault == Fault::Lied && !self.avoids(peer) {
@@ -95,7 +94,7 @@ impl Fetcher {
         }
         self.outputs.push_back(Output::Leave { source, peer, fault });
         self.drop_source(source);
-        // Another connection with who lied is no better.
+        // A ban covers every connection to the peer.
         let others = self.sources.iter().filter(|(_, other)| fault == Fault::Lied && other.peer == peer);
         if let Some(other) = others.map(|(other, _)| *other).next() {
             self.leave(other, fault);
@@ -112,12 +111,12 @@ impl Fetcher {
         }
     }
 
-    /// When somebody who is connected may be asked again.
+    /// Returns the earliest ban expiry among connected peers.
     pub(super) fn next_forgiven(&self) -> Option<Instant> {
         self.avoided.values().filter_map(|peer| self.liars.get(peer)).map(|liar| liar.until).min()
     }
 
-    /// The pace of a source is known anew: it rests if that is far below the others', and these have what it was asked for.
+    /// Puts a source in backoff if it is far slower than the median and others can take over its requests.
     pub(super) fn judge(&mut self, source: SourceId) {
         let mut paces: Vec<u64> = self.sources.values().filter_map(|source| source.pace.sure()).collect();
         paces.sort_unstable();
@@ -136,7 +135,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// Whether others have all that was asked of a source.
+    /// Returns whether other available sources have every chunk outstanding at `source`.
     fn is_replaceable(&self, source: SourceId) -> bool {
         let ready = |other: &SourceId| {
             let somebody = self.sources.get(other);
@@ -150,7 +149,7 @@ impl Fetcher {
         })
     }
 
-    /// Whatever is due by now.
+    /// Processes all expired timers.
     pub(super) fn meet_deadlines(&mut self) {
         let now = self.now;
         let silent = |source: &Source| source.is_silent_at().is_some_and(|at| at <= now);
@@ -177,7 +176,7 @@ impl Fetcher {
         }
     }
 
-    /// Tells whether a content has a source, and has one sought if it hasn't.
+    /// Reports whether a transfer has a usable source, and starts discovery if not.
     fn look_for_sources(&mut self, name: ManifestHash) {
         let Some(transfer) = self.transfers.get(&name) else { return };
         match transfer.phase {
@@ -204,7 +203,7 @@ impl Fetcher {
         }
     }
 
-    /// If all of these rest as they are slow, they are asked all the same: better than nobody.
+    /// Ends the backoff of these sources if all of them are slow, since there is no alternative.
     fn wake_slow(&mut self, feeding: &[SourceId]) {
         let is_slow = |id: &SourceId| self.sources.get(id).is_some_and(|source| source.rests_as_slow(self.now));
         if !feeding.iter().all(is_slow) {
@@ -228,7 +227,7 @@ impl Fetcher {
         let (at, times) = transfer.seek.unwrap_or((self.now, 0));
         if at <= self.now {
             transfer.seek = Some((self.now + SEEK.delay(times, &mut self.rng), times + 1));
-            // Who had given it up, or has lacked some of it, may have it again.
+            // Ask again: these sources may have acquired the missing chunks since.
             for (source, somebody) in &self.sources {
                 if transfer.is_fed_by(*source) {
                     continue;

@@ -1,5 +1,5 @@
-//! The fetching of one content: what is here, what is asked of whom, and who has what. What is to be asked of a source next
-//! is in [`super::choice`].
+//! State of one blob download: stored chunks, requested chunks and each source's availability. [`super::choice`]
+//! selects the next request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,108 +14,103 @@ use crate::time::Instant;
 use crate::wire::content::{Held, Run};
 use crate::wire::manifest::MAX_CHUNKS;
 
-/// Who relays, and hasn't got anything new for so long, isn't counted on.
+/// A relaying peer counts as stalled after advertising no useful chunk for this long.
 const RELAYS_FOR: Duration = Duration::from_secs(2);
-/// Somebody who has just begun to fetch is counted on until so many chunks have come here.
+/// A new relaying peer must advertise a useful chunk before this peer has received this many more.
 const TRIAL_CHUNKS: u32 = 16;
-/// Who says so often that it doesn't have what it said that it has isn't counted on. A guess: versions come and go.
+/// How often a relaying peer may refuse data it advertised before it counts as unreliable. Some refusals are normal
+/// when versions are replaced. Not tuned.
 const MAX_BROKEN_PROMISES: u32 = 3;
-/// The last hundredth of a content's chunks may be asked for twice. From the requirement.
+/// The endgame, in which chunks may be requested twice, covers the last 1/100 of a blob's chunks.
 const LAST_PART: u32 = 100;
-/// The shortest chunk that is cut: before the manifest is known, no more chunks are believed in.
+/// Minimum chunk size. Bounds the chunk indices a source may advertise before the manifest is known.
 const SHORTEST_CHUNK_BYTES: u64 = 16 << 10;
 
-/// A content that is wanted.
+/// The download of one blob.
 #[derive(Debug)]
 pub(super) struct Transfer {
-    /// The hash of its bytes.
     pub(super) content: ContentHash,
-    /// Its size.
     pub(super) size_bytes: u64,
-    /// Whether its bytes are on the disk already.
+    /// The blob is already in shared local storage, so it needs no extra space.
     is_near: bool,
-    /// How far it is.
     pub(super) phase: Phase,
-    /// What was last told of it.
+    /// The state last reported to the driver.
     pub(super) state: State,
-    /// Its manifest, or as much as is known.
+    /// `None` until the root arrives; pages are added as they arrive.
     pub(super) manifest: Option<Manifest>,
-    /// The chunks that are here.
+    /// Chunks stored locally.
     pub(super) have: Bits,
-    /// Those that are asked of somebody, and those that are asked of two.
+    /// Chunks with an outstanding request. Those with two are also in `twice`.
     pub(super) asked: Bits,
     pub(super) twice: Bits,
-    /// The bytes that aren't here.
+    /// Bytes not yet stored locally.
     pub(super) rest_bytes: u64,
-    /// Open requests.
+    /// Number of outstanding requests.
     pub(super) open: u32,
-    /// Who was asked what it has, and what it said.
+    /// Chunk availability of each subscribed source.
     pub(super) holdings: BTreeMap<SourceId, Holding>,
-    /// What those have who relay.
+    /// Chunks available from other downloading peers.
     pub(super) relayed: Bits,
     pub(super) homes: Homes,
-    /// When something was last asked for or came.
+    /// When a chunk was last requested or received.
     pub(super) moved: Instant,
-    /// Nobody is waited for who relays, until one of them has something new.
+    /// Stop waiting for relaying peers until one advertises a useful chunk.
     pub(super) impatient: bool,
-    /// When somebody is sought, after how many times.
+    /// Time of the next source discovery, and the number of attempts so far.
     pub(super) seek: Option<(Instant, u32)>,
-    /// Whether anybody said that it has given it up.
+    /// Whether a source reported that it discarded the blob.
     pub(super) is_given_up: bool,
-    /// What was asked for in all when this began, and of this since.
+    /// The fetcher's total requested bytes when this transfer started, used to compute its fair share.
     pub(super) began_at: u64,
     pub(super) asked_bytes: u64,
-    /// Its place among those that wait.
     pub(super) ticket: Ticket,
 }
 
-/// How far a transfer is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// It waits for others, or for room.
+    /// Queued for a slot or for disk space.
     Waiting,
-    /// The root of its manifest is to be asked for.
+    /// Fetching the manifest root.
     Root,
-    /// So are pages.
+    /// Fetching manifest pages.
     Pages,
-    /// The driver looks what is here.
+    /// The driver is searching for chunks that exist locally.
     Looking,
-    /// Chunks are to be asked for.
+    /// Fetching chunks.
     Chunks,
-    /// The driver checks the whole.
+    /// The driver is verifying the whole blob's hash.
     Checking,
 }
 
-/// What a source has of a content.
+/// The chunks of a blob that one source has advertised.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "each tells something else of a source")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Holding {
     pub(super) peer: PeerId,
     pub(super) has: Bits,
-    /// It has all of it.
+    /// The source has the whole blob.
     pub(super) is_whole: bool,
-    /// It had a part of it when it first told: it fetches it, too.
+    /// The source first advertised only part of the blob, so it is downloading too.
     pub(super) relays: bool,
-    /// It said that it doesn't have the manifest.
+    /// The source refused a manifest request.
     pub(super) lacks_manifest: bool,
-    /// When it was asked, while it hasn't answered.
+    /// When `Interest` was sent; `None` once the source has responded.
     pub(super) since: Option<Instant>,
-    /// When it last got something that is missing here, or was first heard of.
+    /// When the source first responded or last advertised a chunk missing locally.
     grown: Instant,
-    /// Whether it ever did.
+    /// Whether the source has ever advertised a missing chunk while relaying.
     has_grown: bool,
-    /// How many chunks were here then.
+    /// Number of local chunks when the source first responded.
     chunks_then: u32,
-    /// It is asked for all that it has, or that is here.
+    /// Every chunk the source has is already stored or requested.
     pub(super) is_dry: bool,
-    /// Where the last run that it was asked for ends.
+    /// End of the last run requested from the source.
     pub(super) cursor: u32,
-    /// How often it said that it doesn't have what it said that it has.
+    /// Number of times the source refused data it had advertised.
     broken_promises: u32,
 }
 
 impl Transfer {
-    /// One that waits.
     pub(super) fn new(content: ContentHash, size_bytes: u64, is_near: bool, now: Instant) -> Self {
         Self {
             content,
@@ -142,22 +137,22 @@ impl Transfer {
         }
     }
 
-    /// How many bytes are still to be written.
+    /// Returns the disk space the transfer still needs.
     pub(super) fn room_bytes(&self) -> u64 {
         if self.is_near { 0 } else { self.rest_bytes }
     }
 
-    /// How many chunks it has, as far as that is known.
+    /// Returns the chunk count, or 0 before the manifest root arrives.
     pub(super) fn chunks(&self) -> u32 {
         self.manifest.as_ref().map_or(0, Manifest::chunks)
     }
 
-    /// How many chunks aren't here.
+    /// Returns the number of missing chunks.
     pub(super) fn missing(&self) -> u32 {
         self.chunks() - self.have.count()
     }
 
-    /// A source was asked what it has.
+    /// Records that `Interest` was sent to `source`.
     pub(super) fn interested(&mut self, source: SourceId, peer: PeerId, now: Instant) {
         let holding = Holding {
             peer,
@@ -176,13 +171,13 @@ impl Transfer {
         self.holdings.insert(source, holding);
     }
 
-    /// Whatever sources said that they have is forgotten. Returns these.
+    /// Clears all availability data and returns the sources it came from.
     pub(super) fn forget_holdings(&mut self) -> Vec<SourceId> {
         self.relayed = Bits::default();
         std::mem::take(&mut self.holdings).into_keys().collect()
     }
 
-    /// A source said what it has. Where nobody asked it, that is ignored.
+    /// Records the chunks a source advertises. Ignores unsolicited advertisements.
     pub(super) fn told(&mut self, source: SourceId, held: &Held, now: Instant) {
         let end = self.end();
         let Some(holding) = self.holdings.get_mut(&source) else { return };
@@ -215,7 +210,7 @@ impl Transfer {
         }
     }
 
-    /// The manifest is complete: what is told of chunks behind its end is forgotten.
+    /// Clamps advertised chunks to the manifest's chunk count.
     pub(super) fn limit(&mut self) {
         let end = self.chunks();
         for holding in self.holdings.values_mut() {
@@ -227,7 +222,7 @@ impl Transfer {
         self.relayed.truncate(end);
     }
 
-    /// A source has nothing any more.
+    /// Discards a source's availability data.
     pub(super) fn lost(&mut self, source: SourceId) {
         if self.holdings.remove(&source).is_some_and(|holding| holding.relays) {
             self.relayed = Bits::default();
@@ -239,7 +234,7 @@ impl Transfer {
         }
     }
 
-    /// A source doesn't have these chunks, although it said so; or the manifest, if it wasn't asked for chunks.
+    /// Records that a source refused advertised `chunks`, or the manifest if `chunks` is empty.
     pub(super) fn lacks(&mut self, source: SourceId, chunks: &[u32]) {
         let Some(holding) = self.holdings.get_mut(&source) else { return };
         holding.lacks_manifest |= chunks.is_empty();
@@ -250,7 +245,7 @@ impl Transfer {
         }
     }
 
-    /// Chunks are here.
+    /// Marks chunks as stored.
     pub(super) fn keep(&mut self, run: Run, now: Instant) {
         self.moved = now;
         for chunk in run.first..run.end().min(self.chunks()) {
@@ -260,7 +255,7 @@ impl Transfer {
         }
     }
 
-    /// Chunks aren't here any more.
+    /// Marks chunks as missing again.
     pub(super) fn lose(&mut self, runs: &[Run]) {
         let end = self.chunks();
         for chunk in runs.iter().flat_map(|run| run.first..run.end().min(end)) {
@@ -273,7 +268,7 @@ impl Transfer {
         }
     }
 
-    /// Chunks are asked of a source, those that are asked of somebody already for a second time.
+    /// Marks chunks as requested, tracking duplicate requests.
     pub(super) fn ask(&mut self, source: SourceId, run: Run, now: Instant) {
         self.moved = now;
         for chunk in run.first..run.end() {
@@ -286,14 +281,14 @@ impl Transfer {
         }
     }
 
-    /// A chunk isn't asked of somebody any more, since it has come.
+    /// Clears one outstanding request for `chunk`.
     pub(super) fn answered(&mut self, chunk: u32) {
         if !self.twice.remove(chunk) {
             self.asked.remove(chunk);
         }
     }
 
-    /// The same, and it hasn't come: whoever has it may be asked for it.
+    /// Makes an undelivered chunk available to request from any source.
     pub(super) fn release(&mut self, chunk: u32) {
         self.answered(chunk);
         for holding in self.holdings.values_mut() {
@@ -301,22 +296,20 @@ impl Transfer {
         }
     }
 
-    /// Whether so little is missing that it may be asked for twice.
+    /// Returns whether so few chunks are missing that duplicate requests are allowed.
     pub(super) fn is_last(&self) -> bool {
         self.missing() <= (self.chunks() / LAST_PART).max(1)
     }
 
-    /// The length of a chunk.
     pub(super) fn len_bytes(&self, chunk: u32) -> u64 {
         self.manifest.as_ref().map_or(0, |manifest| manifest.len_bytes(chunk)).into()
     }
 
-    /// Whether a source has this chunk.
     pub(super) fn has(&self, source: SourceId, chunk: u32) -> bool {
         self.holdings.get(&source).is_some_and(|holding| holding.has.contains(chunk))
     }
 
-    /// Whether a source has something of what is to be asked for.
+    /// Returns whether `source` has data needed in the current phase.
     pub(super) fn is_fed_by(&self, source: SourceId) -> bool {
         let Some(holding) = self.holdings.get(&source) else { return false };
         match self.phase {
@@ -326,25 +319,25 @@ impl Transfer {
         }
     }
 
-    /// Until when somebody may have something soon: it hasn't answered yet, or relays what is missing here.
+    /// Returns how long to wait for sources that have yet to respond or are still downloading.
     pub(super) fn hopes_until(&self) -> Option<Instant> {
         let hopeful = self.holdings.values().filter(|holding| holding.since.is_some() || holding.relays);
         hopeful.map(|holding| holding.since.unwrap_or(holding.grown) + RELAYS_FOR).max()
     }
 
-    /// Whether somebody who relays is counted on: it gets what is missing here, or has only begun.
+    /// Returns whether a source is a reliable relay that is making progress or has only just started.
     pub(super) fn counts_on(&self, holding: &Holding, now: Instant) -> bool {
         let is_tried = self.have.count().saturating_sub(holding.chunks_then) > TRIAL_CHUNKS;
         let is_reliable = holding.broken_promises <= MAX_BROKEN_PROMISES;
         holding.relays && is_reliable && holding.grown + RELAYS_FOR > now && (holding.has_grown || !is_tried)
     }
 
-    /// The first chunk from `start` on, then from 0 on, whose bit is set in the words that a function tells.
+    /// Finds the first chunk at or after `start`, wrapping around, in the bitset given by `word`.
     pub(super) fn next(&self, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
         next_around(self.chunks().div_ceil(u64::BITS), start, word)
     }
 
-    /// Behind which number there is no chunk, as far as that is known.
+    /// Returns the chunk count, or an upper bound if the manifest is unknown.
     fn end(&self) -> u32 {
         let guess = || u32::try_from(self.size_bytes / SHORTEST_CHUNK_BYTES + 1).unwrap_or(u32::MAX).min(MAX_CHUNKS);
         if self.manifest.is_some() { self.chunks() } else { guess() }
@@ -352,7 +345,7 @@ impl Transfer {
 }
 
 impl Holding {
-    /// Whether it can be asked for the manifest.
+    /// Returns whether the source can serve the manifest.
     pub(super) fn has_manifest(&self) -> bool {
         !self.lacks_manifest && (self.is_whole || self.has.count() > 0)
     }

@@ -1,4 +1,4 @@
-//! What a scenario does to the hosts.
+//! Applies scenario actions to hosts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::wire::event::PeerState;
 use crate::wire::update::FileUpdate;
 
 impl World {
-    /// Does something to the peers now.
+    /// Applies an action at the current virtual time.
     ///
     /// # Errors
-    /// The first promise that was broken by it.
+    /// Returns the first invariant violation.
     pub fn act(&mut self, action: Action) -> Result<(), Violation> {
         match action {
             Action::Start(host, contact) => self.start(host, contact)?,
@@ -46,7 +46,7 @@ impl World {
         Ok(())
     }
 
-    /// What disturbs the hosts now.
+    /// Summarizes the active faults.
     pub fn faults(&self) -> Faults {
         let count = |is_it: fn(&Host) -> bool| self.hosts.iter().filter(|host| is_it(host)).count();
         Faults {
@@ -56,7 +56,6 @@ impl World {
         }
     }
 
-    /// Whether a host is held up now: it neither reads nor does anything.
     pub fn is_paused(&self, host: usize) -> bool {
         self.hosts.get(host).is_some_and(|host| host.paused)
     }
@@ -103,7 +102,7 @@ impl World {
         }
     }
 
-    /// It stops, by goodbye or without.
+    /// Stops a host's node, discards uncommitted updates and closes its links.
     fn stop(&mut self, index: usize, state: PeerState) {
         let Some(life) = self.life(index) else { return };
         let at_ms = self.wall_ms();

@@ -1,4 +1,4 @@
-//! The end of a run: the faults are over, and all who can reach each other come to know the same.
+//! Heals faults and checks that connected peers converge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,11 +10,10 @@ use crate::sim::world::World;
 use crate::time::Instant;
 
 impl World {
-    /// Runs the faults, and then until everybody who can reach each other agrees, at most `limit` longer. Returns how
-    /// long that took.
+    /// Runs the scenario, heals its faults and waits up to `limit` for convergence. Returns the time taken to converge.
     ///
     /// # Errors
-    /// The first promise that was broken.
+    /// Returns the first invariant violation.
     pub fn run(&mut self, limit: Duration) -> Result<Duration, Violation> {
         self.run_until(Instant::START + self.scenario.faults_end)?;
         self.heal()?;
@@ -25,10 +24,10 @@ impl World {
         }
     }
 
-    /// Ends all faults; who was killed stays so.
+    /// Clears partitions, pauses, extra latency and loss. Killed hosts stay down.
     ///
     /// # Errors
-    /// The first promise that was broken.
+    /// Returns the first invariant violation.
     pub fn heal(&mut self) -> Result<(), Violation> {
         for host in 0..self.hosts.len() {
             self.act(Action::Partition(host, 0))?;
@@ -39,11 +38,11 @@ impl World {
         Ok(())
     }
 
-    /// Looks whether everybody who can reach each other agrees, and returns after how long from the last fault on; else goes on for a
-    /// moment.
+    /// Returns the time since the faults ended if the peers have converged. Otherwise advances the simulation briefly
+    /// and returns `None`.
     ///
     /// # Errors
-    /// The first promise that was broken; that they agree is one, after `limit`.
+    /// Returns the first invariant violation, including failure to converge within `limit`.
     pub fn agree(&mut self, limit: Duration) -> Result<Option<Duration>, Violation> {
         let after = self.now - (Instant::START + self.scenario.faults_end);
         match self.check_convergence(after) {
@@ -55,7 +54,8 @@ impl World {
         Ok(None)
     }
 
-    /// Everybody in one overlay knows the same, and everybody who knows another's address is in its overlay.
+    /// Checks that connected peers have equal catalogues, and that each peer shares an overlay with every running peer
+    /// whose address it knows.
     fn check_convergence(&self, after: Duration) -> Result<(), Violation> {
         let overlays = self.overlays();
         for (&b, &a) in &overlays {
@@ -74,7 +74,7 @@ impl World {
         Ok(())
     }
 
-    /// Of each host that runs the first of those that it can reach over neighbours.
+    /// Maps each running host to the lowest host index in its connected component.
     pub(super) fn overlays(&self) -> BTreeMap<usize, usize> {
         let mut overlays = BTreeMap::new();
         for (first, _) in self.nodes() {
@@ -85,7 +85,7 @@ impl World {
         overlays
     }
 
-    /// The hosts that `start` can reach over neighbours.
+    /// Returns the connected component containing `start`.
     fn overlay_from(&self, start: usize) -> BTreeSet<usize> {
         let mut reached: BTreeSet<usize> = [start].into();
         let mut todo = vec![start];

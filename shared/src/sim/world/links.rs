@@ -1,4 +1,4 @@
-//! What goes over the links: messages as bytes, and the ends of connections.
+//! Simulates dialling, message delivery and closing of links.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ impl World {
         side(a) != side(b)
     }
 
-    /// A host dials an address: opens a link, or tells it that nobody answers.
+    /// Completes a dial by opening a link or reporting the failure to the node.
     pub(super) fn dialled(&mut self, from: Life, addr: SocketAddr) -> Result<(), Violation> {
         if self.life(from.host) != Some(from) {
             return Ok(());
@@ -34,7 +34,7 @@ impl World {
                 host.links.insert(link);
             }
         }
-        // A stopped process's kernel accepts for it.
+        // The kernel accepts connections even while the process is suspended.
         let up = Input::LinkUp { link, remote: addr_of(from.host), dialled: None };
         if !self.is_paused(other.host) {
             self.feed(other, up)?;
@@ -42,14 +42,14 @@ impl World {
         self.feed(from, Input::LinkUp { link, remote: addr, dialled: Some(addr) })
     }
 
-    /// Puts a message on some links, as bytes.
+    /// Encodes a message and sends it on each link in `to`.
     pub(super) fn send(&mut self, from: Life, to: &[LinkId], message: &PeerMessage) {
         let Ok(frame) = frame::encode(message) else { return };
         let ordered = matches!(message, PeerMessage::Hello(_) | PeerMessage::Goodbye { .. });
         self.send_bytes(from, to, &frame.into(), (message.kind().name, ordered));
     }
 
-    /// Puts lines on some links, as bytes.
+    /// Encodes legacy JSON lines and sends them on each link in `to`.
     pub(super) fn send_lines(&mut self, from: Life, to: &[LinkId], lines: &[Line]) {
         for line in lines {
             let Ok(bytes) = lines::encode(line) else { return };
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Bytes come to the end of a link: they are decoded and fed to the node.
+    /// Decodes delivered bytes and passes them to the receiving node.
     pub(super) fn arrives(&mut self, link: LinkId, to: Life, bytes: &[u8]) -> Result<(), Violation> {
         let Some(wire) = self.wires.get(link) else { return Ok(()) };
         let Some(peer_end) = wire.peer_end(to) else { return Ok(()) };
@@ -85,7 +85,7 @@ impl World {
         }
         let is_open = wire.ends.into_iter().zip(wire.open).any(|(end, open)| end == to && open);
         if !is_open {
-            // What a socket that is gone answers, behind what was said before it was closed.
+            // A closed socket responds with a reset, which arrives after any data it sent earlier.
             let at = wire.end_arrives(peer_end, self.now);
             self.queue.push(at, Scheduled::Closed { link, to: from });
             return Ok(());
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// One side closes a link; the other hears of it if packets get there.
+    /// Closes one end of a link and notifies the other unless they are partitioned.
     pub(super) fn close(&mut self, link: LinkId, by: Life) {
         if let Some(host) = self.hosts.get_mut(by.host) {
             host.links.remove(&link);
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// The other end of a link has closed it.
+    /// Handles a close by the remote end.
     pub(super) fn closed(&mut self, link: LinkId, to: Life) -> Result<(), Violation> {
         let open = self
             .wires

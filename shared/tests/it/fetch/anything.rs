@@ -1,5 +1,5 @@
-//! Any inputs in any order, as a driver that is mistaken or sources that say what they like may bring them: the fetcher
-//! doesn't panic, what it wants done stays bounded, and it doesn't run in circles.
+//! Feeds the fetcher random inputs, as a buggy driver or hostile source might. It must not panic, emit unbounded output
+//! or busy-loop.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use shared::wire::manifest::MAX_CHUNKS;
 use super::check;
 use super::content::Content;
 
-/// Outputs that follow from one input: all windows filled, of as many requests as may be open.
+/// Maximum outputs per input: enough to fill every request window.
 const MAX_OUTPUTS: usize = 20_000;
 
 struct Script {
@@ -23,7 +23,7 @@ struct Script {
     now: Instant,
     contents: Vec<Content>,
     sources: u64,
-    /// What was asked of whom.
+    /// Requests the fetcher has issued.
     asked: Vec<(SourceId, RequestId, ManifestHash, Run)>,
 }
 
@@ -46,7 +46,7 @@ impl Script {
         SourceId(self.rng.below(self.sources + 1))
     }
 
-    /// Somebody who answers, most often who was asked.
+    /// Picks a request to respond to: usually a real one, sometimes an invented one.
     fn answer(&mut self) -> (SourceId, RequestId, ManifestHash, Run) {
         let any = (self.source(), RequestId(self.number(50)), self.name(), self.run());
         let number = self.rng.below(self.asked.len() as u64 + 2);
@@ -129,7 +129,7 @@ impl Script {
             }
         }
         let wake = self.fetcher.next_wake();
-        assert!(wake.is_none_or(|at| at > self.now), "it runs in circles");
+        assert!(wake.is_none_or(|at| at > self.now), "fetcher busy-loops: its next deadline is not in the future");
     }
 }
 
@@ -153,6 +153,6 @@ fn anything(seed: u64) {
 }
 
 #[test]
-fn fetch_survives_anything_in_any_order() {
-    check("anything_in_any_order", anything);
+fn fetch_survives_random_inputs() {
+    check("survives_random_inputs", anything);
 }

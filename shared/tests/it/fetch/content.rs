@@ -1,4 +1,4 @@
-//! Contents of which only the manifest exists.
+//! Test blobs that have a manifest but no data.
 
 use shared::content::builder::ManifestBuilder;
 use shared::content::manifest::Manifest;
@@ -6,7 +6,7 @@ use shared::ids::{ChunkHash, ContentHash, ManifestHash};
 use shared::rng::Rng;
 use shared::wire::manifest::Chunk;
 
-/// A content that exists somewhere.
+/// A test blob's chunk list and manifest.
 #[derive(Debug)]
 pub(super) struct Content {
     pub(super) name: ManifestHash,
@@ -19,7 +19,6 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// One of these chunks.
     pub(super) fn new(chunks: Vec<Chunk>) -> Self {
         let mut builder = ManifestBuilder::default();
         let mut pages: Vec<_> = chunks.iter().filter_map(|chunk| builder.push(*chunk).unwrap()).collect();
@@ -35,18 +34,17 @@ impl Content {
         Self { name: made.name, hash, size_bytes, chunks, root: made.root, pages, manifest }
     }
 
-    /// One of so many chunks, of the usual lengths, that no other seed has.
+    /// Generates a blob of `count` chunks that are unique to `seed`.
     pub(super) fn random(seed: u64, count: u32) -> Self {
         Self::new(random_chunks(seed, count))
     }
 
-    /// How many chunks it has.
     pub(super) fn count(&self) -> u32 {
         u32::try_from(self.chunks.len()).unwrap()
     }
 }
 
-/// Chunks of the usual lengths.
+/// Generates chunks of 16 to 112 KiB.
 pub(super) fn random_chunks(seed: u64, count: u32) -> Vec<Chunk> {
     let mut rng = Rng::from_seed(seed);
     let chunk = |number: u32| {

@@ -1,6 +1,5 @@
-//! Peers in virtual time that fetch contents from each other: links with latency, uplinks with a bandwidth that those who
-//! ask share, and sources that are bad in one way or another. What is said goes through the real encoder and decoder; the
-//! bytes of chunks are only counted. What no fetcher may ever do is looked for at each step.
+//! A simulated network of fetchers with latency, shared uplinks and faulty sources. Messages use the real codec; chunk
+//! data is only counted. Scheduling invariants are checked at each step.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -20,45 +19,53 @@ use super::content::Content;
 mod driving;
 mod serving;
 
-/// How somebody is bad.
+/// A fault injected into a simulated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Vice {
-    /// It isn't.
     None,
-    /// Of so many chunks that it sends one is wrong.
-    Lies { one_of: u64 },
-    /// It says nothing any more from then on, and its connections stay open.
-    Silent { from: Instant },
-    /// It is gone at that time.
-    Vanishes { at: Instant },
-    /// Until then it has too much to do.
-    Full { until: Instant },
-    /// At that time it gives up what it has.
-    GivesUp { at: Instant },
+    /// Corrupts one chunk in `one_of` on average.
+    Lies {
+        one_of: u64,
+    },
+    /// Stops sending but keeps its connections open.
+    Silent {
+        from: Instant,
+    },
+    /// Disconnects permanently.
+    Vanishes {
+        at: Instant,
+    },
+    /// Rejects chunk requests as busy.
+    Full {
+        until: Instant,
+    },
+    /// Discards all its blobs.
+    GivesUp {
+        at: Instant,
+    },
 }
 
-/// One peer.
 pub(super) struct Node {
     pub(super) peer: PeerId,
     fetcher: Fetcher,
-    /// What it has, by content.
+    /// Stored chunks of each blob.
     pub(super) holds: BTreeMap<ManifestHash, Bits>,
     pub(super) vice: Vice,
-    /// Bytes a second that it can send.
+    /// Upload bandwidth in bytes per second.
     pub(super) up: u64,
-    /// Bytes of chunks that it sent.
+    /// Chunk bytes sent.
     pub(super) sent: u64,
-    /// Bytes of chunks that came to it.
+    /// Chunk bytes received.
     pub(super) got: u64,
     sends_until: Instant,
-    /// Whose turn it is.
+    /// Round-robin counter for sharing the uplink.
     turn: usize,
     links: BTreeMap<SourceId, Link>,
-    /// Whom it left for good.
+    /// Peers this node disconnected, and why.
     pub(super) left: Vec<(PeerId, Fault)>,
     pub(super) states: BTreeMap<ManifestHash, (State, Instant)>,
     pub(super) seeks: u32,
-    /// The chunks that are asked of somebody.
+    /// Outstanding chunk requests.
     open: BTreeMap<RequestId, (SourceId, ManifestHash, BTreeSet<u32>)>,
     is_gone: bool,
 }
@@ -67,16 +74,16 @@ pub(super) struct Node {
 struct Link {
     other: usize,
     there: SourceId,
-    /// What the other end wants to hear of, and what it has heard.
+    /// The blobs the remote end subscribed to, and the chunks advertised to it so far.
     told: BTreeMap<ManifestHash, Bits>,
     is_to_tell: bool,
-    /// What the other end has asked for.
+    /// Chunks the remote end has requested.
     queue: VecDeque<(RequestId, ManifestHash, u32)>,
-    /// What this end knows of the other.
+    /// Chunks the remote end has advertised.
     heard: BTreeMap<ManifestHash, Bits>,
 }
 
-/// A chunk that comes.
+/// A chunk in flight.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Arrival {
     request: RequestId,
@@ -97,7 +104,7 @@ enum Event {
     Turn(usize),
 }
 
-/// All of them.
+/// The simulated peers and their event queue.
 pub(super) struct Net {
     pub(super) now: Instant,
     pub(super) nodes: Vec<Node>,
@@ -107,9 +114,9 @@ pub(super) struct Net {
     events: BinaryHeap<Reverse<(Instant, u64, Event)>>,
     count: u64,
     sources: u64,
-    /// What the driver whose turn it is answers at once.
+    /// Immediate driver responses waiting to be fed to the current fetcher.
     answers: VecDeque<Input>,
-    /// Whether who seeks is connected with somebody it isn't connected with.
+    /// Whether `Output::Seek` connects the node to a random new peer.
     pub(super) finds: bool,
 }
 
@@ -149,9 +156,7 @@ impl Net {
         }
     }
 
-    // --- what a test does -------------------------------------------------------------------------------------------
-
-    /// A content that is whole at this node.
+    /// Gives `node` a complete copy of a blob.
     pub(super) fn publish(&mut self, node: usize, content: Content) -> ManifestHash {
         let (name, count) = (content.name, content.count());
         self.contents.insert(name, content);
@@ -159,23 +164,21 @@ impl Net {
         name
     }
 
-    /// A node wants a content.
     pub(super) fn want(&mut self, node: usize, manifest: ManifestHash) {
         let Content { hash: content, size_bytes, .. } = self.contents[&manifest];
         self.feed(node, Input::Want { manifest, content, size_bytes, is_near: false });
     }
 
-    /// A node doesn't any more; it keeps what has come.
+    /// Cancels a download, keeping the chunks already received.
     pub(super) fn forget(&mut self, node: usize, manifest: ManifestHash) {
         self.feed(node, Input::Forget { manifest });
     }
 
-    /// So much may be written there.
+    /// Sets a node's free disk space.
     pub(super) fn room(&mut self, node: usize, bytes: u64) {
         self.feed(node, Input::Room { bytes });
     }
 
-    /// A connection between two.
     pub(super) fn connect(&mut self, a: usize, b: usize) {
         if self.nodes[a].is_gone || self.nodes[b].is_gone || a == b || self.is_connected(a, b) {
             return;
@@ -225,7 +228,7 @@ impl Net {
         self.state(node, manifest) == Some(&State::Done)
     }
 
-    /// Lets time pass until that is so. Returns whether it is, within the time.
+    /// Runs until the condition holds. Returns `false` if `limit` elapses or events run out first.
     pub(super) fn run_until(&mut self, limit: Duration, is_so: impl Fn(&Self) -> bool) -> bool {
         let end = self.now + limit;
         while !is_so(self) {
@@ -240,8 +243,6 @@ impl Net {
         }
         true
     }
-
-    // --- what happens -----------------------------------------------------------------------------------------------
 
     fn plan(&mut self, at: Instant, event: Event) {
         self.count += 1;

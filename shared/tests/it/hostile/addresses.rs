@@ -1,4 +1,4 @@
-//! Addresses without end, from neighbours who want to fill the book, push others out of it, or have the node dial.
+//! Address floods that try to fill the address book, evict its entries or trigger dials.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use shared::wire::peer::{Hello, MAX_ADDRS, PeerMessage, Purpose};
 
 use super::stage::{Stage, addr, hello, own_addr, peer, sent};
 
-/// Walks whose way back a node remembers.
+/// Number of shuffle walks whose return path a node remembers.
 const WALKS: u64 = 64;
-/// Addresses of each kind of message.
+/// Addresses sent per flood.
 const ANNOUNCED: u32 = 20_000;
 
-/// The most addresses in the book: both its parts, and those in use or being dialled.
+/// Returns the maximum size of the address book, including connected and dialling addresses.
 fn book_max() -> usize {
     let views = Views::default();
     views.passive + views.reserve + 3 * views.active_max
@@ -24,7 +24,7 @@ fn page(from: u32) -> Vec<SocketAddr> {
     (from..).take(MAX_ADDRS).map(|number| addr(0x1_0000 + number)).collect()
 }
 
-/// Says so many messages with other addresses each, on new links where the old one is closed.
+/// Floods a node with distinct addresses, reconnecting as needed, and checks that its address book stays bounded.
 fn flood(message: impl Fn(Vec<SocketAddr>, u32) -> PeerMessage) {
     let mut stage = Stage::new(Config::default());
     let named = [addr(1), addr(2), addr(3)];
@@ -45,7 +45,7 @@ fn flood(message: impl Fn(Vec<SocketAddr>, u32) -> PeerMessage) {
         }
     }
     for addr in named {
-        assert!(stage.node.known().any(|known| known == addr), "{addr} was named by a person and is forgotten");
+        assert!(stage.node.known().any(|known| known == addr), "configured contact {addr} was evicted");
     }
     stage.check_it_still_works();
 }
@@ -54,7 +54,7 @@ fn flood(message: impl Fn(Vec<SocketAddr>, u32) -> PeerMessage) {
 fn bounded_memory_addresses_in_welcomes() {
     let mut stage = Stage::new(Config::default());
     for from in (0..ANNOUNCED).step_by(MAX_ADDRS) {
-        // Only who was dialled may welcome.
+        // Only the dialled side may send `Welcome`.
         let (host, link) = (addr(5), LinkId(1 << 40 | u64::from(from)));
         stage.feed(Input::Contact { addr: host });
         stage.feed(Input::LinkUp { link, remote: host, dialled: Some(host) });
@@ -67,7 +67,7 @@ fn bounded_memory_addresses_in_welcomes() {
         let known = stage.node.known().count();
         assert!(known <= book_max(), "{known} addresses in the book");
     }
-    assert!(stage.node.known().count() > Views::default().passive, "the welcomes were heard");
+    assert!(stage.node.known().count() > Views::default().passive, "the welcomes were ignored");
     stage.check_it_still_works();
 }
 
@@ -82,7 +82,7 @@ fn bounded_memory_addresses_in_shuffles() {
 }
 
 #[test]
-fn bounded_memory_addresses_in_replies_to_shuffles() {
+fn bounded_memory_addresses_in_shuffle_replies() {
     let mut stage = Stage::new(Config::default());
     let link = stage.neighbour(5);
     let mut answered = 0;
@@ -93,18 +93,18 @@ fn bounded_memory_addresses_in_replies_to_shuffles() {
             _ => None,
         });
         answered += u32::from(walk.is_some());
-        // Replies that nobody waits for are thrown away.
+        // Unsolicited replies are dropped.
         stage.say(link, PeerMessage::ShuffleReply { walk: walk.unwrap_or(7), addrs: page(from) });
         let known = stage.node.known().count();
         assert!(known <= book_max(), "{known} addresses in the book");
         stage.fail_dials();
     }
-    assert!(answered > 10, "only {answered} shuffles came here");
+    assert!(answered > 10, "only {answered} shuffles received");
     stage.check_it_still_works();
 }
 
 #[test]
-fn bounded_memory_newcomers_that_dont_exist() {
+fn bounded_memory_forged_joins() {
     let mut stage = Stage::new(Config::default());
     let link = stage.neighbour(5);
     for number in 0..ANNOUNCED {
@@ -117,7 +117,7 @@ fn bounded_memory_newcomers_that_dont_exist() {
 }
 
 #[test]
-fn walks_are_no_longer_than_this_nodes_own() {
+fn walk_ttl_is_clamped() {
     let mut stage = Stage::new(Config::default());
     let (link, views) = (stage.neighbour(5), Views::default());
     let joined = stage.say(link, PeerMessage::ForwardJoin { addr: addr(7), ttl: u8::MAX });
@@ -134,7 +134,7 @@ fn walks_are_no_longer_than_this_nodes_own() {
 }
 
 #[test]
-fn bounded_memory_walks_of_shuffles() {
+fn bounded_memory_shuffle_walks() {
     let mut stage = Stage::new(Config::default());
     let (from, honest) = (stage.neighbour(5), stage.honest());
     let walks = 10 * WALKS;
@@ -146,12 +146,12 @@ fn bounded_memory_walks_of_shuffles() {
         sent(&outputs).any(|(to, message)| to == [from] && matches!(message, PeerMessage::ShuffleReply { .. }))
     };
     assert!(returned(walks - 1) && returned(walks - WALKS));
-    assert!(!returned(0) && !returned(walks - WALKS - 1), "the way back of an old walk is still remembered");
+    assert!(!returned(0) && !returned(walks - WALKS - 1), "an old walk's return path was not evicted");
     stage.check_it_still_works();
 }
 
 #[test]
-fn nobody_takes_leave_for_a_contact_that_a_person_named() {
+fn forged_goodbye_does_not_remove_configured_contact() {
     let mut stage = Stage::new(Config::default());
     let named = addr(3);
     stage.feed(Input::Contact { addr: named });
@@ -162,7 +162,7 @@ fn nobody_takes_leave_for_a_contact_that_a_person_named() {
 }
 
 #[test]
-fn bounded_memory_addresses_that_are_said_to_be_this_nodes_own() {
+fn bounded_memory_claimed_self_addresses() {
     let mut stage = Stage::new(Config::default());
     let liars = u32::try_from(Views::default().reserve).unwrap() + 50;
     for number in 0..liars {
@@ -179,12 +179,12 @@ fn bounded_memory_addresses_that_are_said_to_be_this_nodes_own() {
         stage.node.known().all(|known| known != liar)
     };
     assert!(is_own(0));
-    assert!(!is_own(liars - 1), "more of them are remembered than there are addresses in the book");
+    assert!(!is_own(liars - 1), "the set of own addresses exceeds its limit");
     stage.check_it_still_works();
 }
 
 #[test]
-fn addresses_that_cant_be_dialled_arent_learned() {
+fn undialable_addresses_are_ignored() {
     let mut stage = Stage::new(Config::default());
     let link = stage.neighbour(5);
     let before: Vec<SocketAddr> = stage.node.known().collect();

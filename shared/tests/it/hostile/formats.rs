@@ -1,4 +1,4 @@
-//! Frames that no honest encoder makes: each list and text beyond its limit, lengths that lie.
+//! Malformed frames: oversized lists and strings, and false length prefixes.
 
 use std::net::SocketAddr;
 
@@ -15,14 +15,14 @@ use shared::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
 use super::stage::{addr, hello, update};
 
-/// A frame's payload as somebody writes it who knows no limit.
+/// Encodes a frame payload without enforcing limits.
 fn payload(kind: u8, fields: &impl Serialize) -> Vec<u8> {
     let mut payload = vec![kind];
     payload.extend(postcard::to_stdvec(fields).unwrap());
     payload
 }
 
-/// At its limit a list is read, one beyond it isn't.
+/// Asserts that a field decodes at length `limit` and is rejected at `limit + 1`.
 fn check<T: Serialize>(kind: u8, limit: usize, fields: impl Fn(usize) -> T) {
     let at = decode(&payload(kind, &fields(limit)));
     assert!(at.is_ok(), "kind {kind} with {limit}: {at:?}");
@@ -77,7 +77,7 @@ fn feature(name: usize) -> Feature {
 
 const ID: MessageId = MessageId { source: Source(1), seq: 1 };
 const RANGE: IdRange = IdRange { source: Source(1), first: 1, last: 1 };
-/// A broadcast around its payload.
+/// Wraps a payload in a broadcast envelope.
 fn enveloped(payload: &impl Serialize) -> (MessageId, u16, Vec<u8>) {
     (ID, 1, postcard::to_stdvec(payload).unwrap())
 }
@@ -85,7 +85,7 @@ fn enveloped(payload: &impl Serialize) -> (MessageId, u16, Vec<u8>) {
 const PREFIX: Prefix = Prefix { depth: 0, digits: 0 };
 
 #[test]
-fn texts_and_addresses_have_a_limit() {
+fn string_and_address_limits_are_enforced() {
     check(0, MAX_CLUSTER_BYTES, |len| Hello { cluster: text(len), ..hello(1, Purpose::Join) });
     check(0, MAX_FEATURES, |len| Hello { features: vec![feature(1); len], ..hello(1, Purpose::Join) });
     check(0, MAX_FEATURE_BYTES, |len| Hello { features: vec![feature(len)], ..hello(1, Purpose::Join) });
@@ -98,7 +98,7 @@ fn texts_and_addresses_have_a_limit() {
 }
 
 #[test]
-fn news_has_a_limit() {
+fn broadcast_limits_are_enforced() {
     check(128, MAX_NAME_BYTES, |len| enveloped(&named(len)));
     check(129, MAX_RECORD_NEIGHBOURS, |len| enveloped(&record(len, 0)));
     check(129, MAX_VERSION_BYTES, |len| enveloped(&record(0, len)));
@@ -109,7 +109,7 @@ fn news_has_a_limit() {
 }
 
 #[test]
-fn pages_and_claims_have_a_limit() {
+fn reconciliation_limits_are_enforced() {
     check(11, MAX_CLAIMS, |len| (Set::Catalogue, vec![Claim::Missing(keys(0)); len]));
     check(11, MAX_KEYS, |len| (Set::Catalogue, vec![Claim::Missing(keys(len))]));
     check(11, MAX_KEYS, |len| (Set::Catalogue, vec![Claim::ItemSet(PREFIX, keys(len))]));
@@ -124,19 +124,19 @@ fn pages_and_claims_have_a_limit() {
 }
 
 #[test]
-fn a_frame_has_a_limit_that_is_checked_on_its_length() {
+fn oversized_frame_is_rejected_from_its_header() {
     let header = |len: usize| u32::try_from(len).unwrap().to_be_bytes();
     let mut decoder = Decoder::default();
     decoder.push(&header(MAX_FRAME_BYTES));
-    assert_eq!(decoder.next_message(), Ok(None), "the rest may come");
+    assert_eq!(decoder.next_message(), Ok(None), "the decoder should wait for the payload");
     let mut decoder = Decoder::default();
     decoder.push(&header(MAX_FRAME_BYTES + 1));
     assert_eq!(decoder.next_message(), Err(FrameError::TooLarge(MAX_FRAME_BYTES + 1)));
 }
 
 #[test]
-fn a_length_that_lies_is_an_error_and_allocates_nothing() {
-    // 2^63 things, of which none follows, where each kind has its list.
+fn false_list_length_is_rejected_without_allocating() {
+    // A list length of 2^63 - 1, followed by no elements.
     let lie = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
     for (kind, before) in [(1, &[][..]), (2, &[]), (4, &[1, 1]), (5, &[1]), (8, &[]), (9, &[]), (11, &[0]), (12, &[0])]
     {
@@ -154,10 +154,10 @@ fn a_length_that_lies_is_an_error_and_allocates_nothing() {
 }
 
 #[test]
-fn ids_that_cant_be_are_errors() {
+fn invalid_ids_are_rejected() {
     let good = payload(15, &(1_u64, update("f", 1), None::<SocketAddr>));
     assert!(decode(&good).is_ok());
-    // Request, the id's length, its text, its version.
+    // Corrupt the file ID's length, then its text, then the version.
     for (place, value) in [(2, 0), (3, b'\n'), (4, 0)] {
         let mut bad = good.clone();
         bad[place] = value;

@@ -1,4 +1,4 @@
-//! How many may link, how soon they must say who they are, and how much they may say.
+//! Connection limits, handshake timeouts and message rate limits.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use shared::wire::peer::{Fingerprint, Hello, Partner, PeerMessage, Purpose};
 
 use super::stage::{Stage, addr, hello, news, offences, peer, sent, unknown, update};
 
-/// How many of so many strangers, each from its own address, are taken in.
+/// Opens connections from the addresses given by `from` and returns how many are accepted.
 fn taken_in(stage: &mut Stage, strangers: u32, from: impl Fn(u32) -> SocketAddr) -> usize {
     (0..strangers).filter(|number| offences(&stage.open_from(from(*number)).1).is_empty()).count()
 }
 
 #[test]
-fn bounded_memory_links_in_all() {
+fn bounded_memory_total_links() {
     let mut stage = Stage::new(Config::default());
     let taken = taken_in(&mut stage, 1000, addr);
-    assert_eq!(taken, Limits::default().links - 1, "the honest neighbour has one");
+    assert_eq!(taken, Limits::default().links - 1, "the honest neighbour uses one link");
     stage.check_it_still_works();
 }
 
 #[test]
-fn bounded_memory_links_with_one_address() {
+fn bounded_memory_links_per_ip() {
     let mut stage = Stage::new(Config::default());
     let port = |number: u32| u16::try_from(1000 + number).unwrap();
     let taken = taken_in(&mut stage, 60, |number| SocketAddr::from(([20, 0, 0, 7], port(number))));
@@ -38,7 +38,7 @@ fn bounded_memory_links_with_one_address() {
 }
 
 #[test]
-fn a_link_without_hello_is_closed_in_time() {
+fn missing_hello_times_out() {
     let mut stage = Stage::new(Config::default());
     let limit = Liveness::default().hello;
     let (silent, _) = stage.open_from(addr(5));
@@ -50,7 +50,7 @@ fn a_link_without_hello_is_closed_in_time() {
 }
 
 #[test]
-fn a_link_whose_hello_is_never_followed_by_a_welcome_is_closed_in_time() {
+fn missing_welcome_times_out() {
     let mut stage = Stage::new(Config::default());
     stage.feed(Input::Contact { addr: addr(5) });
     assert_eq!(stage.dials, [addr(5)]);
@@ -63,17 +63,17 @@ fn a_link_whose_hello_is_never_followed_by_a_welcome_is_closed_in_time() {
 }
 
 #[test]
-fn messages_beyond_the_rate_close_the_link() {
+fn exceeding_message_rate_closes_link() {
     let at_once = usize::try_from(Limits::default().burst).unwrap();
     for message in [PeerMessage::Prune, PeerMessage::Unknown { kind: 100 }, unknown(5, 1)] {
         let mut stage = Stage::new(Config::default());
         let hasty = stage.neighbour(5);
-        // Hello was the first of them.
+        // The hello counts towards the burst.
         stage.say_all(hasty, vec![message.clone(); at_once - 1]);
         assert!(!stage.is_closed(hasty), "a burst is allowed");
         stage.pass(Duration::from_secs(1));
         stage.say_all(hasty, vec![message.clone(); at_once / 2]);
-        assert!(!stage.is_closed(hasty), "and after a while another");
+        assert!(!stage.is_closed(hasty), "the allowance should refill");
         let outputs = stage.say_all(hasty, vec![message.clone(); at_once]);
         assert_eq!(offences(&outputs), ["too many messages"]);
         assert!(stage.is_closed(hasty));
@@ -82,7 +82,7 @@ fn messages_beyond_the_rate_close_the_link() {
 }
 
 #[test]
-fn who_doesnt_keep_to_the_order_of_a_link_is_refused() {
+fn out_of_order_handshake_is_rejected() {
     let ping = PeerMessage::Ping { nonce: 1, catalogue: Fingerprint::default(), partner: Partner::You };
     let check = |messages: Vec<PeerMessage>, reason: &str| {
         let mut stage = Stage::new(Config::default());
@@ -102,7 +102,7 @@ fn who_doesnt_keep_to_the_order_of_a_link_is_refused() {
 }
 
 #[test]
-fn what_ends_links_and_what_isnt_taken_is_counted_by_its_reason() {
+fn closes_and_rejections_are_counted_by_reason() {
     let mut stage = Stage::new(Config::default());
     let (hasty, client, leaver) = (stage.open_from(addr(5)).0, stage.client(6), stage.neighbour(7));
     stage.say(hasty, PeerMessage::Prune);
@@ -119,7 +119,7 @@ fn what_ends_links_and_what_isnt_taken_is_counted_by_its_reason() {
 }
 
 #[test]
-fn bytes_that_break_the_format_are_told_and_counted_whoever_they_come_from() {
+fn malformed_frames_are_reported_on_every_link_type() {
     let mut stage = Stage::new(Config::default());
     let (stranger, _) = stage.open_from(addr(5));
     let links = [stranger, stage.client(6), stage.neighbour(7)];
@@ -127,7 +127,7 @@ fn bytes_that_break_the_format_are_told_and_counted_whoever_they_come_from() {
         let unreadable = || Input::Unreadable { link, reason: "bad frame: too large".to_owned() };
         assert_eq!(stage.node.stats().offences.values().sum::<u64>(), before);
         assert_eq!(offences(&stage.feed(unreadable())), ["bad frame: too large"]);
-        assert_eq!(offences(&stage.feed(unreadable())), [""; 0], "a link ends once");
+        assert_eq!(offences(&stage.feed(unreadable())), [""; 0], "a closed link is reported only once");
     }
     assert_eq!(
         (stage.node.stats().offences, stage.node.stats().closed),
@@ -137,7 +137,7 @@ fn bytes_that_break_the_format_are_told_and_counted_whoever_they_come_from() {
 }
 
 #[test]
-fn what_comes_behind_the_offence_isnt_heard() {
+fn messages_after_a_violation_are_ignored() {
     let mut stage = Stage::new(Config::default());
     let (link, _) = stage.open_from(addr(5));
     stage.say_all(
@@ -149,7 +149,7 @@ fn what_comes_behind_the_offence_isnt_heard() {
 }
 
 #[test]
-fn a_crowd_of_joiners_leaves_the_active_view_within_its_bound() {
+fn join_flood_keeps_active_view_bounded() {
     let mut stage = Stage::new(Config::default());
     for number in 0..50 {
         stage.neighbour(number + 100);
@@ -159,7 +159,7 @@ fn a_crowd_of_joiners_leaves_the_active_view_within_its_bound() {
 }
 
 #[test]
-fn who_claims_to_be_this_node_is_sent_away() {
+fn peer_claiming_own_id_is_disconnected() {
     let mut stage = Stage::new(Config::default());
     let (link, outputs) = stage.greet(5, Hello { peer: peer(0), ..hello(5, Purpose::Join) });
     assert!(stage.is_closed(link), "{:?}", sent(&outputs).collect::<Vec<_>>());
@@ -167,7 +167,7 @@ fn who_claims_to_be_this_node_is_sent_away() {
 }
 
 #[test]
-fn one_peer_has_one_link_however_often_it_dials() {
+fn repeated_dials_keep_one_link() {
     let mut stage = Stage::new(Config::default());
     for _ in 0..100 {
         stage.greet(5, hello(5, Purpose::Join));
@@ -177,7 +177,7 @@ fn one_peer_has_one_link_however_often_it_dials() {
 }
 
 #[test]
-fn neighbours_that_fall_silent_together_leave_nothing_to_do_at_once() {
+fn simultaneous_timeouts_do_not_busy_loop() {
     let mut stage = Stage::new(Config::default());
     for number in 5..8 {
         stage.neighbour(number);
@@ -186,13 +186,13 @@ fn neighbours_that_fall_silent_together_leave_nothing_to_do_at_once() {
         stage.now = stage.node.next_wake();
         stage.node.handle(stage.now, Input::Wake);
         while stage.node.poll_output().is_some() {}
-        assert!(stage.node.next_wake() > stage.now, "it would be woken again at once");
+        assert!(stage.node.next_wake() > stage.now, "the next deadline is not in the future");
     }
     assert_eq!(stage.node.neighbours().count(), 0);
 }
 
 #[test]
-fn liveness_a_neighbour_that_takes_nothing_holds_up_nobody_and_what_it_misses_is_counted_and_reconciled() {
+fn liveness_congested_neighbour_is_skipped_then_reconciled() {
     let mut stage = Stage::new(Config::default());
     let (full, other) = (stage.neighbour(5), stage.neighbour(6));
     let slow = stage.feed(Input::Congested { link: full });

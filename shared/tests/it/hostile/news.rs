@@ -1,4 +1,4 @@
-//! Changes that no honest peer makes, and numbers of broadcasts that no honest peer uses.
+//! Hostile file updates and broadcast sequence numbers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,7 @@ use shared::wire::update::FileUpdate;
 
 use super::stage::{BEGAN_MS, Stage, broadcast, bytes, hello, news, offences, own_addr, peer, sent, unknown, update};
 
-/// The three ways in which a change comes: as news, as a page of a catalogue, from a client. Returns why each was
-/// refused.
+/// Delivers an update by broadcast, anti-entropy and client submission, and returns the rejection reasons.
 fn refusals(stage: &mut Stage, update: &FileUpdate) -> Vec<Refusal> {
     let (link, client) = (stage.neighbour(5), stage.client(6));
     let mut outputs = stage.say(link, news(5, 1, update.clone()));
@@ -37,7 +36,7 @@ fn refusals(stage: &mut Stage, update: &FileUpdate) -> Vec<Refusal> {
 }
 
 #[test]
-fn a_stamp_from_the_future_keeps_no_change_back_and_a_wrong_clock_is_told_once_while_it_lasts() {
+fn future_stamps_are_accepted_and_clock_skew_is_reported_once() {
     let ahead = u64::try_from(Limits::default().future.as_millis()).unwrap();
     let stamped = |file: &str, wall_ms: u64| FileUpdate { stamp: Stamp(wall_ms << 16), ..update(file, 1) };
     let told = |outputs: &[Output]| {
@@ -59,13 +58,13 @@ fn a_stamp_from_the_future_keeps_no_change_back_and_a_wrong_clock_is_told_once_w
             .any(|(_, message)| matches!(message, PeerMessage::Deferred { .. } | PeerMessage::Refused { .. }))
     );
     assert_eq!((told(&answers), stage.node.catalogue().len()), (Vec::new(), 3));
-    // Its time comes, or nobody makes another of that kind.
+    // The warning clears once time catches up or future stamps stop arriving.
     assert_eq!(told(&stage.pass(Duration::from_millis(2 * ahead))), [false]);
     stage.check_it_still_works();
 }
 
 #[test]
-fn a_clock_that_is_set_counts_from_then_on() {
+fn clock_adjustment_takes_effect() {
     let mut stage = Stage::new(Config::default());
     let ahead = u64::try_from(Limits::default().future.as_millis()).unwrap();
     let link = stage.neighbour(5);
@@ -77,7 +76,7 @@ fn a_clock_that_is_set_counts_from_then_on() {
 }
 
 #[test]
-fn a_version_that_jumps_is_refused_whichever_way_it_comes() {
+fn version_jump_is_rejected_on_every_path() {
     for version in [Limits::default().version_step + 1, Version::MAX.0] {
         let mut stage = Stage::new(Config::default());
         assert_eq!(refusals(&mut stage, &update("f", version)), [Refusal::VersionJump; 3]);
@@ -101,11 +100,11 @@ fn bounded_memory_files() {
     assert_eq!(stage.node.catalogue().len(), 100);
     stage.say(link, news(5, 2000, update("honest-1", 2)));
     let known = stage.node.catalogue().of_file(&"honest-1".parse().unwrap()).unwrap().version;
-    assert_eq!(known, Version(2), "files that are known go on being changed");
+    assert_eq!(known, Version(2), "known files should still accept updates");
 }
 
-/// A node that remembers little of broadcasts, an attacker, and whether what it says is passed on: it is, if the node
-/// takes it to be new.
+/// Probes a node's duplicate detection from an attacker's link: a broadcast is forwarded only if the node considers it
+/// new.
 struct Numbers {
     stage: Stage,
     link: shared::gossip::io::LinkId,
@@ -134,7 +133,7 @@ fn bounded_memory_sources() {
         assert!(numbers.is_new(source, 1));
     }
     assert!(!numbers.is_new(99, 1));
-    assert!(numbers.is_new(1, 1), "a source of long ago is still remembered");
+    assert!(numbers.is_new(1, 1), "the oldest source was not evicted");
     numbers.stage.check_it_still_works();
 }
 
@@ -144,13 +143,13 @@ fn bounded_memory_gaps() {
     for seq in 1..=50 {
         assert!(numbers.is_new(1, 2 * seq));
     }
-    assert!(!numbers.is_new(1, 1), "an old gap is still remembered");
+    assert!(!numbers.is_new(1, 1), "the oldest gap was not evicted");
     assert!(numbers.is_new(1, 99));
     numbers.stage.check_it_still_works();
 }
 
 #[test]
-fn bounded_memory_broadcasts_that_are_kept() {
+fn bounded_memory_broadcast_cache() {
     let kept = Retention { count: 8, ..Broadcast::default().kept };
     let mut numbers = Numbers::new(Broadcast { kept, ..Broadcast::default() });
     for seq in 1..=50 {
@@ -162,12 +161,12 @@ fn bounded_memory_broadcasts_that_are_kept() {
         sent(&outputs).filter(|(_, message)| matches!(message, PeerMessage::Broadcast { .. })).count()
     };
     assert_eq!(pushed(0, u64::MAX), 8);
-    assert_eq!(pushed(1, 42), 0, "an old broadcast is still kept");
+    assert_eq!(pushed(1, 42), 0, "old broadcasts were not evicted");
     numbers.stage.check_it_still_works();
 }
 
 #[test]
-fn what_only_newer_peers_know_is_passed_on_once_given_to_who_asks_and_not_stored() {
+fn unknown_broadcast_is_forwarded_and_cached_but_not_persisted() {
     let mut stage = Stage::new(Config::default());
     let (teller, other) = (stage.neighbour(5), stage.neighbour(6));
     let said = unknown(5, 1);
@@ -215,7 +214,7 @@ fn bounded_output_of_many_grafts_at_once() {
 }
 
 #[test]
-fn numbers_at_the_ends_of_their_range_harm_nothing() {
+fn extreme_sequence_numbers_are_harmless() {
     for seqs in [vec![0], vec![u64::MAX], vec![u64::MAX, 1, u64::MAX], vec![1, u64::MAX, u64::MAX - 1, 2]] {
         let mut numbers = Numbers::new(Broadcast::default());
         for seq in &seqs {
@@ -234,12 +233,12 @@ fn numbers_at_the_ends_of_their_range_harm_nothing() {
 }
 
 #[test]
-fn who_stands_by_puts_off_what_clients_bring_until_the_other_is_known_to_be_gone() {
+fn duplicate_identity_defers_submissions_until_older_peer_is_gone() {
     let mut stage = Stage::new(Config::default());
     let life = Incarnation { started: 1, source: Source(1) };
     let presence = Some(Presence { life, sees: own_addr() });
     stage.greet(7, Hello { peer: peer(0), presence, ..hello(7, Purpose::Join) });
-    // It has begun to look whether the older one still answers, and takes links meanwhile.
+    // The node accepts links while it probes the older incarnation.
     stage.pass(Duration::from_secs(61));
     let client = stage.client(6);
     let submit = || PeerMessage::Submit { request: 3, update: Arc::new(update("f", 1)), content_at: None };
@@ -255,7 +254,7 @@ fn who_stands_by_puts_off_what_clients_bring_until_the_other_is_known_to_be_gone
 }
 
 #[test]
-fn hops_at_their_end_harm_nothing() {
+fn extreme_hop_counts_are_harmless() {
     let mut numbers = Numbers::new(Broadcast::default());
     for (seq, hops) in [(1, u16::MAX), (2, u16::MAX - 1)] {
         let id = shared::wire::broadcast::MessageId { source: Source(1), seq };
@@ -266,7 +265,7 @@ fn hops_at_their_end_harm_nothing() {
 }
 
 #[test]
-fn bounded_output_of_announcements_that_are_lies() {
+fn bounded_output_of_false_announcements() {
     let mut numbers = Numbers::new(Broadcast::default());
     for round in 0..200 {
         let range = |n| IdRange { source: Source(round * 100 + n), first: 1, last: u64::MAX - n };
@@ -275,7 +274,7 @@ fn bounded_output_of_announcements_that_are_lies() {
     }
     let outputs = numbers.stage.pass(Duration::from_mins(1));
     let grafts = sent(&outputs).filter(|(_, message)| matches!(message, PeerMessage::Graft(_))).count();
-    // 8 questions for each gap that is remembered.
+    // Each tracked gap gets at most 8 graft attempts.
     assert!(grafts <= 8 * Broadcast::default().gaps, "{grafts} grafts");
     numbers.stage.check_it_still_works();
 }

@@ -1,4 +1,4 @@
-//! The census, told of peers that don't exist and of values that can't be.
+//! Forged and out-of-range records in the census (the replicated peer directory).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn record(number: u32) -> Record {
     }
 }
 
-/// Everything as large as the wire allows.
+/// Returns a record with the largest values the wire format allows.
 fn absurd(number: u32) -> Record {
     Record {
         source: Source(u64::MAX),
@@ -46,7 +46,7 @@ fn absurd(number: u32) -> Record {
 }
 
 #[test]
-fn bounded_memory_peers_that_are_told_of() {
+fn bounded_memory_census_records() {
     let census = CensusRate { peers: 1000, ..CensusRate::default() };
     let mut stage = Stage::new(Config { census, ..Config::default() });
     let link = stage.neighbour(5);
@@ -64,14 +64,14 @@ fn bounded_memory_peers_that_are_told_of() {
 }
 
 #[test]
-fn peers_that_are_told_of_once_and_never_again_are_forgotten() {
+fn stale_records_expire() {
     let mut stage = Stage::new(Config::default());
     let link = stage.neighbour(5);
     let entries = (1000..1256).map(|number| Arc::new(record(number))).collect();
     stage.say(link, PeerMessage::Records { entries, rest: None });
     assert!(stage.node.census().records().len() >= 256);
     stage.pass(CensusRate::default().keep + Duration::from_mins(10));
-    // Comings and goings are what a node tells of, and tells of itself with whoever is left.
+    // A membership change makes the node update the census.
     stage.neighbour(6);
     stage.pass(Duration::from_mins(10));
     assert!(stage.node.census().records().len() < 256, "{}", stage.node.census().records().len());
@@ -79,7 +79,7 @@ fn peers_that_are_told_of_once_and_never_again_are_forgotten() {
 }
 
 #[test]
-fn absurd_values_harm_nothing() {
+fn extreme_record_values_are_harmless() {
     let mut stage = Stage::new(Config::default());
     let link = stage.neighbour(5);
     let odd = Record { addr: "0.0.0.0:0".parse().unwrap(), left: true, started: 0, ..absurd(8) };
@@ -91,7 +91,7 @@ fn absurd_values_harm_nothing() {
 }
 
 #[test]
-fn nobody_speaks_for_this_node() {
+fn own_record_cannot_be_forged() {
     let mut stage = Stage::new(Config::default());
     stage.pass(Duration::from_secs(5));
     let link = stage.neighbour(5);
@@ -103,7 +103,7 @@ fn nobody_speaks_for_this_node() {
 }
 
 #[test]
-fn a_life_that_begins_in_the_future_doesnt_replace_the_present_one() {
+fn future_incarnation_does_not_replace_current_one() {
     let mut stage = Stage::new(Config::default());
     let link = stage.neighbour(5);
     let ahead = u64::try_from(Limits::default().future.as_millis()).unwrap();

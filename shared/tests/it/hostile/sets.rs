@@ -1,4 +1,4 @@
-//! Reconciliation with somebody who claims what can't be, wants everything many times, or never comes to an end.
+//! Hostile set reconciliation: impossible claims, repeated requests and endless paging.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use shared::wire::peer::{
 
 use super::stage::{Stage, bytes, sent, update};
 
-/// Wishes that a node has under way at once.
+/// Maximum requests a node has in flight.
 const WINDOW: usize = MAX_WANTED;
-/// Wishes that wait.
+/// Maximum requests a node queues.
 const MAX_WISHES: usize = 4096;
-/// What one message may make a node say, in bytes.
+/// Maximum bytes a node may send in response to one message.
 const OUTPUT_MAX: usize = 1 << 20;
 
-/// A node that knows so many files.
+/// Builds a node with `files` catalogue entries and returns the attacker's link to it.
 fn stage(files: u64) -> (Stage, LinkId) {
     let mut stage = Stage::new(Config::default());
     let link = stage.neighbour(5);
@@ -43,7 +43,7 @@ fn entries_sent(outputs: &[Output]) -> usize {
 }
 
 #[test]
-fn bounded_output_of_wishes_for_everything() {
+fn bounded_output_of_full_range_requests() {
     let (mut stage, link) = stage(2000);
     let wishes = vec![Wanted::Range(EVERYTHING, Key(0)); MAX_WANTED];
     let outputs = stage.say(link, PeerMessage::Request(Set::Catalogue, wishes));
@@ -53,7 +53,7 @@ fn bounded_output_of_wishes_for_everything() {
 }
 
 #[test]
-fn bounded_output_of_wishes_for_one_entry_many_times() {
+fn bounded_output_of_repeated_key_requests() {
     let (mut stage, link) = stage(2000);
     let key = shared::gossip::ledger::key_of(b"file-000001");
     let wishes = vec![Wanted::Keys(vec![key; MAX_ENTRIES]); MAX_WANTED];
@@ -63,24 +63,24 @@ fn bounded_output_of_wishes_for_one_entry_many_times() {
 }
 
 #[test]
-fn bounded_output_of_claims_to_have_nothing() {
+fn bounded_output_of_empty_claims() {
     let (mut stage, link) = stage(2000);
     let nothing = vec![Claim::ItemSet(EVERYTHING, Vec::new()); MAX_CLAIMS];
     let outputs = stage.say(link, PeerMessage::Reconcile(Set::Catalogue, nothing));
-    println!("one message having nothing {MAX_CLAIMS} times: {} bytes", bytes(&outputs));
+    println!("response to {MAX_CLAIMS} empty claims: {} bytes", bytes(&outputs));
     assert!(bytes(&outputs) <= OUTPUT_MAX, "{} bytes", bytes(&outputs));
     for depth in 0..5 {
         let differ = Fingerprint { count: 1, sum: 1 };
         let claims = vec![Claim::Fingerprint(Prefix { depth, digits: 0 }, differ); MAX_CLAIMS];
         let outputs = stage.say(link, PeerMessage::Reconcile(Set::Catalogue, claims));
-        println!("one message differing {MAX_CLAIMS} times at depth {depth}: {} bytes", bytes(&outputs));
+        println!("response to {MAX_CLAIMS} mismatched fingerprints at depth {depth}: {} bytes", bytes(&outputs));
         assert!(bytes(&outputs) <= OUTPUT_MAX, "{} bytes", bytes(&outputs));
     }
     stage.check_it_still_works();
 }
 
 #[test]
-fn ranges_that_cant_be_harm_nothing() {
+fn invalid_ranges_are_harmless() {
     for set in [Set::Catalogue, Set::Census] {
         let (mut stage, link) = stage(500);
         for depth in 0..=u8::MAX {
@@ -106,13 +106,13 @@ fn ranges_that_cant_be_harm_nothing() {
     }
 }
 
-/// The wishes that a node has sent to a link.
+/// Counts the `Request` messages sent on `link`.
 fn wishes_to(outputs: &[Output], link: LinkId) -> usize {
     sent(outputs).filter(|(to, message)| *to == [link] && matches!(message, PeerMessage::Request(..))).count()
 }
 
 #[test]
-fn bounded_memory_wishes() {
+fn bounded_memory_request_queue() {
     let (mut stage, link) = stage(0);
     let mut under_way = 0;
     for page in 0..1000_u32 {
@@ -129,13 +129,13 @@ fn bounded_memory_wishes() {
         let outputs = stage.say(link, PeerMessage::State { entries: Vec::new(), rest: None });
         asked += wishes_to(&outputs, link);
     }
-    assert!(asked <= MAX_WISHES + WINDOW, "{asked} wishes were remembered");
+    assert!(asked <= MAX_WISHES + WINDOW, "{asked} requests were queued");
     assert!(asked > MAX_WISHES / 2);
     stage.check_it_still_works();
 }
 
-/// The honest neighbour has a file and says so once a second: it must be asked for it within so many seconds, whatever
-/// the attacker does `meanwhile`.
+/// Asserts that the node requests an honest neighbour's file within `seconds`, while the attacker runs `meanwhile` once
+/// per second.
 fn check_others_are_fetched_from(mut stage: Stage, seconds: u64, mut meanwhile: impl FnMut(&mut Stage)) {
     let honest = stage.honest();
     let theirs: Catalogue = [Arc::new(update("theirs", 1))].into_iter().collect();
@@ -146,7 +146,7 @@ fn check_others_are_fetched_from(mut stage: Stage, seconds: u64, mut meanwhile: 
         outputs.extend(stage.say(honest, claim()));
         meanwhile(&mut stage);
         wanted |= wishes_to(&outputs, honest) > 0;
-        // Whoever is compared with answers with what it has.
+        // Respond to reconciliation with the honest neighbour's item set.
         if sent(&outputs).any(|(to, message)| to == [honest] && matches!(message, PeerMessage::Reconcile(..))) {
             let all = theirs.range(EVERYTHING, Key(0)).map(|(key, hash, _)| (key, hash)).collect();
             let outputs =
@@ -159,7 +159,7 @@ fn check_others_are_fetched_from(mut stage: Stage, seconds: u64, mut meanwhile: 
 }
 
 #[test]
-fn a_fetch_without_end_doesnt_keep_others_waiting() {
+fn endless_paging_does_not_starve_other_peers() {
     let (mut stage, link) = stage(10);
     let claim = Claim::Missing(vec![(Key(7), 7)]);
     let outputs = stage.say(link, PeerMessage::Reconcile(Set::Catalogue, vec![claim]));
@@ -173,7 +173,7 @@ fn a_fetch_without_end_doesnt_keep_others_waiting() {
 }
 
 #[test]
-fn a_fetch_that_never_brings_anything_doesnt_keep_others_waiting() {
+fn unanswered_request_does_not_starve_other_peers() {
     let (mut stage, link) = stage(10);
     let claim = Claim::Missing(vec![(Key(7), 7)]);
     stage.say(link, PeerMessage::Reconcile(Set::Catalogue, vec![claim]));
@@ -181,7 +181,7 @@ fn a_fetch_that_never_brings_anything_doesnt_keep_others_waiting() {
 }
 
 #[test]
-fn a_client_isnt_fetched_from() {
+fn clients_are_not_reconciled_with() {
     let (mut stage, _) = stage(10);
     let client = stage.client(6);
     let outputs = stage.say(client, PeerMessage::Reconcile(Set::Catalogue, vec![Claim::Missing(vec![(Key(7), 7)])]));

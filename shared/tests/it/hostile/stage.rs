@@ -1,5 +1,4 @@
-//! A node, an honest neighbour of it, and strangers who may say to it what they like. What is said goes through the
-//! real encoder and decoder.
+//! Test harness with one node, an honest neighbour and any number of attackers. Messages go through the real codec.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,68 +16,65 @@ use shared::wire::frame::{self, Decoder};
 use shared::wire::peer::{Hello, MAJOR, MINOR, Partner, Payload, PeerMessage, Purpose, Unknown};
 use shared::wire::update::FileUpdate;
 
-/// Wall time when a test begins, in milliseconds since 1970.
+/// Unix time in milliseconds at the start of a test.
 pub(super) const BEGAN_MS: u64 = 1_700_000_000_000;
-/// A node that wants to be woken more often than this in one second, with nobody saying anything, runs in circles.
+/// An idle node that wakes more often than this is busy-looping.
 const WAKES_PER_SECOND: u64 = 2000;
-/// The honest neighbour's number, among those of strangers.
+/// The honest neighbour's number for [`peer`] and [`addr`].
 const HONEST: u32 = 0x00ff_ff01;
 
-/// The node under attack.
+/// Drives the node under attack.
 pub(super) struct Stage {
     pub(super) node: Node,
     pub(super) now: Instant,
     links: u64,
     honest: LinkId,
-    /// Addresses that the node dials and that haven't answered.
+    /// Dials that have not completed.
     pub(super) dials: Vec<SocketAddr>,
     closed: BTreeSet<LinkId>,
     said: u64,
 }
 
-/// Where the node listens.
 pub(super) fn own_addr() -> SocketAddr {
     "10.0.0.1:9001".parse().unwrap()
 }
 
-/// Another address for each number.
+/// Returns a distinct address for each number.
 pub(super) fn addr(number: u32) -> SocketAddr {
     SocketAddr::from(((0x1400_0000 + number).to_be_bytes(), 9001))
 }
 
-/// Another peer for each number.
+/// Returns a distinct peer ID for each number.
 pub(super) fn peer(number: u32) -> PeerId {
     PeerId(*blake3::hash(&number.to_be_bytes()).as_bytes())
 }
 
-/// Who says hello, and what for.
 pub(super) fn hello(number: u32, purpose: Purpose) -> Hello {
     let (cluster, listen) = (Config::default().cluster.to_string(), Some(addr(number)));
     let (peer, features) = (peer(number), Vec::new());
     Hello { major: MAJOR, minor: MINOR, cluster, peer, listen, purpose, presence: None, features }
 }
 
-/// A change made just when the test began.
+/// Builds an update stamped with the test's start time.
 pub(super) fn update(file: &str, version: u64) -> FileUpdate {
     FileUpdate::injected(file.parse().unwrap(), Version(version), Stamp(BEGAN_MS << 16), peer(9))
 }
 
-/// News from a source.
 pub(super) fn broadcast(source: u64, seq: u64, payload: Payload) -> PeerMessage {
     PeerMessage::Broadcast { id: MessageId { source: Source(source), seq }, hops: 0, payload }
 }
 
-/// A change from a source.
+/// Wraps a file update in a broadcast.
 pub(super) fn news(source: u64, seq: u64, update: FileUpdate) -> PeerMessage {
     broadcast(source, seq, Payload::Update(update.into()))
 }
 
-/// Something from a source that only a newer minor of the protocol knows.
+/// Builds a broadcast of a kind from a future protocol version.
 pub(super) fn unknown(source: u64, seq: u64) -> PeerMessage {
     broadcast(source, seq, Payload::Unknown(Unknown { kind: 200, body: [1, 2, 3].into() }.into()))
 }
 
-/// The messages among some outputs, each with the links that it goes to.
+/// Extracts the sent messages and their destination links.
 pub(super) fn sent(outputs: &[Output]) -> impl Iterator<Item = (&[LinkId], &PeerMessage)> {
     outputs.iter().filter_map(|output| match output {
         Output::Send { to, message } => Some((to.as_slice(), message)),
@@ -86,12 +82,12 @@ pub(super) fn sent(outputs: &[Output]) -> impl Iterator<Item = (&[LinkId], &Peer
     })
 }
 
-/// How many bytes some outputs put on links.
+/// Returns the total encoded size of the sent messages.
 pub(super) fn bytes(outputs: &[Output]) -> usize {
     sent(outputs).map(|(to, message)| to.len() * frame::encode(message).unwrap().len()).sum()
 }
 
-/// The reasons with which links were closed because of what the other side did.
+/// Extracts the reasons for protocol violations that closed links.
 pub(super) fn offences(outputs: &[Output]) -> Vec<String> {
     let mut reasons = Vec::new();
     for output in outputs {
@@ -119,7 +115,7 @@ impl Stage {
         stage
     }
 
-    /// One input; disks are quick, and whoever is pinged answers.
+    /// Handles one input, acknowledging disk writes and responding to pings immediately.
     pub(super) fn feed(&mut self, input: Input) -> Vec<Output> {
         let mut inputs = vec![input];
         let mut outputs = Vec::new();
@@ -145,38 +141,38 @@ impl Stage {
         outputs
     }
 
-    /// A stranger dials the node.
+    /// Opens an inbound connection from `remote`.
     pub(super) fn open_from(&mut self, remote: SocketAddr) -> (LinkId, Vec<Output>) {
         self.links += 1;
         let link = LinkId(self.links);
         (link, self.feed(Input::LinkUp { link, remote, dialled: None }))
     }
 
-    /// A stranger dials and says hello.
+    /// Opens an inbound connection and delivers `hello`.
     pub(super) fn greet(&mut self, number: u32, hello: Hello) -> (LinkId, Vec<Output>) {
         let (link, _) = self.open_from(addr(number));
         (link, self.say(link, PeerMessage::Hello(hello)))
     }
 
-    /// A stranger becomes a neighbour.
+    /// Connects peer `number` as a neighbour.
     pub(super) fn neighbour(&mut self, number: u32) -> LinkId {
         let (link, outputs) = self.greet(number, hello(number, Purpose::Join));
         assert!(sent(&outputs).any(|(_, message)| matches!(message, PeerMessage::Welcome { .. })), "{outputs:?}");
         link
     }
 
-    /// A client, as the bridge is one.
+    /// Connects a submit-only client, such as the bridge.
     pub(super) fn client(&mut self, number: u32) -> LinkId {
         let hello = Hello { listen: None, ..hello(number, Purpose::Submit) };
         self.greet(number, hello).0
     }
 
-    /// Something is said on a link.
+    /// Delivers a message to the node.
     pub(super) fn say(&mut self, link: LinkId, message: PeerMessage) -> Vec<Output> {
         self.say_all(link, vec![message])
     }
 
-    /// Much is said on a link at once.
+    /// Delivers messages to the node in one batch.
     pub(super) fn say_all(&mut self, link: LinkId, messages: Vec<PeerMessage>) -> Vec<Output> {
         let mut decoder = Decoder::default();
         let mut arrived = Vec::with_capacity(messages.len());
@@ -187,7 +183,7 @@ impl Stage {
         self.feed(Input::Messages { link, messages: arrived })
     }
 
-    /// Time goes by, and the node is woken whenever it wants to be.
+    /// Advances time, firing the node's timers.
     pub(super) fn pass(&mut self, time: Duration) -> Vec<Output> {
         let end = self.now + time;
         let mut outputs = Vec::new();
@@ -199,10 +195,10 @@ impl Stage {
                 return outputs;
             }
         }
-        panic!("woken {limit} times in {time:?}: it runs in circles");
+        panic!("node busy-loops: woken {limit} times in {time:?}");
     }
 
-    /// Nobody answers where the node dialled.
+    /// Fails all pending dials.
     pub(super) fn fail_dials(&mut self) {
         for addr in std::mem::take(&mut self.dials) {
             self.feed(Input::DialFailed { addr, reason: "refused".to_owned() });
@@ -213,7 +209,7 @@ impl Stage {
         self.closed.contains(&link)
     }
 
-    /// The honest neighbour's link: a new one where it was pushed out.
+    /// Returns the honest neighbour's link, reconnecting if it was evicted.
     pub(super) fn honest(&mut self) -> LinkId {
         if self.is_closed(self.honest) {
             self.honest = self.neighbour(HONEST);
@@ -221,17 +217,17 @@ impl Stage {
         self.honest
     }
 
-    /// What every attack has to leave as it was: the honest neighbour's news is merged, and its question answered.
+    /// Asserts that the node still applies the honest neighbour's updates and responds to its pings.
     pub(super) fn check_it_still_works(&mut self) {
         let link = self.honest();
         self.said += 1;
         let update = update(&format!("honest-{}", self.said), 1);
         let name = update.file.clone();
         self.say(link, news(u64::from(HONEST), self.said, update));
-        assert!(self.node.catalogue().of_file(&name).is_some(), "honest news is lost");
+        assert!(self.node.catalogue().of_file(&name).is_some(), "the honest neighbour's update was lost");
         let (nonce, catalogue) = (77, self.node.catalogue().total());
         let answers = self.say(link, PeerMessage::Ping { nonce, catalogue, partner: Partner::Another });
         let is_pong = |message: &PeerMessage| matches!(message, PeerMessage::Pong { nonce: 77, catalogue: told, .. } if *told == catalogue);
-        assert!(sent(&answers).any(|(to, message)| to == [link] && is_pong(message)), "no answer: {answers:?}");
+        assert!(sent(&answers).any(|(to, message)| to == [link] && is_pong(message)), "no pong in {answers:?}");
     }
 }

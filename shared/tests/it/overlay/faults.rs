@@ -1,4 +1,4 @@
-//! Many die at once, or lose sight of each other for a while.
+//! Recovery from mass failures and partitions.
 
 use std::time::Duration;
 
@@ -8,12 +8,13 @@ use shared::time::Instant;
 
 use super::{LIMIT, check, overlays};
 
-/// The part of the survivors that has the first update after the fault within a second. Measured over 5 seeds of each: all.
+/// Minimum fraction of survivors that receive the first update after the fault within a second. Measured over 5 seeds:
+/// 100%.
 const FIRST: f64 = 0.995;
 const FIRST_OF_80: f64 = 0.999;
-/// The longest that any later update took to its last peer. Measured: 1.15 s.
+/// Maximum time for an update to reach every peer. Measured: 1.15 s.
 const LAST_MS: f64 = 5000.0;
-/// How long after 95 % have died the rest is one overlay again.
+/// Time allowed for the overlay to reconnect after 95% of peers crash.
 const ONE_AGAIN: Duration = Duration::from_secs(10);
 
 fn check_deaths(percent: u32, seed: u64, first: f64) {
@@ -23,24 +24,24 @@ fn check_deaths(percent: u32, seed: u64, first: f64) {
 }
 
 #[test]
-fn overlay_of_1000_survives_the_death_of_30_percent() {
+fn overlay_survives_30_percent_failure() {
     check_deaths(30, 1, FIRST);
 }
 
 #[test]
-fn overlay_of_1000_survives_the_death_of_50_percent() {
+fn overlay_survives_50_percent_failure() {
     check_deaths(50, 1, FIRST);
 }
 
 #[test]
-fn overlay_of_1000_survives_the_death_of_80_percent() {
+fn overlay_survives_80_percent_failure() {
     for seed in 1..=2 {
         check_deaths(80, seed, FIRST_OF_80);
     }
 }
 
 #[test]
-fn overlay_of_1000_is_one_again_10_seconds_after_95_percent_have_died() {
+fn overlay_reconnects_after_95_percent_failure() {
     for seed in 1..=2 {
         let scenario = Scenario::named(Name::Kill(95), 1000, seed);
         let fault_at = Instant::START + scenario.fault_at;
@@ -56,7 +57,7 @@ fn overlay_of_1000_is_one_again_10_seconds_after_95_percent_have_died() {
 }
 
 #[test]
-fn overlay_of_two_halves_is_one_again_seconds_after_they_see_each_other() {
+fn overlay_merges_within_seconds_after_partition() {
     // Measured over 10 seeds of each: 1.0 s and 0.6 s at most.
     for (peers, seeds, limit) in [(16, 5, Duration::from_secs(3)), (64, 2, Duration::from_secs(5))] {
         for seed in 1..=seeds {

@@ -1,4 +1,4 @@
-//! Promise 3: nobody is needed. Those who began an overlay may all be gone.
+//! The overlay needs no coordinator: it survives the loss of all its founding peers.
 
 use std::time::Duration;
 
@@ -10,11 +10,10 @@ use shared::sim::world::World;
 
 use super::{LIMIT, overlays};
 
-/// Peers that begin, and newcomers that take their places.
+/// Number of founding peers, and of their replacements.
 const PEERS: usize = 100;
 
-/// One after the other, a newcomer joins through anybody alive and somebody who was there from the beginning dies;
-/// meanwhile and afterwards files are published. The last to come knows none but a newcomer.
+/// Replaces the founding peers one at a time while publishing files. A final peer then joins through a replacement.
 fn generations(seed: u64) -> Scenario {
     let mut rng = Rng::from_seed(seed);
     let mut actions = vec![(Duration::ZERO, Action::Start(0, 0))];
@@ -55,7 +54,7 @@ fn generations(seed: u64) -> Scenario {
 }
 
 #[test]
-fn no_coordinator_newcomers_carry_on_when_all_who_began_are_dead() {
+fn no_coordinator_overlay_outlives_its_founders() {
     let mut world = World::new(generations(1));
     world.run(LIMIT).unwrap();
     let alive: Vec<usize> = world.nodes().map(|(host, _)| host).collect();

@@ -1,4 +1,4 @@
-//! How an update spreads when all is well.
+//! Broadcast cost and latency without faults.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use shared::sim::world::World;
 
 use super::{LIMIT, check, overlays};
 
-/// What an update may cost with 1,000 peers, the mean over [`SEEDS`].
+/// Upper bounds for a broadcast to 1,000 peers, averaged over [`SEEDS`].
 struct Bounds {
     /// Relative message redundancy.
     rmr: f64,
@@ -21,11 +21,12 @@ struct Bounds {
 }
 
 const SEEDS: [u64; 3] = [1, 2, 3];
-/// Measured over 5 seeds: 0.000, 6.0, 175 to 184.
+/// Measured over 5 seeds: redundancy 0.000, 6.0 hops, 175 to 184 ms.
 const ONE_SENDER: Bounds = Bounds { rmr: 0.01, ldh: 8.0, last_ms: 230.0 };
-/// Measured over 5 seeds: 0.001 to 0.002, 9.8 to 10.5, 247 to 305.
+/// Measured over 5 seeds: redundancy 0.001 to 0.002, 9.8 to 10.5 hops, 247 to 305 ms.
 const RANDOM_SENDERS: Bounds = Bounds { rmr: 0.05, ldh: 12.0, last_ms: 340.0 };
-/// Last delivery hop where all have joined within a second. Measured: 6.0; 14.9 where a contact keeps the last who came.
+/// Maximum last delivery hop when all peers join within a second. Measured: 6.0, or 14.9 if the contact keeps its most
+/// recent joiners as neighbours.
 const CROWD_LDH: f64 = 9.0;
 
 fn check_spread(name: Name, bounds: &Bounds) {
@@ -38,17 +39,17 @@ fn check_spread(name: Name, bounds: &Bounds) {
 }
 
 #[test]
-fn overlay_one_sender_reaches_1000_peers_in_few_hops_and_hardly_anybody_twice() {
+fn overlay_single_sender_meets_bounds() {
     check_spread(Name::OneSender, &ONE_SENDER);
 }
 
 #[test]
-fn overlay_a_thousand_senders_reach_1000_peers_over_one_tree() {
+fn overlay_random_senders_meet_bounds() {
     check_spread(Name::RandomSenders, &RANDOM_SENDERS);
 }
 
 #[test]
-fn overlay_of_1000_that_join_within_a_second_is_no_chain() {
+fn overlay_stays_shallow_after_mass_join() {
     let mut scenario = Scenario::named(Name::OneSender, 1000, 1);
     for (at, action) in &mut scenario.actions {
         if let Action::Start(..) = action {
@@ -63,7 +64,7 @@ fn overlay_of_1000_that_join_within_a_second_is_no_chain() {
 }
 
 #[test]
-fn overlay_whose_peers_all_came_at_once_and_tell_of_themselves_brings_the_first_news_to_all() {
+fn overlay_delivers_first_updates_after_mass_join_with_census() {
     const PEERS: usize = 200;
     let ms = Duration::from_millis;
     let began = Duration::from_secs(20);

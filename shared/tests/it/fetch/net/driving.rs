@@ -1,4 +1,4 @@
-//! What a peer's driver does: it feeds the fetcher, and does what that wants done, after a look whether it may.
+//! The simulated driver: feeds the fetcher, then validates and executes its outputs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ impl Net {
         }
         node.got += u64::from(len);
         self.feed(number, Input::Bytes { source, request, count: len });
-        // It may be cancelled since it is slow, say.
+        // That input may have cancelled the request, for example if the source is slow.
         let Some((_, _, left)) = self.nodes[number].open.get_mut(&request) else { return };
         left.remove(&chunk);
         if left.is_empty() {
@@ -63,7 +63,7 @@ impl Net {
             return self.feed(number, answer);
         }
         if let Some(at) = self.nodes[number].fetcher.next_wake() {
-            assert!(at > now, "it runs in circles");
+            assert!(at > now, "fetcher busy-loops: its next deadline is not in the future");
             self.plan(at, Event::Wake(number));
         }
     }
@@ -98,7 +98,7 @@ impl Net {
             Output::Look { manifest } => self.look(number, manifest),
             Output::Check { manifest } => {
                 let holds = &self.nodes[number].holds.get(&manifest).map_or(0, Bits::count);
-                assert_eq!(*holds, self.contents[&manifest].count(), "checked before all of it is here");
+                assert_eq!(*holds, self.contents[&manifest].count(), "verification started with chunks missing");
                 self.answers.push_back(Input::Checked { manifest, is_right: true });
             }
             Output::Seek { .. } => {
@@ -117,7 +117,7 @@ impl Net {
         }
     }
 
-    /// The chunks that other contents have brought already.
+    /// Reports the chunks that the node already holds in any blob.
     pub(super) fn look(&mut self, number: usize, manifest: ManifestHash) {
         let node = &self.nodes[number];
         let known = |(name, bits): (&ManifestHash, &Bits)| {
@@ -140,7 +140,7 @@ impl Net {
         self.answers.push_back(Input::Present { manifest, runs });
     }
 
-    /// What may be asked of whom.
+    /// Checks a chunk request against the scheduling invariants and records it.
     pub(super) fn check_ask(
         &mut self,
         number: usize,
@@ -151,18 +151,21 @@ impl Net {
     ) {
         let (node, content) = (&mut self.nodes[number], &self.contents[&manifest]);
         let link = &node.links[&source];
-        assert!(link.heard.contains_key(&manifest), "asked of somebody who said nothing");
+        assert!(link.heard.contains_key(&manifest), "requested from a source that advertised nothing");
         let heard = &link.heard[&manifest];
         let missing = content.count() - node.holds.get(&manifest).map_or(0, Bits::count);
         let is_last = missing <= (content.count() / 100).max(1);
         for chunk in run.first..run.end() {
-            assert!(heard.contains(chunk), "asked of somebody who said that it hasn't got it");
-            assert!(!node.holds.get(&manifest).is_some_and(|holds| holds.contains(chunk)), "asked for what is here");
+            assert!(heard.contains(chunk), "requested a chunk the source did not advertise");
+            assert!(
+                !node.holds.get(&manifest).is_some_and(|holds| holds.contains(chunk)),
+                "requested a chunk that is already stored"
+            );
             let owners =
                 node.open.values().filter(|(_, name, left)| *name == manifest && left.contains(&chunk)).count();
             assert!(
                 owners == 0 || (owners == 1 && is_last),
-                "chunk {chunk} of {} asked of {}",
+                "chunk {chunk} of {} requested from {} sources",
                 content.count(),
                 owners + 1
             );
@@ -170,7 +173,7 @@ impl Net {
         let others = node.open.values().filter(|(asked, _, _)| *asked == source);
         let len = |name: &ManifestHash, chunk: u32| u64::from(self.contents[name].manifest.len_bytes(chunk));
         let open: u64 = others.flat_map(|(_, name, left)| left.iter().map(|chunk| len(name, *chunk))).sum();
-        assert!(open <= MAX_OPEN_BYTES, "{open} bytes are open");
+        assert!(open <= MAX_OPEN_BYTES, "{open} bytes outstanding");
         let asked: u64 = (run.first..run.end()).map(|chunk| len(&manifest, chunk)).sum();
         assert!(open + asked <= MAX_OPEN_BYTES + u64::from(MAX_CHUNK_BYTES));
         node.open.insert(request, (source, manifest, (run.first..run.end()).collect()));

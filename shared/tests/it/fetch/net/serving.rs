@@ -1,4 +1,4 @@
-//! What a peer does for others: it answers, sends, and tells what it has. Well or badly.
+//! The serving side of a simulated peer, including its injected faults.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl Net {
         self.plan(at, Event::Send(node));
     }
 
-    /// Sends the next chunk: those who ask take turns.
+    /// Sends the next queued chunk, serving links round-robin.
     pub(super) fn send(&mut self, number: usize) {
         let (now, silent) = (self.now, self.is_silent(number));
         let node = &mut self.nodes[number];
@@ -80,7 +80,7 @@ impl Net {
         self.tell(node, source);
     }
 
-    /// Says what is new since the last time.
+    /// Advertises the chunks gained since the last advertisement.
     pub(super) fn tell(&mut self, number: usize, source: SourceId) {
         let Some(link) = self.nodes[number].links.get_mut(&source) else { return };
         link.is_to_tell = false;
