@@ -17,7 +17,6 @@ pub mod joining;
 pub mod lab;
 pub mod lines;
 pub mod manifest;
-mod members;
 pub mod overview;
 pub mod peer;
 pub mod peer_view;

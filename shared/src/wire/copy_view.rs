@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Error;
+use serde::{Deserialize, Serialize};
 
 use crate::ids::{PeerId, Version};
-use crate::wire::members::{Members, by_name, unknown};
 
 /// The state of one peer's copy of a file version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyView {
     pub version: Version,
     pub state: CopyState,
@@ -19,7 +17,7 @@ pub struct CopyView {
 }
 
 /// The progress of a peer's download.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum CopyState {
     /// The content is complete and verified.
@@ -35,25 +33,4 @@ pub enum CopyState {
     },
     /// The download is stalled.
     Waits { reason: String },
-}
-
-by_name!(CopyView { version, state, at_ms });
-
-impl<'de> Deserialize<'de> for CopyState {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Members::read(deserializer, state)
-    }
-}
-
-fn state(members: &mut Members) -> Result<CopyState, Error> {
-    Ok(match members.tag("is")?.as_str() {
-        "whole" => CopyState::Whole,
-        "coming" => CopyState::Coming {
-            held_bytes: members.take("held_bytes")?,
-            bytes_per_second: members.take("bytes_per_second")?,
-            from: members.take("from")?,
-        },
-        "waits" => CopyState::Waits { reason: members.take("reason")? },
-        other => return unknown(other),
-    })
 }

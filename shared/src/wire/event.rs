@@ -6,7 +6,6 @@
 //! downloads.
 
 mod about;
-mod reading;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,14 +16,13 @@ use utoipa::ToSchema;
 
 use crate::ids::{FileId, PeerId, UserId, Version};
 use crate::wire::condition::Condition;
-use crate::wire::event::reading::{events, unsent};
 use crate::wire::fault::Fault;
-use crate::wire::lab::{self, LabStep, LabThread, RaceOut};
+use crate::wire::lab::{LabStep, LabThread, RaceOut};
 use crate::wire::queue::ChangeKind;
 use crate::words;
 
 /// An event with its sequence number and timestamp.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// Sequence number, increasing by one per entry.
     pub seq: u64,
@@ -86,7 +84,7 @@ pub struct Audience {
 }
 
 /// The health of a server component.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum PartState {
     /// The component is working.
@@ -100,9 +98,12 @@ pub enum PartState {
     },
 }
 
-events! {
+/// An event on the server's event stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Event {
     /// A file change was acknowledged: its content, metadata and outbox event are on disk.
-    FileStored = "file_stored" {
+    FileStored {
         file: FileId,
         /// The file's version after the change.
         version: Version,
@@ -110,27 +111,27 @@ events! {
         size_bytes: u64,
         /// The users with access to the file. For a deletion, those who had access before it.
         #[serde(skip)]
-        audience: Audience = unsent,
+        audience: Audience,
     },
     /// The broker confirmed the message for a file change.
-    FilePublished = "file_published" {
+    FilePublished {
         file: FileId,
         version: Version,
         #[serde(skip)]
-        owner: Option<UserId> = unsent,
+        owner: Option<UserId>,
     },
     /// The bridge forwarded a file change to an entry peer, which accepted it.
-    FileForwarded = "file_forwarded" {
+    FileForwarded {
         file: FileId,
         version: Version,
         /// Address of the entry peer.
         entry: SocketAddr,
         #[serde(skip)]
-        owner: Option<UserId> = unsent,
+        owner: Option<UserId>,
     },
     /// A placeholder for an event that the subscriber may not see. If a peer applied an update, its new file count is
     /// still reported.
-    Hidden = "hidden" {
+    Hidden {
         /// The peer whose catalogue changed, if any.
         #[serde(skip_serializing_if = "Option::is_none")]
         peer: Option<PeerId>,
@@ -139,12 +140,9 @@ events! {
         files: Option<u32>,
     },
     /// An invalid broker message was dead-lettered.
-    DeadLettered = "dead_lettered" {
-        message_id: String,
-        reason: String,
-    },
+    DeadLettered { message_id: String, reason: String },
     /// A peer received an update from a neighbour.
-    UpdateReceived = "update_received" {
+    UpdateReceived {
         peer: PeerId,
         from: PeerId,
         file: FileId,
@@ -154,10 +152,10 @@ events! {
         /// Whether the update was new to the peer rather than a duplicate.
         fresh: bool,
         #[serde(skip)]
-        owner: Option<UserId> = unsent,
+        owner: Option<UserId>,
     },
     /// A peer applied an update to its catalogue.
-    UpdateApplied = "update_applied" {
+    UpdateApplied {
         peer: PeerId,
         file: FileId,
         version: Version,
@@ -165,10 +163,10 @@ events! {
         /// The peer's new file count, excluding deleted files.
         files: u32,
         #[serde(skip)]
-        owner: Option<UserId> = unsent,
+        owner: Option<UserId>,
     },
     /// A peer made progress downloading a file version.
-    ContentCame = "content_came" {
+    ContentCame {
         peer: PeerId,
         file: FileId,
         version: Version,
@@ -179,51 +177,46 @@ events! {
         /// The peers that supplied data since the previous report.
         from: BTreeSet<PeerId>,
         #[serde(skip)]
-        owner: Option<UserId> = unsent,
+        owner: Option<UserId>,
     },
     /// A peer has the complete, verified content of a file version.
-    ContentHeld = "content_held" {
+    ContentHeld {
         peer: PeerId,
         file: FileId,
         version: Version,
         /// Time since the download was queued. `None` if the peer already had the content.
         took_ms: Option<u64>,
         #[serde(skip)]
-        owner: Option<UserId> = unsent,
+        owner: Option<UserId>,
     },
     /// A peer's download is stalled or has failed permanently.
-    ContentWaits = "content_waits" {
+    ContentWaits {
         peer: PeerId,
         file: FileId,
         version: Version,
         reason: String,
         #[serde(skip)]
-        owner: Option<UserId> = unsent,
+        owner: Option<UserId>,
     },
     /// The origin peer, which seeds this server's uploads, started. It does not count as a replica.
-    OriginStarted = "origin_started" {
-        peer: PeerId,
-        addr: SocketAddr,
-    },
+    OriginStarted { peer: PeerId, addr: SocketAddr },
     /// A local peer started.
-    PeerStarted = "peer_started" {
+    PeerStarted {
         peer: PeerId,
         addr: SocketAddr,
         /// Number of files restored from the peer's stored state, excluding deleted files.
         files: u32,
     },
     /// A local peer stopped.
-    PeerStopped = "peer_stopped" {
+    PeerStopped {
         peer: PeerId,
         /// Either [`PeerState::Left`] or [`PeerState::Killed`].
         state: PeerState,
     },
     /// A stopped local peer was removed along with its data, or a remote peer left or timed out.
-    PeerForgotten = "peer_forgotten" {
-        peer: PeerId,
-    },
+    PeerForgotten { peer: PeerId },
     /// A remote peer broadcast its status.
-    PeerTold = "peer_told" {
+    PeerTold {
         peer: PeerId,
         addr: SocketAddr,
         /// The peer's file count, excluding deleted files.
@@ -233,7 +226,7 @@ events! {
     },
     /// Two peers have the same identity because a data directory was copied. The one that started later goes on
     /// standby.
-    SameIdentity = "same_identity" {
+    SameIdentity {
         peer: PeerId,
         /// Address of one of the duplicates, as seen by the reporting peer.
         addr: SocketAddr,
@@ -241,69 +234,41 @@ events! {
         stands_by: bool,
     },
     /// A peer returned from standby because the peer with the same identity is gone.
-    PeerBack = "peer_back" {
-        peer: PeerId,
-    },
+    PeerBack { peer: PeerId },
     /// A peer learned another peer's address from a neighbour.
-    PeerLearned = "peer_learned" {
-        peer: PeerId,
-        addr: SocketAddr,
-    },
+    PeerLearned { peer: PeerId, addr: SocketAddr },
     /// `peer` connected to a new neighbour. Each end reports the link separately.
-    LinkUp = "link_up" {
+    LinkUp {
         peer: PeerId,
         neighbour: PeerId,
         /// The neighbour's listen address.
         addr: SocketAddr,
     },
     /// `peer` disconnected from a neighbour. Each end reports the link separately.
-    LinkDown = "link_down" {
-        peer: PeerId,
-        neighbour: PeerId,
-        reason: String,
-    },
+    LinkDown { peer: PeerId, neighbour: PeerId, reason: String },
     /// The broker's state changed.
-    Broker = "broker" {
-        state: PartState,
-    },
+    Broker { state: PartState },
     /// The bridge's state changed.
-    Bridge = "bridge" {
-        state: PartState,
-    },
+    Bridge { state: PartState },
     /// A health problem was detected, or its description changed.
-    ConditionRaised = "condition_raised" {
-        condition: Condition,
-        detail: String,
-    },
+    ConditionRaised { condition: Condition, detail: String },
     /// A health problem was resolved.
-    ConditionCleared = "condition_cleared" {
-        condition: Condition,
-    },
+    ConditionCleared { condition: Condition },
     /// A fault was injected.
-    FaultMade = "fault_made" {
-        number: u32,
-        fault: Fault,
-    },
+    FaultMade { number: u32, fault: Fault },
     /// An injected fault was removed.
-    FaultHealed = "fault_healed" {
-        number: u32,
-    },
+    FaultHealed { number: u32 },
     /// A thread in the concurrency lab performed a step.
-    Lab = "lab" {
+    Lab {
         run: String,
         thread: LabThread,
         #[serde(flatten)]
-        step: LabStep = lab::reading::step,
+        step: LabStep,
     },
     /// One variant of the lab's race condition experiment finished.
-    LabRace = "lab_race" {
-        run: String,
-        result: RaceOut,
-    },
+    LabRace { run: String, result: RaceOut },
     /// A concurrency lab run finished.
-    LabFinished = "lab_finished" {
-        run: String,
-    },
+    LabFinished { run: String },
 }
 
 /// The event categories that [`Event::topic`] can return.
@@ -454,7 +419,136 @@ impl fmt::Display for PartState {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
+    use crate::wire::fault::FaultKind;
+    use crate::wire::stream::StreamFrame;
+
     use super::*;
+
+    const PEER: PeerId = PeerId([7; 32]);
+
+    fn file() -> FileId {
+        "f".parse().unwrap()
+    }
+
+    /// Returns a sample of the next event kind, or `None` after the last. The exhaustive match ensures that new kinds
+    /// are covered.
+    fn after(event: &Event) -> Option<Event> {
+        let (peer, from, neighbour, file, version) = (PEER, PEER, PEER, file(), Version(3));
+        let owner = None;
+        let (text, addr) = ("a \"text\"".to_owned(), SocketAddr::from((Ipv4Addr::LOCALHOST, 9001)));
+        Some(match event {
+            Event::FileStored { .. } => Event::FilePublished { file, version, owner },
+            Event::FilePublished { .. } => Event::FileForwarded { file, version, entry: addr, owner },
+            Event::FileForwarded { .. } => Event::Hidden { peer: Some(peer), files: Some(2) },
+            Event::Hidden { peer: Some(_), .. } => Event::Hidden { peer: None, files: None },
+            Event::Hidden { .. } => Event::DeadLettered { message_id: text.clone(), reason: text },
+            Event::DeadLettered { .. } => {
+                Event::UpdateReceived { peer, from, file, version, hops: Some(3), fresh: true, owner }
+            }
+            Event::UpdateReceived { hops: Some(_), .. } => {
+                Event::UpdateReceived { peer, from, file, version, hops: None, fresh: false, owner }
+            }
+            Event::UpdateReceived { hops: None, .. } => {
+                Event::UpdateApplied { peer, file, version, deleted: true, files: 4, owner }
+            }
+            Event::UpdateApplied { .. } => {
+                let (held_bytes, bytes_per_second, from) = (9, 8, [from].into());
+                Event::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner }
+            }
+            Event::ContentCame { .. } => Event::ContentHeld { peer, file, version, took_ms: Some(7), owner },
+            Event::ContentHeld { took_ms: Some(_), .. } => {
+                Event::ContentHeld { peer, file, version, took_ms: None, owner }
+            }
+            Event::ContentHeld { took_ms: None, .. } => {
+                Event::ContentWaits { peer, file, version, reason: text, owner }
+            }
+            Event::ContentWaits { .. } => Event::OriginStarted { peer, addr },
+            Event::OriginStarted { .. } => Event::PeerStarted { peer, addr, files: 5 },
+            Event::PeerStarted { .. } => Event::PeerStopped { peer, state: PeerState::Killed },
+            Event::PeerStopped { .. } => Event::PeerForgotten { peer },
+            Event::PeerForgotten { .. } => Event::PeerTold { peer, addr, files: 6, neighbours: [from].into() },
+            Event::PeerTold { .. } => Event::SameIdentity { peer, addr, stands_by: true },
+            Event::SameIdentity { .. } => Event::PeerBack { peer },
+            Event::PeerBack { .. } => Event::PeerLearned { peer, addr },
+            Event::PeerLearned { .. } => Event::LinkUp { peer, neighbour, addr },
+            Event::LinkUp { .. } => Event::LinkDown { peer, neighbour, reason: text },
+            Event::LinkDown { .. } => Event::Broker { state: PartState::Down { reason: text } },
+            Event::Broker { .. } => Event::Bridge { state: PartState::Up },
+            Event::Bridge { state: PartState::Up } => Event::Bridge { state: PartState::Starting },
+            Event::Bridge { .. } => Event::ConditionRaised { condition: Condition::DiskFull, detail: text },
+            Event::ConditionRaised { .. } => Event::ConditionCleared { condition: Condition::DiskFull },
+            Event::ConditionCleared { .. } => {
+                let (peers, others) = ([peer].into(), Some([neighbour].into()));
+                let fault = Fault { kind: FaultKind::Slow, peers, others, latency_ms: 5, lost_percent: 0 };
+                Event::FaultMade { number: 1, fault }
+            }
+            Event::FaultMade { .. } => Event::FaultHealed { number: 1 },
+            Event::FaultHealed { .. } => {
+                Event::Lab { run: text, thread: LabThread::Consumer(2), step: LabStep::Took { depth: 1 } }
+            }
+            Event::Lab { .. } => Event::LabRace { run: text, result: race() },
+            Event::LabRace { .. } => Event::LabFinished { run: text },
+            Event::LabFinished { .. } => return None,
+        })
+    }
+
+    fn race() -> RaceOut {
+        let (expected, actual, lost) = (6, 4, 2);
+        RaceOut {
+            method: "load+store".to_owned(),
+            threads: 2,
+            expected,
+            actual,
+            lost,
+            elapsed_us: 7,
+            per_second: 8,
+            at_once_percent: 190,
+        }
+    }
+
+    #[test]
+    fn every_event_kind_round_trips() {
+        let (version, change, audience) = (Version(3), ChangeKind::Updated, Audience::default());
+        let first = Event::FileStored { file: file(), version, change, size_bytes: 9, audience };
+        for event in std::iter::successors(Some(first), after) {
+            let frame = StreamFrame::Batch { entries: vec![Entry { seq: 1, at_ms: 2, event }] };
+            let text = serde_json::to_string(&frame).unwrap();
+            assert_eq!(serde_json::from_str::<StreamFrame>(&text).unwrap(), frame, "{text}");
+        }
+    }
+
+    #[test]
+    fn access_control_fields_are_not_serialized() {
+        let user = |name: &str| name.parse().unwrap();
+        let audience = Audience { owner: Some(user("alice")), shared_with: vec![user("bob")] };
+        let (version, change) = (Version(3), ChangeKind::Updated);
+        let stored = Event::FileStored { file: file(), version, change, size_bytes: 9, audience };
+        let published = Event::FilePublished { file: file(), version, owner: Some(user("alice")) };
+        for event in [stored, published] {
+            let text = serde_json::to_string(&event).unwrap();
+            assert!(!text.contains("alice") && !text.contains("bob"), "{text}");
+        }
+    }
+
+    #[test]
+    fn invalid_events_are_rejected() {
+        let refused = |text: &str| serde_json::from_str::<Event>(text).unwrap_err().to_string();
+        assert!(refused(r#"{"kind":"rumour"}"#).contains("rumour"));
+        assert!(refused("{}").contains("kind"));
+        assert!(refused(r#"{"kind":"file_published","file":"f"}"#).contains("version"));
+        assert!(serde_json::from_str::<Event>("[1]").is_err());
+    }
+
+    #[test]
+    fn unknown_and_missing_optional_fields_are_tolerated() {
+        let text =
+            format!(r#"{{"peer":"{PEER}","file":"f","version":3,"owner":"alice","new":[1],"kind":"content_held"}}"#);
+        let expected = Event::ContentHeld { peer: PEER, file: file(), version: Version(3), took_ms: None, owner: None };
+        assert_eq!(serde_json::from_str::<Event>(&text).unwrap(), expected);
+        assert_eq!(serde_json::from_str::<PartState>(r#"{"state":"up","new":1}"#).unwrap(), PartState::Up);
+    }
 
     #[test]
     fn received_update_is_described() {

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::ids::PeerId;
 use crate::rng::Rng;
-use crate::wire::members::Members;
 
 /// Maximum injected latency per message. High enough to trigger failure detection on any link.
 pub const MAX_LATENCY_MS: u32 = 10_000;
@@ -32,7 +31,8 @@ pub enum FaultKind {
 }
 
 /// An injected fault that affects a set of peers or their links to other peers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(from = "StrictFault")]
 pub struct Fault {
     /// The type of fault.
     pub kind: FaultKind,
@@ -48,6 +48,26 @@ pub struct Fault {
     /// Packet loss of a `slow` fault, in percent. As in TCP, lost packets are retransmitted and delay later ones.
     #[schema(required = false)]
     pub lost_percent: u32,
+}
+
+/// Deserializes a [`Fault`], rejecting unknown fields. On `Fault` itself, `deny_unknown_fields` would also close its
+/// schema, which `FaultOut` extends with a `number` field.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a fault object")]
+struct StrictFault {
+    kind: FaultKind,
+    peers: BTreeSet<PeerId>,
+    others: Option<BTreeSet<PeerId>>,
+    #[serde(default)]
+    latency_ms: u32,
+    #[serde(default)]
+    lost_percent: u32,
+}
+
+impl From<StrictFault> for Fault {
+    fn from(StrictFault { kind, peers, others, latency_ms, lost_percent }: StrictFault) -> Self {
+        Self { kind, peers, others, latency_ms, lost_percent }
+    }
 }
 
 /// The combined effect of all injected faults on one link.
@@ -145,21 +165,6 @@ impl Harm {
     }
 }
 
-impl<'de> Deserialize<'de> for Fault {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Members::read(deserializer, |members| {
-            members.only(&["kind", "peers", "others", "latency_ms", "lost_percent"])?;
-            Ok(Self {
-                kind: members.take("kind")?,
-                peers: members.take("peers")?,
-                others: members.take("others")?,
-                latency_ms: members.take_or("latency_ms", 0)?,
-                lost_percent: members.take_or("lost_percent", 0)?,
-            })
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,7 +231,7 @@ mod tests {
             (format!(r#""kind":"slow","peers":{peer},"lost_percent":91"#), "at most 90"),
             (format!(r#""kind":"cut","peers":{peer},"others":[]"#), "at least one"),
             (format!(r#""kind":"freeze","peers":{peer},"others":{peer}"#), "not allowed"),
-            (format!(r#""kind":"flood","peers":{peer}"#), "kind"),
+            (format!(r#""kind":"flood","peers":{peer}"#), "flood"),
             (format!(r#""kind":"cut","peers":{peer},"until":3"#), "until"),
         ] {
             let refused = read(&format!("{{{rest}}}")).unwrap_err();

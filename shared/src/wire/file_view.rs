@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::ids::{PeerId, Version};
 use crate::wire::copy_view::{CopyState, CopyView};
 use crate::wire::event::PeerState;
-use crate::wire::members::by_name;
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
 
@@ -15,7 +14,7 @@ use crate::wire::queue::ChangeKind;
 ///
 /// Times are in milliseconds since the Unix epoch. A time is `None` if the step has not happened yet or happened before
 /// the server started.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileView {
     pub version: Version,
     /// Sequence number of the last event that touched the file. Orders files by recency.
@@ -44,7 +43,7 @@ pub struct FileView {
 }
 
 /// The version of a file in one peer's catalogue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holding {
     pub version: Version,
     /// When the peer applied the version, in milliseconds since the Unix epoch. `None` if the peer had it at startup.
@@ -52,7 +51,7 @@ pub struct Holding {
 }
 
 /// The point at which a file version had reached all running peers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reached {
     /// Number of running peers at that time.
     pub peers: u32,
@@ -221,21 +220,3 @@ fn reach(peers: &BTreeMap<PeerId, PeerView>, is_at: impl Fn(&PeerId) -> bool) ->
     }
     reach
 }
-
-by_name!(FileView {
-    version,
-    touched_seq,
-    change,
-    size_bytes,
-    stored_ms,
-    published_ms,
-    forwarded_ms,
-    earlier,
-    reached,
-    holders,
-    current,
-    copies,
-    held,
-});
-by_name!(Holding { version, since_ms });
-by_name!(Reached { peers, members, at_ms });

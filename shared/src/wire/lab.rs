@@ -1,18 +1,14 @@
 //! Configuration, thread events and results of the concurrency lab.
 
-pub(super) mod reading;
-
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::wire::members::by_name;
-
 /// Parameters of a concurrency lab run. Omitted fields use their defaults.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-#[serde(default, deny_unknown_fields)] // for the description: how it is read is in `reading`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
 pub struct LabConfig {
     /// Producer threads, 1 to 8.
     pub producers: u32,
@@ -72,7 +68,7 @@ pub enum LabState {
 }
 
 /// The result of one variant of the race condition experiment, in which threads increment a shared counter.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaceOut {
     /// The increment method: `load+store`, `mutex`, `fetch_add`, `compare_exchange` or `channel`.
     pub method: String,
@@ -92,8 +88,6 @@ pub struct RaceOut {
     pub at_once_percent: u64,
 }
 
-by_name!(RaceOut { method, threads, expected, actual, lost, elapsed_us, per_second, at_once_percent });
-
 impl RaceOut {
     /// Formats the average parallelism with one decimal place, such as `1.9`.
     pub fn at_once(&self) -> String {
@@ -102,7 +96,7 @@ impl RaceOut {
 }
 
 /// The result of the fairness experiment, in which threads contend for a single permit.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TurnsOut {
     /// The scheduling policy: `whoever is there` (barging) or `who asked first` (FIFO).
     pub served: String,
@@ -112,10 +106,8 @@ pub struct TurnsOut {
     pub longest_wait_us: u64,
 }
 
-by_name!(TurnsOut { served, turns, longest_wait_us });
-
 /// The result of the deadlock experiment, in which two threads acquire the same two locks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeadlockOut {
     /// The lock acquisition order: `opposite orders` or `the same order`.
     pub order: String,
@@ -125,10 +117,8 @@ pub struct DeadlockOut {
     pub cycle: Option<String>,
 }
 
-by_name!(DeadlockOut { order, steps, cycle });
-
 /// Response to `POST /lab/runs` and `GET /lab/runs/{id}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LabRunOut {
     /// Run ID.
     pub id: String,
@@ -150,10 +140,8 @@ pub struct LabRunOut {
     pub deadlocks: Vec<DeadlockOut>,
 }
 
-by_name!(LabRunOut { id, state, config, log, shared_log, max_active_producers, race, turns, deadlocks });
-
 /// Identifies a thread in the producer-consumer experiment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "role", content = "number", rename_all = "snake_case")]
 pub enum LabThread {
     /// Generates packets while holding a semaphore permit.
@@ -163,7 +151,7 @@ pub enum LabThread {
 }
 
 /// The current activity of a producer or consumer thread.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum LabStep {
     /// A producer is waiting for a semaphore permit.
@@ -220,5 +208,48 @@ impl fmt::Display for LabStep {
             Self::Logged { entry } => write!(f, "logged message → {entry}"),
             Self::Finished => f.write_str("finished"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a sample of the next step kind, or `None` after the last. The exhaustive match ensures that new kinds
+    /// are covered.
+    fn after(step: &LabStep) -> Option<LabStep> {
+        Some(match step {
+            LabStep::WaitsForPermit => LabStep::Works,
+            LabStep::Works => LabStep::Generated { packet: 1 },
+            LabStep::Generated { .. } => LabStep::Queued { depth: 2 },
+            LabStep::Queued { .. } => LabStep::ReleasedPermit,
+            LabStep::ReleasedPermit => LabStep::WaitsForPacket,
+            LabStep::WaitsForPacket => LabStep::Took { depth: 3 },
+            LabStep::Took { .. } => LabStep::WaitsForLock,
+            LabStep::WaitsForLock => LabStep::Writes,
+            LabStep::Writes => LabStep::Logged { entry: "a line".to_owned() },
+            LabStep::Logged { .. } => LabStep::Finished,
+            LabStep::Finished => return None,
+        })
+    }
+
+    #[test]
+    fn steps_and_threads_round_trip() {
+        for step in std::iter::successors(Some(LabStep::WaitsForPermit), after) {
+            let text = serde_json::to_string(&step).unwrap();
+            assert_eq!(serde_json::from_str::<LabStep>(&text).unwrap(), step, "{text}");
+        }
+        for thread in [LabThread::Producer(1), LabThread::Consumer(2)] {
+            let text = serde_json::to_string(&thread).unwrap();
+            assert_eq!(serde_json::from_str::<LabThread>(&text).unwrap(), thread, "{text}");
+        }
+    }
+
+    #[test]
+    fn config_defaults_missing_fields_and_rejects_unknown_ones() {
+        let parse = serde_json::from_str::<LabConfig>;
+        assert_eq!(parse(r#"{"packets":9}"#).unwrap(), LabConfig { packets: 9, ..LabConfig::default() });
+        assert!(parse(r#"{"packet":9}"#).is_err());
+        assert!(parse(r#"{"packets":null}"#).is_err());
     }
 }

@@ -6,7 +6,7 @@ mod trails;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::net::SocketAddr;
 
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::ids::{FileId, PeerId, Version};
 use crate::wire::condition::{Condition, Standing};
@@ -14,14 +14,13 @@ use crate::wire::copy_view::{CopyState, CopyView};
 use crate::wire::event::{Entry, Event, PartState, PeerState};
 use crate::wire::fault::Fault;
 use crate::wire::file_view::{FileView, Reach, Reached};
-use crate::wire::members::by_name;
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
 
 pub use trails::Trail;
 
 /// The current state of peers, files and server components, built by applying events in order.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overview {
     /// Sequence number of the last applied entry.
     pub seq: u64,
@@ -42,6 +41,7 @@ pub struct Overview {
     /// Active health problems.
     pub conditions: BTreeMap<Condition, Standing>,
     /// Active injected faults, by number.
+    #[serde(deserialize_with = "deserialize_faults")]
     pub faults: BTreeMap<u32, Fault>,
     /// Delivery counters since the server started.
     pub ledger: Ledger,
@@ -52,7 +52,7 @@ pub struct Overview {
 }
 
 /// Delivery counters for file changes since the server started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Ledger {
     /// Number of changes acknowledged to clients.
     pub acknowledged: u64,
@@ -64,10 +64,8 @@ pub struct Ledger {
     pub repeated: u64,
 }
 
-by_name!(Ledger { acknowledged, delivered, beyond, repeated });
-
 /// The files that a peer restored from disk at startup. Too large to send as an event.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
     pub peer: PeerId,
     /// One `(file, version, deleted)` tuple per file.
@@ -81,21 +79,14 @@ pub const LOG_LIMIT: usize = 200;
 /// Maximum number of files in a snapshot, enough for a few screens.
 pub const SNAPSHOT_FILES: u32 = 500;
 
-by_name!(Overview {
-    seq,
-    peers,
-    up,
-    files,
-    file_limit,
-    broker,
-    bridge,
-    away_since_ms,
-    conditions,
-    faults,
-    ledger,
-    trails,
-    log
-});
+/// Parses the keys of the fault map from strings. Serde buffers internally tagged enums such as `StreamFrame`, which
+/// bypasses the conversion that `serde_json` normally applies to integer keys.
+fn deserialize_faults<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<u32, Fault>, D::Error> {
+    BTreeMap::<String, Fault>::deserialize(deserializer)?
+        .into_iter()
+        .map(|(number, fault)| Ok((number.parse().map_err(serde::de::Error::custom)?, fault)))
+        .collect()
+}
 
 impl Overview {
     /// Creates an empty overview that tracks up to `file_limit` files.
@@ -511,6 +502,8 @@ mod tests {
 
     use super::*;
     use crate::wire::event::Audience;
+    use crate::wire::fault::FaultKind;
+    use crate::wire::stream::{OutboxView, StreamFrame};
 
     pub(super) fn feed(overview: &mut Overview, events: impl IntoIterator<Item = Event>) {
         for event in events {
@@ -733,7 +726,7 @@ mod tests {
     }
 
     #[test]
-    fn overview_round_trips() {
+    fn stream_frames_round_trip() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), stored("f", 1), applied(1, "f", 1)]);
         let neighbours = [peer(1)].into();
@@ -745,8 +738,22 @@ mod tests {
         assert_eq!(overview.trails.len(), 1);
         let (condition, detail) = (Condition::DiskFull, "full".to_owned());
         feed(&mut overview, [Event::ConditionRaised { condition, detail }]);
-        let text = serde_json::to_string(&overview).unwrap();
-        assert_eq!(serde_json::from_str::<Overview>(&text).unwrap(), overview, "{text}");
+        let fault =
+            Fault { kind: FaultKind::Cut, peers: [peer(1)].into(), others: None, latency_ms: 0, lost_percent: 0 };
+        feed(&mut overview, [Event::FaultMade { number: 7, fault }]);
+        let file: FileId = "f".parse().unwrap();
+        let downloading = CopyState::Coming { held_bytes: 1, bytes_per_second: 2, from: [peer(9)].into() };
+        for (n, state) in (1..).zip([CopyState::Whole, downloading, CopyState::Waits { reason: "full".to_owned() }]) {
+            overview.copied(peer(n), &file, CopyView { version, state, at_ms: None });
+        }
+        let frames = vec![
+            StreamFrame::snapshot(overview),
+            StreamFrame::Kept(Kept { peer: peer(1), versions: vec![(file, version, false)], contents: true }),
+            StreamFrame::Heartbeat { at_ms: 1, seq: 2, outbox: Some(OutboxView::default()) },
+        ];
+        let json = serde_json::to_value(&frames).unwrap();
+        assert_eq!(serde_json::from_str::<Vec<StreamFrame>>(&json.to_string()).unwrap(), frames);
+        assert_eq!(serde_json::from_value::<Vec<StreamFrame>>(json).unwrap(), frames);
     }
 
     #[test]

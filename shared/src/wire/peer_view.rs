@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::ids::PeerId;
 use crate::wire::event::PeerState;
-use crate::wire::members::by_name;
 
 /// The last known state of a peer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerView {
     /// The peer's listen address.
     pub addr: SocketAddr,
@@ -30,5 +29,3 @@ impl PeerView {
         Self { addr, state: PeerState::Unknown, files: None, neighbours: BTreeSet::new(), slot }
     }
 }
-
-by_name!(PeerView { addr, state, files, neighbours, slot });

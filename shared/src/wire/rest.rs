@@ -9,13 +9,12 @@ use utoipa::ToSchema;
 use crate::wire::condition::Condition;
 use crate::wire::event::{PartState, PeerState};
 use crate::wire::fault::Fault;
-use crate::wire::members::by_name;
 
 /// The request header that identifies the user.
 pub const USER_HEADER: &str = "x-user-id";
 
 /// Metadata of one file version. Times are in RFC 3339 format (UTC).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FileOut {
     /// File ID (`UUIDv7`).
     pub id: String,
@@ -42,20 +41,6 @@ pub struct FileOut {
     /// `peers_reached`.
     pub peers_holding: Option<u32>,
 }
-
-by_name!(FileOut {
-    id,
-    filename,
-    content_type,
-    owner_id,
-    version,
-    size_bytes,
-    content_hash,
-    created_at,
-    updated_at,
-    peers_reached,
-    peers_holding
-});
 
 /// The sort order of a file listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ToSchema)]
@@ -88,7 +73,7 @@ pub struct ShareOut {
 }
 
 /// Summary of a peer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PeerOut {
     /// Peer ID, as 64 hexadecimal digits.
     pub id: String,
@@ -103,10 +88,8 @@ pub struct PeerOut {
     pub neighbours: Option<Vec<String>>,
 }
 
-by_name!(PeerOut { id, addr, state, files, neighbours });
-
 /// Response to `GET /peers/{id}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PeerDetailOut {
     /// The peer's summary, as in peer listings.
     pub peer: PeerOut,
@@ -114,10 +97,8 @@ pub struct PeerDetailOut {
     pub says: Option<PeerSaysOut>,
 }
 
-by_name!(PeerDetailOut { peer, says });
-
 /// Live diagnostics reported by a peer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PeerSaysOut {
     /// Links to the peer's current neighbours (its active view).
     pub links: Vec<LinkOut>,
@@ -127,10 +108,8 @@ pub struct PeerSaysOut {
     pub counters: BTreeMap<String, u64>,
 }
 
-by_name!(PeerSaysOut { links, known_addresses, counters });
-
 /// A peer's link with a neighbour.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinkOut {
     /// The neighbour's peer ID.
     pub peer_id: String,
@@ -139,8 +118,6 @@ pub struct LinkOut {
     /// Whether updates are pushed on this link immediately rather than only announced.
     pub is_eager: bool,
 }
-
-by_name!(LinkOut { peer_id, round_trip_us, is_eager });
 
 /// The peers that store a file's content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -287,4 +264,17 @@ pub struct RecoverOut {
 pub struct RepublishOut {
     /// Number of file versions republished.
     pub versions: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use utoipa::PartialSchema;
+
+    use super::*;
+
+    #[test]
+    fn fault_schema_allows_the_number_field() {
+        let schemas = serde_json::to_string(&[FaultOut::schema(), Fault::schema()]).unwrap();
+        assert!(!schemas.contains("additionalProperties"), "{schemas}");
+    }
 }

@@ -5,11 +5,9 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Error;
+use serde::{Deserialize, Serialize};
 
 use crate::wire::event::Entry;
-use crate::wire::members::{Members, unknown};
 use crate::wire::overview::{Kept, Overview};
 
 /// The stream format version. The dashboard reloads if the server's version differs from its own.
@@ -29,7 +27,7 @@ pub struct Place {
 }
 
 /// One WebSocket message from the server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum StreamFrame {
     /// The full state. Sent first, and again if the subscriber falls behind.
@@ -74,33 +72,4 @@ impl StreamFrame {
     pub fn snapshot(overview: Overview) -> Self {
         Self::Snapshot { format: VERSION, began_ms: 0, missed: 0, overview: Box::new(overview) }
     }
-}
-
-impl<'de> Deserialize<'de> for StreamFrame {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Members::read(deserializer, frame)
-    }
-}
-
-fn frame(members: &mut Members) -> Result<StreamFrame, Error> {
-    Ok(match members.tag("type")?.as_str() {
-        "snapshot" => StreamFrame::Snapshot {
-            format: members.take("format")?,
-            began_ms: members.take("began_ms")?,
-            missed: members.take("missed")?,
-            overview: members.take("overview")?,
-        },
-        "batch" => StreamFrame::Batch { entries: members.take_objects("entries", Entry::of)? },
-        "kept" => StreamFrame::Kept(Kept {
-            peer: members.take("peer")?,
-            versions: members.take("versions")?,
-            contents: members.take("contents")?,
-        }),
-        "heartbeat" => StreamFrame::Heartbeat {
-            at_ms: members.take("at_ms")?,
-            seq: members.take("seq")?,
-            outbox: members.take("outbox")?,
-        },
-        other => return unknown(other),
-    })
 }

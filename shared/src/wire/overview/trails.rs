@@ -3,10 +3,9 @@
 
 use std::iter::successors;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::ids::{FileId, PeerId, Version};
-use crate::wire::members::by_name;
 use crate::wire::overview::Overview;
 
 /// Maximum number of traces to retain.
@@ -16,7 +15,7 @@ const KEPT: usize = 20;
 const LINKS_KEPT: usize = 2000;
 
 /// The propagation trace of one file version through the overlay.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trail {
     pub file: FileId,
     pub version: Version,
@@ -25,8 +24,6 @@ pub struct Trail {
     /// The first peer that received the update from the bridge.
     pub entry: Option<PeerId>,
 }
-
-by_name!(Trail { file, version, links, entry });
 
 impl Trail {
     /// Returns the number of hops the update took to reach `peer`, or `None` if unknown.
