@@ -348,7 +348,7 @@ fn exceeding_line_rate_closes_link() {
             Output::Event(NodeEvent::Misbehaved { reason, .. }) => Some(reason.to_string()),
             _ => None,
         };
-        assert_eq!(outputs.iter().find_map(reason).as_deref(), Some("too many lines"));
+        assert_eq!(outputs.iter().find_map(reason).as_deref(), Some("too many lines per second"));
     }
 }
 

@@ -93,12 +93,15 @@ fn out_of_order_handshake_is_rejected() {
         stage.check_it_still_works();
     };
     let joins = || PeerMessage::Hello(hello(5, Purpose::Join));
-    check(vec![ping.clone()], "a message before hello");
-    check(vec![news(1, 1, update("f", 1))], "a message before hello");
-    check(vec![joins(), joins()], "a second hello");
-    check(vec![PeerMessage::Hello(hello(5, Purpose::Answer))], "an unexpected purpose");
+    check(vec![ping.clone()], "received a message before hello");
+    check(vec![news(1, 1, update("f", 1))], "received a message before hello");
+    check(vec![joins(), joins()], "received a second hello");
+    check(vec![PeerMessage::Hello(hello(5, Purpose::Answer))], "received a hello with an unexpected purpose");
     let client = Hello { listen: None, ..hello(5, Purpose::Submit) };
-    check(vec![PeerMessage::Hello(client), news(1, 1, update("f", 1))], "a client that speaks as a neighbour");
+    check(
+        vec![PeerMessage::Hello(client), news(1, 1, update("f", 1))],
+        "client sent a message reserved for neighbours",
+    );
 }
 
 #[test]
