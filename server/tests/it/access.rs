@@ -1,4 +1,4 @@
-//! Servers with accounts: who gets in, what each may do, and what each sees.
+//! Authentication, authorization and visibility on servers with accounts.
 
 use std::path::Path;
 use std::process::Command;
@@ -22,21 +22,21 @@ use crate::pipeline::Server;
 use crate::support::app::{App, PATIENCE, assert_problem, form};
 use crate::support::browser::Browser;
 
-/// Adds a user and returns a token of theirs.
+/// Adds a user and returns a new token for that user.
 fn token_of(dir: &Path, name: &str, role: UserRole) -> String {
     let name = name.parse().unwrap();
-    // There has to be somebody who may do everything.
+    // The first user must be an admin.
     drop(add_user(dir, &"root".parse().unwrap(), UserRole::Admin));
     add_user(dir, &name, role).unwrap();
     create_token(dir, &name, false, None).unwrap()
 }
 
-/// What nobody but its user may know of a token. It may have the letter in it that separates it from the rest.
+/// Returns the secret part of a token, which may itself contain the `_` separator.
 pub(crate) fn secret_of(token: &str) -> &str {
     token.splitn(3, '_').nth(2).unwrap()
 }
 
-/// What the docs say that a role may do.
+/// The documented permissions of each role.
 fn may(role: UserRole, method: &str, path: &str) -> bool {
     let (is_health, reads) = (path == "/health" || path == "/ready", method == "get");
     match role {
@@ -51,20 +51,24 @@ fn may(role: UserRole, method: &str, path: &str) -> bool {
 }
 
 #[tokio::test]
-async fn each_role_may_do_on_each_path_what_the_docs_say_and_nobody_else_anything() {
+async fn every_route_enforces_documented_roles() {
     let app = App::start().await;
     let mut tokens = UserRole::ALL.map(|role| (role, token_of(&app.dir, &role.to_string(), role)));
-    // Last, for it changes what the others would find.
+    // The admin goes last because its requests change state.
     tokens.rotate_left(1);
     let description: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     let mut tried = 0;
     for (path, methods) in description["paths"].as_object().unwrap() {
         for method in methods.as_object().unwrap().keys() {
-            // Ids that nothing has.
+            // Fill the path parameters with IDs that do not exist.
             let real = path.replace(['{', '}'], "0");
             let call = || app.call(method.to_uppercase().parse().unwrap(), &real);
             let answer = call().send().await.unwrap();
-            assert_eq!(answer.status() == StatusCode::UNAUTHORIZED, path != "/health", "{method} {path} by nobody");
+            assert_eq!(
+                answer.status() == StatusCode::UNAUTHORIZED,
+                path != "/health",
+                "{method} {path} without a token"
+            );
             for (role, token) in &tokens {
                 let status = call().bearer_auth(token).send().await.unwrap().status();
                 assert!(status != StatusCode::UNAUTHORIZED, "{method} {path} by a {role}");
@@ -77,13 +81,13 @@ async fn each_role_may_do_on_each_path_what_the_docs_say_and_nobody_else_anythin
             }
         }
     }
-    assert!(tried > 100, "the calls aren't found");
+    assert!(tried > 100, "too few routes found in the OpenAPI document");
 }
 
 #[tokio::test]
-async fn a_token_is_whose_it_is_and_what_is_wrong_with_others_is_told() {
+async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
     let app = App::start().await;
-    // Whoever has accounts believes nobody.
+    // Once accounts exist, `X-User-Id` alone is not trusted.
     let [ann, bob] =
         [("ann", UserRole::Admin), ("bob", UserRole::User)].map(|(name, role)| token_of(&app.dir, name, role));
     let upload =
@@ -92,13 +96,17 @@ async fn a_token_is_whose_it_is_and_what_is_wrong_with_others_is_told() {
     assert_eq!(file["owner_id"], "bob");
     let path = format!("/files/{}", file["id"].as_str().unwrap());
     let get = |token: &str| app.call(Method::GET, &path).bearer_auth(token);
-    assert_eq!(get(&ann).send().await.unwrap().status(), 404, "it isn't hers");
-    assert_eq!(get(&ann).header("x-user-id", "bob").send().await.unwrap().status(), 200, "an admin may act for him");
+    assert_eq!(get(&ann).send().await.unwrap().status(), 404, "ann can read bob's file");
+    assert_eq!(
+        get(&ann).header("x-user-id", "bob").send().await.unwrap().status(),
+        200,
+        "an admin may act as another user"
+    );
     assert_problem(get(&bob).header("x-user-id", "ann").send().await.unwrap(), 403, "somebody-else").await;
     assert_problem(app.by("bob", Method::GET, &path).send().await.unwrap(), 401, "no-token").await;
     let basic = app.call(Method::GET, &path).basic_auth("bob", Some("secret")).send().await.unwrap();
     assert_eq!(basic.headers()["www-authenticate"], "Bearer");
-    // What a browser shows to a proxy before the server is none of this one's business.
+    // Basic credentials meant for a reverse proxy are ignored.
     let behind_proxy = app.call(Method::GET, &path).basic_auth("bob", Some("secret"));
     let behind_proxy = behind_proxy.header("cookie", format!("grapevine={bob}")).send().await.unwrap();
     assert_eq!(behind_proxy.status(), 200);
@@ -110,18 +118,18 @@ async fn a_token_is_whose_it_is_and_what_is_wrong_with_others_is_told() {
     let last: Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
     assert_eq!([&last["user"], &last["method"], &last["path"]], ["bob", "POST", "/files"]);
     assert_eq!((&last["status"], &last["from"]), (&Value::from(403), &Value::from("127.0.0.1")));
-    assert!(!log.contains(secret_of(&bob)), "it has secrets");
+    assert!(!log.contains(secret_of(&bob)), "the audit log contains a token secret");
     for _ in 0..10 {
         assert_problem(get("gvt_0_0").send().await.unwrap(), 401, "wrong-token").await;
     }
     let refused = get("gvt_0_0").send().await.unwrap();
     assert!(refused.headers().contains_key("retry-after"));
     assert_problem(refused, 429, "too-many-attempts").await;
-    assert_eq!(get(&bob).send().await.unwrap().status(), 200, "who has a right one isn't kept out by others");
+    assert_eq!(get(&bob).send().await.unwrap().status(), 200, "the rate limit must not affect valid tokens");
 }
 
 #[tokio::test]
-async fn admins_keep_users_and_tokens_over_the_api_too() {
+async fn admins_manage_users_and_tokens_over_the_api() {
     let app = App::start().await;
     let nobody =
         app.call(Method::POST, "/users").json(&json!({ "name": "ann", "role": "admin" })).send().await.unwrap();
@@ -146,14 +154,14 @@ async fn admins_keep_users_and_tokens_over_the_api_too() {
     let path = format!("/tokens/{}", bobs["id"].as_str().unwrap());
     assert_eq!(call(Method::DELETE, &path, Value::Null).await.status(), 204);
     assert_problem(call(Method::DELETE, &path, Value::Null).await, 404, "not-found").await;
-    assert_eq!(as_bob().await, 401, "it counts until the next call");
+    assert_eq!(as_bob().await, 401, "revocation must take effect immediately");
     assert_eq!(call(Method::DELETE, "/users/bob", Value::Null).await.status(), 204);
     assert_eq!(call(Method::DELETE, "/users/ann", Value::Null).await.status(), 204);
     assert_problem(call(Method::DELETE, "/users/root", Value::Null).await, 401, "wrong-token").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_that_is_trusted_says_who_calls_and_nobody_else_does() {
+async fn user_header_is_accepted_only_from_trusted_proxies() {
     let (header, of) = ("--user-header=Remote-User", |net: &str| format!("--trusted-proxy={net}"));
     let believed = Server::start(0, &[header, &of("127.0.0.0/8")]);
     let ask = async |server: &Server, user: &str| {
@@ -172,7 +180,7 @@ async fn a_proxy_that_is_trusted_says_who_calls_and_nobody_else_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_stream_tells_a_user_nothing_of_others_files_and_ends_with_the_token() {
+async fn stream_hides_other_users_files_and_closes_on_revocation() {
     let app = App::start().await;
     let before = app.upload("alice", "before", "x").await;
     let [alice, bob] = ["alice", "bob"].map(|name| token_of(&app.dir, name, UserRole::User));
@@ -189,7 +197,7 @@ async fn the_stream_tells_a_user_nothing_of_others_files_and_ends_with_the_token
         let message = timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap();
         let Message::Text(text) = message else { continue };
         heard.push_str(&text);
-        // Who counts misses nothing.
+        // Filtering leaves no gaps in the sequence numbers.
         match serde_json::from_str(&text).unwrap() {
             StreamFrame::Snapshot { overview, .. } => last = Some(overview.seq),
             StreamFrame::Batch { entries } => {
@@ -206,7 +214,7 @@ async fn the_stream_tells_a_user_nothing_of_others_files_and_ends_with_the_token
         assert_eq!(events.json::<Value>().await.unwrap(), serde_json::json!([]));
     }
 
-    // Who loses sight of a file is told so.
+    // A user is notified when a shared file is deleted.
     let shared = alices["id"].as_str().unwrap();
     let share = serde_json::json!({ "target_user_id": "bob" });
     let path = format!("/shares/{shared}");
@@ -216,7 +224,7 @@ async fn the_stream_tells_a_user_nothing_of_others_files_and_ends_with_the_token
         let heard = async { while !is_told(socket.next().await.unwrap().unwrap()) {} };
         timeout(PATIENCE, heard).await.unwrap();
     };
-    // What happened to it before that is told, too.
+    // Sharing triggers a new snapshot with the file's history.
     told(&mut socket, "snapshot").await;
     let path = format!("/files/{shared}");
     assert!(
@@ -230,7 +238,7 @@ async fn the_stream_tells_a_user_nothing_of_others_files_and_ends_with_the_token
             .is_success()
     );
     told(&mut socket, "deleted").await;
-    // And how far that has come.
+    // The propagation of the deletion is visible too.
     let (file, version, owner) = (shared.parse().unwrap(), Version(2), None);
     app.state.hub.emit(Event::FilePublished { file, version, owner });
     told(&mut socket, "file_published").await;
@@ -247,7 +255,7 @@ async fn the_stream_tells_a_user_nothing_of_others_files_and_ends_with_the_token
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_browser_signs_in_with_a_token_and_then_sees_the_dashboard() {
+async fn browser_signs_in_with_a_token() {
     let app = App::start().await;
     let token = token_of(&app.dir, "bob", UserRole::User);
     let browser = Browser::open(&app.url("/ui/")).await;
@@ -257,17 +265,20 @@ async fn a_browser_signs_in_with_a_token_and_then_sees_the_dashboard() {
     };
     enter("gvt_0_0").await;
     browser.is_so("return document.body.innerText.includes(`isn't valid`)").await;
-    assert!(std::fs::read_to_string(app.dir.join("audit.log")).unwrap().contains("\"/signin\""), "nobody was told");
+    assert!(
+        std::fs::read_to_string(app.dir.join("audit.log")).unwrap().contains("\"/signin\""),
+        "the failed sign-in was not audited"
+    );
     enter(&token).await;
     browser.is_so("return location.pathname == '/ui/' && localStorage.getItem('grapevine.user') == 'bob'").await;
     browser.is_so("return document.body.innerText.includes('Connected')").await;
-    // Who may not have the whole recording sees what this page was told.
+    // Without access to `/recording`, the timeline shows the events this tab received.
     let (song, name) = file("song", b"la la");
     browser.chooses("[data-testid='upload-input']", song.path()).await;
     browser.goes_to("time").await;
     browser.sees("event-row", &format!("{name} uploaded as v1")).await;
     browser.has("[data-testid='live']", "aria-current", "true").await;
-    // What it shows for the terminal works there.
+    // The curl examples include the token header.
     browser.is_so("return document.body.textContent.includes('Authorization: Bearer $GRAPEVINE_TOKEN')").await;
     assert_eq!(browser.runs("return document.cookie").await.unwrap(), "", "scripts can read the token");
     browser.clicks("a[href='../signout']").await;
@@ -275,7 +286,7 @@ async fn a_browser_signs_in_with_a_token_and_then_sees_the_dashboard() {
     browser.runs("setTimeout(() => location.href = '/ui/')").await.unwrap();
     browser.is_so("return location.pathname == '/signin' && document.readyState == 'complete'").await;
 
-    // Once its token counts no more, the page doesn't say that the server is away.
+    // A revoked token redirects to sign-in instead of reporting an outage.
     enter(&token).await;
     browser.is_so("return location.pathname == '/ui/' && document.body.innerText.includes('Connected')").await;
     revoke_token(&app.dir, token.split('_').nth(1).unwrap()).unwrap();
@@ -283,7 +294,7 @@ async fn a_browser_signs_in_with_a_token_and_then_sees_the_dashboard() {
 }
 
 #[test]
-fn accounts_are_made_by_commands_and_a_server_with_some_may_listen_anywhere() {
+fn cli_manages_accounts_and_public_bind_requires_them() {
     let dir = tempfile::tempdir().unwrap();
     let run = |words: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
@@ -309,7 +320,7 @@ fn accounts_are_made_by_commands_and_a_server_with_some_may_listen_anywhere() {
     ] {
         let (ended, said) = run(words);
         assert!(ended == code && said.contains(part), "{words}: {said}");
-        assert!(!said.contains(secret), "{words} tells a secret");
+        assert!(!said.contains(secret), "`{words}` printed a secret");
     }
     std::fs::write(dir.path().join(FILE), "nonsense").unwrap();
     let (code, said) = run("serve --port 0");

@@ -1,4 +1,4 @@
-//! `grapevine bench gossip` as a person runs it, with few peers and for a short time.
+//! Short, small-scale runs of `grapevine bench`.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::support::app::eventually;
 
-/// Some words, and what keeps every run short.
+/// Runs `bench gossip` with the given arguments plus flags that keep the run short.
 fn bench(words: &str) -> Output {
     let short = "--nodes 4 --rest 0 --idle 0.1 --rounds 2 --burst 50 --versions 300 --stop 0.5 --busy 1 --json";
     Command::new(env!("CARGO_BIN_EXE_grapevine"))
@@ -28,7 +28,7 @@ fn figures(words: &str) -> Value {
 }
 
 #[test]
-fn both_systems_are_measured_and_nothing_is_lost() {
+fn gossip_bench_measures_both_systems_without_loss() {
     let figures = figures("--phases idle,alone,streams");
     for system in ["baseline", "grapevine"] {
         assert_eq!(figures[system]["lost"], 0, "{figures:#}");
@@ -40,7 +40,7 @@ fn both_systems_are_measured_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_newcomer_and_an_outdated_peer_get_what_they_lack() {
+fn new_and_outdated_peers_catch_up() {
     let figures = figures("--phases newcomer,difference,versions --files 1000");
     assert_eq!(figures["baseline"], Value::Null);
     let ours = &figures["grapevine"];
@@ -51,7 +51,7 @@ fn a_newcomer_and_an_outdated_peer_get_what_they_lack() {
 }
 
 #[test]
-fn contents_are_measured_beside_what_the_machine_can_do() {
+fn content_bench_reports_ratios_to_baseline() {
     let words = "bench content --nodes 2 --size 2MiB --runs 1 --small-files 20 --rounds 2 --json";
     let output = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words.split(' ')).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -67,13 +67,13 @@ fn contents_are_measured_beside_what_the_machine_can_do() {
     assert!(figures["one_mib"]["p50"].as_f64().unwrap() > 0.0);
 }
 
-/// Whether the tests themselves run in a network namespace of their own, where a split would be made.
+/// Whether the tests run in a private network namespace, where the benchmark would really partition the network.
 fn only_loopback() -> bool {
     std::fs::read_to_string("/proc/self/net/dev").unwrap().lines().filter(|line| line.contains(':')).count() == 1
 }
 
 #[test]
-fn the_network_is_split_only_in_a_namespace_of_its_own() {
+fn partition_requires_a_private_network_namespace() {
     if only_loopback() {
         return;
     }
@@ -83,7 +83,7 @@ fn the_network_is_split_only_in_a_namespace_of_its_own() {
     assert!(said.contains("the network can't be split") && said.lines().count() == 1, "{said}");
 }
 
-/// What a process has open for the bench that has a place in a file system.
+/// Lists the benchmark files that a process has open, excluding memfds.
 fn files_of(process: &Path) -> Vec<PathBuf> {
     let links = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
     let files = links.filter_map(|link| fs::read_link(link.path()).ok());
@@ -92,7 +92,7 @@ fn files_of(process: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_run_leaves_neither_files_nor_processes() {
+async fn interrupted_run_leaves_no_files_or_processes() {
     let mut run = Command::new(env!("CARGO_BIN_EXE_grapevine"))
         .args("bench gossip --nodes 4 --phases idle --rest 0 --idle 600".split(' '))
         .stdin(Stdio::null())
@@ -103,7 +103,7 @@ async fn an_interrupted_run_leaves_neither_files_nor_processes() {
     let pid = Pid::from_child(&run);
     let own = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
     let mut lines = BufReader::new(run.stdout.take().unwrap()).lines().map_while(Result::ok);
-    assert!(lines.any(|line| line.contains("baseline")), "it has begun");
+    assert!(lines.any(|line| line.contains("baseline")), "the benchmark did not start");
     let children = || -> Vec<PathBuf> {
         let tasks = fs::read_dir(own.join("task")).into_iter().flatten().flatten();
         let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok()).collect::<String>();
@@ -114,8 +114,8 @@ async fn an_interrupted_run_leaves_neither_files_nor_processes() {
     for process in &family {
         assert_eq!(files_of(process), [""; 0].map(PathBuf::from), "{}", process.display());
     }
-    // Not INT: that is ignored below a shell that runs the tests in the background.
+    // Not SIGINT, which is ignored when a shell runs the tests in the background.
     kill_process(pid, Signal::TERM).unwrap();
     run.wait().unwrap();
-    eventually("nobody is left", async || family.iter().all(|process| !process.exists())).await;
+    eventually("all processes exit", async || family.iter().all(|process| !process.exists())).await;
 }

@@ -1,6 +1,4 @@
-//! The bridge between a real broker and an entry peer that the test plays.
-//!
-//! Long because the rig and the entry peer stand with all that is done to them.
+//! The bridge, running between a real broker and mock entry peers.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -32,14 +30,14 @@ use crate::support::ports::free_ports;
 use crate::support::process::Process;
 use crate::support::rabbit::Rabbit;
 
-/// Far beyond what one step takes, even on a busy machine.
+/// Hang timeout for one step, generous enough for a busy machine.
 const LIMIT: Duration = Duration::from_secs(30);
 /// Just over the 1 s after which the bridge tries a second entry peer, and well below its 5 s response timeout.
 const HEDGE_DELAY: Duration = Duration::from_millis(1100);
 const CLUSTER: &str = "test";
 
 #[tokio::test]
-async fn a_change_is_acknowledged_only_when_the_entry_peer_has_accepted_it() {
+async fn change_is_acked_only_after_entry_peer_accepts() {
     let entry = Entry::listen().await;
     let mut rig = Rig::start(&[&entry]).await;
     rig.send(Uuid::new_v4(), file("f1")).await;
@@ -59,7 +57,7 @@ async fn a_change_is_acknowledged_only_when_the_entry_peer_has_accepted_it() {
 }
 
 #[tokio::test]
-async fn what_one_entry_peer_did_not_answer_goes_to_the_next() {
+async fn unanswered_changes_fail_over_to_next_entry_peer() {
     let (first, second) = (Entry::listen().await, Entry::listen().await);
     let mut rig = Rig::start(&[&first, &second]).await;
     rig.send(Uuid::new_v4(), file("f1")).await;
@@ -79,7 +77,7 @@ async fn what_one_entry_peer_did_not_answer_goes_to_the_next() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_one_entry_peer_is_slow_with_another_gets_within_a_second_and_the_first_answer_counts() {
+async fn slow_submission_is_hedged_and_first_response_wins() {
     let clock = ManualClock::start();
     let (slow, second) = (Entry::listen().await, Entry::listen().await);
     let mut rig = Rig::start(&[&slow, &second]).await;
@@ -91,7 +89,7 @@ async fn what_one_entry_peer_is_slow_with_another_gets_within_a_second_and_the_f
     let (request, _) = link.submitted().await;
     link.send(&PeerMessage::Accepted { request }).await;
     assert_eq!(rig.settled().await, Outcome::Taken);
-    // The slow one's answer comes when nobody waits for it any more; the quick one is asked first from now on.
+    // The late response is ignored, and the faster peer is now preferred.
     held.send(&PeerMessage::Accepted { request: late }).await;
     rig.send(Uuid::new_v4(), file("f2")).await;
     let (request, id) = link.submitted().await;
@@ -103,7 +101,7 @@ async fn what_one_entry_peer_is_slow_with_another_gets_within_a_second_and_the_f
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_deadline_follows_the_answers_that_were_measured() {
+async fn hedge_delay_adapts_to_measured_latency() {
     let clock = ManualClock::start();
     let (quick, second) = (Entry::listen().await, Entry::listen().await);
     let mut rig = Rig::start(&[&quick, &second]).await;
@@ -125,7 +123,7 @@ async fn the_deadline_follows_the_answers_that_were_measured() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dial_that_hangs_does_not_hold_up_the_next_entry() {
+async fn hanging_dial_does_not_block_next_entry_peer() {
     let clock = ManualClock::start();
     let (hanging, second) = (Entry::listen().await, Entry::listen().await);
     let mut rig = Rig::start(&[&hanging, &second]).await;
@@ -142,7 +140,7 @@ async fn a_dial_that_hangs_does_not_hold_up_the_next_entry() {
 }
 
 #[tokio::test]
-async fn a_change_that_is_put_off_is_offered_again_and_is_no_dead_letter() {
+async fn deferred_change_is_retried_not_dead_lettered() {
     let (full, second) = (Entry::listen().await, Entry::listen().await);
     let mut rig = Rig::start(&[&full, &second]).await;
     rig.send(Uuid::new_v4(), file("f1")).await;
@@ -153,18 +151,21 @@ async fn a_change_that_is_put_off_is_offered_again_and_is_no_dead_letter() {
         link.send(&PeerMessage::Deferred { request, reason: full_up.clone() }).await;
     }
     let condition = Condition::ChangesDeferred;
-    eventually("it is told", async || rig.hub.read(|overview| overview.conditions.contains_key(&condition))).await;
+    eventually("the condition is raised", async || {
+        rig.hub.read(|overview| overview.conditions.contains_key(&condition))
+    })
+    .await;
     let mut other = second.accept().await;
     let (request, id) = other.submitted().await;
     other.send(&PeerMessage::Accepted { request }).await;
     assert_eq!((id.as_str(), rig.settled().await), ("f1", Outcome::Taken));
     assert_eq!(rig.broker.dead_letters().await.unwrap(), 0);
-    assert!(!rig.hub.read(|overview| overview.conditions.contains_key(&condition)), "it is over");
+    assert!(!rig.hub.read(|overview| overview.conditions.contains_key(&condition)), "the condition was not cleared");
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn changes_that_are_put_off_do_not_hold_up_the_others() {
+async fn deferred_changes_do_not_block_others() {
     const PUT_OFF: usize = PREFETCH as usize + 6;
     let full = Entry::listen().await;
     let mut rig = Rig::start(&[&full]).await;
@@ -184,7 +185,7 @@ async fn changes_that_are_put_off_do_not_hold_up_the_others() {
     loop {
         match rig.settled().await {
             Outcome::Taken => break,
-            // It is kept, as a dead letter.
+            // Deferred changes are dead-lettered to free capacity.
             outcome => assert!(matches!(outcome, Outcome::Rejected(_)), "{outcome:?}"),
         }
     }
@@ -192,7 +193,7 @@ async fn changes_that_are_put_off_do_not_hold_up_the_others() {
 }
 
 #[tokio::test]
-async fn what_was_asked_of_an_entry_peer_that_is_needed_no_more_goes_to_the_other_at_once() {
+async fn submissions_on_a_dropped_link_move_to_the_remaining_one() {
     let (slow, second) = (Entry::listen().await, Entry::listen().await);
     let mut rig = Rig::start(&[&slow, &second]).await;
     rig.send(Uuid::new_v4(), file("f1")).await;
@@ -200,7 +201,7 @@ async fn what_was_asked_of_an_entry_peer_that_is_needed_no_more_goes_to_the_othe
     held.submitted().await;
     let mut link = second.accept().await;
     let (request, _) = link.submitted().await;
-    // Answers take some time, so the next is not late yet when the first entry peer isn't needed any more.
+    // Raise the measured latency so that `f2` is not yet overdue when the first link is dropped.
     assert!(rig.settles_within(Duration::from_millis(300)).await.is_none());
     rig.send(Uuid::new_v4(), file("f2")).await;
     assert_eq!(held.submitted().await.1, "f2");
@@ -208,12 +209,12 @@ async fn what_was_asked_of_an_entry_peer_that_is_needed_no_more_goes_to_the_othe
     assert_eq!((rig.settled().await, link.accepts_one().await.as_str()), (Outcome::Taken, "f2"));
     rig.send(Uuid::new_v4(), file("f3")).await;
     assert_eq!((rig.settled().await, link.accepts_one().await.as_str()), (Outcome::Taken, "f3"));
-    assert!(slow.listener.accept().now_or_never().is_none(), "it was called again, as if the other were slow");
+    assert!(slow.listener.accept().now_or_never().is_none(), "the bridge redialled the slow peer");
     rig.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bridge_without_an_entry_says_how_many_messages_wait() {
+async fn bridge_without_entry_peer_logs_queue_depth() {
     const COUNT: usize = 100;
     let log = Printed::default();
     let writer = log.clone();
@@ -229,7 +230,7 @@ async fn a_bridge_without_an_entry_says_how_many_messages_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bridge_that_reaches_nobody_says_why_and_says_it_once() {
+async fn each_connection_failure_is_logged_once() {
     let [closed] = free_ports();
     let (original, foreign) = (Entry::listen().await, Entry::listen().await);
     let at = |port: u16| format!("127.0.0.1:{port}");
@@ -237,11 +238,12 @@ async fn a_bridge_that_reaches_nobody_says_why_and_says_it_once() {
         ["bridge", "--peer", &at(closed), "--peer", &at(original.addr.port()), "--peer", &at(foreign.addr.port())];
     let bridge = Process::start(&words);
     for round in 0..4 {
-        let (mut stream, _) = timeout(LIMIT, original.listener.accept()).await.expect("it doesn't come").unwrap();
+        let (mut stream, _) =
+            timeout(LIMIT, original.listener.accept()).await.expect("the bridge did not connect").unwrap();
         stream.write_all(b"{\"type\": \"hello\", \"from\": \"127.0.0.1:9001\", \"ts\": 1}\n").await.unwrap();
-        let (stream, _) = timeout(LIMIT, foreign.listener.accept()).await.expect("it doesn't come").unwrap();
+        let (stream, _) = timeout(LIMIT, foreign.listener.accept()).await.expect("the bridge did not connect").unwrap();
         let mut link = Link { stream, decoder: Decoder::default() };
-        let PeerMessage::Hello(hello) = link.receive().await else { panic!("the bridge doesn't say hello") };
+        let PeerMessage::Hello(hello) = link.receive().await else { panic!("expected Hello from the bridge") };
         let answer = Hello { cluster: format!("other-{}", round / 4), listen: Some(foreign.addr), ..hello };
         link.send(&PeerMessage::Hello(answer)).await;
     }
@@ -257,7 +259,7 @@ async fn a_bridge_that_reaches_nobody_says_why_and_says_it_once() {
 }
 
 #[tokio::test]
-async fn what_nobody_can_understand_is_set_aside_and_the_rest_goes_on() {
+async fn invalid_messages_are_dead_lettered_without_blocking() {
     let entry = Entry::listen().await;
     let mut rig = Rig::start(&[&entry]).await;
     let mut link = entry.accept().await;
@@ -284,12 +286,12 @@ async fn what_nobody_can_understand_is_set_aside_and_the_rest_goes_on() {
 }
 
 #[tokio::test]
-async fn a_repeated_message_is_submitted_once() {
+async fn duplicate_message_is_submitted_once() {
     let entry = Entry::listen().await;
     let mut rig = Rig::start(&[&entry]).await;
     let mut link = entry.accept().await;
     let id = Uuid::new_v4();
-    // Twice while it is under way, once after it was accepted.
+    // Send it twice while in flight and once after acceptance.
     rig.send(id, file("f1")).await;
     rig.send(id, file("f1")).await;
     let (request, _) = link.submitted().await;
@@ -303,7 +305,7 @@ async fn a_repeated_message_is_submitted_once() {
 }
 
 #[tokio::test]
-async fn every_change_gets_through_although_rabbitmq_is_killed_under_the_bridge() {
+async fn all_changes_survive_a_rabbitmq_crash() {
     const COUNT: usize = 200;
     let mut rabbit = Rabbit::start().await;
     let entry = Entry::listen().await;
@@ -326,7 +328,7 @@ async fn every_change_gets_through_although_rabbitmq_is_killed_under_the_bridge(
             rabbit.kill().await;
             rabbit.restart().await;
         });
-        // What the bridge holds is forwarded meanwhile.
+        // The bridge keeps forwarding prefetched messages during the restart.
         loop {
             tokio::select! {
                 () = &mut restarting => break,
@@ -373,9 +375,9 @@ impl Rig {
         self.publisher.send(vec![message]).await.unwrap();
     }
 
-    /// The next final outcome.
+    /// Waits for the next outcome other than `Held`.
     async fn settled(&mut self) -> Outcome {
-        self.settles_within(LIMIT).await.expect("nothing was settled")
+        self.settles_within(LIMIT).await.expect("no message was settled")
     }
 
     async fn settles_within(&mut self, limit: Duration) -> Option<Outcome> {
@@ -395,7 +397,7 @@ impl Rig {
     }
 }
 
-/// Where an entry peer listens.
+/// A mock entry peer.
 pub(crate) struct Entry {
     listener: TcpListener,
     pub(crate) addr: SocketAddr,
@@ -408,11 +410,11 @@ impl Entry {
         Self { listener, addr }
     }
 
-    /// The bridge's connection, after both said hello.
+    /// Accepts the bridge's connection and exchanges `Hello` messages.
     pub(crate) async fn accept(&self) -> Link {
-        let (stream, _) = timeout(LIMIT, self.listener.accept()).await.expect("the bridge doesn't come").unwrap();
+        let (stream, _) = timeout(LIMIT, self.listener.accept()).await.expect("the bridge did not connect").unwrap();
         let mut link = Link { stream, decoder: Decoder::default() };
-        let PeerMessage::Hello(hello) = link.receive().await else { panic!("the bridge doesn't say hello") };
+        let PeerMessage::Hello(hello) = link.receive().await else { panic!("expected Hello from the bridge") };
         assert_eq!((hello.listen, hello.cluster.as_str()), (None, CLUSTER));
         let answer = Hello { major: MAJOR, minor: MINOR, peer: PeerId([9; 32]), listen: Some(self.addr), ..hello };
         link.send(&PeerMessage::Hello(answer)).await;
@@ -436,20 +438,20 @@ impl Link {
             if let Some(message) = self.decoder.next_message().unwrap() {
                 return message;
             }
-            let read = timeout(LIMIT, self.stream.read(&mut chunk)).await.expect("the bridge is silent").unwrap();
+            let read = timeout(LIMIT, self.stream.read(&mut chunk)).await.expect("no message from the bridge").unwrap();
             assert!(read > 0, "the bridge hung up");
             self.decoder.push(&chunk[..read]);
         }
     }
 
-    /// Accepts the next submission, and gives its file.
+    /// Accepts the next submission and returns its file ID.
     async fn accepts_one(&mut self) -> String {
         let (request, id) = self.submitted().await;
         self.send(&PeerMessage::Accepted { request }).await;
         id
     }
 
-    /// The number and the file of the next submission.
+    /// Returns the request number and file ID of the next submission.
     pub(crate) async fn submitted(&mut self) -> (u64, String) {
         match self.receive().await {
             PeerMessage::Submit { request, update, .. } => (request, update.file.to_string()),

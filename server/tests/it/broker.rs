@@ -1,4 +1,4 @@
-//! What every broker promises, held against both; and what RabbitMQ does when it is treated badly.
+//! The `Broker` contract, checked against both implementations, and RabbitMQ crashes and hangs.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,16 +12,16 @@ use uuid::Uuid;
 
 use crate::support::rabbit::Rabbit;
 
-/// Far beyond what one step takes, even on a busy machine.
+/// Hang timeout for one step, generous enough for a busy machine.
 const LIMIT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn the_embedded_broker_keeps_what_a_broker_promises() {
+async fn embedded_broker_meets_the_contract() {
     check_promises(&Embedded::default()).await;
 }
 
 #[tokio::test]
-async fn rabbitmq_keeps_what_a_broker_promises() {
+async fn rabbitmq_meets_the_contract() {
     let rabbit = Rabbit::start().await;
     check_promises(&rabbit.broker()).await;
 }
@@ -74,7 +74,7 @@ async fn no_more_than_the_prefetch_is_delivered(broker: &impl Broker) {
     let mut deliveries = soon(broker.subscribe()).await;
     let held = receive(&mut deliveries, prefetch).await;
     let more = timeout(Duration::from_millis(100), deliveries.next()).await;
-    assert!(more.is_err(), "more than {PREFETCH} are held");
+    assert!(more.is_err(), "more than {PREFETCH} unacknowledged deliveries");
     for delivery in held {
         soon(deliveries.ack(delivery.tag)).await;
     }
@@ -92,7 +92,7 @@ async fn a_rejected_message_is_a_dead_letter(broker: &impl Broker) {
     soon(deliveries.reject(poison.tag, "poison")).await;
     dead_letters_become(broker, before + 1).await;
     let more = timeout(Duration::from_millis(50), deliveries.next()).await;
-    assert!(more.is_err(), "a rejected message came again");
+    assert!(more.is_err(), "a rejected message was redelivered");
     let settled = settle(&mut publisher, 1).await;
     assert!(matches!(&settled[..], [(_, Outcome::Taken | Outcome::Rejected(_))]), "{settled:?}");
 }
@@ -111,7 +111,7 @@ async fn a_message_that_is_never_acknowledged_is_a_dead_letter(broker: &impl Bro
 }
 
 #[tokio::test]
-async fn the_embedded_broker_takes_no_more_than_it_has_room_for() {
+async fn embedded_broker_rejects_messages_over_capacity() {
     let broker = Embedded::default();
     let mut publisher = soon(broker.publisher()).await;
     soon(publisher.send((0..CAPACITY + 10).map(message).collect())).await;
@@ -121,7 +121,7 @@ async fn the_embedded_broker_takes_no_more_than_it_has_room_for() {
 }
 
 #[tokio::test]
-async fn rabbitmq_loses_nothing_when_it_is_killed_and_errs_in_time_when_it_hangs() {
+async fn rabbitmq_crash_loses_nothing_and_hang_times_out() {
     const COUNT: usize = 2000;
     let mut rabbit = Rabbit::start().await;
     let broker = rabbit.broker();
@@ -134,7 +134,7 @@ async fn rabbitmq_loses_nothing_when_it_is_killed_and_errs_in_time_when_it_hangs
     }
     soon(publisher.send(messages[COUNT / 2..][..WINDOW].to_vec())).await;
     rabbit.kill().await;
-    // What of the last window was confirmed before the end isn't known: it is published again.
+    // The last window may be only partly confirmed, so publish all of it again.
     while soon_or_not(publisher.settled()).await.is_ok() {}
     rabbit.restart().await;
     let mut publisher = soon(broker.publisher()).await;
@@ -161,7 +161,7 @@ async fn rabbitmq_loses_nothing_when_it_is_killed_and_errs_in_time_when_it_hangs
     rabbit.thaw();
     let deadline = Instant::now() + LIMIT;
     while soon_or_not(broker.publisher()).await.is_err() {
-        assert!(Instant::now() < deadline, "the broker didn't come back");
+        assert!(Instant::now() < deadline, "the broker did not recover");
     }
 }
 
@@ -192,7 +192,7 @@ async fn settle(publisher: &mut impl Publisher, count: usize) -> Vec<(Uuid, Outc
     settled
 }
 
-/// The next `count` messages, all of which must be taken.
+/// Asserts that the next `count` messages are confirmed and returns their IDs.
 async fn taken(publisher: &mut impl Publisher, count: usize) -> BTreeSet<Uuid> {
     let settled = settle(publisher, count).await;
     assert!(settled.iter().all(|(_, outcome)| *outcome == Outcome::Taken), "{settled:?}");
@@ -202,7 +202,7 @@ async fn taken(publisher: &mut impl Publisher, count: usize) -> BTreeSet<Uuid> {
 async fn dead_letters_become(broker: &impl Broker, count: u64) {
     let deadline = Instant::now() + LIMIT;
     while soon(broker.dead_letters()).await != count {
-        assert!(Instant::now() < deadline, "there aren't {count} dead letters");
+        assert!(Instant::now() < deadline, "expected {count} dead letters");
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -212,5 +212,5 @@ async fn soon<T>(work: impl Future<Output = Result<T, BrokerError>>) -> T {
 }
 
 async fn soon_or_not<T>(work: impl Future<Output = Result<T, BrokerError>>) -> Result<T, BrokerError> {
-    timeout(LIMIT, work).await.expect("it takes too long")
+    timeout(LIMIT, work).await.expect("the broker operation hung")
 }

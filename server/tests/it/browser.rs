@@ -1,4 +1,4 @@
-//! The dashboard as a person uses it, in a real browser.
+//! End-to-end tests of the dashboard in a real browser.
 
 mod broker;
 mod faults;
@@ -30,7 +30,7 @@ fn serve(port: u16, dir: &Path) -> Process {
     process
 }
 
-/// A file to upload, and its name.
+/// Creates a temporary file to upload and returns it with its name.
 pub(crate) fn file(prefix: &str, bytes: &[u8]) -> (NamedTempFile, String) {
     let mut file = tempfile::Builder::new().prefix(prefix).suffix(".txt").tempfile().unwrap();
     file.write_all(bytes).unwrap();
@@ -38,7 +38,7 @@ pub(crate) fn file(prefix: &str, bytes: &[u8]) -> (NamedTempFile, String) {
     (file, name)
 }
 
-/// A call by the page's first user, past the page.
+/// Builds a direct API request as `alice`, the dashboard's default user.
 fn by_alice(method: Method, port: u16, path: &str) -> RequestBuilder {
     Client::new().request(method, format!("http://127.0.0.1:{port}{path}")).header("x-user-id", "alice")
 }
@@ -49,13 +49,13 @@ async fn files(user: &str, port: u16) -> Vec<FileOut> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_uploads_sees_it_spread_and_moves_peers() {
+async fn upload_propagates_while_peers_join_and_leave() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/")).await;
     browser.sees("connection", "Connected").await;
     browser.counts("[data-testid='peer-row'][data-state='up']", 5).await;
-    // The server itself is in the picture, too.
+    // The graph also shows the origin peer.
     browser.has("[data-testid='topology']", "data-peers", "6").await;
 
     let (song, name) = file("song", b"heard it through the grapevine");
@@ -73,7 +73,7 @@ async fn a_person_uploads_sees_it_spread_and_moves_peers() {
     browser.sees("upload-progress", "now 6 of 6 peers").await;
     browser.sees("upload-progress", reached).await;
 
-    // Whose button goes, their successor gets the focus.
+    // When a button disappears, its replacement gets the focus.
     browser.clicks("[data-testid='peer-row'][data-state='up'] [data-testid='peer-leave']").await;
     browser.counts("[data-testid='peer-row'][data-state='left']", 1).await;
     browser.has_focus("[data-state='left'] [data-testid='peer-rejoin']").await;
@@ -92,7 +92,7 @@ async fn a_person_uploads_sees_it_spread_and_moves_peers() {
     drop(server);
 }
 
-/// Who means the fourth version of a file, which they saw, when there is a fifth one by now, can keep both.
+/// Replaces v4 of a file after another client has uploaded v5, and resolves the conflict by keeping both.
 async fn keeps_both(browser: &Browser, port: u16, id: &str) {
     let (own, own_name) = file("own", b"own");
     let replace = format!("[data-file-id='{id}'] [data-testid='file-replace']");
@@ -109,7 +109,7 @@ async fn keeps_both(browser: &Browser, port: u16, id: &str) {
     browser.knows("file-row", &own_name).await;
 }
 
-/// The field has the focus, and then the menu's button again.
+/// Shares a file and checks that focus moves to the input and back to the menu button.
 async fn shares_without_the_mouse(browser: &Browser, row: &str) {
     browser.goes_to("files").await;
     browser.clicks(&format!("{row} [popovertarget]")).await;
@@ -118,13 +118,13 @@ async fn shares_without_the_mouse(browser: &Browser, row: &str) {
     browser.finds("[data-testid='share-with']").await.send_keys("bob\n").await.unwrap();
     browser.sees("notice", "bob can now see").await;
     browser.has_focus(&format!("{row} [popovertarget]")).await;
-    // He sees it there, too.
+    // The recipient sees the file.
     browser.becomes("bob").await;
     browser.counts("[data-testid='file-row']", 1).await;
     browser.sees("file-row", "alice's").await;
 }
 
-/// Copying where the browser gives no clipboard, as on plain http.
+/// Checks the copy button without the Clipboard API, as on plain HTTP.
 async fn copies_a_line_without_a_clipboard(browser: &Browser) {
     browser.runs("Object.defineProperty(navigator, 'clipboard', { value: undefined }); return null").await.unwrap();
     browser.goes_to("live").await;
@@ -136,10 +136,10 @@ async fn copies_a_line_without_a_clipboard(browser: &Browser) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_replaces_drops_cancels_retries_and_shares() {
+async fn replace_drop_cancel_retry_and_share() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
-    // A path that is no page's leads to the page.
+    // Unknown paths under `/ui/` lead to the dashboard.
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/a/b")).await;
     browser.sees("connection", "Connected").await;
     let (one, name) = file("one", b"one");
@@ -147,7 +147,7 @@ async fn a_person_replaces_drops_cancels_retries_and_shares() {
     browser.knows("file-row", &name).await;
     browser.clicks("[data-testid='upload-end']").await; // dismissed
 
-    // Replaced: the row that the upload came from changes, and the page goes on.
+    // Replacing a file updates the row that started the upload.
     let (two, second_name) = file("two", b"two");
     browser.goes_to("files").await;
     browser.chooses("[data-testid='file-replace']", two.path()).await;
@@ -156,7 +156,7 @@ async fn a_person_replaces_drops_cancels_retries_and_shares() {
     browser.sees("upload-progress", "5 of 5 peers").await;
     browser.clicks("[data-testid='upload-end']").await;
 
-    // Dropped beside the box: uploaded all the same, and the page stays.
+    // Files dropped outside the drop zone are uploaded without navigating away.
     let drop = "const data = new DataTransfer();
         for (const name of ['one.txt', 'another.txt', 'dropped.txt']) data.items.add(new File([name], name));
         const happen = kind => document.querySelector('h1').dispatchEvent(
@@ -165,14 +165,14 @@ async fn a_person_replaces_drops_cancels_retries_and_shares() {
     assert_eq!(
         browser.runs(drop).await.unwrap(),
         serde_json::json!([false, false]),
-        "the browser leaves both to the page"
+        "both events must have their default prevented"
     );
     for name in ["one.txt", "another.txt", "dropped.txt"] {
         browser.knows("file-row", name).await;
         browser.clicks("[data-testid='upload-end']").await;
     }
 
-    // Cancelled on its way, then tried once more.
+    // Cancel an upload in progress, then retry it.
     let (large, large_name) = file("large", &vec![b'x'; 300_000]);
     browser.sends_slowly(Some(30_000)).await;
     browser.chooses("[data-testid='upload-input']", large.path()).await;
@@ -184,7 +184,7 @@ async fn a_person_replaces_drops_cancels_retries_and_shares() {
     browser.knows("file-row", &large_name).await;
     browser.clicks("[data-testid='upload-end']").await;
 
-    // Somebody else is faster: trying once more doesn't replace theirs; the page says so, and does when told to.
+    // A retry does not overwrite another client's newer version until the user confirms.
     let third = files("alice", port).await.into_iter().find(|file| file.filename == second_name).unwrap();
     let row = format!("[data-file-id='{}']", third.id);
     browser.sends_slowly(Some(30_000)).await;
@@ -216,7 +216,7 @@ async fn a_person_replaces_drops_cancels_retries_and_shares() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_shows_a_server_that_hangs_stops_and_comes_back() {
+async fn dashboard_reports_server_hang_crash_and_recovery() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
@@ -253,7 +253,7 @@ async fn the_page_shows_a_server_that_hangs_stops_and_comes_back() {
     browser.sees("event-row", "started").await;
     browser.goes_to("live").await;
     browser.counts("[data-testid='peer-row'][data-state='up']", 5).await;
-    // Of what it saw, nothing is taken back.
+    // Earlier results survive the reconnect.
     browser.knows("file-row", &name).await;
     browser.knows("file-reach", "5 of 5 peers").await;
     browser.sees("upload-progress", "5 of 5 peers").await;
@@ -261,7 +261,7 @@ async fn the_page_shows_a_server_that_hangs_stops_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_keeps_anybody_from_using_the_page_in_either_theme() {
+async fn dashboard_is_accessible_in_both_themes() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
@@ -305,7 +305,7 @@ async fn nothing_keeps_anybody_from_using_the_page_in_either_theme() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fault_is_shown_for_as_long_as_it_lasts_under_a_proxys_path_too() {
+async fn conditions_are_shown_and_cleared_under_a_base_path() {
     let app = App::start_under("/vine").await;
     app.state.hub.raise(Condition::DamagedPeerState, "the state of peer 2 was set aside");
     let browser = Browser::open(&app.url("/vine/ui/")).await;
@@ -317,7 +317,7 @@ async fn a_fault_is_shown_for_as_long_as_it_lasts_under_a_proxys_path_too() {
     app.state.hub.clear(Condition::DamagedPeerState);
     browser.counts("[data-testid='conditions'] li", 0).await;
 
-    // Whatever the page asks for is beside it.
+    // Every request stays under the base path.
     browser.goes_to("live").await;
     let (song, name) = file("song", b"la la");
     browser.chooses("[data-testid='upload-input']", song.path()).await;

@@ -1,4 +1,4 @@
-//! Clusters whose members know each other: who is let in, who isn't, and what can be read on the way.
+//! Cluster enrolment, mutual TLS, certificate renewal and revocation.
 
 mod authority;
 mod secrets;
@@ -44,10 +44,10 @@ use crate::support::stranger::hello;
 const CLUSTER: &str = "home";
 const HOUR: Duration = Duration::from_hours(1);
 const DAY: Duration = Duration::from_hours(24);
-/// What mustn't be read on the way.
+/// A file name and content that must not appear on the wire.
 const SECRETS: [&str; 2] = ["confidential-plans.txt", "The recipe is two parts of everything."];
 
-/// Runs `grapevine cluster` with these words. Returns its exit code and all that it says.
+/// Runs `grapevine cluster` and returns its exit code and combined output.
 pub(crate) fn run(words: &[&str]) -> (i32, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).arg("cluster").args(words).output().unwrap();
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
@@ -61,14 +61,14 @@ pub(crate) fn path(dir: &TempDir) -> &str {
     dir.path().to_str().unwrap()
 }
 
-/// A server that has begun a cluster.
+/// Creates a cluster and starts a server that holds its CA key.
 pub(crate) fn first_member() -> Server {
     let dir = tempfile::tempdir().unwrap();
     cluster::begin(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     Server::at(dir, 1, &[])
 }
 
-/// A data directory of a machine that was let in.
+/// Enrols a new machine and returns its data directory.
 pub(crate) async fn member(server: &Server, role: Role) -> TempDir {
     let (dir, place) =
         (tempfile::tempdir().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)));
@@ -78,7 +78,7 @@ pub(crate) async fn member(server: &Server, role: Role) -> TempDir {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_commands_make_a_machine_a_member_which_then_gets_what_the_others_have() {
+async fn invite_and_join_enrol_a_machine_that_replicates() {
     let (first, second, third) =
         (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     assert_eq!(run(&["init", CLUSTER, "--data-dir", path(&first)]).0, 0);
@@ -125,8 +125,8 @@ fn run_serve(dir: &str) -> (i32, String) {
     (done.status.code().unwrap(), String::from_utf8(done.stderr).unwrap())
 }
 
-/// A file goes from one peer to another, each behind somebody who listens; whoever had the authority is gone by then. Returns
-/// what was heard of the secrets.
+/// Transfers a file between two peers through recording proxies, with the server stopped, and returns the secrets found
+/// in the traffic.
 async fn what_is_heard(is_encrypted: bool) -> Vec<String> {
     let mut server = if is_encrypted { first_member() } else { Server::start(1, &[]) };
     let file = upload(&server, SECRETS[0], SECRETS[1].repeat(3000).as_bytes()).await;
@@ -160,18 +160,18 @@ async fn what_is_heard(is_encrypted: bool) -> Vec<String> {
         recorders.push(recorder);
         peers.push(peer);
     }
-    assert!(recorders[0].len() > SECRETS[1].len() * 3000, "the file didn't pass");
+    assert!(recorders[0].len() > SECRETS[1].len() * 3000, "the file bypassed the recording proxy");
     let secrets = SECRETS.iter().map(ToString::to_string).chain([file.id]);
     secrets.filter(|secret| recorders.iter().any(|recorder| recorder.heard(secret))).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_can_be_read_between_members() {
-    assert_eq!(what_is_heard(false).await.len(), 3, "the recorder would have heard it");
+async fn traffic_between_members_is_encrypted() {
+    assert_eq!(what_is_heard(false).await.len(), 3, "the control run must expose all secrets");
     assert_eq!(what_is_heard(true).await, Vec::<String>::new());
 }
 
-/// What somebody shows who isn't a member, or not the one that it seems.
+/// A client certificate chain and key, for testing invalid credentials.
 struct Shown {
     certificates: Vec<CertificateDer<'static>>,
     key: KeyPair,
@@ -188,7 +188,7 @@ fn key() -> KeyPair {
 }
 
 impl Shown {
-    /// Certificates as members have them, signed with `authority`, for a machine whose own may be changed.
+    /// Builds a member's chain signed by `authority`. `change` edits the machine certificate before signing.
     fn by(authority: &KeyPair, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let mut authoritys = CertificateParams::default();
         authoritys.distinguished_name = named(CLUSTER);
@@ -204,7 +204,7 @@ impl Shown {
     }
 }
 
-/// Connects from an address that nobody had before: each is told of once.
+/// Connects from a new loopback address, because rejections are logged once per address.
 async fn connect(server: SocketAddr) -> TcpStream {
     static LAST: AtomicU8 = AtomicU8::new(1);
     let socket = TcpSocket::new_v4().unwrap();
@@ -212,7 +212,7 @@ async fn connect(server: SocketAddr) -> TcpStream {
     socket.connect(server).await.unwrap()
 }
 
-/// Comes as a bridge that shows that. Returns the address that it has.
+/// Sends a bridge's `Hello` with the given credentials and returns the client's address.
 async fn introduces_itself(
     server: SocketAddr,
     roots: &RootCertStore,
@@ -222,7 +222,7 @@ async fn introduces_itself(
     says(server, roots, version, shown, &hello(MAJOR, CLUSTER)).await
 }
 
-/// Connects as somebody who shows that, with a version of TLS, and says something. Returns the address that it has.
+/// Sends one message over TLS, waits for the peer to close the connection and returns the client's address.
 async fn says(
     server: SocketAddr,
     roots: &RootCertStore,
@@ -250,13 +250,13 @@ async fn says(
         stream.write_all(&frame::encode(word).unwrap()).await?;
         stream.read_to_end(&mut Vec::new()).await
     };
-    let ended: io::Result<usize> = timeout(PATIENCE, talked).await.expect("it isn't turned away");
+    let ended: io::Result<usize> = timeout(PATIENCE, talked).await.expect("the peer did not close the connection");
     drop(ended);
     addr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_no_member_is_turned_away_with_a_reason_and_harms_nobody() {
+async fn non_members_are_rejected_with_a_reason() {
     let server = first_member();
     let place = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await));
     let refused = |addr: SocketAddr, reason: &str| {
@@ -275,7 +275,7 @@ async fn who_is_no_member_is_turned_away_with_a_reason_and_harms_nobody() {
     ] {
         let mut stream = connect(place).await;
         let addr = stream.local_addr().unwrap();
-        // It may be closed before all is written.
+        // The peer may close the connection before the write completes.
         drop(stream.write_all(bytes).await);
         drop(stream.shutdown().await);
         refused(addr, reason);
@@ -298,7 +298,7 @@ async fn who_is_no_member_is_turned_away_with_a_reason_and_harms_nobody() {
         (Some(Shown::by(&ours, |params| params.not_after = (now - DAY).into())), "has expired"),
         (Some(Shown::by(&ours, |params| params.not_before = (now + 2 * DAY).into())), "isn't valid yet"),
         (Some(Shown::by(&ours, bridges_only)), "allows nothing of that kind"),
-        // It says that it is another peer, and comes as a bridge.
+        // A peer certificate used to connect as a bridge.
         (Some(Shown::by(&ours, |_| {})), "another role"),
     ] {
         refused(introduces_itself(place, &roots, &TLS13, shown).await, reason);
@@ -318,13 +318,13 @@ async fn who_is_no_member_is_turned_away_with_a_reason_and_harms_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_that_ends_soon_or_has_ended_is_replaced_and_nobody_else_gets_one() {
+async fn expired_certificate_is_renewed_only_for_its_key_holder() {
     let server = first_member();
     let dir = member(&server, Role::Peer).await;
     let path = dir.path().join("cluster/member.json");
     let read = || serde_json::from_slice::<Admission>(&std::fs::read(&path).unwrap()).unwrap();
     let fresh = read();
-    assert!(!cluster::renewal::is_needed(dir.path()).unwrap(), "it is valid for long");
+    assert!(!cluster::renewal::is_needed(dir.path()).unwrap(), "a new certificate needs no renewal");
     let old = Admission { until_ms: 0, ..fresh.clone() };
     std::fs::write(&path, serde_json::to_vec(&old).unwrap()).unwrap();
     let [port] = free_ports();
@@ -334,7 +334,7 @@ async fn a_certificate_that_ends_soon_or_has_ended_is_replaced_and_nobody_else_g
     let renewed = read();
     assert!(renewed.until_ms >= fresh.until_ms && renewed.peers == fresh.peers);
 
-    // Whoever has the certificate, which isn't secret, and not the key.
+    // The certificate is public, so it is not enough without the private key.
     std::fs::write(&path, serde_json::to_vec(&old).unwrap()).unwrap();
     std::fs::remove_file(dir.path().join("identity.key")).unwrap();
     server::cluster::key::Key::of(dir.path(), false).unwrap();
@@ -343,7 +343,7 @@ async fn a_certificate_that_ends_soon_or_has_ended_is_replaced_and_nobody_else_g
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_was_revoked_is_cut_off_at_once_and_stays_out() {
+async fn revoked_machine_is_disconnected_and_cannot_return() {
     let server = first_member();
     let dirs = [member(&server, Role::Peer).await, member(&server, Role::Peer).await];
     let ports: [u16; 2] = free_ports();
@@ -361,7 +361,7 @@ async fn a_machine_that_was_revoked_is_cut_off_at_once_and_stays_out() {
     let dir = path_of(server.dir());
     let (code, said) = run(&["revoke", &machine.to_string()[..12], "--data-dir", dir]);
     assert_eq!(code, 0, "{said}");
-    // Told by its neighbours, which have it from each other.
+    // The revocation spreads by gossip.
     kept.says(format!("lost neighbour {}", machine.short()));
     let unknown = "ab".repeat(32);
     let (code, said) = run(&["revoke", &unknown, "--data-dir", dir]);
@@ -375,13 +375,13 @@ async fn a_machine_that_was_revoked_is_cut_off_at_once_and_stays_out() {
     let after = upload(&server, "after.txt", b"after").await;
     kept.says(Line::Holds(&after.id.parse().unwrap(), Version(1)));
 
-    // However often it comes back, and whoever was away meanwhile.
+    // The revocation survives restarts of both peers.
     revoked.kill();
     kept.kill();
     let (revoked, _kept) = (start(1), start(0));
     server.process().says("was revoked from the cluster");
     revoked.says("this machine was revoked");
-    assert_eq!(revoked.count(after.id), 0, "it heard of what came later");
+    assert_eq!(revoked.count(after.id), 0, "the revoked machine received a later update");
     let place = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await));
     let again = admin::invite(server.dir(), &place.into(), Role::Peer, 1, HOUR).unwrap();
     drop(revoked);

@@ -1,5 +1,5 @@
-//! Conditions, ranges and caches over HTTP (RFC 9110, sections 13 and 14; RFC 9111), and how JSON travels. The headers'
-//! grammar and precedence are tested where they are read.
+//! Conditional requests and ranges (RFC 9110, sections 13 and 14), caching (RFC 9111) and compression. Header parsing
+//! and precedence have unit tests.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,11 @@ fn header<'a>(answer: &'a Response, name: &str) -> &'a str {
     answer.headers().get(name).map_or("", |value| value.to_str().unwrap())
 }
 
-/// Methods, the headers of a request, and the status that answers it.
+/// Methods, request headers and the expected status.
 type Row<'a> = (&'a [Method], &'a [(&'a str, &'a str)], u16);
 
 #[tokio::test]
-async fn every_method_answers_conditions_as_http_says() {
+async fn preconditions_follow_rfc_9110() {
     const GET: Method = Method::GET;
     const HEAD: Method = Method::HEAD;
     const PUT: Method = Method::PUT;
@@ -69,7 +69,7 @@ async fn every_method_answers_conditions_as_http_says() {
             }
         }
     }
-    // What one may not change isn't told by conditions.
+    // Authorization is checked before preconditions.
     app.share("alice", &file.id, "bob").await;
     let put = app.by("bob", Method::DELETE, &path).header("if-match", "\"7\"").send().await.unwrap();
     assert_eq!(put.status(), 403);
@@ -78,7 +78,7 @@ async fn every_method_answers_conditions_as_http_says() {
 }
 
 #[tokio::test]
-async fn a_range_of_an_empty_file_is_the_whole_of_it() {
+async fn range_of_empty_file_returns_whole_file() {
     let app = App::start().await;
     let path = format!("/files/{}", app.upload("alice", "empty", "").await.id);
     for range in ["bytes=0-", "bytes=0-0", "bytes=-5"] {
@@ -88,9 +88,9 @@ async fn a_range_of_an_empty_file_is_the_whole_of_it() {
 }
 
 #[tokio::test]
-async fn answers_say_what_caches_may_do_and_who_has_one_gets_304() {
+async fn responses_set_cache_headers_and_revalidate() {
     let app = App::start().await;
-    // Enough that the list is compressed for who takes it so.
+    // Make the list large enough to be compressed.
     for _ in 0..5 {
         app.upload("alice", "a", "x").await;
     }
@@ -133,11 +133,15 @@ async fn answers_say_what_caches_may_do_and_who_has_one_gets_304() {
     }
     let list = header(&call(&app, &Method::GET, "/files", &[]).await, "etag").to_owned();
     app.upload("alice", "b", "y").await;
-    assert_eq!(call(&app, &Method::GET, "/files", &[("if-none-match", &list)]).await.status(), 200, "another list");
+    assert_eq!(
+        call(&app, &Method::GET, "/files", &[("if-none-match", &list)]).await.status(),
+        200,
+        "the ETag must change with the list"
+    );
 }
 
 #[tokio::test]
-async fn json_is_compressed_and_contents_are_not() {
+async fn json_is_compressed_but_file_content_is_not() {
     let app = App::start().await;
     let content = app.upload("alice", "a", vec![b'x'; 100_000]).await;
     for n in 0..10 {
@@ -158,11 +162,15 @@ async fn json_is_compressed_and_contents_are_not() {
     assert!(list.headers().get_all("vary").iter().any(|vary| vary == "accept-encoding"));
     let file = call(&app, &Method::GET, &format!("/files/{}", content.id), &both).await;
     assert_eq!((header(&file, "content-encoding"), header(&file, "content-length")), ("", "100000"));
-    assert_eq!(header(&call(&app, &Method::GET, "/health", &both).await, "content-encoding"), "", "it is too small");
+    assert_eq!(
+        header(&call(&app, &Method::GET, "/health", &both).await, "content-encoding"),
+        "",
+        "small bodies are not compressed"
+    );
 }
 
 #[tokio::test]
-async fn the_history_is_paged_from_the_newest() {
+async fn history_is_paginated_newest_first() {
     let app = App::start().await;
     let file = app.upload("alice", "a", "1").await;
     for version in 2..=5 {

@@ -1,4 +1,4 @@
-//! Changes at the same time: nobody's change is lost.
+//! Optimistic concurrency control for file updates.
 
 use futures_util::future::join_all;
 use reqwest::Method;
@@ -6,7 +6,7 @@ use reqwest::Method;
 use crate::support::app::{App, assert_problem, form};
 
 #[tokio::test]
-async fn of_many_writers_with_the_same_version_exactly_one_wins() {
+async fn exactly_one_concurrent_writer_wins() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "0").await.id;
     for round in 1..=5_u64 {
@@ -21,13 +21,13 @@ async fn of_many_writers_with_the_same_version_exactly_one_wins() {
         assert_eq!(text, format!("{round} by {}", won[0].0));
     }
     assert_eq!(app.state.store.outbox_counts().await.unwrap(), (6, 0));
-    // One content a version, and nothing of those who lost.
+    // One blob per version, and none from the rejected writers.
     assert_eq!(app.contents().0.len(), 6);
     assert_eq!(app.contents().1, 0);
 }
 
 #[tokio::test]
-async fn a_change_whose_answer_was_lost_can_be_repeated() {
+async fn update_can_be_retried_after_a_lost_response() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "0").await.id;
     for _ in 0..2 {
@@ -42,7 +42,7 @@ async fn a_change_whose_answer_was_lost_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn a_change_says_what_it_changes() {
+async fn update_and_delete_require_if_match() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "0").await.id;
     let path = format!("/files/{id}");

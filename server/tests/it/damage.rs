@@ -1,5 +1,5 @@
-//! What others do to the data directory: under a running server, and between two runs. Nothing that was acknowledged is
-//! lost by what the server does about it, and it says what it can't do.
+//! External damage to the data directory, at run time and between runs. The server must report it and must not lose
+//! acknowledged data while handling it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ use tempfile::TempDir;
 use crate::support::app::{App, UPLOAD_MAX, assert_problem, eventually, form};
 use crate::support::process::{PATIENCE, Process};
 
-/// More than one block of a download.
+/// A file size that spans several download blocks.
 const LARGE: usize = 700_000;
 
-/// What stands in a content's place.
+/// Damages or obstructs the blob at a path.
 type Obstacle = fn(&Path);
 
 fn content(dir: &Path, bytes: impl AsRef<[u8]>) -> PathBuf {
@@ -37,21 +37,21 @@ async fn upload_many(app: &App, range: std::ops::Range<u32>) {
     }
 }
 
-/// The conditions that `/ready` lists, and whether it says ready.
+/// Returns the readiness flag and condition names from `/ready`.
 async fn conditions(app: &App) -> (bool, Vec<String>) {
     let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
     let names = ready["conditions"].as_array().unwrap().iter();
     (ready["ready"] == true, names.map(|condition| condition["name"].as_str().unwrap().to_owned()).collect())
 }
 
-/// `grapevine` with these words: its exit code, and what it said on both outputs.
+/// Runs `grapevine` and returns its exit code and combined output.
 fn grapevine(words: &[&str]) -> (i32, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words).output().unwrap();
     let said = [done.stdout, done.stderr].concat();
     (done.status.code().unwrap(), String::from_utf8(said).unwrap())
 }
 
-/// A data directory as a crash leaves it, whose last uploads are in the log only; and an older copy of its catalogue.
+/// Returns a crashed data directory whose last uploads exist only in the WAL, and an older copy of its catalogue.
 async fn crashed() -> (TempDir, Vec<u8>) {
     let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let stop = async |app: App| app.state.store.close(PATIENCE).await;
@@ -72,7 +72,7 @@ async fn crashed() -> (TempDir, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn a_refused_start_leaves_the_log_of_another_catalogue_alone() {
+async fn failed_start_preserves_mismatched_wal() {
     let (dir, old) = crashed().await;
     let (catalogue, log) = (dir.path().join("grapevine.db"), dir.path().join("grapevine.db-wal"));
     let (right, written) = (fs::read(&catalogue).unwrap(), fs::read(&log).unwrap());
@@ -84,7 +84,7 @@ async fn a_refused_start_leaves_the_log_of_another_catalogue_alone() {
         assert_eq!(code, 1, "{said}");
         assert!(fs::read(&catalogue).unwrap() == old && fs::read(&log).unwrap() == written);
     }
-    // Nor is it lost to one without a byte, of which SQLite removes the log.
+    // `SQLite` would delete the WAL of an empty database file.
     fs::write(&catalogue, "").unwrap();
     let opened = open(dir.path()).await;
     assert!(matches!(opened, Err(StoreError::EmptyCatalogue { .. })), "{opened:?}");
@@ -97,7 +97,7 @@ async fn a_refused_start_leaves_the_log_of_another_catalogue_alone() {
 }
 
 #[tokio::test]
-async fn a_log_beside_another_state_of_its_catalogue_is_refused_though_every_page_is_sound() {
+async fn wal_from_another_catalogue_state_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (catalogue, log) = (dir.path().join("grapevine.db"), dir.path().join("grapevine.db-wal"));
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
@@ -130,9 +130,12 @@ async fn a_log_beside_another_state_of_its_catalogue_is_refused_though_every_pag
         let words = ["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()];
         let (code, said) = grapevine(&words);
         assert!(code == 2 && said.lines().count() == 1 && said.contains(why), "{code}: {said}");
-        assert!(fs::read(&catalogue).unwrap() == *bytes && fs::read(&log).unwrap() == its_log, "something was changed");
+        assert!(
+            fs::read(&catalogue).unwrap() == *bytes && fs::read(&log).unwrap() == its_log,
+            "the catalogue or WAL was modified"
+        );
     }
-    // With the file that it belongs to it counts, and without a log any copy does.
+    // The WAL is accepted with its own catalogue. Without a WAL, any copy opens.
     fs::write(&catalogue, crashed).unwrap();
     let newest = async || {
         let app = App::start_in(dir.path(), UPLOAD_MAX).await;
@@ -148,7 +151,7 @@ async fn a_log_beside_another_state_of_its_catalogue_is_refused_though_every_pag
 }
 
 #[tokio::test]
-async fn while_the_catalogue_is_displaced_nothing_is_acknowledged_and_it_is_told() {
+async fn displaced_catalogue_blocks_writes_and_is_reported() {
     let app = App::start().await;
     let kept = app.upload("alice", "a", "kept").await;
     for name in ["grapevine.db", "grapevine.db-wal"] {
@@ -160,16 +163,16 @@ async fn while_the_catalogue_is_displaced_nothing_is_acknowledged_and_it_is_told
             }
             let upload = app.by("alice", Method::POST, "/files").multipart(form("uploaded", "a", "late"));
             assert_problem(upload.send().await.unwrap(), 503, "catalogue-displaced").await;
-            eventually("it is told", async || {
+            eventually("the condition is raised", async || {
                 conditions(&app).await == (false, vec!["catalogue_displaced".to_owned()])
             })
             .await;
             let path = format!("/files/{}", kept.id);
             assert_eq!(app.get("alice", &path).await.text().await.unwrap(), "kept");
         }
-        // What was there is put back: nothing was lost.
+        // Moving the original file back recovers without loss.
         fs::rename(&away, &file).unwrap();
-        eventually("all is well", async || conditions(&app).await == (true, vec![])).await;
+        eventually("the condition clears", async || conditions(&app).await == (true, vec![])).await;
         app.upload("alice", name, name).await;
     }
     app.state.store.close(PATIENCE).await;
@@ -178,7 +181,7 @@ async fn while_the_catalogue_is_displaced_nothing_is_acknowledged_and_it_is_told
 }
 
 #[tokio::test]
-async fn a_directory_whose_lock_was_removed_has_one_server_all_the_same() {
+async fn removing_lock_file_does_not_admit_a_second_server() {
     let dir = tempfile::tempdir().unwrap();
     let words = ["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()];
     let server = Process::start(&words);
@@ -191,7 +194,7 @@ async fn a_directory_whose_lock_was_removed_has_one_server_all_the_same() {
 }
 
 #[tokio::test]
-async fn an_upload_that_is_repeated_mends_the_content_of_the_first() {
+async fn idempotent_retry_repairs_the_blob() {
     let app = App::start().await;
     let upload = async || {
         let upload = app.by("alice", Method::POST, "/files").header("idempotency-key", "k");
@@ -204,7 +207,7 @@ async fn an_upload_that_is_repeated_mends_the_content_of_the_first() {
     };
     let harms: [Obstacle; 3] = [
         |path| fs::remove_file(path).unwrap(),
-        // Nobody has noticed.
+        // Same length, so the corruption is still undetected.
         |path| fs::write(path, "PRECIOUS").unwrap(),
         |path| fs::write(path, "p").unwrap(),
     ];
@@ -214,7 +217,7 @@ async fn an_upload_that_is_repeated_mends_the_content_of_the_first() {
         assert_eq!(uploaded().await, path);
         assert_eq!(app.get("alice", &path).await.text().await.unwrap(), "precious");
     }
-    // Of a file that was deleted nothing comes back.
+    // A retry does not resurrect a deleted file.
     app.by("alice", Method::DELETE, &path).header("if-match", "*").send().await.unwrap();
     assert_problem(upload().await, 410, "key-spent").await;
     assert_eq!(app.contents().0, Vec::<String>::new());
@@ -232,7 +235,7 @@ const OBSTACLES: [Obstacle; 4] = [
 ];
 
 #[tokio::test]
-async fn what_is_not_a_file_is_a_bad_content_and_is_kept_when_the_bytes_come_again() {
+async fn non_regular_blob_is_quarantined_on_reupload() {
     let app = App::start().await;
     for (n, obstacle) in (1..).zip(OBSTACLES) {
         let bytes = format!("content {n}");
@@ -248,7 +251,7 @@ async fn what_is_not_a_file_is_a_bad_content_and_is_kept_when_the_bytes_come_aga
 }
 
 #[tokio::test]
-async fn fsck_names_what_is_in_the_way_and_goes_on() {
+async fn fsck_reports_every_obstructed_path() {
     let dir = tempfile::tempdir().unwrap();
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     for n in 0..OBSTACLES.len() {
@@ -276,13 +279,13 @@ async fn fsck_names_what_is_in_the_way_and_goes_on() {
     assert!(said.ends_with("--repair puts right what can be\n"), "{said}");
     let (code, said) = grapevine(&["fsck", "--repair", "--data-dir", data]);
     assert!(code == 1 && said.contains("8 faults, 3 of them mended"), "{said}");
-    // Of what is left nothing can be put right.
+    // The remaining faults cannot be repaired.
     let (code, said) = grapevine(&["fsck", "--data-dir", data]);
     assert!(code == 1 && said.ends_with("grapevine: error: 5 faults\n"), "{said}");
 }
 
 #[tokio::test]
-async fn small_obstacles_are_moved_aside_or_passed_over_by_a_start() {
+async fn startup_renames_or_skips_stray_entries() {
     let dir = tempfile::tempdir().unwrap();
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     let kept = app.upload("alice", "a", "kept").await;
@@ -304,7 +307,7 @@ async fn small_obstacles_are_moved_aside_or_passed_over_by_a_start() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_of_damaged_bytes_says_nothing_of_those_that_came_since() {
+async fn stale_reader_does_not_mark_repaired_blob_corrupt() {
     let app = App::start().await;
     let bytes: Vec<u8> = (0..LARGE).map(|n| u8::try_from(n % 251).unwrap()).collect();
     let file = app.upload("alice", "a", bytes.clone()).await;

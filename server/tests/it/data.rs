@@ -1,6 +1,4 @@
-//! What was acknowledged is kept: whatever happens to the data directory between two runs, and on the disk meanwhile.
-//!
-//! Long because each test does the harm that it is about by hand.
+//! Durability of acknowledged data when the catalogue or blobs are lost, replaced or corrupted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,12 +17,12 @@ use tempfile::TempDir;
 use crate::support::app::{App, UPLOAD_MAX, assert_problem, eventually};
 use crate::support::process::Process;
 
-/// How long closing may take.
+/// Timeout for closing the store.
 const LIMIT: Duration = Duration::from_secs(30);
-/// More than one block of a download.
+/// A file size that spans several download blocks.
 const LARGE: usize = 700_000;
 
-/// A store in a folder, as a server leaves it: with a content of its own for each of these.
+/// Creates a cleanly closed data directory with one file per item of `contents`.
 async fn data_with(contents: &[&str]) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
@@ -51,14 +49,14 @@ fn lost(dir: &Path, bytes: impl AsRef<[u8]>) -> PathBuf {
     dir.join("contents/lost").join(blake3::hash(bytes.as_ref()).to_hex().as_str())
 }
 
-/// The conditions that `/ready` lists, and whether it says ready.
+/// Returns the readiness flag and condition names from `/ready`.
 async fn conditions(app: &App) -> (bool, Vec<String>) {
     let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
     let names = ready["conditions"].as_array().unwrap().iter();
     (ready["ready"] == true, names.map(|condition| condition["name"].as_str().unwrap().to_owned()).collect())
 }
 
-/// `grapevine` with these words: its exit code, and what it said on both outputs.
+/// Runs `grapevine` and returns its exit code, standard output and standard error.
 pub(crate) fn grapevine(words: &[&str]) -> (i32, String, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -66,7 +64,7 @@ pub(crate) fn grapevine(words: &[&str]) -> (i32, String, String) {
 }
 
 #[tokio::test]
-async fn a_start_never_deletes_what_was_acknowledged() {
+async fn startup_never_deletes_acknowledged_blobs() {
     let dir = data_with(&["kept"]).await;
     let (catalogue, copy) = (dir.path().join("grapevine.db"), dir.path().join("copy"));
     fs::rename(&catalogue, &copy).unwrap();
@@ -75,7 +73,7 @@ async fn a_start_never_deletes_what_was_acknowledged() {
     assert!(!content(dir.path(), "kept").exists() && lost(dir.path(), "kept").exists());
     assert_eq!(conditions(&app).await, (true, vec!["lost_contents".to_owned()]));
     stop(app).await;
-    // The right catalogue is put back: what it knows is where it was.
+    // Restoring the catalogue brings its blobs back from quarantine.
     fs::rename(&copy, &catalogue).unwrap();
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     assert_eq!(app.contents().0.len(), 1);
@@ -86,7 +84,7 @@ async fn a_start_never_deletes_what_was_acknowledged() {
 }
 
 #[tokio::test]
-async fn an_older_catalogue_keeps_what_it_does_not_know() {
+async fn older_catalogue_quarantines_unknown_blobs() {
     let dir = data_with(&["first"]).await;
     let (catalogue, copy) = (dir.path().join("grapevine.db"), dir.path().join("copy"));
     fs::copy(&catalogue, &copy).unwrap();
@@ -100,7 +98,7 @@ async fn an_older_catalogue_keeps_what_it_does_not_know() {
 }
 
 #[tokio::test]
-async fn a_catalogue_that_is_gone_is_not_taken_for_one_that_never_was() {
+async fn missing_catalogue_is_not_treated_as_a_first_start() {
     let refused = async |dir: &Path| {
         let opened = open(dir, StoreConfig::default()).await;
         assert!(
@@ -111,7 +109,7 @@ async fn a_catalogue_that_is_gone_is_not_taken_for_one_that_never_was() {
     let dir = data_with(&["kept"]).await;
     fs::remove_file(dir.path().join("grapevine.db")).unwrap();
     refused(dir.path()).await;
-    // Of one whose log is missing there may be a file with nothing in it.
+    // Losing the WAL can leave a database without tables.
     Connection::open(dir.path().join("grapevine.db")).unwrap().execute_batch("PRAGMA journal_mode = WAL").unwrap();
     assert_eq!(fs::metadata(dir.path().join("grapevine.db")).unwrap().len(), 4096);
     refused(dir.path()).await;
@@ -120,8 +118,8 @@ async fn a_catalogue_that_is_gone_is_not_taken_for_one_that_never_was() {
         grapevine(&["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()]);
     let lines: Vec<&str> = said.lines().collect();
     assert!(code == 2 && lines.len() == 1 && lines[0].contains("--new-catalogue"), "{code}: {said}");
-    assert!(said.contains("grapevine.db is empty"), "the file is there: {said}");
-    // Peers that know what nobody has would be as wrong.
+    assert!(said.contains("grapevine.db is empty"), "the error must distinguish empty from missing: {said}");
+    // Leftover peer state also shows that a catalogue existed.
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("peers/1")).unwrap();
     refused(dir.path()).await;
@@ -134,7 +132,7 @@ async fn a_catalogue_that_is_gone_is_not_taken_for_one_that_never_was() {
 }
 
 #[tokio::test]
-async fn a_removal_that_a_crash_interrupted_is_finished_and_what_came_later_is_kept() {
+async fn interrupted_removal_completes_and_spares_newer_blobs() {
     let dir = data_with(&["kept"]).await;
     let hash = |bytes: &str| blake3::hash(bytes.as_bytes()).to_hex().to_string();
     let remember = |bytes: &str, at_ms: i64| {
@@ -157,7 +155,7 @@ async fn a_removal_that_a_crash_interrupted_is_finished_and_what_came_later_is_k
 }
 
 #[tokio::test]
-async fn a_damaged_catalogue_is_refused() {
+async fn corrupt_catalogue_is_rejected() {
     let refused = async |dir: &Path| {
         let opened = open(dir, StoreConfig::default()).await;
         assert!(matches!(opened, Err(StoreError::DamagedCatalogue { .. })), "{opened:?}");
@@ -185,7 +183,7 @@ async fn a_damaged_catalogue_is_refused() {
 }
 
 #[tokio::test]
-async fn what_the_broker_has_leaves_the_outbox_at_once() {
+async fn confirmed_rows_are_deleted_from_the_outbox() {
     let dir = data_with(&["one", "two"]).await;
     let store = open(dir.path(), StoreConfig::default()).await.unwrap();
     let rows = store.outbox_pending(0, 10).await.unwrap();
@@ -195,7 +193,7 @@ async fn what_the_broker_has_leaves_the_outbox_at_once() {
     assert_eq!((rows.len(), left), (2, 0));
 }
 
-/// A server in a process of its own, and where it listens.
+/// Starts a server process and returns it with its URL.
 fn serve(dir: &Path) -> (Process, String) {
     let dir = dir.to_str().unwrap();
     let server = Process::start(&["serve", "--port", "0", "--peers", "2", "--peer-port", "0", "--data-dir", dir]);
@@ -209,7 +207,7 @@ fn databases(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn a_clean_stop_leaves_databases_that_a_copy_of_the_files_can_back_up() {
+async fn graceful_shutdown_checkpoints_all_databases() {
     let dir = tempfile::tempdir().unwrap();
     let (server, url) = serve(dir.path());
     let client = reqwest::Client::new();
@@ -225,7 +223,7 @@ async fn a_clean_stop_leaves_databases_that_a_copy_of_the_files_can_back_up() {
         let log = PathBuf::from(format!("{}-wal", database.display()));
         assert!(fs::metadata(&log).is_ok_and(|log| log.len() == 0) || !log.exists(), "{}", log.display());
     }
-    // One peer's state is damaged: it is set aside, everybody else is as before, and it learns all from the other.
+    // A corrupt peer database is quarantined, and that peer resyncs from the other.
     fs::write(dir.path().join("peers/2/peer.sqlite"), vec![7; 20_000]).unwrap();
     let (server, url) = serve(dir.path());
     let ready: Value = client.get(format!("{url}/ready")).send().await.unwrap().json().await.unwrap();
@@ -239,7 +237,7 @@ async fn a_clean_stop_leaves_databases_that_a_copy_of_the_files_can_back_up() {
 }
 
 #[tokio::test]
-async fn damaged_bytes_are_never_served_and_the_same_bytes_mend_them() {
+async fn corrupt_blob_is_never_served_and_reupload_repairs_it() {
     let app = App::start().await;
     let harm = |bytes: &[u8]| {
         let path = content(&app.dir, bytes);
@@ -258,7 +256,8 @@ async fn damaged_bytes_are_never_served_and_the_same_bytes_mend_them() {
     app.upload("bob", "b", "a small content").await;
     assert_eq!(app.get("alice", &path).await.text().await.unwrap(), "a small content");
     assert_eq!(conditions(&app).await, (true, vec![]));
-    // A large one is found while it is sent: the connection breaks off before the damage, and from then on it isn't sent.
+    // In a large blob, corruption is detected mid-download. The response aborts before the bad block, and later
+    // requests fail.
     let bytes: Vec<u8> = (0..LARGE).map(|n| u8::try_from(n % 251).unwrap()).collect();
     let large = app.upload("alice", "a", bytes.clone()).await;
     let path = format!("/files/{}", large.id);
@@ -273,13 +272,13 @@ async fn damaged_bytes_are_never_served_and_the_same_bytes_mend_them() {
             ended => break ended,
         }
     };
-    // Whoever resumes has nothing wrong so far.
-    assert!(ended.is_err() && bytes.starts_with(&came) && came.len() < LARGE / 2, "{} bytes came", came.len());
+    // The received prefix is correct, so the client can resume.
+    assert!(ended.is_err() && bytes.starts_with(&came) && came.len() < LARGE / 2, "received {} bytes", came.len());
     assert_problem(app.get("alice", &path).await, 500, "bad-content").await;
     let part = app.by("alice", Method::GET, &path).header("range", "bytes=0-9").send().await.unwrap();
     assert_problem(part, 500, "bad-content").await;
     assert_eq!(conditions(&app).await.1, ["bad_contents"]);
-    // So is a part that was asked for first.
+    // Range requests detect corruption too.
     let other = [&bytes[..], b"."].concat();
     let parted = format!("/files/{}", app.upload("alice", "a", other.clone()).await.id);
     harm(&other);
@@ -287,14 +286,14 @@ async fn damaged_bytes_are_never_served_and_the_same_bytes_mend_them() {
     assert_eq!(part("bytes=1000-1002").await.unwrap().bytes().await.unwrap(), bytes[1000..1003]);
     assert_problem(part(&format!("bytes={}-", LARGE / 2)).await.unwrap(), 500, "bad-content").await;
     app.upload("alice", "a", other).await;
-    // With the file the fault goes.
+    // Deleting the file clears the condition.
     let delete = app.by("alice", Method::DELETE, &path).header("if-match", "*").send().await.unwrap();
     assert_eq!(delete.status(), 204);
     assert_eq!(conditions(&app).await.1, Vec::<String>::new());
 }
 
 #[tokio::test]
-async fn a_content_that_is_missing_or_too_short_is_a_fault_of_the_server() {
+async fn missing_or_truncated_blob_returns_500() {
     let app = App::start().await;
     let (short, missing) = (app.upload("alice", "a", "0123456789").await, app.upload("alice", "a", "abcdef").await);
     fs::write(content(&app.dir, "0123456789"), "0123").unwrap();
@@ -311,14 +310,14 @@ async fn a_content_that_is_missing_or_too_short_is_a_fault_of_the_server() {
 }
 
 #[tokio::test]
-async fn missing_contents_are_told_before_anybody_asks_for_them() {
+async fn missing_blobs_are_reported_at_startup() {
     let dir = data_with(&["kept", "missing", "cut"]).await;
     fs::remove_file(content(dir.path(), "missing")).unwrap();
     fs::write(content(dir.path(), "cut"), "c").unwrap();
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
-    eventually("the fault is told", async || conditions(&app).await.1 == ["bad_contents"]).await;
+    eventually("the condition is raised", async || conditions(&app).await.1 == ["bad_contents"]).await;
     let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
-    eventually("both are counted", async || {
+    eventually("both blobs are counted", async || {
         let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
         ready["conditions"][0]["detail"].as_str().unwrap().starts_with("2 contents")
     })
@@ -327,7 +326,7 @@ async fn missing_contents_are_told_before_anybody_asks_for_them() {
 }
 
 #[tokio::test]
-async fn fsck_says_what_is_where_and_puts_right_what_can_be() {
+async fn fsck_reports_and_repairs_faults() {
     let dir = data_with(&["whole", "damaged", "missing", "mislaid"]).await;
     let fsck = |more: &[&str]| {
         let (code, said, _) = grapevine(&[&["fsck", "--data-dir", dir.path().to_str().unwrap()], more].concat());
@@ -336,7 +335,7 @@ async fn fsck_says_what_is_where_and_puts_right_what_can_be() {
     let entries = || fs::read_dir(dir.path()).unwrap().count();
     let before = entries();
     assert_eq!(fsck(&[]), (0, vec!["4 contents were read; 0 faults, 0 of them mended".to_owned()]));
-    assert_eq!(entries() - before, 1, "its lock");
+    assert_eq!(entries() - before, 1, "fsck must create only the lock file");
     fs::write(content(dir.path(), "damaged"), "DAMAGED").unwrap();
     fs::remove_file(content(dir.path(), "missing")).unwrap();
     fs::create_dir_all(dir.path().join("contents/lost")).unwrap();
@@ -360,7 +359,7 @@ async fn fsck_says_what_is_where_and_puts_right_what_can_be() {
         has(&said, &dir.path().join("peers/1/peer.sqlite"), "not a database");
     }
     let (code, said) = fsck(&["--repair"]);
-    // What is damaged and missing stays so, and nobody has claimed the unknown one.
+    // The corrupt, missing and unreferenced blobs still count as faults.
     assert_eq!(code, 1, "{said:#?}");
     assert_eq!(fs::read_to_string(content(dir.path(), "mislaid")).unwrap(), "mislaid");
     assert_eq!(fs::read_to_string(lost(dir.path(), "unknown")).unwrap(), "unknown");
@@ -376,7 +375,7 @@ async fn fsck_says_what_is_where_and_puts_right_what_can_be() {
     stop(app).await;
     fs::remove_file(lost(dir.path(), "unknown")).unwrap();
     assert_eq!(fsck(&[]).0, 0);
-    // Without a catalogue a content's name says what it should be.
+    // Without a catalogue, blobs are verified against the hashes in their names.
     fs::remove_file(dir.path().join("grapevine.db")).unwrap();
     let (code, said) = fsck(&[]);
     has(&said, &dir.path().join("grapevine.db"), "there is none");
@@ -384,7 +383,7 @@ async fn fsck_says_what_is_where_and_puts_right_what_can_be() {
 }
 
 #[tokio::test]
-async fn what_the_broker_has_lost_is_published_again() {
+async fn republish_queues_latest_versions_again() {
     let app = App::start().await;
     let store = &app.state.store;
     let (kept, gone) = (app.upload("alice", "a", "one").await, app.upload("alice", "b", "two").await);
@@ -403,7 +402,7 @@ async fn what_the_broker_has_lost_is_published_again() {
     let events = |kind| again.iter().find(|row| row.event.event == kind).unwrap();
     for (kind, was) in [(ChangeKind::Updated, &first[2]), (ChangeKind::Deleted, &first[3])] {
         assert_eq!(events(kind).event, was.event);
-        assert_ne!(events(kind).message_id, was.message_id, "the bridge would know it already");
+        assert_ne!(events(kind).message_id, was.message_id, "the bridge would drop a repeated message ID");
     }
     let post = |query: &str| app.call(Method::POST, &format!("/republish?{query}")).send();
     let later = post("since=2100-01-01T00:00:00Z").await.unwrap();

@@ -1,4 +1,4 @@
-//! The door holds against a crowd: time and number are limited, and who asks after the server's health is answered.
+//! The HTTP listener's connection limits, timeouts and request validation, and signal handling.
 
 use std::time::Duration;
 
@@ -13,7 +13,6 @@ use crate::support::ports::free_ports;
 use crate::support::process::Process;
 use crate::support::raw::{Answer, Raw};
 
-/// A time that is over soon.
 const SOON: Duration = Duration::from_millis(200);
 
 fn head(app: &App, line: &str) -> String {
@@ -27,10 +26,10 @@ async fn health(app: &App) -> Answer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_is_answered_beside_two_thousand_sockets() {
+async fn health_responds_with_two_thousand_open_sockets() {
     const SOCKETS: usize = 2_000;
     if open_files::raise_limit() < 3 * SOCKETS as u64 {
-        eprintln!("SKIPPED health_is_answered_beside_two_thousand_sockets: this process may not have so many open");
+        eprintln!("SKIPPED health_responds_with_two_thousand_open_sockets: the open file limit is too low");
         return;
     }
     let app =
@@ -39,24 +38,24 @@ async fn health_is_answered_beside_two_thousand_sockets() {
     let mut sockets = Vec::new();
     for n in 0..SOCKETS {
         let mut socket = Raw::connect(app.address).await;
-        // Half of them have begun a head.
+        // Half of the sockets send a partial request head.
         if n % 2 == 0 {
             socket.write("GET / HTTP/1.1\r\nhost:").await;
         }
         sockets.push(socket);
     }
     assert_eq!(health(&app).await.status, 200);
-    // The first that came made room for the last.
+    // The oldest connections were evicted.
     for socket in sockets.iter_mut().take(SOCKETS - 500) {
         socket.closed(PATIENCE).await;
     }
     let newest = sockets.last_mut().unwrap();
     newest.write(format!("{}\r\n", head(&app, "GET /health"))).await;
-    assert_eq!(newest.answer().await.status, 200, "the last that came is served");
+    assert_eq!(newest.answer().await.status, 200, "the newest connection must be served");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_is_answered_when_all_connections_are_at_work() {
+async fn health_responds_when_all_connections_are_busy() {
     let app =
         App::start_limited(UPLOAD_MAX, Limits { connections: 4, connections_per_address: 4, ..Limits::default() })
             .await;
@@ -71,7 +70,7 @@ async fn health_is_answered_when_all_connections_are_at_work() {
         client.write(&upload).await;
         uploads.push(client);
     }
-    eventually("the uploads have begun", async || app.contents().1 == 4).await;
+    eventually("the uploads start", async || app.contents().1 == 4).await;
     for _ in 0..40 {
         assert_eq!(health(&app).await.status, 200);
     }
@@ -84,11 +83,11 @@ async fn health_is_answered_when_all_connections_are_at_work() {
         upload.0.shutdown().await.unwrap();
     }
     drop(uploads);
-    eventually("there is room again", async || app.get("alice", "/files").await.status() == 200).await;
+    eventually("a connection slot is free", async || app.get("alice", "/files").await.status() == 200).await;
 }
 
 #[tokio::test]
-async fn heads_that_do_not_finish_and_kept_connections_that_stay_idle_are_closed() {
+async fn incomplete_heads_and_idle_connections_time_out() {
     let limits = Limits { head_time: SOON, idle_time: SOON * 4, ..Limits::default() };
     let app = App::start_limited(UPLOAD_MAX, limits).await;
     let mut silent = Raw::connect(app.address).await;
@@ -97,12 +96,12 @@ async fn heads_that_do_not_finish_and_kept_connections_that_stay_idle_are_closed
     assert!(silent.closed(PATIENCE).await.is_empty() && half.closed(PATIENCE).await.is_empty());
     let mut dripping = Raw::connect(app.address).await;
     let drip = async {
-        // Fails once it is closed.
+        // Writes fail once the server closes the connection.
         while dripping.0.write_all(b"x").await.is_ok() {
             tokio::time::sleep(SOON / 10).await;
         }
     };
-    timeout(PATIENCE, drip).await.expect("a dripping head goes on for ever");
+    timeout(PATIENCE, drip).await.expect("a trickled request head never timed out");
     let mut kept = Raw::connect(app.address).await;
     for _ in 0..2 {
         kept.write(format!("{}\r\n", head(&app, "GET /health"))).await;
@@ -112,7 +111,7 @@ async fn heads_that_do_not_finish_and_kept_connections_that_stay_idle_are_closed
 }
 
 #[tokio::test]
-async fn heads_beyond_the_limits_are_refused_and_hear_it() {
+async fn oversized_or_malformed_heads_get_a_problem_response() {
     let app = App::start().await;
     let status = async |more: String| {
         let mut client = Raw::connect(app.address).await;
@@ -124,7 +123,7 @@ async fn heads_beyond_the_limits_are_refused_and_hear_it() {
         answer.status
     };
     assert_eq!(status(String::new()).await, 200);
-    // Two are in the head already.
+    // `head` already adds two headers.
     assert_eq!(status("x: y\r\n".repeat(97)).await, 200);
     assert_eq!(status("x: y\r\n".repeat(99)).await, 431);
     assert_eq!(status(format!("x: {}\r\n", "y".repeat(60 * 1024))).await, 200);
@@ -134,7 +133,7 @@ async fn heads_beyond_the_limits_are_refused_and_hear_it() {
 }
 
 #[tokio::test]
-async fn bodies_that_drip_come_to_an_end() {
+async fn slow_request_bodies_time_out() {
     let limits = Limits { body_time: SOON, stall_time: SOON, bytes_per_s: 1_000_000, ..Limits::default() };
     let app = App::start_limited(UPLOAD_MAX, limits).await;
     let file = app.upload("alice", "a", "x").await;
@@ -153,7 +152,7 @@ async fn bodies_that_drip_come_to_an_end() {
             }
         });
         let mut answer = [0; 12];
-        timeout(PATIENCE, read.read_exact(&mut answer)).await.expect("it goes on for ever").unwrap();
+        timeout(PATIENCE, read.read_exact(&mut answer)).await.expect("a trickled body never timed out").unwrap();
         assert_eq!(&answer, b"HTTP/1.1 408");
         drip.abort();
     }
@@ -161,22 +160,22 @@ async fn bodies_that_drip_come_to_an_end() {
 }
 
 #[tokio::test]
-async fn a_download_that_nobody_reads_is_closed() {
+async fn stalled_download_is_closed() {
     let limits = Limits { stall_time: SOON, ..Limits::default() };
     let app = App::start_limited(64 << 20, limits).await;
-    // More than both ends' buffers hold.
+    // Larger than the socket buffers of both ends.
     let file = app.upload("alice", "a", vec![7; 32 << 20]).await;
     let mut reader = Raw::connect(app.address).await;
     reader.write(format!("{}\r\n", head(&app, &format!("GET /files/{}", file.id)))).await;
     tokio::time::sleep(SOON * 5).await;
     let got = reader.closed(PATIENCE).await;
-    assert!(got.starts_with(b"HTTP/1.1 200") && got.len() < 32 << 20, "{} bytes came", got.len());
+    assert!(got.starts_with(b"HTTP/1.1 200") && got.len() < 32 << 20, "received {} bytes", got.len());
     let whole = app.get("alice", &format!("/files/{}", file.id)).await.bytes().await.unwrap();
-    assert_eq!(whole.len(), 32 << 20, "who reads gets it all");
+    assert_eq!(whole.len(), 32 << 20, "an active download must complete");
 }
 
 #[tokio::test]
-async fn a_small_answer_comes_in_one_piece_on_a_socket_that_does_not_wait() {
+async fn small_response_arrives_in_one_read() {
     let app = App::start().await;
     let file = app.upload("alice", "a", vec![b'x'; 2_000]).await;
     let mut client = Raw::connect(app.address).await;
@@ -188,13 +187,13 @@ async fn a_small_answer_comes_in_one_piece_on_a_socket_that_does_not_wait() {
             let text = String::from_utf8_lossy(&piece[..length]);
             let (head, body) = text.split_once("\r\n\r\n").unwrap();
             let announced = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
-            assert_eq!(announced, body.len().to_string(), "the rest of the body comes later");
+            assert_eq!(announced, body.len().to_string(), "the response was split");
         }
     }
 }
 
 #[tokio::test]
-async fn who_is_still_sending_when_the_answer_comes_hears_it() {
+async fn early_error_reaches_a_client_that_is_still_sending() {
     let app = App::start().await;
     let multipart = "content-type: multipart/form-data; boundary=b\r\n";
     let file = "--b\r\ncontent-disposition: form-data; name=file; filename=a\r\n\r\n";
@@ -214,7 +213,7 @@ async fn who_is_still_sending_when_the_answer_comes_hears_it() {
     ] {
         let mut client = Raw::connect(app.address).await;
         client.write(&head).await;
-        // Writes all of it before it looks at the answer, as simple clients do.
+        // Like a simple client, keep writing before reading the response.
         let piece = vec![b'x'; 1 << 20];
         for _ in 0..38 {
             client.write(&piece).await;
@@ -226,7 +225,7 @@ async fn who_is_still_sending_when_the_answer_comes_hears_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_that_are_answered_and_stay_open_are_counted() {
+async fn lingering_connections_count_towards_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let [port] = free_ports();
     let (port_word, data) = (port.to_string(), dir.path().to_str().unwrap());
@@ -240,7 +239,7 @@ async fn connections_that_are_answered_and_stay_open_are_counted() {
         client.write("GET /health HTTP/1.0\r\n\r\n").await;
         assert_eq!(client.answer().await.status, 200);
         open.push(client);
-        // Those within the limit, and some on their way out, however slow this machine is.
+        // Allow for connections that are still closing on a slow machine.
         let more = server.sockets() - before;
         assert!(more <= 8 + 50, "{more} sockets are open");
     }
@@ -251,7 +250,7 @@ fn head_of(app: &App, line: &str) -> String {
 }
 
 #[tokio::test]
-async fn http_1_0_without_a_host_is_enough_to_ask_after_health() {
+async fn health_accepts_http_1_0_without_host() {
     let app = App::start().await;
     let ask = async |path: &str| {
         let mut client = Raw::connect(app.address).await;
@@ -263,7 +262,7 @@ async fn http_1_0_without_a_host_is_enough_to_ask_after_health() {
 
 /// RFC 9110, section 7.2; RFC 9112, section 3.2.
 #[tokio::test]
-async fn a_request_names_one_host_and_one_user() {
+async fn request_needs_exactly_one_host_and_user() {
     let app = App::start().await;
     let host = format!("host: {}\r\n", app.address);
     let (user, twice) = ("x-user-id: alice\r\n", "x-user-id: alice\r\nx-user-id: bob\r\n");
@@ -297,7 +296,7 @@ async fn a_request_names_one_host_and_one_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_few_open_files_are_shared_out_and_health_is_answered() {
+async fn server_works_with_a_low_open_file_limit() {
     let dir = tempfile::tempdir().unwrap();
     let [port] = free_ports();
     let command = format!(
@@ -327,7 +326,7 @@ async fn a_few_open_files_are_shared_out_and_health_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_right_after_the_start_is_a_clean_one() {
+async fn shutdown_right_after_startup_is_graceful() {
     for _ in 0..8 {
         let dir = tempfile::tempdir().unwrap();
         let words = ["serve", "--port", "0", "--peer-port", "0", "--peers", "3", "--data-dir"];
@@ -338,7 +337,7 @@ async fn a_stop_right_after_the_start_is_a_clean_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_and_a_start_of_linked_peers_warn_of_nothing() {
+async fn restart_with_linked_peers_logs_no_warnings() {
     let dir = tempfile::tempdir().unwrap();
     let [port, first, second, third] = free_ports();
     let peer_port = [first, second, third].into_iter().min().unwrap();
@@ -355,19 +354,19 @@ async fn a_stop_and_a_start_of_linked_peers_warn_of_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_while_the_catalogue_is_opened_is_a_clean_one() {
+async fn shutdown_while_opening_catalogue_is_graceful() {
     let dir = tempfile::tempdir().unwrap();
     let catalogue = rusqlite::Connection::open(dir.path().join("grapevine.db")).unwrap();
-    // Opening it takes as long as somebody else has it.
+    // This lock blocks the server while it opens the catalogue.
     catalogue.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; CREATE TABLE t (x)").unwrap();
     let words = ["serve", "--port", "0", "--peer-port", "0", "--data-dir", dir.path().to_str().unwrap()];
     let server = Process::start(&words);
-    eventually("its data directory is locked", async || dir.path().join("lock").exists()).await;
+    eventually("the data directory is locked", async || dir.path().join("lock").exists()).await;
     assert!(server.terminate().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_terminal_that_closes_stops_no_server() {
+async fn server_ignores_sighup() {
     let dir = tempfile::tempdir().unwrap();
     let words = ["serve", "--port", "0", "--peer-port", "0", "--peers", "1", "--data-dir"];
     let server = Process::start(&[&words[..], &[dir.path().to_str().unwrap()]].concat());

@@ -1,4 +1,4 @@
-//! Encryption that was asked for: nobody on the way reads anything, and who can't show who it is gets nothing.
+//! TLS for RabbitMQ and HTTP: traffic is unreadable, and untrusted certificates are rejected.
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -31,22 +31,22 @@ use crate::support::process::Process;
 use crate::support::rabbit::Rabbit;
 use crate::support::recorder::Recorder;
 
-/// Far beyond what one step takes, even on a busy machine.
+/// Hang timeout for one step, generous enough for a busy machine.
 const LIMIT: Duration = Duration::from_secs(30);
-/// What must not be read on the way.
+/// Strings that must not appear on the wire.
 const SECRETS: [&str; 6] = ["guest", "PLAIN", "AMQP", "confidential", "GET /ws", "POST /republish"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_that_goes_to_an_amqps_url_can_be_read_on_the_way() {
+async fn amqps_traffic_is_encrypted() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let rabbit = Rabbit::start_encrypted(&ours.cert(), &ours.key()).await;
     let tasks = Tasks::default();
     let recorder = Recorder::before(rabbit.encrypted_port(), &tasks).await;
     let broker = |authority: &Authority, port| broker(authority, "amqps", port);
     publishes_a_secret(&broker(&ours, recorder.port())).await;
-    assert!(recorder.heard("localhost"), "it records");
+    assert!(recorder.heard("localhost"), "the proxy recorded no handshake");
     for secret in SECRETS {
-        assert!(!recorder.heard(secret), "{secret} could be read");
+        assert!(!recorder.heard(secret), "{secret} was sent in plaintext");
     }
 
     let stranger = broker(&theirs, recorder.port()).publisher().await.unwrap_err();
@@ -57,14 +57,14 @@ async fn nothing_that_goes_to_an_amqps_url_can_be_read_on_the_way() {
     let in_the_clear = Recorder::before(rabbit.port(), &tasks).await;
     let plain = explain(&broker(&ours, in_the_clear.port()).publisher().await.unwrap_err());
     assert!(plain.contains("no encrypted connection with localhost: "), "{plain}");
-    assert!(!in_the_clear.heard("guest"), "it was tried in the clear");
+    assert!(!in_the_clear.heard("guest"), "the client fell back to plaintext");
     publishes_a_secret(&Amqp::new(&url("amqp", in_the_clear.port()), "secret").unwrap()).await;
-    assert!(SECRETS[..4].iter().all(|secret| in_the_clear.heard(secret)), "the recorder would have seen it");
+    assert!(SECRETS[..4].iter().all(|secret| in_the_clear.heard(secret)), "the control run must expose the secrets");
     tasks.shut_down(LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_that_goes_to_an_https_address_can_be_read_on_the_way() {
+async fn https_traffic_is_encrypted() {
     let (app, authority, tasks) = (App::start().await, Authority::new(), Tasks::default());
     let front = authority.listens_before(app.address, &tasks).await;
     let recorder = Recorder::before(front, &tasks).await;
@@ -78,24 +78,24 @@ async fn nothing_that_goes_to_an_https_address_can_be_read_on_the_way() {
     republish::run(&url.parse().unwrap(), Some(&authority.trust()), None, &mut out).await.unwrap();
     assert!(printed.text().contains("0 versions are being published again"));
     for recorder in [recorder, again] {
-        assert!(recorder.heard("localhost"), "it records");
+        assert!(recorder.heard("localhost"), "the proxy recorded no handshake");
         assert!(SECRETS.iter().all(|secret| !recorder.heard(secret)));
     }
     tasks.shut_down(LIMIT).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_port_that_takes_the_connection_and_never_shakes_hands_is_given_up_soon() {
+async fn stalled_tls_handshake_times_out() {
     let (listener, began) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap(), Instant::now());
     let site: Site = format!("https://localhost:{}", listener.local_addr().unwrap().port()).parse().unwrap();
     let reason =
         republish::run(&site, Some(&Authority::new().trust()), None, &mut Printed::default()).await.unwrap_err();
     assert!(explain(&reason).contains("no answer within"), "{reason:?}");
-    assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
+    assert!(began.elapsed() < LIMIT, "took {:?} of virtual time", began.elapsed());
 }
 
 #[test]
-fn encryption_that_cannot_be_had_is_refused_at_the_start() {
+fn invalid_tls_configuration_fails_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").display().to_string();
     let (empty, missing) = (dir.path().join("empty.pem"), "/nonexistent/ca.pem".to_owned());
@@ -114,11 +114,11 @@ fn encryption_that_cannot_be_had_is_refused_at_the_start() {
         assert_eq!(done.status.code(), Some(2), "{words:?}: {said}");
         assert!(said.contains(reason), "{words:?}: {said}");
     }
-    assert!(!Path::new(&data).exists(), "nothing was started");
+    assert!(!Path::new(&data).exists(), "the data directory was created");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_with_a_certificate_encrypts_and_takes_a_new_one_without_a_restart() {
+async fn https_certificate_is_reloaded_without_restart() {
     let (first, second, dir, [port]) = (Authority::new(), Authority::new(), tempfile::tempdir().unwrap(), free_ports());
     let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name));
     let present = |authority: &Authority| {
@@ -133,7 +133,9 @@ async fn a_server_with_a_certificate_encrypts_and_takes_a_new_one_without_a_rest
     server.says(format!("open https://127.0.0.1:{port}/ui/"));
     let asks = async |scheme: &str, authority: &Authority| {
         let site: Site = format!("{scheme}://localhost:{port}").parse().unwrap();
-        timeout(LIMIT, republish::run(&site, Some(&authority.trust()), None, &mut io::sink())).await.expect("no answer")
+        timeout(LIMIT, republish::run(&site, Some(&authority.trust()), None, &mut io::sink()))
+            .await
+            .expect("no response")
     };
     asks("https", &first).await.unwrap();
     assert!(asks("https", &second).await.is_err() && asks("http", &first).await.is_err());
@@ -142,7 +144,7 @@ async fn a_server_with_a_certificate_encrypts_and_takes_a_new_one_without_a_rest
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_of_the_servers_own_is_believed_by_who_was_told_and_kept() {
+async fn self_signed_certificate_is_persistent_and_can_be_trusted() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let (port_word, data) = (port.to_string(), dir.path().to_str().unwrap());
     let words =
@@ -158,7 +160,7 @@ async fn a_certificate_of_the_servers_own_is_believed_by_who_was_told_and_kept()
         };
         let told = curl(&["--cacert", certificate.to_str().unwrap()]);
         assert!(told.status.success(), "{}", String::from_utf8_lossy(&told.stderr));
-        assert!(!curl(&[]).status.success(), "whoever wasn't told believes it");
+        assert!(!curl(&[]).status.success(), "curl accepted the certificate without --cacert");
         let now = std::fs::read(certificate).unwrap();
         assert_eq!(*made.get_or_insert_with(|| now.clone()), now);
         assert!(server.terminate().success());
@@ -178,11 +180,11 @@ async fn publishes_a_secret(broker: &Amqp) {
     let body = br#"{"event":"file.uploaded","file_id":"f","name":"confidential"}"#.to_vec();
     let message = Message { id: Uuid::new_v4(), routing_key: "file.uploaded".to_owned(), body };
     publisher.send(vec![message]).await.unwrap();
-    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("nothing is settled").unwrap();
+    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("no publisher confirm").unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
 }
 
-/// An authority and a certificate for localhost that it signed.
+/// A test CA and a `localhost` certificate signed by it.
 struct Authority {
     dir: TempDir,
 }
@@ -215,7 +217,7 @@ impl Authority {
         Trust::new(Some(&self.dir.path().join("ca.pem"))).unwrap()
     }
 
-    /// A front of `server` that encrypts, as localhost. Returns its port.
+    /// Starts a TLS-terminating proxy for `server` and returns its port.
     async fn listens_before(&self, server: SocketAddr, tasks: &Tasks) -> u16 {
         let certificates = CertificateDer::pem_file_iter(self.cert()).unwrap().map(Result::unwrap).collect();
         let key = PrivateKeyDer::from_pem_file(self.key()).unwrap();
@@ -242,7 +244,7 @@ impl Authority {
     }
 }
 
-/// What was printed so far.
+/// A writer that captures output. Clones share the buffer.
 #[derive(Clone, Default)]
 pub(crate) struct Printed {
     bytes: Arc<Mutex<Vec<u8>>>,

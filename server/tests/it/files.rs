@@ -1,4 +1,4 @@
-//! Upload, download, list, replace, delete: what the API answers, and what is left behind when it refuses.
+//! The file API: upload, download, list, replace and delete, and cleanup after rejected requests.
 
 use reqwest::{Method, Response};
 use serde_json::Value;
@@ -16,7 +16,7 @@ fn header<'a>(answer: &'a Response, name: &str) -> &'a str {
 }
 
 #[tokio::test]
-async fn an_upload_is_answered_with_what_was_stored() {
+async fn upload_returns_stored_metadata() {
     let app = App::start().await;
     let upload = app.by("alice", Method::POST, "/files").multipart(form("uploaded", "ä.txt", "hello"));
     let answer = upload.send().await.unwrap();
@@ -38,7 +38,7 @@ async fn an_upload_is_answered_with_what_was_stored() {
 }
 
 #[tokio::test]
-async fn the_field_may_be_called_file_and_others_are_passed_over() {
+async fn upload_accepts_file_field_and_ignores_text_fields() {
     let app = App::start().await;
     let form = form("file", "a.txt", "hello").text("later", "x");
     let answer = app.by("alice", Method::POST, "/files").multipart(form).send().await.unwrap();
@@ -51,7 +51,7 @@ async fn the_field_may_be_called_file_and_others_are_passed_over() {
 }
 
 #[tokio::test]
-async fn a_download_gives_the_bytes_and_says_what_they_are() {
+async fn download_returns_content_and_headers() {
     let app = App::start().await;
     let file = app.upload("alice", "a \"b\".txt", "0123456789").await;
     let path = format!("/files/{}", file.id);
@@ -73,7 +73,7 @@ async fn a_download_gives_the_bytes_and_says_what_they_are() {
 }
 
 #[tokio::test]
-async fn a_page_is_never_served_as_one() {
+async fn html_is_served_as_opaque_bytes() {
     let app = App::start().await;
     let page = reqwest::multipart::Part::bytes(&b"<script>"[..]).file_name("x.html").mime_str("text/html").unwrap();
     let form = reqwest::multipart::Form::new().part("uploaded", page);
@@ -86,7 +86,7 @@ async fn a_page_is_never_served_as_one() {
 }
 
 #[tokio::test]
-async fn parts_and_conditions_are_answered_as_http_says() {
+async fn download_supports_ranges_and_etags() {
     let app = App::start().await;
     let file = app.upload("alice", "a", "0123456789").await;
     let path = format!("/files/{}", file.id);
@@ -111,7 +111,7 @@ async fn parts_and_conditions_are_answered_as_http_says() {
 }
 
 #[tokio::test]
-async fn an_empty_file_is_a_file() {
+async fn empty_file_round_trips() {
     let app = App::start().await;
     let file = app.upload("alice", "empty", "").await;
     assert_eq!(app.get("alice", &format!("/files/{}", file.id)).await.text().await.unwrap(), "");
@@ -134,7 +134,7 @@ async fn versions_are_kept_until_the_file_is_deleted() {
     let history: Vec<FileOut> = app.get("alice", &format!("{path}/history")).await.json().await.unwrap();
     assert_eq!(history.iter().map(|file| file.version).collect::<Vec<_>>(), [2, 1]);
     let meta = app.get("alice", &format!("{path}/meta")).await;
-    assert!(header(&meta, "etag").starts_with("W/"), "it changes with how far the version has come");
+    assert!(header(&meta, "etag").starts_with("W/"), "the ETag must be weak because it includes replication progress");
     let delete = app.by("alice", Method::DELETE, &path).header("if-match", "\"2\"").send().await.unwrap();
     assert_eq!(delete.status(), 204);
     for gone in [path.clone(), format!("{path}?version=1"), format!("{path}/meta"), format!("{path}/history")] {
@@ -149,7 +149,7 @@ async fn versions_are_kept_until_the_file_is_deleted() {
 }
 
 #[tokio::test]
-async fn a_content_stays_as_long_as_another_file_uses_it() {
+async fn blob_is_kept_while_another_file_uses_it() {
     let app = App::start().await;
     let (first, second) = (app.upload("alice", "a", "same").await, app.upload("bob", "b", "same").await);
     assert_eq!(app.contents(), (vec![first.content_hash.clone()], 0));
@@ -162,7 +162,7 @@ async fn a_content_stays_as_long_as_another_file_uses_it() {
 }
 
 #[tokio::test]
-async fn the_list_is_paged_from_the_newest() {
+async fn list_is_paginated_newest_first() {
     let app = App::start().await;
     let mut ids = Vec::new();
     for n in 0..5 {
@@ -189,7 +189,7 @@ async fn the_list_is_paged_from_the_newest() {
 }
 
 #[tokio::test]
-async fn bad_input_is_told_apart_and_leaves_nothing() {
+async fn bad_input_gets_specific_errors_and_stores_nothing() {
     let app = App::start().await;
     let post = || app.by("alice", Method::POST, "/files");
     let nobody = app.call(Method::POST, "/files").multipart(form("uploaded", "a", "x")).send().await.unwrap();
@@ -218,7 +218,7 @@ async fn bad_input_is_told_apart_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_client_that_hangs_up_leaves_nothing() {
+async fn aborted_upload_leaves_nothing_behind() {
     let app = App::start().await;
     let mut socket = tokio::net::TcpStream::connect(app.address).await.unwrap();
     let head = format!(
@@ -228,13 +228,13 @@ async fn a_client_that_hangs_up_leaves_nothing() {
     );
     socket.write_all(head.as_bytes()).await.unwrap();
     socket.write_all(&vec![b'x'; 600_000]).await.unwrap();
-    eventually("the upload has begun", async || app.contents().1 == 1).await;
+    eventually("the upload starts", async || app.contents().1 == 1).await;
     drop(socket);
     app.assert_no_trace().await;
 }
 
 #[tokio::test]
-async fn opening_the_store_removes_temporary_files_and_nothing_else() {
+async fn opening_store_deletes_only_temporary_files() {
     let dir = tempfile::tempdir().unwrap();
     let app = App::start_in(dir.path(), 100).await;
     let file = app.upload("alice", "a", "kept").await;
@@ -255,7 +255,7 @@ async fn opening_the_store_removes_temporary_files_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn the_outbox_forgets_nothing_and_repeats_nothing() {
+async fn outbox_tracks_pending_sent_and_dead_rows() {
     let app = App::start().await;
     let store: &Store = &app.state.store;
     let mut changes = store.outbox_changes();
@@ -274,7 +274,7 @@ async fn the_outbox_forgets_nothing_and_repeats_nothing() {
 }
 
 #[tokio::test]
-async fn health_and_readiness_tell_the_state() {
+async fn health_and_ready_reflect_store_state() {
     let app = App::start().await;
     let health: Value = app.call(Method::GET, "/health").send().await.unwrap().json().await.unwrap();
     assert_eq!(health["status"], "ok");

@@ -1,4 +1,4 @@
-//! Every flag of every command, found in clap's own description: a new one is held to the same without being named here.
+//! Checks on every command-line flag. Flags are discovered through clap, so new ones are covered automatically.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -13,7 +13,7 @@ use tempfile::NamedTempFile;
 
 use crate::support::ports::free_ports;
 
-/// Values other than the default, for flags that no number is good for.
+/// Non-default values for flags whose sample cannot be derived from the default.
 const SAMPLES: [(&str, &str); 44] = [
     ("address", "127.0.0.1:9"),
     ("advertise", "127.0.0.1:9"),
@@ -60,7 +60,7 @@ const SAMPLES: [(&str, &str); 44] = [
     ("user", "alice"),
     ("user-header", "remote-user"),
 ];
-/// Flags that mean nothing without others.
+/// Flags that require another flag.
 const COMPANIONS: [(&str, [&str; 2]); 8] = [
     ("content", ["--data-dir", "elsewhere"]),
     ("new-identity", ["--data-dir", "elsewhere"]),
@@ -71,19 +71,18 @@ const COMPANIONS: [(&str, [&str; 2]); 8] = [
     ("user-header", ["--trusted-proxy", "10.0.0.0/8"]),
     ("no-bridge", ["--amqp-url", "amqp://other.example"]),
 ];
-/// A file doesn't name another one.
+/// A configuration file cannot include another one.
 const NOT_IN_A_FILE: &str = "config";
 const YES: [&str; 6] = ["1", "true", "yes", "on", "TRUE", "On"];
 const NO: [&str; 5] = ["0", "false", "no", "off", "No"];
 
 /// One flag of one command.
 struct Flag {
-    /// The words of the command.
+    /// The subcommand path.
     command: Vec<String>,
-    /// What else the command needs.
+    /// Other arguments that the command requires.
     others: Vec<String>,
     arg: Arg,
-    /// Whether all commands have it.
     global: bool,
 }
 
@@ -118,7 +117,7 @@ impl Flag {
         sample.unwrap_or_else(|| panic!("{}: give it a value in SAMPLES", self.whole_name()))
     }
 
-    /// The flag itself with a value.
+    /// Returns the arguments that set this flag to `value`.
     fn words(&self, value: &str) -> Vec<String> {
         match self.arg.get_long() {
             Some(name) if self.is_switch() => vec![format!("--{name}")],
@@ -143,7 +142,7 @@ impl Flag {
     }
 }
 
-/// All flags but those of hidden commands; the global ones once.
+/// Lists the flags of all visible commands. Global flags appear once.
 fn flags() -> Vec<Flag> {
     let mut flags = Vec::new();
     let root = Cli::command();
@@ -178,7 +177,7 @@ fn collect(command: &clap::Command, words: &[String], flags: &mut Vec<Flag>) {
 }
 
 #[test]
-fn a_peer_leaves_a_servers_folder_alone() {
+fn peer_rejects_a_server_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("grapevine.db"), "").unwrap();
     let words = ["peer", "--port", "0", "--data-dir", dir.path().to_str().unwrap()];
@@ -188,9 +187,9 @@ fn a_peer_leaves_a_servers_folder_alone() {
 }
 
 #[test]
-fn every_flag_has_a_help_and_a_variable_of_its_own_name() {
+fn every_flag_has_help_and_a_matching_variable() {
     let flags = flags();
-    assert!(flags.len() > 50, "the flags aren't found");
+    assert!(flags.len() > 50, "too few flags found");
     for flag in flags {
         let name = flag.whole_name();
         assert!(flag.arg.get_help().is_some_and(|help| !help.to_string().trim().is_empty()), "{name} has no help");
@@ -201,22 +200,22 @@ fn every_flag_has_a_help_and_a_variable_of_its_own_name() {
 }
 
 #[test]
-fn every_flag_can_be_given_by_its_variable_and_in_the_file() {
+fn every_flag_can_be_set_by_variable_and_file() {
     for flag in flags().iter().filter(|flag| flag.name() != NOT_IN_A_FILE) {
         let (name, sample) = (flag.whole_name(), flag.sample());
         let given = flag.read(&flag.words(&sample), None).unwrap_or_else(|error| panic!("{name} {sample}: {error}"));
         let unless = flag.read(&[], None).ok();
-        assert_ne!(Some(&given), unless.as_ref(), "{name} changes nothing");
+        assert_ne!(Some(&given), unless.as_ref(), "{name} has no effect");
         let by_variable = flag.read(&[], Some(&sample)).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(by_variable, given, "{name} by its variable");
         let by_file = flag.read_with_file(&sample).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(by_file, given, "{name} in the file");
-        assert_eq!(flag.read(&[], Some("")).ok(), unless, "{name}: an empty variable is none");
+        assert_eq!(flag.read(&[], Some("")).ok(), unless, "{name}: an empty variable must count as unset");
     }
 }
 
 #[test]
-fn every_switch_knows_yes_and_no() {
+fn switches_accept_common_boolean_spellings() {
     for flag in flags().iter().filter(|flag| flag.is_switch()) {
         let name = flag.whole_name();
         let (on, off) = (flag.read(&flag.words(""), None).unwrap(), flag.read(&[], None).unwrap());
@@ -234,7 +233,7 @@ fn every_switch_knows_yes_and_no() {
 }
 
 #[test]
-fn every_number_is_refused_when_it_is_none_or_beyond_all_limits() {
+fn numeric_flags_reject_invalid_values() {
     for flag in flags().iter().filter(|flag| flag.sample().parse::<u64>().is_ok()) {
         for wrong in ["-1", "many", "", "99999999999999999999999999"] {
             let refusal = flag.read(&flag.words(wrong), None).unwrap_err().to_string();
@@ -243,7 +242,7 @@ fn every_number_is_refused_when_it_is_none_or_beyond_all_limits() {
     }
 }
 
-/// Runs `grapevine` in an empty directory, in which it must leave nothing, and gives the one line that it says.
+/// Runs `grapevine` and returns its one-line error. Asserts that it exits with status 2 and creates no files.
 fn refusal(words: &[&str]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
@@ -251,12 +250,12 @@ fn refusal(words: &[&str]) -> String {
     let said = String::from_utf8(done.stderr).unwrap();
     assert_eq!(done.status.code(), Some(2), "{words:?}: {said}");
     assert_eq!((said.lines().count(), done.stdout.len()), (1, 0), "{words:?}: {said}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{words:?} has begun something");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{words:?} created files");
     said
 }
 
 #[test]
-fn wrong_flags_and_combinations_are_refused_in_one_line_before_anything_starts() {
+fn invalid_flags_fail_with_one_line_before_startup() {
     let long = "x".repeat(256);
     let cluster = &long[..65];
     for (words, named) in [
@@ -300,7 +299,7 @@ fn wrong_flags_and_combinations_are_refused_in_one_line_before_anything_starts()
 }
 
 #[test]
-fn a_port_that_somebody_else_has_is_refused_before_anything_starts() {
+fn port_in_use_fails_before_startup() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
     let port = address.port().to_string();
@@ -312,7 +311,7 @@ fn a_port_that_somebody_else_has_is_refused_before_anything_starts() {
 }
 
 #[test]
-fn watching_where_no_server_is_ends_at_once_with_one_line() {
+fn watch_without_server_fails_with_one_line() {
     let [port] = free_ports();
     let url = format!("http://127.0.0.1:{port}");
     let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(["watch", &url]).output().unwrap();
@@ -322,7 +321,7 @@ fn watching_where_no_server_is_ends_at_once_with_one_line() {
 }
 
 #[test]
-fn what_all_commands_have_comes_last_in_the_help() {
+fn global_options_come_last_in_help() {
     for command in [&["serve"][..], &["watch"], &["bench", "gossip"]] {
         let help = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(command).arg("--help").output().unwrap();
         let help = String::from_utf8(help.stdout).unwrap();

@@ -1,4 +1,4 @@
-//! Uploads as bytes: what must be whole, which names are names, which reasons are told, and what a key makes of a retry.
+//! Multipart parsing, file names, problem responses and idempotency keys.
 
 use reqwest::{Method, Response};
 use serde_json::Value;
@@ -17,7 +17,7 @@ fn post_head(app: &App, length: usize) -> String {
     )
 }
 
-/// Uploads a body as it is, of which `announced` more bytes are promised than come.
+/// Posts a raw body whose `Content-Length` is overstated by `missing` bytes.
 async fn post(app: &App, body: &[u8], missing: usize) -> Answer {
     use tokio::io::AsyncWriteExt as _;
     let mut client = Raw::connect(app.address).await;
@@ -30,7 +30,7 @@ async fn post(app: &App, body: &[u8], missing: usize) -> Answer {
 }
 
 #[tokio::test]
-async fn a_body_that_is_not_whole_makes_no_file() {
+async fn malformed_multipart_body_creates_no_file() {
     let app = App::start().await;
     for (body, missing, reason) in [
         (format!("--b\r\n{FIELD}hello\r\n--b\r\ngarbage\r\n"), 0, "incomplete"),
@@ -53,13 +53,13 @@ async fn a_body_that_is_not_whole_makes_no_file() {
         assert!(detail.contains(reason), "{detail}");
     }
     app.assert_no_trace().await;
-    // What comes before the first boundary says nothing, and so does white space after the last.
+    // A preamble and trailing whitespace are ignored.
     let whole = format!("a preamble\r\n--b\r\n{FIELD}hello\r\n--b--\r\n \r\n");
     assert_eq!(post(&app, whole.as_bytes(), 0).await.status, 201);
 }
 
 #[tokio::test]
-async fn a_second_file_is_refused_and_not_dropped_in_silence() {
+async fn second_file_part_is_rejected() {
     let app = App::start().await;
     let other = "content-disposition: form-data; name=other; filename=b.txt\r\n\r\n";
     for body in [
@@ -74,7 +74,7 @@ async fn a_second_file_is_refused_and_not_dropped_in_silence() {
 }
 
 #[tokio::test]
-async fn names_are_taken_as_clients_write_them() {
+async fn file_name_encodings_are_decoded() {
     let app = App::start().await;
     for (name, expected) in [
         (&b"filename=\"\xe4.txt\""[..], "ä.txt"),
@@ -91,7 +91,7 @@ async fn names_are_taken_as_clients_write_them() {
 }
 
 #[tokio::test]
-async fn a_name_that_looks_like_another_one_is_refused() {
+async fn file_names_with_control_characters_are_rejected() {
     let app = App::start().await;
     for name in ["invoice\u{202e}gnp.exe", "a\tb"] {
         let answer = app.by("alice", Method::POST, "/files").multipart(form("file", name, "x")).send().await.unwrap();
@@ -101,7 +101,7 @@ async fn a_name_that_looks_like_another_one_is_refused() {
 }
 
 #[tokio::test]
-async fn a_compressed_upload_is_refused_and_not_stored_as_it_is() {
+async fn compressed_upload_is_rejected() {
     let app = App::start().await;
     let post = |coding| {
         let form = form("file", "a", "x");
@@ -114,9 +114,9 @@ async fn a_compressed_upload_is_refused_and_not_stored_as_it_is() {
     assert_eq!(post("identity").await.unwrap().status(), 201);
 }
 
-/// RFC 9457 for what our own code never sees, too.
+/// Rejections by the framework must follow RFC 9457 too.
 #[tokio::test]
-async fn every_refusal_is_a_problem_with_its_reason() {
+async fn every_error_is_a_problem_response() {
     const JSON: &str = "application/json";
     let app = App::start().await;
     let send = async |method: Method, path: &str, body: Option<(&str, String)>| {
@@ -162,7 +162,7 @@ async fn every_refusal_is_a_problem_with_its_reason() {
 }
 
 #[tokio::test]
-async fn unknown_members_and_lists_of_members_are_refused_everywhere_alike() {
+async fn json_bodies_reject_unknown_fields_and_arrays() {
     let app = App::start().await;
     let file = app.upload("alice", "a", "x").await;
     let id = "0".repeat(64);
@@ -183,7 +183,7 @@ async fn upload(app: &App, user: &str, key: &str, bytes: &str) -> Response {
 }
 
 #[tokio::test]
-async fn a_retry_under_the_same_key_makes_no_second_file() {
+async fn idempotent_retry_creates_no_second_file() {
     let app = App::start().await;
     let first = upload(&app, "alice", "\"k-1\"", "hello").await;
     assert_eq!((first.status().as_u16(), first.headers().get("idempotency-replayed")), (201, None));
@@ -195,11 +195,11 @@ async fn a_retry_under_the_same_key_makes_no_second_file() {
     assert_eq!(said, ["\"1\"", "true"]);
     assert_eq!(again.json::<FileOut>().await.unwrap(), first);
     assert_problem(upload(&app, "alice", "\"k-1\"", "other").await, 422, "key-reused").await;
-    // Others' keys are others'.
+    // Keys are scoped per user.
     let other: FileOut = upload(&app, "bob", "\"k-1\"", "hello").await.json().await.unwrap();
     assert_ne!(other.id, first.id);
-    assert_eq!(app.state.store.outbox_counts().await.unwrap().0, 2, "each file was told of once");
-    // The answer is the first one as long as there is the file.
+    assert_eq!(app.state.store.outbox_counts().await.unwrap().0, 2, "expected one event per file");
+    // The original response is replayed for as long as the file exists.
     assert_eq!(app.put("alice", &first.id, "*", "new").send().await.unwrap().status(), 200);
     let late: FileOut = upload(&app, "alice", "k-1", "hello").await.json().await.unwrap();
     assert_eq!((late.id, late.content_hash), (first.id.clone(), first.content_hash));
@@ -210,7 +210,7 @@ async fn a_retry_under_the_same_key_makes_no_second_file() {
 }
 
 #[tokio::test]
-async fn a_key_outlives_the_server_and_works_once_at_a_time() {
+async fn idempotency_key_is_exclusive_and_survives_restart() {
     let dir = tempfile::tempdir().unwrap();
     let app = App::start_in(dir.path(), 1000).await;
     let first: FileOut = upload(&app, "alice", "k", "hello").await.json().await.unwrap();
@@ -219,7 +219,7 @@ async fn a_key_outlives_the_server_and_works_once_at_a_time() {
     let head = post_head(&app, body.len()).replace("\r\n\r\n", "\r\nidempotency-key: \"slow\"\r\n\r\n");
     let (begin, rest) = body.split_at(70);
     slow.write(format!("{head}{begin}")).await;
-    crate::support::app::eventually("the key is taken", async || {
+    crate::support::app::eventually("the key is in use", async || {
         upload(&app, "alice", "\"slow\"", "hello").await.status() == 409
     })
     .await;
@@ -231,9 +231,9 @@ async fn a_key_outlives_the_server_and_works_once_at_a_time() {
     assert_eq!(again.id, first.id);
 }
 
-/// A field that is added or gone is a change that callers notice.
+/// Adding or removing a field or header is an API change.
 #[tokio::test]
-async fn the_answer_of_an_upload_looks_as_yesterday() {
+async fn upload_response_matches_snapshot() {
     let app = App::start().await;
     let answer =
         app.by("alice", Method::POST, "/files").multipart(form("file", "a.txt", "hello")).send().await.unwrap();
@@ -246,7 +246,7 @@ async fn the_answer_of_an_upload_looks_as_yesterday() {
         assert_eq!(value.as_str().unwrap().len(), length, "{member}: {value}");
         file[member] = format!("<{length} characters>").into();
     }
-    // In the same order whatever else is built along.
+    // Key order depends on which `serde_json` features other crates enable.
     insta::with_settings!({ sort_maps => true }, {
         insta::assert_json_snapshot!(serde_json::json!({ "headers": heads, "body": file }));
     });

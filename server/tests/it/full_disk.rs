@@ -1,4 +1,4 @@
-//! A disk that is really full: uploads are refused at once, all else goes on, a start included.
+//! Behaviour on a full file system: uploads are rejected, while startup and other requests keep working.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::support::process::{PATIENCE, Process};
 const MIB: u64 = 1 << 20;
 const RESERVE: StoreConfig =
     StoreConfig { reserve_bytes: 2 * MIB, new_catalogue: false, keep_versions: 0, new_identity: false };
-/// How long closing may take.
+/// Hang timeout for closing the store and reading a response.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Runs on a small disk.
+/// Runs the test body in a child process with a tmpfs of `mib` MiB.
 fn on_small_disk<F: Future<Output = ()>>(mib: u32, run: impl FnOnce(std::path::PathBuf) -> F) {
     if let Some(dir) = small_disk(mib) {
         tokio::runtime::Runtime::new().unwrap().block_on(run(dir));
@@ -55,7 +55,7 @@ async fn text(app: &App, id: &str) -> String {
     app.get("alice", &format!("/files/{id}")).await.text().await.unwrap()
 }
 
-/// What is answered to an upload of which only the head has come.
+/// Sends only the head of an upload and returns the response.
 async fn answer_to_head(app: &App, announced: u64) -> String {
     let mut socket = tokio::net::TcpStream::connect(app.address).await.unwrap();
     let head = format!(
@@ -70,16 +70,16 @@ async fn answer_to_head(app: &App, announced: u64) -> String {
 }
 
 #[test]
-fn on_a_full_disk_uploads_are_refused_at_once_and_all_else_goes_on() {
+fn full_disk_rejects_only_uploads() {
     on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         let (kept, second) = (app.upload("alice", "a", "kept").await, app.upload("alice", "b", "second").await);
-        // More than there is room for: refused before anything of it has come.
+        // An upload that cannot fit is rejected before its body is sent.
         let answer = answer_to_head(&app, 100 * MIB).await.to_lowercase();
         assert!(answer.starts_with("http/1.1 507 ") && answer.contains("retry-after: "), "{answer}");
         assert!(has_room(&app).await);
         let full = Full::fill(&dir);
-        eventually("it is told", async || is_full(&app).await).await;
+        eventually("disk_full is raised", async || is_full(&app).await).await;
         for _ in 0..20 {
             let answer = post(&app, 1).await;
             assert!(answer.headers().contains_key("retry-after"));
@@ -88,7 +88,7 @@ fn on_a_full_disk_uploads_are_refused_at_once_and_all_else_goes_on() {
         assert_eq!(text(&app, &kept.id).await, "kept");
         assert_eq!(app.share("alice", &kept.id, "bob").await.status(), 201);
         assert_eq!(delete(&app, &second.id).await, 204);
-        // A start finds a full disk.
+        // Restart on the full disk.
         app.state.store.close(LIMIT).await;
         drop(app);
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
@@ -97,44 +97,40 @@ fn on_a_full_disk_uploads_are_refused_at_once_and_all_else_goes_on() {
         assert_problem(post(&app, 1).await, 507, "disk-full").await;
         assert_eq!(delete(&app, &kept.id).await, 204);
         drop(full);
-        eventually("there is room again", async || has_room(&app).await).await;
+        eventually("disk_full clears", async || has_room(&app).await).await;
         assert_eq!(post(&app, 1000).await.status(), 201);
         assert_eq!(std::fs::metadata(dir.join("reserve")).unwrap().len(), 2 * MIB);
     });
 }
 
 #[test]
-fn a_disk_that_fills_meanwhile_costs_an_upload_and_not_the_reserve() {
+fn upload_that_fills_disk_fails_and_keeps_reserve() {
     on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
-        // Of a body whose length isn't announced nobody knows before that it is too large.
+        // Without `Content-Length`, the server cannot reject the upload in advance.
         let pieces = (0..64 * 16).map(|_| Ok::<_, std::io::Error>(bytes::Bytes::from_static(&[7; 16 * 1024])));
         let body = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
         let part = reqwest::multipart::Part::stream(body).file_name("large");
         let form = reqwest::multipart::Form::new().part("uploaded", part);
         let upload = app.by("alice", Method::POST, "/files").multipart(form).send();
-        // Each time the room is looked at, as it is once a second else.
+        // Each `/ready` request checks free space, which otherwise happens once per second.
         let looking = async {
             loop {
                 ready(&app).await;
             }
         };
         let answer = tokio::select! { answer = upload => answer.unwrap(), () = looking => unreachable!() };
-        assert_eq!(
-            answer.headers()["connection"],
-            "close",
-            "what wasn't read of it would be taken for the next request"
-        );
+        assert_eq!(answer.headers()["connection"], "close", "the unread body would be parsed as the next request");
         assert_problem(answer, 507, "disk-full").await;
         app.assert_no_trace().await;
         assert_eq!(std::fs::metadata(dir.join("reserve")).unwrap().len(), 2 * MIB);
-        eventually("there is room again", async || has_room(&app).await).await;
+        eventually("disk_full clears", async || has_room(&app).await).await;
         assert_eq!(post(&app, 1000).await.status(), 201);
     });
 }
 
 #[test]
-fn announced_sizes_keep_nobody_out() {
+fn declared_content_length_reserves_no_space() {
     on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         let mut slow = Vec::new();
@@ -159,16 +155,16 @@ fn announced_sizes_keep_nobody_out() {
 }
 
 #[test]
-fn when_the_reserve_is_used_up_too_it_is_said_and_no_fault_of_the_server() {
+fn exhausted_reserve_returns_507_and_is_reported() {
     on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         let _full = Full::fill(&dir);
-        eventually("the reserve is given up", async || !dir.join("reserve").exists()).await;
+        eventually("the reserve is released", async || !dir.join("reserve").exists()).await;
         let more = dir.join("more");
         std::fs::create_dir(&more).unwrap();
         let _fuller = Full::fill(&more);
         assert_problem(app.call(Method::POST, "/peers").send().await.unwrap(), 507, "disk-full").await;
-        eventually("it is told", async || {
+        eventually("the exhausted reserve is reported", async || {
             let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
             ready["conditions"][0]["detail"]
                 .as_str()
@@ -179,7 +175,7 @@ fn when_the_reserve_is_used_up_too_it_is_said_and_no_fault_of_the_server() {
 }
 
 #[test]
-fn a_start_without_any_room_serves_what_it_has() {
+fn store_opens_and_serves_without_free_space() {
     on_small_disk(8, async |dir| {
         let app = App::start_in(&dir, 1 << 30).await;
         let kept = app.upload("alice", "a", "kept").await;
@@ -191,14 +187,14 @@ fn a_start_without_any_room_serves_what_it_has() {
         assert!(is_full(&app).await);
         assert_problem(post(&app, 1).await, 507, "disk-full").await;
         drop(full);
-        eventually("there is room again", async || has_room(&app).await).await;
+        eventually("disk_full clears", async || has_room(&app).await).await;
         assert_eq!(delete(&app, &kept.id).await, 204);
         assert_eq!(post(&app, 1000).await.status(), 201);
     });
 }
 
 #[test]
-fn a_whole_server_starts_on_a_full_disk() {
+fn server_process_starts_on_a_full_disk() {
     on_small_disk(16, async |dir| {
         let data = dir.join("data").display().to_string();
         let words =
@@ -214,7 +210,7 @@ fn a_whole_server_starts_on_a_full_disk() {
         let answer = upload.multipart(form("uploaded", "a", "kept")).send().await.unwrap();
         let path = answer.headers()["location"].to_str().unwrap().to_owned();
         server.says_times("event applied", 2, PATIENCE);
-        // Without a reserve, with the logs of a crash, and with a peer more than have ever been.
+        // Worst case: no reserve, WALs left by a crash, and one new peer.
         server.kill();
         std::fs::remove_file(dir.join("data/reserve")).unwrap();
         let _full = Full::fill(&dir);
@@ -224,13 +220,13 @@ fn a_whole_server_starts_on_a_full_disk() {
         assert_eq!(download.send().await.unwrap().text().await.unwrap(), "kept");
         let (status, log) = server.stop();
         assert!(status.success());
-        // Peers that cannot write must stop on their own. Otherwise shutdown times out and logs the number of tasks left.
+        // Peers that cannot write must still stop. A shutdown timeout would log the number of tasks left.
         assert!(!log.iter().any(|line| line.contains("tasks=")), "shutdown timed out: {log:#?}");
     });
 }
 
 #[test]
-fn peers_that_find_no_room_start_once_there_is_some() {
+fn peers_start_once_space_is_freed() {
     on_small_disk(16, async |dir| {
         let mut server = Server::at(tempfile::tempdir_in(&dir).unwrap(), 2, &["--disk-reserve-bytes", "0"]);
         server.kill();
@@ -243,12 +239,12 @@ fn peers_that_find_no_room_start_once_there_is_some() {
         let file = server.upload("a".to_owned(), b"grapevine".to_vec()).await.unwrap();
         let is_held =
             async || server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await.peers_holding == Some(2);
-        eventually("both hold it", is_held).await;
+        eventually("both peers hold the file", is_held).await;
     });
 }
 
 #[test]
-fn contents_that_do_not_fit_wait_and_come_when_there_is_room() {
+fn large_blob_is_fetched_once_space_is_freed() {
     on_small_disk(32, async |dir| {
         let server = Server::start(0, &[]);
         let ballast = dir.join("ballast");

@@ -1,4 +1,4 @@
-//! Peers on real TCP: the few things that the simulator can't show.
+//! Gossip over real TCP, for behaviour that the simulator cannot cover.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -49,7 +49,7 @@ impl Cluster {
         Observers::default().and(Arc::new(Teller::new(self.hub.clone())))
     }
 
-    /// Waits until the overview is as wished.
+    /// Waits until the overview satisfies `holds`.
     async fn until(&self, what: &str, holds: impl Fn(&Overview) -> bool) {
         let mut reader = self.hub.subscribe();
         let waiting = async {
@@ -58,7 +58,11 @@ impl Cluster {
             }
         };
         let waited = tokio::time::timeout(PATIENCE, waiting).await;
-        assert!(waited.is_ok(), "not {what}: {:#?}", self.hub.read(|overview| overview.recent(10).log));
+        assert!(
+            waited.is_ok(),
+            "timed out waiting for \"{what}\": {:#?}",
+            self.hub.read(|overview| overview.recent(10).log)
+        );
     }
 
     async fn known_by(&self, count: u32, file: &FileId, version: u64) {
@@ -76,18 +80,18 @@ fn keeping(dir: &Path) -> PeerConfig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_was_killed_has_closed_what_it_keeps() {
+async fn killed_peer_closes_its_database() {
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
     let inject = (0..300).map(|n| (format!("track_{n}").parse().unwrap(), Version(1))).collect();
     let peer = cluster.peer(None, PeerConfig { inject, ..keeping(dir.path()) }).await;
     cluster.known_by(1, &"track_299".parse().unwrap(), 1).await;
     peer.kill().await;
     let log = dir.path().join("peer.sqlite-wal").metadata();
-    assert!(log.is_err(), "somebody still writes there: {log:?}");
+    assert!(log.is_err(), "the WAL is still open: {log:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_coordinator_a_chain_of_joins_becomes_one_overlay_that_outlives_its_first_peer() {
+async fn no_coordinator_overlay_outlives_its_first_peer() {
     let cluster = Cluster::new();
     let first = cluster.peer(None, injecting("track_a", 1)).await;
     let second = cluster.peer(Some(&first), PeerConfig::default()).await;
@@ -101,11 +105,11 @@ async fn no_coordinator_a_chain_of_joins_becomes_one_overlay_that_outlives_its_f
     for peer in [second, third, fourth] {
         peer.leave().await;
     }
-    cluster.until("nobody left", |overview| overview.running() == 0).await;
+    cluster.until("all peers stopped", |overview| overview.running() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_comes_back_is_found_by_the_others_and_catches_up() {
+async fn restarted_peer_is_rediscovered_and_catches_up() {
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
     let returning = cluster.peer(None, keeping(dir.path())).await;
     let other = cluster.peer(Some(&returning), injecting("before", 1)).await;
@@ -122,7 +126,7 @@ async fn a_peer_that_comes_back_is_found_by_the_others_and_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_closes_the_link_with_a_reason_and_harms_nobody_else() {
+async fn bad_input_closes_only_the_offending_link() {
     let cluster = Cluster::new();
     let peer = cluster.peer(None, PeerConfig::default()).await;
     let mut other_major = Stranger::connect(peer.addr()).await;
@@ -146,7 +150,7 @@ async fn bad_input_closes_the_link_with_a_reason_and_harms_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_name_that_leads_nowhere_costs_nothing_and_one_that_moves_is_found_again() {
+async fn contact_names_are_resolved_again() {
     let cluster = Cluster::new();
     let listen = async |host: u8, port: u16| TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), port)).await.unwrap();
     let listener = listen(1, 0).await;
@@ -163,7 +167,7 @@ async fn a_name_that_leads_nowhere_costs_nothing_and_one_that_moves_is_found_aga
     let second = peer::spawn(listen(1, 0).await, config, cluster.observers(), &cluster.tasks).await.unwrap();
     let neighbours = |peer| move |overview: &Overview| overview.links().iter().any(|(a, b)| *a == peer || *b == peer);
     cluster.until("joined through the name", neighbours(first.id())).await;
-    // What it had is lost with it; whoever is there now is somebody else.
+    // The first peer has no data directory, so its replacement gets a new identity.
     let lost = first.id();
     first.kill().await;
     host.store(2, Ordering::Relaxed);
@@ -173,13 +177,13 @@ async fn a_name_that_leads_nowhere_costs_nothing_and_one_that_moves_is_found_aga
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_of_another_server_is_shown_with_what_it_told_of_itself() {
+async fn remote_peer_appears_in_the_overview() {
     let (here, there) = (Cluster::new(), Cluster::new());
     let ours = here.peer(None, PeerConfig::default()).await;
     let inject = vec![("f".parse().unwrap(), Version(1))];
     let theirs = there.peer(Some(&ours), PeerConfig { inject, ..PeerConfig::default() }).await;
     let (id, addr) = (theirs.id(), theirs.addr());
-    here.until("told of with its files", |overview| {
+    here.until("remote peer listed with its file count", |overview| {
         overview.peers.get(&id).is_some_and(|view| {
             (view.state, view.addr, view.files) == (PeerState::Remote, addr, Some(1))
                 && view.neighbours.contains(&ours.id())
@@ -187,11 +191,11 @@ async fn a_peer_of_another_server_is_shown_with_what_it_told_of_itself() {
     })
     .await;
     theirs.leave().await;
-    here.until("forgotten", |overview| !overview.peers.contains_key(&id)).await;
+    here.until("remote peer removed", |overview| !overview.peers.contains_key(&id)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_servers_with_peers_of_one_identity_both_tell_it_and_the_younger_peer_stands_by() {
+async fn duplicate_identity_is_reported_and_newer_peer_stands_by() {
     let (older, younger) = (Cluster::new(), Cluster::new());
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [one, other] =
@@ -203,7 +207,7 @@ async fn of_two_servers_with_peers_of_one_identity_both_tell_it_and_the_younger_
         std::fs::copy(entry.path(), dirs[1].path().join(entry.file_name())).unwrap();
     }
     let first = older.peer(None, one).await;
-    // Which one is the younger is told by the millisecond in which it began.
+    // Incarnations are ordered by their start time in milliseconds.
     let began_ms = wall::now_ms();
     while wall::now_ms() == began_ms {
         tokio::task::yield_now().await;
@@ -213,11 +217,15 @@ async fn of_two_servers_with_peers_of_one_identity_both_tell_it_and_the_younger_
     let is_told = |overview: &Overview| overview.conditions.contains_key(&Condition::SameIdentity);
     let state = |overview: &Overview| (overview.peers[&id].state, overview.running());
     younger.until("standing by", |overview| is_told(overview) && state(overview) == (PeerState::StandsBy, 0)).await;
-    older.until("told at the other, too", |overview| is_told(overview) && state(overview) == (PeerState::Up, 1)).await;
+    older
+        .until("duplicate reported by the older peer", |overview| {
+            is_told(overview) && state(overview) == (PeerState::Up, 1)
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crowd_that_says_nothing_keeps_nobody_out() {
+async fn idle_connections_do_not_block_joins() {
     let cluster = Cluster::new();
     let peer = cluster.peer(None, PeerConfig::default()).await;
     let mut crowd = Vec::new();

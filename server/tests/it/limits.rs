@@ -1,4 +1,4 @@
-//! What is too much: files beyond the limit, bodies larger than memory, callers from elsewhere.
+//! Upload size and memory limits, and `Host` and `Origin` checks.
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ use reqwest::{Body, Method};
 use crate::support::app::{App, UPLOAD_MAX, assert_problem, form};
 use crate::support::rerun::rerun_current_test;
 
-/// A body whose length isn't announced.
+/// Builds a streamed upload without `Content-Length`.
 fn streamed(bytes: u64) -> Form {
     const PIECE: usize = 16 * 1024;
     let pieces = (0..bytes.div_ceil(PIECE as u64)).map(|_| Ok::<_, std::io::Error>(Bytes::from_static(&[7; PIECE])));
@@ -18,7 +18,7 @@ fn streamed(bytes: u64) -> Form {
 }
 
 #[tokio::test]
-async fn a_file_beyond_the_limit_is_refused_and_leaves_nothing() {
+async fn oversized_upload_is_rejected_and_stores_nothing() {
     let app = App::start().await;
     let post = |form| app.by("alice", Method::POST, "/files").multipart(form).send();
     let largest = usize::try_from(UPLOAD_MAX).unwrap();
@@ -29,22 +29,22 @@ async fn a_file_beyond_the_limit_is_refused_and_leaves_nothing() {
     assert_eq!(post(form("uploaded", "a", vec![0; largest])).await.unwrap().status(), 201);
 }
 
-/// The most memory that this process has held, in KiB.
+/// Peak resident memory of this process, in KiB.
 fn peak_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
-/// Set in the process that has the memory to itself.
+/// Environment variable that marks the child process.
 const ALONE: &str = "GRAPEVINE_TEST_ALONE";
 
 #[test]
-fn a_large_upload_is_not_held_in_memory() {
+fn large_upload_is_not_buffered_in_memory() {
     if std::env::var_os(ALONE).is_some() {
         return tokio::runtime::Runtime::new().unwrap().block_on(upload_a_lot());
     }
-    // A process of its own, so that other tests' memory isn't counted.
+    // Use a child process so that the memory of other tests is not counted.
     rerun_current_test(Command::new(std::env::current_exe().unwrap()).env(ALONE, "1"));
 }
 
@@ -57,13 +57,13 @@ async fn upload_a_lot() {
     let answer = app.by("alice", Method::POST, "/files").multipart(streamed(SIZE)).send().await.unwrap();
     assert_eq!(answer.status(), 201);
     let rise = peak_kib() - before;
-    eprintln!("512 MiB were uploaded with {rise} KiB more, the client's included");
-    // From the design: 32 MiB, whatever the size.
+    eprintln!("uploading 512 MiB raised peak memory by {rise} KiB, including the client");
+    // The budget is 32 MiB for any file size.
     assert!(rise < 32 * 1024, "{rise} KiB");
 }
 
 #[tokio::test]
-async fn callers_from_elsewhere_are_refused() {
+async fn foreign_hosts_and_origins_are_rejected() {
     let app = App::start().await;
     let with = |method: Method, headers: &[(&str, &str)]| {
         let call = app.by("alice", method, "/peers");

@@ -1,7 +1,6 @@
-//! Every way in which RabbitMQ can confirm a message and then lose it, and what else it can do to a queue that Grapevine
-//! relies on. One node serves all of them, each with a queue of its own.
+//! Ways in which RabbitMQ can lose a confirmed message or disrupt a queue, and how Grapevine recovers or reports them.
 //!
-//! Long because a node takes ten seconds to start, so all that is done to one stands together.
+//! A node takes about ten seconds to start, so these tests share one. Each must use its own queue names.
 
 use std::time::Duration;
 
@@ -35,21 +34,21 @@ use crate::support::app::eventually;
 use crate::support::process::applied;
 use crate::support::rabbit::{Access, Rabbit, SharedRabbit};
 
-/// Far beyond what one step takes, even on a busy machine.
+/// Hang timeout for one step, generous enough for a busy machine.
 const LIMIT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn others_queue_that_takes_nothing_holds_up_no_change() {
+async fn stuck_subscriber_queue_does_not_block_publishing() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("beside_stuck"));
     drop(broker.publisher().await.unwrap());
     hand.declares_a_quorum_queue_for_copies("stuck").await;
-    // As without a majority: it confirms nothing.
+    // Simulate a lost quorum: the queue confirms nothing.
     rabbit.ctl(&["eval", "ok = ra:stop_server(quorum_queues, {'%2F_stuck', node()})."]).await;
     let mut publisher = broker.publisher().await.unwrap();
     for _ in 0..3 {
         publisher.send(vec![message()]).await.unwrap();
-        let outcomes = timeout(LIMIT, publisher.settled()).await.expect("nothing is settled").unwrap();
+        let outcomes = timeout(LIMIT, publisher.settled()).await.expect("no publisher confirm").unwrap();
         assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
     }
     assert_eq!(hand.depth("beside_stuck").await, 3);
@@ -58,7 +57,7 @@ async fn others_queue_that_takes_nothing_holds_up_no_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_earlier_versions_exchange_is_replaced_and_what_went_astray_is_told() {
+async fn legacy_exchange_is_replaced_and_unrouted_messages_are_reported() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let hand = Hand::on(&rabbit).await;
     hand.deletes_exchange("grapevine.files").await;
@@ -76,7 +75,7 @@ async fn an_earlier_versions_exchange_is_replaced_and_what_went_astray_is_told()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_earlier_versions_exchange_that_others_use_stays() {
+async fn legacy_exchange_in_use_is_kept() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let hand = Hand::on(&rabbit).await;
     hand.deletes_exchange("grapevine.files").await;
@@ -84,8 +83,9 @@ async fn an_earlier_versions_exchange_that_others_use_stays() {
     hand.declares_a_queue_for_copies("others").await;
     let broker = rabbit.broker_on("beside");
     publishes_one_with_a_copy(&broker, &hand, "others").await;
-    assert_eq!(hand.depth(FORMER_UNROUTED).await, 0, "nothing goes astray");
-    eventually("it comes twice, which the bridge knows by its id", async || hand.depth("beside").await == 2).await;
+    assert_eq!(hand.depth(FORMER_UNROUTED).await, 0, "a message was unrouted");
+    eventually("the message arrives twice (the bridge deduplicates by ID)", async || hand.depth("beside").await == 2)
+        .await;
     for queue in ["others", "beside", FORMER_UNROUTED] {
         hand.deletes(queue).await;
     }
@@ -93,7 +93,7 @@ async fn an_earlier_versions_exchange_that_others_use_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_for_a_deleted_queue_is_not_taken() {
+async fn publish_to_deleted_queue_is_not_confirmed() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("deleted"));
     let mut publisher = broker.publisher().await.unwrap();
@@ -102,13 +102,13 @@ async fn a_message_for_a_deleted_queue_is_not_taken() {
     publisher.send(vec![sent.clone()]).await.unwrap();
     let outcomes = publisher.settled().await.unwrap();
     assert!(matches!(&outcomes[..], [(id, Outcome::NotTaken(_))] if *id == sent.id), "{outcomes:?}");
-    // As the relay does it: another publisher declares the queue anew.
+    // A new publisher redeclares the queue, which is how the relay recovers.
     publishes_one(&broker).await;
     assert_eq!(hand.depth("deleted").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_that_only_another_queue_got_is_not_taken() {
+async fn delivery_to_subscriber_queue_alone_is_not_confirmed() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("alone"));
     let mut publisher = broker.publisher().await.unwrap();
@@ -122,19 +122,19 @@ async fn a_message_that_only_another_queue_got_is_not_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_queue_ends_its_subscription() {
+async fn deleting_queue_cancels_subscription() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("read"));
     let mut deliveries = broker.subscribe().await.unwrap();
     hand.deletes("read").await;
-    let ended = timeout(LIMIT, deliveries.next()).await.expect("nobody says that the queue is gone");
+    let ended = timeout(LIMIT, deliveries.next()).await.expect("the subscription was not cancelled");
     assert!(matches!(ended, Err(BrokerError::Cancelled)), "{ended:?}");
     drop(broker.subscribe().await.unwrap());
-    assert_eq!(hand.depth("read").await, 0, "it was declared anew");
+    assert_eq!(hand.depth("read").await, 0, "the queue must be redeclared");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_bridge_holds_of_a_deleted_queue_is_forwarded() {
+async fn prefetched_message_is_forwarded_after_queue_deletion() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("held"));
     let (entry, tasks, hub) = (Entry::listen().await, Tasks::default(), Hub::new(10, true));
@@ -150,19 +150,19 @@ async fn what_a_bridge_holds_of_a_deleted_queue_is_forwarded() {
         let down = |event: &Event| matches!(event, Event::Bridge { state: PartState::Down { .. } });
         hub.read(|overview| overview.log.iter().any(|entry| down(&entry.event)))
     };
-    eventually("the bridge sees it", async || is_told(&hub)).await;
+    eventually("the bridge reports the broker as down", async || is_told(&hub)).await;
     link.send(&PeerMessage::Accepted { request }).await;
     let forwarded = |event: &Event| matches!(event, Event::FileForwarded { file, .. } if file.as_str() == id);
     let is_forwarded = || hub.read(|overview| overview.log.iter().any(|entry| forwarded(&entry.event)));
-    eventually("it is forwarded", async || is_forwarded()).await;
-    eventually("the queue is there again", async || broker.waiting().await.is_ok()).await;
+    eventually("the message is forwarded", async || is_forwarded()).await;
+    eventually("the queue is redeclared", async || broker.waiting().await.is_ok()).await;
     publishes_one(&broker).await;
     link.submitted().await;
     tasks.shut_down(LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nobody_can_forward_and_the_broker_has_lost_is_told() {
+async fn rejected_message_from_deleted_queue_is_reported() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("lost"));
     let (entry, tasks, hub) = (Entry::listen().await, Tasks::default(), Hub::new(10, true));
@@ -178,16 +178,16 @@ async fn what_nobody_can_forward_and_the_broker_has_lost_is_told() {
     let is_told =
         |wanted: &dyn Fn(&Event) -> bool| hub.read(|overview| overview.log.iter().any(|entry| wanted(&entry.event)));
     let down = |event: &Event| matches!(event, Event::Bridge { state: PartState::Down { .. } });
-    eventually("the bridge sees it", async || is_told(&down)).await;
+    eventually("the bridge reports the broker as down", async || is_told(&down)).await;
     link.send(&PeerMessage::Refused { request, reason: "no".to_owned() }).await;
     let dead =
         |event: &Event| matches!(event, Event::DeadLettered { message_id, .. } if *message_id == sent.id.to_string());
-    eventually("it is told", async || is_told(&dead)).await;
+    eventually("the dead letter is reported", async || is_told(&dead)).await;
     tasks.shut_down(LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_message_is_a_dead_letter_and_can_be_delivered_again() {
+async fn expired_message_is_dead_lettered_and_can_be_requeued() {
     let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
     let broker = rabbit.broker_on("expiring");
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "ttl", "^expiring$", r#"{"message-ttl":1}"#]).await;
@@ -203,7 +203,7 @@ async fn an_expired_message_is_a_dead_letter_and_can_be_delivered_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_letter_goes_to_the_bridge_where_its_queue_is_gone_and_stays_one_where_it_is_full() {
+async fn requeue_handles_deleted_and_full_source_queues() {
     let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
     let (hand, own) = (Hand::on(&rabbit).await, rabbit.broker_on("own"));
     let rejects_one = async |broker: &Amqp| {
@@ -211,7 +211,7 @@ async fn a_dead_letter_goes_to_the_bridge_where_its_queue_is_gone_and_stays_one_
         let mut deliveries = broker.subscribe().await.unwrap();
         let poison = timeout(LIMIT, deliveries.next()).await.unwrap().unwrap();
         deliveries.reject(poison.tag, "poison").await.unwrap();
-        eventually("it is a dead letter", async || broker.dead_letters().await.unwrap() == 1).await;
+        eventually("the message is dead-lettered", async || broker.dead_letters().await.unwrap() == 1).await;
     };
     rejects_one(&rabbit.broker_on("gone")).await;
     hand.deletes("gone").await;
@@ -230,15 +230,15 @@ async fn a_dead_letter_goes_to_the_bridge_where_its_queue_is_gone_and_stays_one_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_queue_takes_nothing() {
+async fn full_queue_rejects_messages() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("full"));
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "length", "^full$", r#"{"max-length":1}"#]).await;
     let taken = fills(&mut broker.publisher().await.unwrap()).await;
-    assert_eq!(hand.depth("full").await, taken, "what was taken is there");
+    assert_eq!(hand.depth("full").await, taken, "every confirmed message must be queued");
 }
 
-/// Publishes until the queue is full. Returns how many messages it has taken.
+/// Publishes until the queue is full and returns the number of confirmed messages.
 async fn fills(publisher: &mut AmqpPublisher) -> u32 {
     for taken in 0..100 {
         publisher.send(vec![message()]).await.unwrap();
@@ -248,14 +248,14 @@ async fn fills(publisher: &mut AmqpPublisher) -> u32 {
             other => panic!("{other:?}"),
         }
     }
-    panic!("it takes everything");
+    panic!("the queue never filled up");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_letter_waits_for_its_queue() {
+async fn dead_letter_survives_missing_dead_letter_queue() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("poisoned"));
-    // It tries again after 3 minutes else.
+    // RabbitMQ's default retry interval is 3 minutes.
     let sooner = "application:set_env(rabbit, dead_letter_worker_publisher_confirm_timeout, 500).";
     rabbit.ctl(&["eval", sooner]).await;
     publishes_one(&broker).await;
@@ -263,7 +263,7 @@ async fn a_dead_letter_waits_for_its_queue() {
     hand.deletes("grapevine.dead").await;
     let poison = timeout(LIMIT, deliveries.next()).await.unwrap().unwrap();
     deliveries.reject(poison.tag, "poison").await.unwrap();
-    // Which declares the queue anew.
+    // The monitor redeclares the dead-letter queue when it connects.
     let lookout = Lookout::on(broker).await;
     lookout.finds(|depths| depths.dead_letters == 1).await;
     lookout.stop().await;
@@ -272,7 +272,7 @@ async fn a_dead_letter_waits_for_its_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queue_of_somebody_elses_is_told_with_its_remedy() {
+async fn incompatible_queue_error_names_the_remedy() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let hand = Hand::on(&rabbit).await;
     let options = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
@@ -286,7 +286,7 @@ async fn a_queue_of_somebody_elses_is_told_with_its_remedy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_purge_is_told() {
+async fn purge_is_reported() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("purged"));
     publishes_one(&broker).await;
@@ -295,7 +295,7 @@ async fn a_purge_is_told() {
     lookout.hub.emit(Event::Bridge { state: PartState::Up });
     lookout.raises(Condition::QueueUnread, &["purged"]).await;
     lookout.finds(|depths| depths.bridge.messages == 1).await;
-    assert!(!lookout.has(Condition::ChangesVanished), "it waits in the queue");
+    assert!(!lookout.has(Condition::ChangesVanished), "the change is still queued");
     hand.channel.queue_purge("purged".into(), QueuePurgeOptions::default()).await.unwrap();
     lookout.raises(Condition::ChangesVanished, &["1 changes", "grapevine republish"]).await;
     let deliveries = broker.subscribe().await.unwrap();
@@ -308,7 +308,7 @@ async fn a_purge_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_purge_before_a_restart_is_told() {
+async fn purge_before_restart_is_reported() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let broker = rabbit.broker_on("purged_before");
     drop(broker.publisher().await.unwrap());
@@ -317,7 +317,7 @@ async fn a_purge_before_a_restart_is_told() {
     let gone = stores_one(&store).await;
     let sent = store.outbox_pending(0, 10).await.unwrap();
     store.outbox_sent(sent.iter().map(|row| row.message_id).collect()).await.unwrap();
-    // This one is still here.
+    // This change is still in the outbox, so it is not missing.
     stores_one(&store).await;
     let lookout = Lookout::with(broker, store, dir);
     lookout.hub.emit(Event::Bridge { state: PartState::Up });
@@ -336,7 +336,7 @@ async fn a_purge_before_a_restart_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_another_reader_takes_is_told_and_bridges_that_stand_in_for_each_other_are_no_fault() {
+async fn competing_consumer_is_reported_only_when_changes_go_missing() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let broker = rabbit.broker_on("taken");
     let mut readers = [broker.subscribe().await.unwrap(), broker.subscribe().await.unwrap()];
@@ -347,8 +347,8 @@ async fn what_another_reader_takes_is_told_and_bridges_that_stand_in_for_each_ot
     let taken = timeout(LIMIT, async {
         tokio::select! { taken = one.next() => taken, taken = other.next() => taken }
     });
-    taken.await.expect("nobody gets it").unwrap();
-    // That one of them is this server's own bridge isn't known: both may be others', which lead to its peers.
+    taken.await.expect("neither consumer received the message").unwrap();
+    // Both consumers could be external bridges that forward to this server's peers.
     let peer = PeerId([1; 32]);
     lookout.hub.emit(Event::FilePublished { file: "came".parse().unwrap(), version: Version::FIRST, owner: None });
     lookout.hub.emit(Event::UpdateApplied {
@@ -366,7 +366,7 @@ async fn what_another_reader_takes_is_told_and_bridges_that_stand_in_for_each_ot
     assert!(!lookout.has(Condition::QueueShared), "nothing is missing");
     lookout.hub.emit(Event::FilePublished { file: "gone".parse().unwrap(), version: Version::FIRST, owner: None });
     lookout.raises(Condition::QueueShared, &["1 changes", "taken", "--queue", "grapevine republish"]).await;
-    assert!(!lookout.has(Condition::ChangesVanished), "the cause is known");
+    assert!(!lookout.has(Condition::ChangesVanished), "QueueShared already explains the loss");
     lookout.hub.emit(Event::UpdateApplied {
         peer,
         file: "gone".parse().unwrap(),
@@ -380,7 +380,7 @@ async fn what_another_reader_takes_is_told_and_bridges_that_stand_in_for_each_ot
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_servers_of_one_queue_say_so_and_become_one_network() {
+async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let url = rabbit.url();
     let words = ["--amqp-url", &url, "--queue", "shared"];
@@ -388,7 +388,7 @@ async fn two_servers_of_one_queue_say_so_and_become_one_network() {
     for server in [&server, &other] {
         server.process().says("1 more read RabbitMQ's queue shared");
     }
-    // Each gets some of them, with the address at which the bytes are: through it the overlays find each other.
+    // Each bridge receives some of the events. The origin address in them lets the overlays find each other.
     let mut files = Vec::new();
     for n in 0..6 {
         files.push(server.upload(format!("file {n}"), vec![n]).await.unwrap());
@@ -399,7 +399,7 @@ async fn two_servers_of_one_queue_say_so_and_become_one_network() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_former_queue_is_told_until_it_is_gone() {
+async fn previous_queue_is_reported_until_deleted() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let hand = Hand::on(&rabbit).await;
     let lookout = Lookout::on(rabbit.broker_on("one")).await;
@@ -413,7 +413,7 @@ async fn a_former_queue_is_told_until_it_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_alarm_is_named_while_it_lasts() {
+async fn broker_alarm_is_reported_while_active() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let broker = rabbit.broker_on("alarmed");
     let lookout = Lookout::on(broker.clone()).await;
@@ -429,12 +429,14 @@ async fn an_alarm_is_named_while_it_lasts() {
         rabbit.ctl(&["set_vm_memory_high_watermark", "0.4"]).await;
         lookout.clears(Condition::BrokerAlarm).await;
     };
-    timeout(2 * LIMIT, async { tokio::join!(settling, watching) }).await.expect("it takes nothing after the alarm");
+    timeout(2 * LIMIT, async { tokio::join!(settling, watching) })
+        .await
+        .expect("publishing did not resume after the alarm");
     lookout.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_server_can_ask_is_said_and_the_rest_is_null() {
+async fn unresponsive_broker_makes_ready_report_null_depths() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let hand = Hand::on(&rabbit).await;
     hand.publishes("", "grapevine.dead").await;
@@ -443,18 +445,18 @@ async fn what_a_server_can_ask_is_said_and_the_rest_is_null() {
     let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
     assert_eq!(file.peers_reached, None);
     let ready = async || server.get::<ReadyOut>("/ready").await;
-    eventually("it knows of the message", async || ready().await.queue == Some(1)).await;
+    eventually("/ready counts the message", async || ready().await.queue == Some(1)).await;
     assert_eq!(ready().await.dead_letters, Some(1));
     let topology: TopologyOut = server.get("/topology").await;
-    assert_eq!((topology.peers.len(), topology.links.len()), (1, 0), "nobody but the server itself");
+    assert_eq!((topology.peers.len(), topology.links.len()), (1, 0), "expected only the origin peer");
     let unread = |ready: &ReadyOut| ready.conditions.iter().any(|raised| raised.name == Condition::QueueUnread);
-    eventually("it says that nobody reads the queue", async || unread(&ready().await)).await;
+    eventually("QueueUnread is raised", async || unread(&ready().await)).await;
     rabbit.freeze();
     assert_eq!(ready().await.queue, Some(1), "/ready must use the cached depth without waiting for the broker");
-    eventually("it knows no more", async || ready().await.queue.is_none()).await;
+    eventually("the queue depth becomes null", async || ready().await.queue.is_none()).await;
     assert_eq!(ready().await.dead_letters, None);
     rabbit.thaw();
-    eventually("it knows again", async || ready().await.queue == Some(1)).await;
+    eventually("the queue depth is reported again", async || ready().await.queue == Some(1)).await;
 }
 
 fn message() -> Message {
@@ -462,7 +464,6 @@ fn message() -> Message {
     Message { id: Uuid::new_v4(), routing_key: "file.uploaded".to_owned(), body }
 }
 
-/// Stores a file, and gives its id.
 async fn stores_one(store: &Store) -> FileId {
     let mut content = store.receive(10).await.unwrap();
     content.write(b"content".as_slice().into()).await.unwrap();
@@ -471,31 +472,31 @@ async fn stores_one(store: &Store) -> FileId {
     store.create("alice".parse().unwrap(), new, None).await.unwrap().file.id
 }
 
-/// Publishes one message, which is taken.
+/// Publishes one message and asserts that it is confirmed.
 async fn publishes_one(broker: &Amqp) {
     let mut publisher = broker.publisher().await.unwrap();
     publisher.send(vec![message()]).await.unwrap();
-    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("nothing is settled").unwrap();
+    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("no publisher confirm").unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
 }
 
-/// The same, which has a copy in `queue` then.
+/// Like [`publishes_one`], then waits for the copy in `queue`.
 async fn publishes_one_with_a_copy(broker: &Amqp, hand: &Hand, queue: &str) {
     let mut publisher = broker.publisher().await.unwrap();
     publisher.send(vec![message()]).await.unwrap();
-    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("nothing is settled").unwrap();
+    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("no publisher confirm").unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
     sends_a_copy(&mut publisher, hand, queue).await;
 }
 
 async fn sends_a_copy(publisher: &mut AmqpPublisher, hand: &Hand, queue: &str) {
     tokio::select! {
-        settled = publisher.settled() => panic!("nothing is under way: {settled:?}"),
-        () = eventually("others get their copy", async || hand.depth(queue).await == 1) => {}
+        settled = publisher.settled() => panic!("unexpected outcome with no message in flight: {settled:?}"),
+        () = eventually("the subscriber queue receives a copy", async || hand.depth(queue).await == 1) => {}
     }
 }
 
-/// Somebody who does to the broker what Grapevine doesn't.
+/// A direct AMQP connection for changing the broker's state from outside Grapevine.
 struct Hand {
     _connection: Connection,
     channel: Channel,
@@ -527,7 +528,7 @@ impl Hand {
         sent.await.unwrap();
     }
 
-    /// What version 0.1 declared, but for the bridge's queue.
+    /// Declares the legacy topology with its alternate exchange, except for the bridge's queue.
     async fn declares_as_an_earlier_version(&self) {
         let durable = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
         let mut alternate = FieldTable::default();
@@ -542,7 +543,7 @@ impl Hand {
         binding.await.unwrap();
     }
 
-    /// A queue that wants every change, as anybody may have one.
+    /// Declares a third-party queue that subscribes to all file events.
     async fn declares_a_queue_for_copies(&self, queue: &str) {
         self.declares_for_copies(queue, FieldTable::default()).await;
     }
@@ -561,7 +562,7 @@ impl Hand {
     }
 }
 
-/// A lookout that is quick, with a store of its own.
+/// A queue monitor with short intervals and its own store.
 struct Lookout {
     hub: Hub,
     depths: watch::Receiver<Option<Depths>>,
@@ -609,11 +610,11 @@ impl Lookout {
     }
 
     async fn clears(&self, condition: Condition) {
-        eventually(&format!("{condition} is over"), async || !self.has(condition)).await;
+        eventually(&format!("{condition} clears"), async || !self.has(condition)).await;
     }
 
     async fn finds(&self, wanted: impl Fn(&Depths) -> bool) {
-        eventually("the depths are known", async || self.depths.borrow().is_some_and(|depths| wanted(&depths))).await;
+        eventually("the queue depths match", async || self.depths.borrow().is_some_and(|depths| wanted(&depths))).await;
     }
 
     async fn stop(self) -> (Store, tempfile::TempDir) {

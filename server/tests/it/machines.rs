@@ -1,15 +1,14 @@
-//! Peers on two machines of two networks, each with an address of both families: network namespaces of the test's own,
-//! joined by virtual cables. They end with the processes that hold them.
+//! Peers on two multi-homed IPv4 and IPv6 hosts, simulated by network namespaces joined with veth pairs.
 
 use std::process::{Child, Command, Stdio};
 
 use crate::support::process::Process;
 
-/// A machine: a process that does nothing in a network namespace of its own.
+/// A network namespace, kept alive by a sleeping process.
 struct Machine(Child);
 
 impl Machine {
-    /// `None` where this process may not make one.
+    /// Returns `None` if this process may not create network namespaces.
     fn new() -> Option<Self> {
         let mut holder = Command::new("unshare");
         holder.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep 600"]);
@@ -25,7 +24,7 @@ impl Machine {
         self.0.id().to_string()
     }
 
-    /// What runs a command on it.
+    /// Builds a command that runs inside the namespace.
     fn enter(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.pid(), "--net", "--", program]);
@@ -39,7 +38,7 @@ impl Machine {
 
     fn start(&self, words: &[&str]) -> Process {
         let mut command = self.enter("env");
-        // Links between the peers of one process are told at this level only.
+        // Links between peers of one process are logged only at debug level.
         command.args(["RUST_LOG=info,server::peer=debug", env!("CARGO_BIN_EXE_grapevine")]);
         Process::start_by(command, words)
     }
@@ -52,7 +51,7 @@ impl Drop for Machine {
     }
 }
 
-/// Two machines, with two cables between them. `None` where that isn't allowed, which a machine of CI must.
+/// Creates two machines joined by two veth pairs. Without the required privileges, returns `None`, or panics in CI.
 fn two_machines(test: &str) -> Option<[Machine; 2]> {
     let Some(machines) = Machine::new().zip(Machine::new()) else {
         assert!(std::env::var_os("CI").is_none(), "CI must be allowed network namespaces, and have iproute2");
@@ -73,8 +72,8 @@ fn two_machines(test: &str) -> Option<[Machine; 2]> {
     Some(machines)
 }
 
-/// A server whose peers listen everywhere on one machine, and two such peers on the other, of which the first knows one
-/// address of the server and the second only its brother's.
+/// Checks propagation between a server on one machine and peers on the other, all bound to the wildcard address. The
+/// first peer joins through the server, and the second through the first over loopback.
 fn news_goes_round(machines: &[Machine; 2], everywhere: &str, loopback: &str, server: &str) {
     let (data, allow) = (tempfile::tempdir().unwrap(), "--allow-unauthenticated");
     let path = data.path().to_str().unwrap();
@@ -91,10 +90,10 @@ fn news_goes_round(machines: &[Machine; 2], everywhere: &str, loopback: &str, se
     for file in ["first", "second"] {
         here.says_times(format!("[P2P] event applied {file} -> v1"), 5, crate::support::process::PATIENCE);
     }
-    // Whom nobody told it of but by way of other machines' neighbours.
+    // The second peer can only have learned this address through gossip.
     second.says(format!("[P2P] connected {server}:"));
-    assert_eq!(second.count(format!("[P2P] connected {loopback}:9003")), 0, "that is another machine's");
-    // All links with the first's machine are gone; the second goes on alone.
+    assert_eq!(second.count(format!("[P2P] connected {loopback}:9003")), 0, "a remote peer was dialled over loopback");
+    // Propagation continues without the peer that first connected the machines.
     first.kill();
     let third = peer("9003", &format!("{loopback}:9002"), "third:1");
     here.says_times("[P2P] event applied third -> v1", 5, crate::support::process::PATIENCE);
@@ -102,9 +101,8 @@ fn news_goes_round(machines: &[Machine; 2], everywhere: &str, loopback: &str, se
 }
 
 #[test]
-fn peers_that_listen_everywhere_find_each_other_across_machines_of_two_networks() {
-    let Some(machines) = two_machines("peers_that_listen_everywhere_find_each_other_across_machines_of_two_networks")
-    else {
+fn wildcard_peers_connect_across_machines() {
+    let Some(machines) = two_machines("wildcard_peers_connect_across_machines") else {
         return;
     };
     news_goes_round(&machines, "0.0.0.0", "127.0.0.1", "10.77.0.1");

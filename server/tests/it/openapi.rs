@@ -1,4 +1,4 @@
-//! The API's description: complete, of the right version, and served with a page that needs nothing from elsewhere.
+//! The OpenAPI document and the self-contained pages served with it.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::support::app::App;
 
 #[tokio::test]
-async fn the_description_lists_every_call() {
+async fn operations_match_snapshot() {
     let app = App::start().await;
     let api: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     assert!(api["openapi"].as_str().unwrap().starts_with("3.1"));
@@ -28,7 +28,7 @@ async fn the_description_lists_every_call() {
 }
 
 #[tokio::test]
-async fn every_described_reference_and_error_has_a_body() {
+async fn references_resolve_and_errors_have_schemas() {
     let app = App::start().await;
     let api: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     let calls = api["paths"].as_object().unwrap().values().flat_map(|item| item.as_object().unwrap().values());
@@ -36,22 +36,21 @@ async fn every_described_reference_and_error_has_a_body() {
         let (status, response) = response;
         assert!(response["description"].is_string());
         let is_problem = response["content"]["application/problem+json"]["schema"].is_object();
-        // What isn't ready says so in a body of its own.
+        // A 503 from `/ready` has its own JSON body.
         let has_own = response["content"]["application/json"].is_object();
         assert_eq!(is_problem, status.as_str() >= "400" && !has_own, "{status} {response}");
     }
     let ids: Vec<&str> = calls.map(|call| call["operationId"].as_str().unwrap()).collect();
     let text = api.to_string();
     for reference in text.split("\"$ref\":\"#").skip(1).filter_map(|rest| rest.split('"').next()) {
-        assert!(api.pointer(reference).is_some(), "{reference} is nowhere");
+        assert!(api.pointer(reference).is_some(), "unresolved reference {reference}");
     }
     let distinct: std::collections::BTreeSet<_> = ids.iter().collect();
     assert_eq!(distinct.len(), ids.len(), "{ids:?}");
 }
 
-/// Every described call is a route: it answers with something else than "no such page" or "no such method".
 #[tokio::test]
-async fn every_described_call_is_served() {
+async fn every_documented_operation_is_routed() {
     let app = App::start().await;
     let api: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     for (path, item) in api["paths"].as_object().unwrap() {
@@ -65,7 +64,7 @@ async fn every_described_call_is_served() {
 }
 
 #[tokio::test]
-async fn pages_for_people_are_served() {
+async fn html_pages_are_self_contained() {
     let app = App::start().await;
     let root = app.call(Method::GET, "/").send().await.unwrap();
     assert_eq!((root.status().as_u16(), root.headers()["location"].to_str().unwrap()), (307, "/ui/"));
@@ -74,6 +73,6 @@ async fn pages_for_people_are_served() {
         assert_eq!(answer.status(), 200, "{page}");
         assert!(answer.headers()["content-type"].to_str().unwrap().starts_with("text/html"), "{page}");
         let text = answer.text().await.unwrap();
-        assert!(!text.contains("src=\"http") && !text.contains("href=\"http"), "{page} needs something from elsewhere");
+        assert!(!text.contains("src=\"http") && !text.contains("href=\"http"), "{page} loads an external resource");
     }
 }

@@ -1,6 +1,8 @@
-//! Peers and bridges of the original system among ours, on real TCP. The original is played by a stand-in that does
-//! what its source does: it dials every address that it knows and never reads there, says hello to whoever dials it,
-//! tells all that it knows every two seconds, reads lines of at most 64 KiB, and closes on anything that it can't read.
+//! Interoperability with the legacy JSON-lines protocol over real TCP.
+//!
+//! The mock mirrors the legacy implementation. It dials every known address and never reads from those connections,
+//! greets inbound connections, sends its full state every two seconds, and disconnects on an invalid line or one longer
+//! than 64 KiB.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,18 +23,18 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::app::{PATIENCE, eventually};
 
-/// What asyncio's `StreamReader` takes.
+/// The default line limit of asyncio's `StreamReader`.
 const LINE_LIMIT: u64 = 64 * 1024;
 const DIAL_EVERY: Duration = Duration::from_millis(500);
 const GOSSIP_EVERY: Duration = Duration::from_secs(2);
-/// More than fit into one line that the original reads.
+/// More files than fit into one line of [`LINE_LIMIT`] bytes.
 const MANY: usize = 2500;
 
 #[derive(Default)]
 struct Known {
     files: BTreeMap<String, u64>,
     peers: BTreeSet<String>,
-    /// Connections that were closed because of what came.
+    /// Number of connections closed because of invalid input.
     refused: usize,
 }
 
@@ -93,7 +95,7 @@ impl Original {
         }
     }
 
-    /// `None`: the original would have raised an exception.
+    /// Applies one line. Returns `None` where the legacy implementation raises an exception.
     fn take(&self, line: &[u8]) -> Option<()> {
         let message: Value = serde_json::from_slice(line).ok()?;
         let known = &mut *self.known.lock().unwrap();
@@ -213,26 +215,27 @@ fn uuid(number: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_original_that_joins_through_ours_learns_all_files_and_peers_and_is_heard_by_all() {
+async fn legacy_peer_joins_and_exchanges_files_and_peers() {
     let cluster = Cluster::new();
     let first = cluster.peer(&[], injecting((0..MANY).map(uuid))).await;
     let second = cluster.peer(&[first.addr()], PeerConfig::default()).await;
     let original = Original::start(&cluster.tasks, &[second.addr()], &[("theirs", 4)]).await;
     cluster.known_by(2, "theirs", 4).await;
     let all = (0..MANY).map(uuid).collect::<Vec<_>>();
-    eventually("the original knows our files", async || all.iter().all(|file| original.version(file) == Some(1))).await;
-    eventually("the original knows our peers", async || {
+    eventually("the legacy peer learns all files", async || all.iter().all(|file| original.version(file) == Some(1)))
+        .await;
+    eventually("the legacy peer learns all peers", async || {
         [&first, &second].iter().all(|o| original.knows_peer(o.addr()))
     })
     .await;
-    // By now its state is more than 64 KiB, which we read although no original would.
+    // The legacy peer's state now exceeds 64 KiB. Grapevine still accepts the line.
     original.known.lock().unwrap().files.insert("late".to_owned(), 2);
     cluster.known_by(2, "late", 2).await;
-    assert_eq!(original.read(|known| known.refused), 0, "we say nothing that an original can't read");
+    assert_eq!(original.read(|known| known.refused), 0, "the legacy peer could not parse a line");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_joins_through_an_original_finds_its_peers_and_files() {
+async fn peer_can_join_through_a_legacy_peer() {
     let cluster = Cluster::new();
     let far = cluster.peer(&[], injecting(["ours".to_owned()])).await;
     let original = Original::start(&cluster.tasks, &[far.addr()], &[("theirs", 4)]).await;
@@ -240,13 +243,13 @@ async fn a_peer_that_joins_through_an_original_finds_its_peers_and_files() {
     cluster.known_by(2, "theirs", 4).await;
     cluster.known_by(2, "ours", 1).await;
     let linked = |o: &shared::wire::overview::Overview| o.peers[&near.id()].neighbours.contains(&far.id());
-    eventually("both of ours are neighbours", async || cluster.hub.read(linked)).await;
-    eventually("the original has ours", async || original.version("ours") == Some(1)).await;
-    assert_eq!(original.read(|known| known.refused), 1, "only the hello that an original can't read");
+    eventually("the Grapevine peers become neighbours", async || cluster.hub.read(linked)).await;
+    eventually("the legacy peer learns the file", async || original.version("ours") == Some(1)).await;
+    assert_eq!(original.read(|known| known.refused), 1, "only the initial binary Hello may be rejected");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_originals_bridge_is_heard_by_all_although_it_closes_at_once() {
+async fn legacy_bridge_events_survive_immediate_close() {
     let cluster = Cluster::new();
     let first = cluster.peer(&[], PeerConfig::default()).await;
     let _second = cluster.peer(&[first.addr()], PeerConfig::default()).await;
@@ -260,21 +263,21 @@ async fn the_originals_bridge_is_heard_by_all_although_it_closes_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn junk_in_lines_closes_the_link_and_harms_nobody() {
+async fn invalid_lines_close_only_the_offending_link() {
     let cluster = Cluster::new();
     let first = cluster.peer(&[], injecting(["before".to_owned()])).await;
     let original = Original::start(&cluster.tasks, &[first.addr()], &[]).await;
-    eventually("the original has a file", async || original.version("before") == Some(1)).await;
+    eventually("the legacy peer learns the first file", async || original.version("before") == Some(1)).await;
     for junk in ["{]\n", "{\"type\":\n", &"{".repeat(2 << 20)] {
         assert!(is_closed_after(first.addr(), junk.as_bytes()).await);
     }
     let _second = cluster.peer(&[first.addr()], injecting(["after".to_owned()])).await;
     cluster.known_by(2, "after", 1).await;
-    eventually("the original goes on", async || original.version("after") == Some(1)).await;
+    eventually("the legacy peer learns the second file", async || original.version("after") == Some(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lines_that_are_turned_off_close_the_link_like_any_bad_frame() {
+async fn json_lines_are_rejected_when_disabled() {
     let cluster = Cluster::new();
     let gossip = Config { original: false, ..Config::default() };
     let peer = cluster.peer(&[], PeerConfig { gossip, ..PeerConfig::default() }).await;
@@ -283,10 +286,10 @@ async fn lines_that_are_turned_off_close_the_link_like_any_bad_frame() {
     assert_eq!(cluster.hub.read(|overview| overview.reached(&"f".parse().unwrap(), Version(1))), None);
 }
 
-/// Whether a peer closes a connection once these bytes came. (A reset is as good as an end: not all of them were read.)
+/// Returns whether the peer closes the connection after these bytes. A reset, caused by unread input, also counts.
 async fn is_closed_after(addr: SocketAddr, bytes: &[u8]) -> bool {
     let mut stream = TcpStream::connect(addr).await.unwrap();
-    // It may have been closed before all are written.
+    // The peer may close the connection before the write completes.
     drop(stream.write_all(bytes).await);
     let mut ignored = tokio::io::sink();
     tokio::time::timeout(PATIENCE, tokio::io::copy(&mut stream, &mut ignored)).await.is_ok()

@@ -1,4 +1,4 @@
-//! The calls that start, disturb and show peers, and those of the lab.
+//! The API for local peers, fault injection and the concurrency lab.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ async fn post(app: &App, path: &str, body: &Value) -> Response {
 }
 
 #[tokio::test]
-async fn peers_start_leave_die_and_come_back() {
+async fn peers_can_be_started_killed_rejoined_and_stopped() {
     let app = App::start().await;
     let started = app.call(Method::POST, "/peers").send().await.unwrap();
     assert_eq!(started.status(), 201);
@@ -46,20 +46,20 @@ async fn started(app: &App) -> PeerOut {
 }
 
 #[tokio::test]
-async fn a_peer_tells_of_its_links_and_what_has_happened_to_it_unless_it_is_stopped_or_frozen() {
+async fn peer_details_are_available_only_while_running() {
     let app = App::start().await;
     let [one, other] = [started(&app).await, started(&app).await];
     let detail_of = async |peer: &PeerOut| -> PeerDetailOut {
         app.call(Method::GET, &format!("/peers/{}", peer.id)).send().await.unwrap().json().await.unwrap()
     };
     let detail = async || detail_of(&one).await;
-    // Of the two ends always the same one asks for signs of life, and measures.
+    // Only one end of a link sends pings and measures the round-trip time.
     let is_measured = async |peer: &PeerOut| {
         let links = detail_of(peer).await.says.unwrap().links;
         links.first().is_some_and(|link| link.round_trip_us.is_some())
     };
-    eventually("the link is measured", async || is_measured(&one).await || is_measured(&other).await).await;
-    eventually("both know of it", async || detail().await.says.unwrap().links.len() == 1).await;
+    eventually("the round-trip time is measured", async || is_measured(&one).await || is_measured(&other).await).await;
+    eventually("the first peer reports the link", async || detail().await.says.unwrap().links.len() == 1).await;
     let says = detail().await.says.unwrap();
     assert!(says.known_addresses > 0 && says.links.len() == 1, "{says:?}");
     let fault: Value =
@@ -81,7 +81,7 @@ async fn forgotten(app: &App, peer: &PeerOut) -> Response {
 }
 
 #[tokio::test]
-async fn a_peer_whose_state_is_damaged_comes_back_under_a_new_id_and_the_answer_tells_it() {
+async fn peer_with_corrupt_state_rejoins_with_a_new_id() {
     let app = App::start().await;
     let peer = started(&app).await;
     let actions = format!("/peers/{}/actions", peer.id);
@@ -97,25 +97,25 @@ async fn a_peer_whose_state_is_damaged_comes_back_under_a_new_id_and_the_answer_
 }
 
 #[tokio::test]
-async fn a_stopped_peer_is_forgotten_with_all_that_it_kept_when_that_is_said() {
+async fn forget_removes_a_stopped_peer_and_its_data() {
     let app = App::start().await;
     let (first, second) = (started(&app).await, started(&app).await);
     let dirs = || std::fs::read_dir(app.dir.join("peers")).unwrap().count();
     assert_eq!((deleted(&app, &first).await, dirs()), (204, 2));
-    assert_eq!(listed(&app).await.len(), 2, "it may come back");
-    assert_eq!((deleted(&app, &first).await, dirs()), (409, 2), "asking twice to leave forgets nothing");
+    assert_eq!(listed(&app).await.len(), 2, "a stopped peer stays listed");
+    assert_eq!((deleted(&app, &first).await, dirs()), (409, 2), "a repeated DELETE must not remove data");
     assert_problem(forgotten(&app, &second).await, 409, "conflict").await;
     assert_eq!((forgotten(&app, &first).await.status().as_u16(), dirs()), (204, 1));
     let left: Vec<String> = listed(&app).await.into_iter().map(|peer| peer.id).collect();
-    assert_eq!(left, [second.id], "it is no member any more");
+    assert_eq!(left, [second.id], "the forgotten peer is still listed");
     assert_eq!(deleted(&app, &first).await, 404);
     let back = post(&app, &format!("/peers/{}/actions", first.id), &json!({ "action": "rejoin" })).await;
     assert_problem(back, 404, "not-found").await;
-    assert_ne!(started(&app).await.id, first.id, "its place is free for somebody else");
+    assert_ne!(started(&app).await.id, first.id, "a new peer must get a new ID");
 }
 
 #[tokio::test]
-async fn peers_that_left_fill_no_place_of_those_that_run() {
+async fn stopped_peers_do_not_count_towards_the_limit() {
     let app = App::start().await;
     let mut peers = Vec::new();
     for _ in 0..5 {
@@ -123,7 +123,7 @@ async fn peers_that_left_fill_no_place_of_those_that_run() {
         assert_eq!(deleted(&app, &peer).await, 204);
         peers.push(peer);
     }
-    assert_eq!(listed(&app).await.len(), 5, "each may come back");
+    assert_eq!(listed(&app).await.len(), 5, "stopped peers stay listed");
     started(&app).await;
     started(&app).await;
     assert_problem(app.call(Method::POST, "/peers").send().await.unwrap(), 409, "conflict").await;
@@ -132,7 +132,7 @@ async fn peers_that_left_fill_no_place_of_those_that_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_peers_of_a_copied_data_directory_get_new_ids_when_that_is_said() {
+async fn new_identity_flag_replaces_peer_ids() {
     let dir = tempfile::tempdir().unwrap();
     let words =
         ["serve", "--port", "0", "--peer-port", "0", "--peers", "2", "--data-dir", dir.path().to_str().unwrap()];
@@ -142,18 +142,18 @@ async fn the_peers_of_a_copied_data_directory_get_new_ids_when_that_is_said() {
         let (_, said) = server.stop();
         let ids: BTreeSet<String> =
             said.iter().filter_map(|line| Some(line.split_once("peer.id=")?.1.trim().to_owned())).collect();
-        assert_eq!(ids.len(), 3, "two peers and the server's own: {said:?}");
+        assert_eq!(ids.len(), 3, "expected two local peers and the origin peer: {said:?}");
         ids
     };
     let first = ids(&[]);
     assert_eq!(ids(&[]), first);
     let second = ids(&["--new-identity"]);
     assert!(second.is_disjoint(&first));
-    assert_eq!(ids(&[]), second, "they keep the new ones");
+    assert_eq!(ids(&[]), second, "the new IDs must persist");
 }
 
 #[tokio::test]
-async fn two_peers_are_linked_and_a_third_is_too_many() {
+async fn local_peers_link_up_and_respect_the_limit() {
     let app = App::start().await;
     for _ in 0..2 {
         assert_eq!(app.call(Method::POST, "/peers").send().await.unwrap().status(), 201);
@@ -167,7 +167,7 @@ async fn two_peers_are_linked_and_a_third_is_too_many() {
 }
 
 #[tokio::test]
-async fn what_peers_cannot_do_is_told() {
+async fn unknown_peers_and_actions_are_rejected() {
     let app = App::start().await;
     let unknown = format!("/peers/{}", "ab".repeat(32));
     for path in [unknown.as_str(), "/peers/nonsense"] {
@@ -180,7 +180,7 @@ async fn what_peers_cannot_do_is_told() {
 }
 
 #[tokio::test]
-async fn faults_are_made_by_hand_and_healed() {
+async fn faults_can_be_injected_and_healed() {
     let app = App::start().await;
     let peer = started(&app).await;
     let made = post(&app, "/faults", &json!({ "kind": "slow", "peers": [peer.id], "latency_ms": 50 })).await;
@@ -196,12 +196,12 @@ async fn faults_are_made_by_hand_and_healed() {
     assert_eq!((faults().await.len(), &faults().await[0]), (2, &fault));
     let heal = async |path: &str| app.call(Method::DELETE, path).send().await.unwrap();
     let actions = format!("/peers/{}/actions", peer.id);
-    assert_eq!(deleted(&app, &peer).await, 409, "who is frozen can't say goodbye");
+    assert_eq!(deleted(&app, &peer).await, 409, "a frozen peer cannot leave gracefully");
     assert_eq!(post(&app, &actions, &json!({ "action": "kill" })).await.status(), 200);
     let again = app.call(Method::DELETE, &format!("/peers/{}", peer.id)).send().await.unwrap();
     assert!(again.text().await.unwrap().contains("stopped already"));
     assert_eq!(post(&app, &actions, &json!({ "action": "rejoin" })).await.status(), 200);
-    assert_eq!(listed(&app).await[0].state, PeerState::Frozen, "it comes back to the same fault");
+    assert_eq!(listed(&app).await[0].state, PeerState::Frozen, "the fault must survive a rejoin");
     assert_eq!(heal(&path).await.status(), 204);
     assert_problem(heal(&path).await, 404, "not-found").await;
     assert_eq!(heal("/faults").await.status(), 204);
@@ -214,7 +214,7 @@ async fn faults_are_made_by_hand_and_healed() {
 }
 
 #[tokio::test]
-async fn the_lab_runs_once_at_a_time() {
+async fn lab_allows_one_run_at_a_time() {
     let app = App::start().await;
     let config = json!({ "packets": 2, "work_ms": 20, "race_ms": 20 });
     let started = post(&app, "/lab/runs", &config).await;
@@ -222,7 +222,7 @@ async fn the_lab_runs_once_at_a_time() {
     let path = started.headers()["location"].to_str().unwrap().to_owned();
     assert_problem(post(&app, "/lab/runs", &config).await, 409, "conflict").await;
     let run = async || app.call(Method::GET, &path).send().await.unwrap().json::<LabRunOut>().await.unwrap();
-    eventually("the run is over", async || run().await.state == LabState::Finished).await;
+    eventually("the run finishes", async || run().await.state == LabState::Finished).await;
     assert_eq!((run().await.race.len(), run().await.turns.len(), run().await.deadlocks.len()), (5, 2, 2));
     assert_problem(post(&app, "/lab/runs", &json!({ "producers": 99 })).await, 422, "invalid").await;
     assert_problem(post(&app, "/lab/runs", &json!({ "producer": 1 })).await, 422, "invalid").await;

@@ -1,5 +1,4 @@
-//! The whole way of an upload, with real processes: REST, outbox, broker, bridge, peers. What is killed is killed with
-//! SIGKILL.
+//! The upload path (REST, outbox, broker, bridge, peers) with real processes. Crashes use SIGKILL.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,12 +21,12 @@ use crate::support::rabbit::Rabbit;
 
 /// How many files are uploaded around a crash.
 const UPLOADS: usize = 200;
-/// How many uploads are under way at once.
+/// Number of concurrent uploads.
 const AT_ONCE: usize = 8;
-/// The peer that a server has for its own contents: it hears the news as the others do.
+/// The server's origin peer, which applies updates like any local peer.
 const OWN: usize = 1;
 
-/// A server of its own data directory; it can be killed and started again.
+/// A restartable `grapevine serve` process with its own data directory.
 pub(crate) struct Server {
     process: Option<Process>,
     words: Vec<String>,
@@ -37,12 +36,12 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// `grapevine serve` with `peers` local peers and more flags.
+    /// Starts a server with `peers` local peers and extra flags.
     pub(crate) fn start(peers: u32, more: &[&str]) -> Self {
         Self::at(tempfile::tempdir().unwrap(), peers, more)
     }
 
-    /// The same with its data in `dir`.
+    /// Like [`Self::start`], with `dir` as the data directory.
     pub(crate) fn at(dir: tempfile::TempDir, peers: u32, more: &[&str]) -> Self {
         let [port] = free_ports();
         let mut words: Vec<String> = ["serve", "--port", &port.to_string(), "--peers", &peers.to_string()]
@@ -68,7 +67,7 @@ impl Server {
         self.process.take().unwrap().kill();
     }
 
-    /// As it should be. Returns all that it has said.
+    /// Shuts the server down gracefully and returns its log.
     pub(crate) fn stop(&mut self) -> Vec<String> {
         let (status, said) = self.process.take().unwrap().stop();
         assert!(status.success());
@@ -83,14 +82,14 @@ impl Server {
         self.dir.path()
     }
 
-    /// Where its own peer listens, through which others can join.
+    /// The origin peer's port, through which other peers can join.
     pub(crate) async fn peer_port(&self) -> u16 {
         let topology: TopologyOut = self.get("/topology").await;
         let own = topology.peers.into_iter().find(|peer| peer.state == PeerState::Origin);
         own.unwrap().addr.port()
     }
 
-    /// Puts these bytes in the place of a file's version.
+    /// Replaces a file's content, conditional on `version`.
     pub(crate) async fn put(&self, id: &str, version: u64, content: Vec<u8>) -> FileOut {
         let form = Form::new().part("uploaded", Part::bytes(content).file_name("a"));
         let request = self.client.put(format!("{}/files/{id}", self.url)).header("X-User-Id", "alice").multipart(form);
@@ -98,7 +97,7 @@ impl Server {
         response.error_for_status().unwrap().json().await.unwrap()
     }
 
-    /// Deletes a file of this version.
+    /// Deletes a file, conditional on `version`.
     pub(crate) async fn delete(&self, id: &str, version: u64) {
         let request = self.client.delete(format!("{}/files/{id}", self.url)).header("X-User-Id", "alice");
         request.header("If-Match", format!("\"{version}\"")).send().await.unwrap().error_for_status().unwrap();
@@ -134,7 +133,7 @@ impl Server {
         self.client.get(format!("{}{path}", self.url)).header("X-User-Id", "alice").send().await.unwrap()
     }
 
-    /// Replaces a file of this version, and gives the version that comes of it.
+    /// Replaces a file, conditional on `version`, and returns the new version.
     async fn replace(&self, id: &str, version: u64) -> u64 {
         let form = Form::new().part("uploaded", Part::bytes(b"more".as_slice()).file_name("README.md"));
         let request = self.client.put(format!("{}/files/{id}", self.url)).header("X-User-Id", "alice").multipart(form);
@@ -146,14 +145,14 @@ impl Server {
         file.version
     }
 
-    /// What is said of peers that know later versions, if any do.
+    /// Returns the detail of the `CatalogueBehind` condition, if raised.
     pub(crate) async fn is_behind(&self) -> Option<String> {
         let ready: ReadyOut = self.get("/ready").await;
         let raised = ready.conditions.into_iter().find(|raised| raised.name == Condition::CatalogueBehind);
         raised.map(|raised| raised.detail)
     }
 
-    /// Uploads [`UPLOADS`] files; calls `meanwhile` once a quarter of them is acknowledged. What fails is left out.
+    /// Uploads [`UPLOADS`] files and returns the acknowledged ones. Calls `meanwhile` after the first quarter.
     async fn upload_many(&mut self, meanwhile: impl AsyncFnOnce(&mut Self)) -> BTreeMap<String, Vec<u8>> {
         let mut acknowledged = BTreeMap::new();
         let mut meanwhile = Some(meanwhile);
@@ -199,18 +198,18 @@ impl Server {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn peers_whose_state_was_lost_hear_of_all_files_again() {
+async fn peers_resync_after_losing_their_state() {
     let mut server = Server::start(2, &[]);
     let file = server.upload("a".to_owned(), b"grapevine".to_vec()).await.unwrap();
     server.stop();
     std::fs::remove_dir_all(server.dir().join("peers")).unwrap();
     server.restart();
     let is_held = async || server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await.peers_holding == Some(2);
-    eventually("both hold it again", is_held).await;
+    eventually("both peers hold the file again", is_held).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_reaches_every_peer_and_says_so_in_the_originals_words() {
+async fn upload_reaches_every_peer_with_legacy_log_lines() {
     let server = Server::start(5, &[]);
     let file = server.upload("README.md".to_owned(), b"hello".to_vec()).await.unwrap();
     server.process().says(forwarded(&file.id));
@@ -219,11 +218,11 @@ async fn an_upload_reaches_every_peer_and_says_so_in_the_originals_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_when_the_server_is_killed_in_the_middle_of_200_uploads() {
+async fn nothing_acknowledged_is_lost_in_a_server_crash() {
     let mut server = Server::start(5, &[]);
     let acknowledged = server
         .upload_many(async |server: &mut Server| {
-            // Killed while a group of uploads is under way.
+            // Kill the server with uploads in flight.
             let group: Vec<_> = (0..AT_ONCE).map(|n| server.upload(format!("cut-{n}"), vec![7; 200_000])).collect();
             let uploads = futures_util::future::join_all(group);
             drop(tokio::time::timeout(Duration::from_millis(20), uploads).await);
@@ -239,9 +238,9 @@ async fn nothing_acknowledged_is_lost_when_the_server_is_killed_in_the_middle_of
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_when_rabbitmq_is_killed_in_the_middle_of_200_uploads() {
+async fn nothing_acknowledged_is_lost_in_a_rabbitmq_crash() {
     let mut rabbit = Rabbit::prepare().await;
-    // Uploads are accepted while the broker is away.
+    // Uploads are accepted while the broker is unavailable.
     let mut server = Server::start(5, &["--amqp-url", &rabbit.url()]);
     let early = server.upload("early".to_owned(), b"before the broker".to_vec()).await.unwrap();
     let ready: ReadyOut = server.get("/ready").await;
@@ -255,16 +254,16 @@ async fn nothing_acknowledged_is_lost_when_rabbitmq_is_killed_in_the_middle_of_2
             rabbit.restart().await;
         })
         .await;
-    assert_eq!(acknowledged.len(), UPLOADS, "every upload was accepted, with the broker or without");
+    assert_eq!(acknowledged.len(), UPLOADS, "uploads must succeed during the broker outage");
     server.reached_by(5, &acknowledged).await;
     for id in acknowledged.keys() {
         let times = server.process().count(applied(id));
-        assert_eq!(times, 5 + OWN, "{id} was applied once by each peer, however often it was delivered");
+        assert_eq!(times, 5 + OWN, "each peer must apply {id} exactly once");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn separate_processes_follow_the_originals_instructions_and_survive_kills() {
+async fn separate_bridge_and_peer_processes_survive_crashes() {
     let rabbit = Rabbit::start().await;
     let url = rabbit.url();
     let [one, two, three] = free_ports().map(|port| port.to_string());
@@ -307,7 +306,7 @@ async fn separate_processes_follow_the_originals_instructions_and_survive_kills(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_catalogue_that_peers_are_ahead_of_says_so_and_its_next_version_goes_past_theirs() {
+async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
     let mut server = Server::start(2, &[]);
     let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
     server.reached_by(2, &[(file.id.clone(), Vec::new())].into()).await;
@@ -322,28 +321,34 @@ async fn a_catalogue_that_peers_are_ahead_of_says_so_and_its_next_version_goes_p
     server.restart();
 
     let behind = format!("{} (v1 here, v2 there)", file.id);
-    eventually("it is told", async || server.is_behind().await.is_some_and(|told| told.contains(&behind))).await;
+    eventually("CatalogueBehind is raised", async || {
+        server.is_behind().await.is_some_and(|told| told.contains(&behind))
+    })
+    .await;
     let meta = async || server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await;
-    assert_eq!((meta().await.version, meta().await.peers_reached), (1, Some(0)), "nobody has this version");
+    assert_eq!((meta().await.version, meta().await.peers_reached), (1, Some(0)), "no peer is at this version");
     assert_eq!(server.replace(&file.id, 1).await, 3);
     server.reached_by(2, &[(file.id.clone(), Vec::new())].into()).await;
-    eventually("it is over", async || server.is_behind().await.is_none()).await;
+    eventually("CatalogueBehind clears", async || server.is_behind().await.is_none()).await;
 
-    // Somebody else publishes under this id.
+    // Another peer publishes a newer version of the same file.
     let peers: Vec<PeerOut> = server.get("/peers").await;
     let (entry, injected) = (peers[0].addr.to_string(), format!("{}:9", file.id));
     let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &injected]);
     let behind = format!("{} (v3 here, v9 there)", file.id);
-    eventually("it is told", async || server.is_behind().await.is_some_and(|told| told.contains(&behind))).await;
+    eventually("CatalogueBehind is raised", async || {
+        server.is_behind().await.is_some_and(|told| told.contains(&behind))
+    })
+    .await;
     assert_eq!(meta().await.peers_reached, Some(0));
     let delete = server.client.delete(format!("{}/files/{}", server.url, file.id)).header("X-User-Id", "alice");
     assert_eq!(delete.header("if-match", "\"3\"").send().await.unwrap().status(), StatusCode::NO_CONTENT);
-    eventually("it is over", async || server.is_behind().await.is_none()).await;
+    eventually("CatalogueBehind clears", async || server.is_behind().await.is_none()).await;
     server.process().says(Line::Forwarded(&file.id.parse().unwrap(), Version(10)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_version_goes_past_none_that_a_newcomer_would_not_take() {
+async fn next_version_does_not_skip_beyond_the_version_step() {
     let server = Server::start(1, &[]);
     let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
     server.reached_by(1, &[(file.id.clone(), Vec::new())].into()).await;
@@ -351,12 +356,15 @@ async fn the_next_version_goes_past_none_that_a_newcomer_would_not_take() {
     let (entry, last) = (peers[0].addr.to_string(), VERSION_STEP);
     let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &format!("{}:{last}", file.id)]);
     let behind = format!("{} (v1 here, v{last} there)", file.id);
-    eventually("it is told", async || server.is_behind().await.is_some_and(|told| told.contains(&behind))).await;
+    eventually("CatalogueBehind is raised", async || {
+        server.is_behind().await.is_some_and(|told| told.contains(&behind))
+    })
+    .await;
     assert_eq!(server.replace(&file.id, 1).await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_local_peer_comes_back_and_catches_up() {
+async fn killed_local_peer_rejoins_and_catches_up() {
     let server = Server::start(3, &[]);
     let peers: Vec<PeerOut> = server.get("/peers").await;
     let act = |id: String, action: &'static str| {
@@ -373,7 +381,7 @@ async fn a_killed_local_peer_comes_back_and_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_starts_with_few_words_and_stops_without_a_warning() {
+async fn startup_log_is_short_and_shutdown_has_no_warnings() {
     let mut server = Server::start(5, &[]);
     let file = server.upload("README.md".to_owned(), b"hello".to_vec()).await.unwrap();
     server.reached_by(5, &[(file.id, Vec::new())].into()).await;
@@ -381,7 +389,7 @@ async fn a_server_starts_with_few_words_and_stops_without_a_warning() {
     assert!(status.success(), "{status}");
     let said = lines.join("\n");
     let ready = lines.iter().position(|line| line.contains(&Line::Ready(None).to_string())).unwrap();
-    // Each peer listens and is heard of; the disk, bridge and broker. There were 47.
+    // Allows two lines per peer, plus the disk, bridge and broker.
     assert!(ready <= 15, "{said}");
     assert!(!lines.iter().any(|line| line.contains("WARN") || line.contains("ERROR")), "{said}");
 }

@@ -1,4 +1,4 @@
-//! `grapevine ... | head`: who reads the output leaves before the end, and the command ends without a word.
+//! Commands exit quietly on a broken pipe, as in `grapevine ... | head`.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -10,7 +10,7 @@ use server::log_lines::Line;
 
 use crate::support::app::App;
 
-/// How long a command may take to notice. Generous: the tests share two cores.
+/// Hang timeout for a command to exit, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 fn grapevine(words: &str) -> Command {
@@ -19,27 +19,27 @@ fn grapevine(words: &str) -> Command {
     command
 }
 
-/// A pipe that nobody reads, from the first write on.
+/// Returns a pipe whose read end is already closed.
 fn unread() -> Stdio {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     writer.into()
 }
 
-/// Waits for the end, and gives the exit code and what was said meanwhile.
+/// Waits for the child and returns its exit code and standard error.
 fn end_of(child: Child, words: &str) -> (Option<i32>, String) {
     let pid = Pid::from_child(&child);
     let (ended, end) = mpsc::channel();
     std::thread::spawn(move || ended.send(child.wait_with_output().unwrap()));
     let output = end.recv_timeout(PATIENCE).unwrap_or_else(|_| {
         kill_process(pid, Signal::KILL).unwrap();
-        panic!("`grapevine {words}` goes on although nobody reads");
+        panic!("`grapevine {words}` did not exit on a broken pipe");
     });
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_that_prints_ends_quietly_when_nobody_reads_any_longer() {
+async fn commands_exit_quietly_on_closed_stdout() {
     let app = App::start().await;
     let commands = [
         "--help".to_owned(),
@@ -61,7 +61,7 @@ async fn every_command_that_prints_ends_quietly_when_nobody_reads_any_longer() {
 }
 
 #[test]
-fn a_command_goes_on_until_its_reader_leaves() {
+fn command_runs_until_its_reader_closes() {
     let words = "simulate --peers 4 --runs 1000000 --json";
     let mut child = grapevine(words).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -73,7 +73,7 @@ fn a_command_goes_on_until_its_reader_leaves() {
 }
 
 #[test]
-fn what_cant_be_said_about_wrong_flags_is_no_panic() {
+fn usage_error_on_closed_stderr_does_not_panic() {
     for words in ["serve --peers 60", "server", "serve --config nowhere.toml"] {
         let child = grapevine(words).stdout(unread()).stderr(unread()).spawn().unwrap();
         assert_eq!(end_of(child, words).0, Some(2), "{words}");
@@ -81,7 +81,7 @@ fn what_cant_be_said_about_wrong_flags_is_no_panic() {
 }
 
 #[test]
-fn a_server_whose_log_nobody_reads_any_longer_stops_in_order() {
+fn server_shuts_down_gracefully_with_closed_stderr() {
     let dir = tempfile::tempdir().unwrap();
     let words = format!("serve --port 0 --peer-port 0 --peers 2 --data-dir {}", dir.path().display());
     let mut child = grapevine(&words).stdout(Stdio::null()).spawn().unwrap();
@@ -89,10 +89,10 @@ fn a_server_whose_log_nobody_reads_any_longer_stops_in_order() {
     let ready = Line::Ready(None).to_string();
     assert!(log.any(|line| line.unwrap().contains(&ready)));
     drop(log);
-    // It has nothing to say until somebody uploads; that it stops is something.
+    // An idle server logs nothing, so the shutdown message is the first write to fail.
     kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     assert_eq!(end_of(child, &words).0, Some(0));
-    // One that can't say anything at all doesn't wait for that.
+    // With standard error closed from the start, the server exits without a signal and must not panic.
     let child = grapevine(&words).stdout(Stdio::null()).stderr(unread()).spawn().unwrap();
     assert_ne!(end_of(child, &words).0, Some(101));
 }

@@ -1,5 +1,4 @@
-//! Peers as processes of their own, which are killed, stopped and started again while changes are made. What they say
-//! is what a person reads.
+//! Standalone peer processes that are killed, frozen and restarted under load, observed through their logs.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -14,18 +13,17 @@ use crate::support::ports::free_ports;
 use crate::support::process::{PATIENCE, Process, applied};
 use crate::support::stranger::Stranger;
 
-/// How many peers there are.
 const PEERS: usize = 6;
-/// How many changes are made at once.
+/// Number of changes per batch.
 const CHANGES: usize = 50;
-/// How soon a peer that is stopped must be seen as lost. Where changes are made its neighbours need about 4 s, and up to
-/// 3 s more where these are only announced to it (`Liveness`, `Broadcast::announce`); the tests share two cores.
+/// Generous timeout for detecting a frozen peer. Under traffic, detection takes about 4 s, plus up to 3 s on links that
+/// only carry announcements.
 const LOST_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long a stop lasts in which connections wait for a peer.
+/// How long a peer stays frozen while connections queue up.
 const STOP: Duration = Duration::from_secs(2);
 
-/// `grapevine peer` with a data directory of its own; it can be killed and started again.
+/// A restartable `grapevine peer` process with its own data directory.
 struct Peer {
     process: Option<Process>,
     words: Vec<String>,
@@ -49,7 +47,6 @@ impl Peer {
         peer
     }
 
-    /// With the same command.
     fn restart(&mut self) {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
         self.process = Some(Process::start(&words));
@@ -64,14 +61,14 @@ impl Peer {
         self.process.as_ref().unwrap()
     }
 
-    /// How the others name it.
+    /// The short ID under which other peers log this one.
     fn name(&self) -> String {
         let line = self.process().says(Line::Listening(self.addr));
         let (_, name) = line.split_once("peer.id=").unwrap();
         name.split_whitespace().next().unwrap().to_owned()
     }
 
-    /// Waits until it has said that it applied all of these.
+    /// Waits until the peer has logged all of `files` as applied.
     fn applies(&self, files: &[String]) {
         let lines: Vec<String> = files.iter().map(|file| applied(file)).collect();
         self.process().says_all(&lines);
@@ -81,7 +78,7 @@ impl Peer {
         self.process().count(applied(file)) > 0
     }
 
-    /// Hands over changes to it, and waits until it has them on disk.
+    /// Submits changes and waits until the peer has persisted them.
     async fn takes(&self, files: &[String]) {
         let mut client = Stranger::client(self.addr).await;
         client.submits(files).await;
@@ -89,7 +86,7 @@ impl Peer {
     }
 }
 
-/// Each knows the address of the first, and of nobody else.
+/// Starts [`PEERS`] peers whose only contact is the first one.
 fn overlay() -> Vec<Peer> {
     let first = Peer::start(None, &[]);
     let others: Vec<Peer> = (1..PEERS).map(|_| Peer::start(Some(&first), &[])).collect();
@@ -99,12 +96,12 @@ fn overlay() -> Vec<Peer> {
     std::iter::once(first).chain(others).collect()
 }
 
-/// Names that occur in no other one.
+/// Generates file IDs of which none is a substring of another.
 fn files(about: &str) -> Vec<String> {
     (0..CHANGES).map(|number| format!("{about}-{number:03}")).collect()
 }
 
-/// Waits until all know the same.
+/// Waits until all peers have the same catalogue fingerprint.
 async fn agree(peers: &[Peer]) {
     let end = Instant::now() + PATIENCE;
     loop {
@@ -115,13 +112,13 @@ async fn agree(peers: &[Peer]) {
         if catalogues.windows(2).all(|pair| pair[0] == pair[1]) {
             return;
         }
-        assert!(Instant::now() < end, "they don't agree: {catalogues:?}");
+        assert!(Instant::now() < end, "the catalogues did not converge: {catalogues:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_killed_peers_cost_the_others_nothing_and_miss_nothing_once_they_are_back() {
+async fn killed_peers_do_not_block_others_and_catch_up() {
     let mut peers = overlay();
     let (before, meanwhile, after) = (files("before"), files("meanwhile"), files("after"));
     let killed = [2, 4];
@@ -130,7 +127,7 @@ async fn two_killed_peers_cost_the_others_nothing_and_miss_nothing_once_they_are
         peer.applies(&before);
     }
     for place in killed {
-        // With it all that was applied before is on disk.
+        // Accepting this marker also persists all earlier updates.
         peers[place].takes(&[format!("mark-{place}")]).await;
     }
     let names = killed.map(|place| peers[place].name());
@@ -152,15 +149,15 @@ async fn two_killed_peers_cost_the_others_nothing_and_miss_nothing_once_they_are
         peers[place].applies(&after);
     }
     agree(&peers).await;
-    assert_eq!(killed.map(|place| peers[place].name()), names, "they are who they were");
+    assert_eq!(killed.map(|place| peers[place].name()), names, "peer IDs must survive a restart");
     for place in killed {
         let again = before.iter().find(|file| peers[place].has_applied(file));
-        assert_eq!(again, None, "it was on its disk");
+        assert_eq!(again, None, "a persisted update was applied again");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_waits_for_a_stopped_peer_which_has_everything_once_it_goes_on() {
+async fn frozen_peer_does_not_block_others_and_catches_up() {
     let peers = overlay();
     let (frozen, others) = peers.split_last().unwrap();
     let (before, meanwhile) = (files("before"), files("meanwhile"));
@@ -181,7 +178,7 @@ async fn nobody_waits_for_a_stopped_peer_which_has_everything_once_it_goes_on() 
         peer.process().says_times(Line::Lost(&name, frozen.addr, ""), links, left);
         lost += links;
     }
-    assert!(lost > 0, "it had no neighbours");
+    assert!(lost > 0, "the frozen peer had no neighbours");
     assert!(!frozen.has_applied(&meanwhile[0]));
 
     frozen.process().thaw();
@@ -190,7 +187,7 @@ async fn nobody_waits_for_a_stopped_peer_which_has_everything_once_it_goes_on() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_peer_is_gone_for_good_and_a_newcomer_joins_through_another() {
+async fn new_peer_joins_after_the_first_peer_is_gone() {
     let mut peers = overlay();
     let (before, after) = (files("before"), files("after"));
     peers[0].takes(&before).await;
@@ -213,7 +210,7 @@ async fn the_first_peer_is_gone_for_good_and_a_newcomer_joins_through_another() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_that_break_the_format_close_the_link_with_a_reason_that_is_logged_and_counted() {
+async fn malformed_input_is_logged_and_counted() {
     let peer = Peer::start(None, &[]);
     let mut stranger = Stranger::connect(peer.addr).await;
     stranger.write(&[0xff; 64]).await;
@@ -230,7 +227,7 @@ async fn bytes_that_break_the_format_close_the_link_with_a_reason_that_is_logged
     peer.takes(&files("after")).await;
 }
 
-/// Says one event and closes, from an address of its own, as the original's bridge does.
+/// Sends one event from 127.0.0.2 and disconnects, like the legacy bridge.
 async fn bring(to: SocketAddr, file: &str) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((Ipv4Addr::new(127, 0, 0, 2), 0).into()).unwrap();
@@ -240,7 +237,7 @@ async fn bring(to: SocketAddr, file: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn short_connections_that_bring_an_event_each_are_all_heard_however_many_come() {
+async fn bursts_of_single_event_connections_lose_nothing() {
     let peer = Peer::start(None, &[]);
     for number in 0..500 {
         bring(peer.addr, &format!("quick-{number}")).await;
@@ -257,7 +254,7 @@ async fn short_connections_that_bring_an_event_each_are_all_heard_however_many_c
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lines_are_heard_as_an_original_hears_them_and_what_isnt_understood_is_said() {
+async fn legacy_lines_are_parsed_leniently_and_errors_are_logged() {
     let peer = Peer::start(None, &[]);
     let mut stream = TcpStream::connect(peer.addr).await.unwrap();
     let said = concat!(
@@ -276,7 +273,7 @@ async fn lines_are_heard_as_an_original_hears_them_and_what_isnt_understood_is_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn http_at_a_peers_port_and_an_api_in_a_peers_place_are_called_by_their_name() {
+async fn mixing_up_http_and_peer_ports_is_diagnosed() {
     let peer = Peer::start(None, &[]);
     let mut browser = TcpStream::connect(peer.addr).await.unwrap();
     browser.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
@@ -293,7 +290,7 @@ async fn http_at_a_peers_port_and_an_api_in_a_peers_place_are_called_by_their_na
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_joins_nobody_says_why_once_for_each_reason_and_who_refuses_says_so_too() {
+async fn each_join_failure_is_logged_once_on_both_sides() {
     let strict = Peer::start(None, &[]);
     let [unused] = free_ports();
     let nowhere = format!("127.0.0.1:{unused}");
@@ -306,7 +303,7 @@ async fn who_joins_nobody_says_why_once_for_each_reason_and_who_refuses_says_so_
     ];
     lost.process().says_all(&reasons);
     strict.process().says("cluster \"another\"; this peer is in \"grapevine\"");
-    // The condition comes after ten seconds of attempts.
+    // The condition is raised after ten seconds of failed attempts.
     lost.process().says("peer without neighbours: peer ");
     for reason in &reasons {
         assert_eq!(lost.process().count(reason), 1, "{reason}");
@@ -315,7 +312,7 @@ async fn who_joins_nobody_says_why_once_for_each_reason_and_who_refuses_says_so_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_advertised_address_is_told_beside_the_one_listened_on_and_a_lost_neighbour_with_its_address() {
+async fn logs_include_advertised_and_lost_neighbour_addresses() {
     let [port] = free_ports();
     let words = ["peer", "--host", "127.0.0.3", "--port", &port.to_string(), "--advertise", "127.0.0.1:9"];
     let hidden = Process::start(&words);
@@ -336,7 +333,7 @@ fn copy(from: &TempDir) -> TempDir {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copied_data_directory_makes_no_second_peer_of_one_identity_until_it_gets_a_new_one() {
+async fn copied_data_directory_needs_a_new_identity() {
     let other = Peer::start(None, &[]);
     let mut first = Peer::start(Some(&other), &["--inject", "kept:1"]);
     other.applies(&["kept".to_owned()]);
@@ -353,17 +350,17 @@ async fn a_copied_data_directory_makes_no_second_peer_of_one_identity_until_it_g
         "has the same identity: was its data directory copied? Stop one of them. Started once with --new-identity",
     );
     first.process().says(format!("[P2P] the peer at 127.0.0.1:{port} has this one's identity"));
-    assert_eq!(first.process().count("[P2P] lost neighbour"), 0, "the older one goes on");
+    assert_eq!(first.process().count("[P2P] lost neighbour"), 0, "the older peer must keep its links");
     twin.kill();
     let cured = Process::start(&[&words[..], &["--new-identity"]].concat());
     cured.says("[P2P] connected");
     let mut client = Stranger::client(SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()))).await;
-    assert_eq!(client.hears_the_catalogue().await.count, 2, "it keeps what it knew");
+    assert_eq!(client.hears_the_catalogue().await.count, 2, "the catalogue must survive --new-identity");
     assert_eq!(cured.count("same identity"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_says_when_it_stops_what_has_happened_to_it() {
+async fn peer_logs_its_counters_on_shutdown() {
     let other = Peer::start(None, &["--inject", "f:1", "--inject", "g:1"]);
     let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--peer", &other.addr.to_string()]);

@@ -1,4 +1,4 @@
-//! Behind a proxy: a real nginx, with the configuration that docs/PROXY.md gives, in front of the real server.
+//! The server behind a real nginx, configured as in docs/PROXY.md.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -25,10 +25,10 @@ use crate::support::process::Process;
 /// The name and the path that docs/PROXY.md uses.
 const NAME: &str = "grape.example";
 const PATH: &str = "/grapevine";
-/// nginx's `proxy_read_timeout` here, instead of a minute: longer than the stream is silent on a busy machine.
+/// A shortened `proxy_read_timeout` that still exceeds the gap between heartbeats on a busy machine.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server with two fronts: one passes the path on, one cuts it off.
+/// A server behind two nginx sites: one forwards the base path and the other strips it.
 struct Front {
     client: Client,
     passes: String,
@@ -55,7 +55,7 @@ impl Front {
         let nginx = Nginx::start(&format!("{map}{}{}", site(passes, ""), site(cuts, "/")), cuts).await;
         let client = Client::builder()
             .redirect(reqwest::redirect::Policy::none())
-            .resolve(NAME, SocketAddr::from(([127, 0, 0, 1], 0))) // the port is the address's
+            .resolve(NAME, SocketAddr::from(([127, 0, 0, 1], 0))) // the port comes from the URL
             .timeout(PATIENCE)
             .build()
             .unwrap();
@@ -63,7 +63,7 @@ impl Front {
         Self { client, passes, cuts, dir, _nginx: nginx, _server: server }
     }
 
-    /// A call as the page at `site` makes it.
+    /// Builds a request as the dashboard served from `site` would.
     fn call(&self, site: &str, method: Method, path: &str) -> RequestBuilder {
         let call = self.client.request(method, format!("http://{site}{path}"));
         call.header("origin", format!("http://{site}")).header("x-user-id", "alice")
@@ -73,14 +73,14 @@ impl Front {
         self.call(site, Method::GET, path).send().await.unwrap()
     }
 
-    /// How many uploads are under way at the server, with the bytes that it has of them.
+    /// Returns the bytes received so far for each upload in progress.
     fn arriving(&self) -> Vec<u64> {
         let folder = std::fs::read_dir(self.dir.path().join("data/contents/tmp")).unwrap();
         folder.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).collect()
     }
 }
 
-/// What docs/PROXY.md gives for nginx: the map, which stands once, and the server.
+/// Extracts the nginx `map` and `server` blocks from docs/PROXY.md.
 fn documented() -> (String, String) {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/PROXY.md");
     let page = std::fs::read_to_string(page).unwrap();
@@ -95,7 +95,7 @@ fn location(answer: &Response) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_may_cut_the_path_off_or_pass_it_on_on_any_port() {
+async fn proxy_may_strip_or_forward_the_base_path() {
     let front = Front::start().await;
     for site in [&front.passes, &front.cuts] {
         assert_eq!(location(&front.get(site, PATH).await), "/grapevine/");
@@ -103,7 +103,7 @@ async fn a_proxy_may_cut_the_path_off_or_pass_it_on_on_any_port() {
         assert_eq!(front.get(site, "/grapevine/ui/").await.status(), 200);
         let upload = front.call(site, Method::POST, "/grapevine/files").multipart(form("uploaded", "a.txt", "heard"));
         let upload = upload.send().await.unwrap();
-        assert_eq!(upload.status(), 201, "{site}: a page of the proxy's name, on its port, may do this");
+        assert_eq!(upload.status(), 201, "{site}: the proxy's origin must be allowed");
         let file = location(&upload).to_owned();
         assert!(file.starts_with("/grapevine/files/"), "{file}");
         assert_eq!(front.get(site, &file).await.text().await.unwrap(), "heard");
@@ -118,7 +118,7 @@ async fn a_proxy_may_cut_the_path_off_or_pass_it_on_on_any_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_through_a_proxy_arrives_while_it_is_sent_and_may_be_large() {
+async fn large_upload_is_streamed_through_the_proxy() {
     const PIECE: usize = 1 << 20;
     let front = Front::start().await;
     let (pieces, mut feed) = mpsc::channel::<Vec<u8>>(1);
@@ -129,11 +129,11 @@ async fn an_upload_through_a_proxy_arrives_while_it_is_sent_and_may_be_large() {
     let upload = front.call(&front.passes, Method::POST, "/grapevine/files").multipart(form);
     let arriving = || front.arriving();
     let send = async move {
-        // nginx refuses a body of more than 1 MiB unless it is told otherwise.
+        // Exceed nginx's default body limit of 1 MiB.
         for _ in 0..4 {
             pieces.send(vec![7; PIECE]).await.unwrap();
         }
-        eventually("the server has a part of what isn't sent yet", async || {
+        eventually("the server receives data before the upload ends", async || {
             arriving().iter().any(|bytes| *bytes >= PIECE as u64)
         })
         .await;
@@ -145,19 +145,19 @@ async fn an_upload_through_a_proxy_arrives_while_it_is_sent_and_may_be_large() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quiet_stream_outlives_the_proxys_time_out() {
+async fn idle_websocket_outlives_the_proxy_timeout() {
     let front = Front::start().await;
     let address = front.passes.replace(NAME, "127.0.0.1");
     let (mut stream, _) = connect_async(format!("ws://{address}/grapevine/ws")).await.unwrap();
     let begun = Instant::now();
     while begun.elapsed() < READ_TIMEOUT * 2 {
         let message = timeout(PATIENCE, stream.next()).await.unwrap();
-        assert!(matches!(message, Some(Ok(ref message)) if !message.is_close()), "it ended: {message:?}");
+        assert!(matches!(message, Some(Ok(ref message)) if !message.is_close()), "the stream closed: {message:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_and_the_description_work_under_a_sub_path() {
+async fn dashboard_and_api_docs_work_under_a_base_path() {
     let front = Front::start().await;
     let site = front.cuts.replace(NAME, "127.0.0.1");
     let browser = Browser::open(&format!("http://{site}/grapevine/")).await;
@@ -184,7 +184,7 @@ async fn the_page_and_the_description_work_under_a_sub_path() {
 }
 
 #[tokio::test]
-async fn what_the_server_writes_begins_with_the_base_path() {
+async fn generated_urls_include_the_base_path() {
     let app = App::start_under(PATH).await;
     let by_alice = |method, path: &str| app.by("alice", method, path);
     for prefix in ["", PATH] {
@@ -208,7 +208,7 @@ async fn what_the_server_writes_begins_with_the_base_path() {
 }
 
 #[tokio::test]
-async fn what_a_request_says_of_its_proxy_changes_nothing() {
+async fn forwarded_headers_are_ignored() {
     let app = App::start().await;
     let forwarded = |call: RequestBuilder| {
         call.header("forwarded", "host=evil.example;proto=https;for=10.0.0.1")
@@ -224,7 +224,7 @@ async fn what_a_request_says_of_its_proxy_changes_nothing() {
 }
 
 #[test]
-fn a_base_path_that_is_also_one_of_the_apis_own_is_refused() {
+fn base_path_that_shadows_a_route_is_rejected() {
     for path in ["/files", "/files/x", "/ui", "/docs/", "/lab", "/openapi.json"] {
         assert!(server::http::path_like(&path.parse().unwrap()).is_some(), "{path}");
     }

@@ -1,4 +1,4 @@
-//! Receipts: peers sign that they hold a file, and whoever has the certificate of their cluster's authority can check it.
+//! Receipts: signed statements that a peer holds a file, verifiable with the cluster's CA certificate.
 
 use std::path::Path;
 
@@ -14,17 +14,14 @@ use crate::support::process::Process;
 use server::log_lines::Line;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_sign_that_they_hold_a_file_and_what_was_changed_or_is_a_strangers_proves_nothing() {
+async fn receipts_verify_unless_tampered_or_from_another_cluster() {
     let server = first_member();
     let (dir, [port]) = (member(&server, Role::Peer).await, free_ports());
     let file = upload(&server, "plan.txt", b"plan").await;
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
     peer.says(Line::Holds(&file.id.parse().unwrap(), Version(1)));
     let asked = async || server.get::<ReceiptsOut>(&format!("/files/{}/receipts", file.id)).await;
-    eventually("the server's own peer, its local one and the other machine's have signed", async || {
-        asked().await.receipts.len() == 3
-    })
-    .await;
+    eventually("the origin, local and remote peers have signed", async || asked().await.receipts.len() == 3).await;
     let told = asked().await;
     assert_eq!((told.version, told.asked, told.silent), (1, 3, 0));
 
@@ -45,7 +42,7 @@ async fn members_sign_that_they_hold_a_file_and_what_was_changed_or_is_a_strange
     let (plan_is_none, dir_of) = (["verify", plan.to_str().unwrap(), "--data-dir", path(&dir)], path(&dir));
     assert_eq!([run(&plan_is_none).0, run(&["verify", "nowhere.json", "--data-dir", dir_of]).0], [2, 2]);
 
-    // A digit of the signature, which stands last; and the end is missing.
+    // Alter the signature at the end of one receipt, and truncate another.
     let mut changed = told.clone();
     let (place, digit) = (changed.receipts[0].len() - 20, &mut changed.receipts[0]);
     let another = if &digit[place..=place] == "A" { "B" } else { "A" };
@@ -64,7 +61,7 @@ async fn members_sign_that_they_hold_a_file_and_what_was_changed_or_is_a_strange
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_cluster_nobody_signs() {
+async fn receipts_require_a_cluster() {
     let server = Server::start(1, &[]);
     let file = upload(&server, "plan.txt", b"plan").await;
     assert_problem(server.call(&format!("/files/{}/receipts", file.id)).await, 409, "conflict").await;

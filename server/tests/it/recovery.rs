@@ -1,4 +1,4 @@
-//! A server whose catalogue has forgotten what it acknowledged takes that back from the peers; real processes throughout.
+//! Recovering lost catalogue entries and blobs from peers, with real processes.
 
 use std::fs;
 use std::path::Path;
@@ -19,9 +19,9 @@ async fn recover(server: &Server, query: &str) -> RecoverOut {
     answer.json().await.unwrap()
 }
 
-/// Waits until another peer than the server's own has all bytes of a file.
+/// Waits until a peer other than the origin peer holds the whole file.
 async fn held_by_others(server: &Server, file: &FileOut) {
-    eventually("peers hold it", async || {
+    eventually("another peer holds the file", async || {
         let told: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
         told.holders.iter().filter(|holder| holder.held_bytes == file.size_bytes).count() > 1
     })
@@ -37,7 +37,7 @@ fn remove_contents(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_copy_of_the_catalogue_takes_back_what_peers_know_and_hold() {
+async fn stale_catalogue_recovers_files_from_peers() {
     let mut server = Server::start(2, &[]);
     let upload = async |server: &Server, name: &str| server.upload(name.to_owned(), name.into()).await.unwrap();
     let (replaced, deleted) = (upload(&server, "replaced").await, upload(&server, "deleted").await);
@@ -53,36 +53,41 @@ async fn an_older_copy_of_the_catalogue_takes_back_what_peers_know_and_hold() {
     }
     server.stop();
     fs::rename(&copy, &catalogue).unwrap();
-    // The disk was another one: whatever the API served is to come from peers.
+    // Simulate a replaced disk, so that all blobs must come from peers.
     remove_contents(server.dir());
     server.restart();
 
     let forgotten = format!("{} (none here, v1 there)", later.id);
-    eventually("it is told", async || server.is_behind().await.is_some_and(|told| told.contains(&forgotten))).await;
+    eventually("CatalogueBehind is raised", async || {
+        server.is_behind().await.is_some_and(|told| told.contains(&forgotten))
+    })
+    .await;
     assert!(is_gone(&server, &later).await && !is_gone(&server, &deleted).await);
 
     let browser = Browser::open(&format!("{}/ui/#files", server.url)).await;
     browser.clicks("[data-testid='/recover']").await;
     browser.sees("notice", "is back").await;
     browser.finds(&format!("[data-testid='file-row'][data-file-id='{}']", later.id)).await;
-    eventually("it is over", async || server.is_behind().await.is_none()).await;
-    eventually("its bytes are back", async || {
+    eventually("CatalogueBehind clears", async || server.is_behind().await.is_none()).await;
+    eventually("the new file is recovered", async || {
         let back = server.call(&format!("/files/{}", later.id)).await;
         back.status() == StatusCode::OK && back.headers().contains_key("repr-digest")
     })
     .await;
     assert_eq!(server.download(&later.id).await, b"later");
-    eventually("so are these", async || server.call(&format!("/files/{}", replaced.id)).await.status().is_success())
-        .await;
+    eventually("the replaced file is recovered", async || {
+        server.call(&format!("/files/{}", replaced.id)).await.status().is_success()
+    })
+    .await;
     assert_eq!(server.download(&replaced.id).await, b"newer");
     assert!(is_gone(&server, &deleted).await);
     assert_eq!(recover(&server, "").await, RecoverOut { files: 0, elsewhere: [].into() });
-    // It is a file like any other.
+    // A recovered file can be updated normally.
     assert_eq!(server.put(&later.id, 1, b"and on".to_vec()).await.version, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_server_takes_over_the_files_of_one_that_is_gone() {
+async fn new_server_adopts_files_of_a_lost_server() {
     let mut lost = Server::start(0, &[]);
     let peer = Peer::at(tempfile::tempdir().unwrap(), &[lost.peer_port().await], &[]);
     let file = lost.upload("README.md".to_owned(), b"hello".to_vec()).await.unwrap();
@@ -90,14 +95,14 @@ async fn another_server_takes_over_the_files_of_one_that_is_gone() {
     lost.kill();
 
     let server = Server::start(0, &["--peer", &format!("127.0.0.1:{}", peer.port)]);
-    eventually("it hears of the files", async || !recover(&server, "").await.elsewhere.is_empty()).await;
+    eventually("the server learns about the files", async || !recover(&server, "").await.elsewhere.is_empty()).await;
     assert!(is_gone(&server, &file).await);
     let known = recover(&server, "").await.elsewhere;
     let (former, count) = known.first_key_value().unwrap();
     assert_eq!(*count, 1);
     let taken = recover(&server, &format!("?origin={former}")).await;
     assert_eq!(taken.files, 1);
-    eventually("its bytes come", async || server.call(&format!("/files/{}", file.id)).await.status().is_success())
+    eventually("the blob is fetched", async || server.call(&format!("/files/{}", file.id)).await.status().is_success())
         .await;
     assert_eq!(server.download(&file.id).await, b"hello");
     let refused = server.post("/recover?origin=nobody").await;
@@ -105,7 +110,7 @@ async fn another_server_takes_over_the_files_of_one_that_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_local_peers_nothing_is_lost_either_to_an_older_copy_of_the_catalogue() {
+async fn recovery_without_local_peers_keeps_the_last_available_blob() {
     let peer = Peer::at(tempfile::tempdir().unwrap(), &[], &["--content", "none"]);
     let mut server = Server::start(0, &["--keep-versions", "1", "--peer", &format!("127.0.0.1:{}", peer.port)]);
     let upload = async |server: &Server, name: &str| server.upload(name.to_owned(), name.into()).await.unwrap();
@@ -127,13 +132,16 @@ async fn without_local_peers_nothing_is_lost_either_to_an_older_copy_of_the_cata
     fs::rename(&copy, &catalogue).unwrap();
     fs::rename(&its_copy, &bytes).unwrap();
     fs::remove_file(server.dir().join("contents").join(&lost.content_hash)).unwrap();
-    // What the server's own peer kept was on that disk, too.
+    // The origin peer's state was on the lost disk too.
     fs::remove_dir_all(server.dir().join("peers")).unwrap();
     server.restart();
 
     let told = async |file: &FileOut, ahead: &str| {
         let line = format!("{} ({ahead})", file.id);
-        eventually("it is told", async || server.is_behind().await.is_some_and(|told| told.contains(&line))).await;
+        eventually("CatalogueBehind is raised", async || {
+            server.is_behind().await.is_some_and(|told| told.contains(&line))
+        })
+        .await;
     };
     told(&precious, "v1 here, v2 there").await;
     told(&deleted, "v1 here, v2 there").await;
@@ -142,5 +150,5 @@ async fn without_local_peers_nothing_is_lost_either_to_an_older_copy_of_the_cata
     server.process().says(Line::Forwarded(&changed.id.parse().unwrap(), Version(4)));
     assert_eq!(recover(&server, "").await.files, 2);
     assert!(server.is_behind().await.is_none() && is_gone(&server, &deleted).await);
-    assert_eq!(fs::read(bytes).unwrap(), b"precious", "all that is left of it");
+    assert_eq!(fs::read(bytes).unwrap(), b"precious", "the only surviving version must be kept");
 }

@@ -1,4 +1,4 @@
-//! Catalogues of every version that there has been come up to today's, with all that they know.
+//! Migration of catalogues from every earlier schema version.
 
 use std::fs;
 use std::path::Path;
@@ -16,20 +16,20 @@ use shared::ids::{UserId, Version};
 use shared::wire::queue::ChangeKind;
 use tempfile::TempDir;
 
-/// How long closing may take.
+/// Timeout for closing the store.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Catalogues as `sqlite3 grapevine.db .dump` prints them: what each was written by, and its version.
+/// Description, schema version and `sqlite3 grapevine.db .dump` output of each fixture.
 const CATALOGUES: [(&str, u32, &str); 5] = [
-    ("a build that kept what was sent", 0, include_str!("catalogues/0-sent.sql")),
-    ("a build before keys of uploads", 0, include_str!("catalogues/0-no-keys.sql")),
-    ("the last build before versions", 0, include_str!("catalogues/0.sql")),
-    // The same but for its number.
+    ("version 0 with sent outbox rows", 0, include_str!("catalogues/0-sent.sql")),
+    ("version 0 without idempotency keys", 0, include_str!("catalogues/0-no-keys.sql")),
+    ("final version 0", 0, include_str!("catalogues/0.sql")),
+    // Version 1 changed only the version number.
     ("version 1", 1, include_str!("catalogues/0.sql")),
     ("version 2", 2, include_str!("catalogues/2.sql")),
 ];
 
-/// Catalogue and contents, as a server has left them.
+/// Creates a data directory with the given catalogue dump and its blobs.
 fn data(catalogue: &str, version: u32) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let database = Connection::open(dir.path().join("grapevine.db")).unwrap();
@@ -56,7 +56,7 @@ async fn text(store: &Store, file: &FileRecord) -> String {
     String::from_utf8(blocks.into_iter().flat_map(Result::unwrap).collect()).unwrap()
 }
 
-/// Each table, index and column, in words that don't depend on how the schema was written down.
+/// Lists all columns and indexes in a form that is independent of SQL formatting.
 fn shape(database: &Connection) -> Vec<String> {
     let select = "SELECT t.name, c.name, c.type, c.\"notnull\", ifnull(c.dflt_value, ''), c.pk, '' FROM sqlite_schema t
                   JOIN pragma_table_info(t.name) c WHERE t.type = 'table' AND t.name NOT LIKE 'sqlite_stat%'
@@ -73,7 +73,7 @@ fn shape(database: &Connection) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_catalogue_of_any_version_comes_up_with_all_that_it_knows() {
+async fn every_schema_version_migrates_without_loss() {
     for (name, from, catalogue) in CATALOGUES {
         let dir = data(catalogue, from);
         let store = open(dir.path()).await.unwrap();
@@ -92,7 +92,7 @@ async fn a_catalogue_of_any_version_comes_up_with_all_that_it_knows() {
         store.outbox_sent(events.iter().map(|row| row.message_id).collect()).await.unwrap();
         assert_eq!(store.outbox_counts().await.unwrap(), (0, 0), "{name}");
         store.close(LIMIT).await;
-        // It is as a new one, and stays so.
+        // The migrated schema equals a fresh one, and the catalogue reopens.
         let new = tempfile::tempdir().unwrap();
         open(new.path()).await.unwrap().close(LIMIT).await;
         let [came_up, made] = [&dir, &new].map(|dir| Connection::open(dir.path().join("grapevine.db")).unwrap());
@@ -104,18 +104,18 @@ async fn a_catalogue_of_any_version_comes_up_with_all_that_it_knows() {
 }
 
 #[test]
-fn each_version_has_a_catalogue_that_is_tried() {
+fn every_schema_version_has_a_fixture() {
     for number in 0..=VERSION {
-        assert!(CATALOGUES.iter().any(|(_, version, _)| *version == number), "none of version {number}");
+        assert!(CATALOGUES.iter().any(|(_, version, _)| *version == number), "no fixture for version {number}");
     }
 }
 
 #[tokio::test]
-async fn a_catalogue_that_cannot_come_up_is_left_as_it_was() {
+async fn failed_migration_is_rolled_back() {
     let (_, from, catalogue) = CATALOGUES[0];
     let dir = data(catalogue, from);
     let path = dir.path().join("grapevine.db");
-    // What the step makes last is in its way.
+    // This view collides with the last object that the migration creates.
     Connection::open(&path).unwrap().execute_batch("CREATE VIEW idempotency AS SELECT 1").unwrap();
     let before = shape(&Connection::open(&path).unwrap());
     assert!(matches!(open(dir.path()).await, Err(StoreError::Db(_))));
@@ -127,7 +127,7 @@ async fn a_catalogue_that_cannot_come_up_is_left_as_it_was() {
 }
 
 #[tokio::test]
-async fn a_catalogue_of_a_newer_version_is_refused_and_left_as_it_is() {
+async fn newer_schema_is_rejected_unchanged() {
     let (_, _, catalogue) = CATALOGUES[3];
     let dir = data(catalogue, VERSION + 1);
     Connection::open(dir.path().join("grapevine.db")).unwrap().execute_batch("DROP TABLE shares").unwrap();
@@ -147,7 +147,7 @@ async fn a_catalogue_of_a_newer_version_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn fsck_reads_a_catalogue_of_any_version_and_leaves_it_as_it_is() {
+fn fsck_reads_every_version_without_migrating() {
     for (name, from, catalogue) in CATALOGUES {
         let dir = data(catalogue, from);
         let done = Command::new(env!("CARGO_BIN_EXE_grapevine"))

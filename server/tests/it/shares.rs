@@ -1,4 +1,4 @@
-//! Alice owns, bob was let in, mallory knows the id: who may do what.
+//! Sharing permissions. Alice owns the file, Bob has a share, and Mallory knows only the ID.
 
 use reqwest::Method;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use shared::wire::rest::{FileOut, ShareOut};
 use crate::support::app::{App, assert_problem, form};
 
 #[tokio::test]
-async fn a_stranger_cannot_tell_that_the_file_exists() {
+async fn unshared_file_is_indistinguishable_from_a_missing_one() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "secret").await.id;
     let (file, shares) = (format!("/files/{id}"), format!("/shares/{id}"));
@@ -31,7 +31,7 @@ async fn a_stranger_cannot_tell_that_the_file_exists() {
 }
 
 #[tokio::test]
-async fn who_was_let_in_may_look_and_nothing_else() {
+async fn share_grants_read_only_access() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "text").await.id;
     assert_eq!(app.share("alice", &id, "bob").await.status(), 201);
@@ -50,7 +50,7 @@ async fn who_was_let_in_may_look_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn sharing_again_changes_nothing_and_ending_it_shuts_out() {
+async fn sharing_is_idempotent_and_revocable() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "text").await.id;
     let first: ShareOut = app.share("alice", &id, "bob").await.json().await.unwrap();
@@ -70,7 +70,7 @@ async fn sharing_again_changes_nothing_and_ending_it_shuts_out() {
 }
 
 #[tokio::test]
-async fn bad_shares_are_refused() {
+async fn invalid_shares_are_rejected() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "text").await.id;
     assert_problem(app.share("alice", &id, "alice").await, 422, "invalid").await;
@@ -84,7 +84,7 @@ async fn bad_shares_are_refused() {
 }
 
 #[tokio::test]
-async fn each_change_is_told_with_who_may_see_it_which_no_reader_is_told() {
+async fn events_carry_an_audience_that_is_not_serialized() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "one").await.id;
     assert_eq!(app.share("alice", &id, "bob").await.status(), 201);

@@ -1,6 +1,4 @@
-//! What every store promises, whatever it is kept in: one suite, held against each kind of place.
-//!
-//! Long because each promise is a function, and all of them make one suite.
+//! The store conformance suite, which every storage backend must pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,20 +20,19 @@ use shared::wire::rest::FileOrder;
 use crate::support::app::eventually;
 use crate::support::place::{Folder, KEPT_VERSIONS, Place, say, to_write_to, write_and_be_killed};
 
-/// The largest content that is taken here.
+/// Upload size limit.
 const BYTES_MAX: u64 = 1 << 20;
-/// How many files a process that is killed works on at once.
+/// Number of concurrent writers.
 const AT_ONCE: usize = 4;
-/// How long closing may take.
+/// Timeout for closing the store.
 const LIMIT: std::time::Duration = std::time::Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_in_a_folder_keeps_what_a_store_promises() {
-    check_promises::<Folder>("store::a_store_in_a_folder_keeps_what_a_store_promises").await;
+async fn directory_store_meets_the_contract() {
+    check_promises::<Folder>().await;
 }
 
-/// `test` is the name of the test that calls it.
-async fn check_promises<P: Place>(test: &str) {
+async fn check_promises<P: Place>() {
     if let Some(place) = to_write_to::<P>() {
         return write_for_ever(&place.open().await).await;
     }
@@ -55,7 +52,7 @@ async fn check_promises<P: Place>(test: &str) {
     a_bad_content_is_never_given_and_the_same_bytes_mend_it(&P::new()).await;
     a_content_that_a_crash_left_alone_harms_nothing(&P::new()).await;
     what_was_answered_is_there_after_opening_again(&P::new()).await;
-    nothing_answered_is_lost_by_a_kill(&P::new(), test).await;
+    nothing_answered_is_lost_by_a_kill(&P::new()).await;
 }
 
 async fn what_is_created_is_given_back(place: &impl Place) {
@@ -91,7 +88,7 @@ async fn a_new_version_is_the_latest_and_former_ones_stay(place: &impl Place) {
     assert_eq!(history(Some(Version(2)), 9).await.unwrap(), (Version(3), vec![first.clone()]));
     assert_eq!(read(&store, &first).await.unwrap(), b"one");
     assert_eq!(read(&store, &second).await.unwrap(), b"two");
-    // The newest file first, a page at a time.
+    // The list is paginated, newest first.
     let newer = create(&store, "alice", "b", b"b").await;
     let page = store.list(user("alice"), None, 1).await.unwrap();
     assert_eq!(page, std::slice::from_ref(&newer));
@@ -121,7 +118,7 @@ async fn files_are_found_by_name_in_each_order_a_page_at_a_time(place: &impl Pla
     assert_eq!(all("", FileOrder::Largest).await, ["old notes", "song.ogg", "bob's notes", "Notes.txt", "100%"]);
     assert_eq!(all("%", FileOrder::Name).await, ["100%"]);
     assert_eq!(all("nothing", FileOrder::Newest).await, Vec::<String>::new());
-    // One that was deleted meanwhile still has its place.
+    // A deleted file still works as a pagination cursor.
     let song = store.find(user("alice"), ("song".to_owned(), FileOrder::Newest), None, 1).await.unwrap().remove(0);
     store.delete(song.id.clone(), user("alice"), Precondition::ANY).await.unwrap();
     let rest = store.find(user("alice"), (String::new(), FileOrder::Largest), Some(song.id), 9).await.unwrap();
@@ -188,7 +185,7 @@ async fn a_content_stays_for_as_long_as_a_file_has_it(place: &impl Place) {
     let (mut one, other) = (create(&store, "alice", "a", b"same").await, create(&store, "bob", "b", b"same").await);
     store.delete(other.id, user("bob"), Precondition::ANY).await.unwrap();
     assert_eq!(read(&store, &one).await.unwrap(), b"same");
-    // It comes again while the last file that had it goes.
+    // Race an upload against the deletion of the blob's last reference.
     for _ in 0..20 {
         let delete = store.delete(one.id.clone(), user("alice"), Precondition::ANY);
         let (again, deleted) = tokio::join!(create(&store, "alice", "a", b"same"), delete);
@@ -219,12 +216,12 @@ async fn the_contents_of_kept_versions_are_there_and_no_others(place: &impl Plac
     }
 }
 
-/// The few contents that all files of a seed have, so that each is often forgotten while it comes again.
+/// A small pool of file contents, so that deletions often race with uploads of the same blob.
 fn alike(seed: u64) -> [Vec<u8>; 5] {
     std::array::from_fn(|n| format!("seed {seed}, content {n}").into_bytes())
 }
 
-/// Creates, replaces and deletes files of its own. Returns the contents of the versions that are kept.
+/// Creates, replaces and deletes files at random. Returns the contents of the retained versions.
 async fn change_at_random(store: &Store, seed: u64, mut rng: Rng) -> Vec<Vec<u8>> {
     let mut files: Vec<(FileRecord, Vec<Vec<u8>>)> = Vec::new();
     for _ in 0..60 {
@@ -254,7 +251,7 @@ async fn a_share_lets_see_and_no_more(place: &impl Place) {
     let first = share("alice", "bob").await.unwrap();
     assert_eq!((first.target.as_str(), pending(&store).await.len()), ("bob", 2));
     assert_eq!(share("alice", "bob").await.unwrap(), first);
-    assert_eq!(pending(&store).await.len(), 2, "it is no second event");
+    assert_eq!(pending(&store).await.len(), 2, "a repeated share must not emit an event");
     assert_eq!(store.shares(file.id.clone(), user("alice")).await.unwrap(), [first]);
     assert!(matches!(share("alice", "alice").await, Err(StoreError::SharedWithOwner)));
     assert!(matches!(share("bob", "carol").await, Err(StoreError::NotOwner)));
@@ -304,10 +301,10 @@ async fn every_change_has_its_event_until_the_broker_has_it(place: &impl Place) 
     store.outbox_dead(events[1].message_id, "nobody understands it".to_owned()).await.unwrap();
     assert_eq!(pending(&store).await, events[3..]);
     assert_eq!(store.outbox_counts().await.unwrap(), (1, 1));
-    // Once more is harmless.
+    // Confirming a row twice is harmless.
     store.outbox_sent(vec![events[0].message_id]).await.unwrap();
     assert_eq!(store.outbox_counts().await.unwrap(), (1, 1));
-    // Whoever reads them in order has passed the place that it had.
+    // A requeued row gets a new sequence number, because the relay has passed its old one.
     assert_eq!(store.outbox_requeue().await.unwrap(), 1);
     let again = store.outbox_pending(events[3].seq, 9).await.unwrap();
     assert_eq!((again.len(), again[0].message_id, &again[0].event), (1, events[1].message_id, &events[1].event));
@@ -352,7 +349,7 @@ async fn an_upload_under_a_key_is_made_once(place: &impl Place) {
     assert_eq!(at_once.iter().filter(|created| !created.is_repeated).count(), 1);
     assert!(at_once.iter().all(|created| created.file.id == at_once[0].file.id));
     assert_eq!(store.outbox_counts().await.unwrap(), (3, 0));
-    // Of a file that is there no more nobody is told that it was made.
+    // A retry must not report success for a file that has since been deleted.
     store.delete(first.file.id.clone(), user("alice"), Precondition::ANY).await.unwrap();
     let late = upload("alice", "k", "a", b"one").await;
     assert!(matches!(late, Err(StoreError::KeySpent)), "{late:?}");
@@ -370,7 +367,7 @@ async fn an_upload_that_comes_to_nothing_leaves_nothing(place: &impl Place) {
     let refused = large.write(Bytes::from_static(b"four")).await;
     assert!(matches!(refused, Err(ContentsError::TooLarge { bytes_max: 3 })), "{refused:?}");
     drop(large);
-    eventually("nothing is on its way", async || place.on_their_way() == 0).await;
+    eventually("temporary files are removed", async || place.on_their_way() == 0).await;
     assert!(!place.holds(hash(b"nobody's")));
     assert!(store.list(user("alice"), None, 10).await.unwrap().is_empty());
     assert_eq!(store.outbox_counts().await.unwrap(), (0, 0));
@@ -382,7 +379,7 @@ async fn a_bad_content_is_never_given_and_the_same_bytes_mend_it<P: Place>(place
         let bytes = vec![u8::try_from(n).unwrap(); 300_000];
         let file = create(&store, "alice", "a", &bytes).await;
         harm(place, hash(&bytes));
-        // The second time it is known, and not begun.
+        // The second read fails early because the blob is already marked bad.
         for _ in 0..2 {
             let given = read(&store, &file).await;
             assert!(matches!(given, Err(StoreError::Contents(ContentsError::Bad(_)))), "{given:?}");
@@ -416,7 +413,7 @@ async fn what_was_answered_is_there_after_opening_again(place: &impl Place) {
     let share = store.share(first.id.clone(), user("alice"), user("bob")).await.unwrap();
     let (node, events) = (store.node(), pending(&store).await);
     store.close(LIMIT).await;
-    assert!(store.list(user("alice"), None, 1).await.is_err(), "it is closed");
+    assert!(store.list(user("alice"), None, 1).await.is_err(), "a closed store must reject requests");
     let store = place.open().await;
     assert_eq!((store.node(), pending(&store).await), (node, events.clone()));
     assert_eq!(store.file(first.id.clone(), user("bob"), None).await.unwrap(), second);
@@ -428,12 +425,12 @@ async fn what_was_answered_is_there_after_opening_again(place: &impl Place) {
     }
     let again = store.create(user("alice"), new(&store, "b", b"b").await, Some("k".to_owned())).await.unwrap();
     assert_eq!((again.is_repeated, again.file), (true, keyed.file));
-    // Its clock goes on.
+    // Timestamps keep increasing after reopening.
     create(&store, "alice", "c", b"c").await;
     assert!(pending(&store).await.last().unwrap().event.ts > events.last().unwrap().event.ts);
 }
 
-/// Creates, replaces and deletes, several at once, and says what was answered.
+/// Creates, replaces and deletes files concurrently, and reports each acknowledged change to the parent process.
 async fn write_for_ever(store: &Store) {
     let work = async |first: usize| {
         for n in (first..).step_by(AT_ONCE) {
@@ -450,16 +447,16 @@ async fn write_for_ever(store: &Store) {
     join_all((0..AT_ONCE).map(work)).await;
 }
 
-/// Some are of one block, some of several; every fifth file has what its neighbour has.
+/// Alternates between single-block and multi-block content. Every fifth file duplicates the next one.
 fn bytes_of(n: usize, version: usize) -> Vec<u8> {
     let n = if n.is_multiple_of(5) { n + 1 } else { n };
     format!("{n} {version} ").repeat(if n.is_multiple_of(2) { 1 } else { 50_000 }).into_bytes()
 }
 
-async fn nothing_answered_is_lost_by_a_kill(place: &impl Place, test: &str) {
+async fn nothing_answered_is_lost_by_a_kill(place: &impl Place) {
     let mut answered: BTreeMap<FileId, u64> = BTreeMap::new();
     for count in [1, 20, 50] {
-        for done in write_and_be_killed(place, test, count) {
+        for done in write_and_be_killed(place, count) {
             let (id, version) = done.split_once(' ').unwrap();
             answered.insert(id.parse().unwrap(), version.parse().unwrap());
         }
@@ -470,12 +467,12 @@ async fn nothing_answered_is_lost_by_a_kill(place: &impl Place, test: &str) {
         }
         let files = store.list(user("alice"), None, 10_000).await.unwrap();
         let told = events.iter().filter(|(_, (_, kind))| *kind != ChangeKind::Deleted).count();
-        assert_eq!(files.len(), told, "each change has its event, and each event its change");
+        assert_eq!(files.len(), told, "files and outbox events must match one to one");
         for file in files {
             let (latest, versions) = store.history(file.id.clone(), user("alice"), None, 10).await.unwrap();
             assert_eq!(events[&file.id].0, latest.0);
             for version in versions {
-                // The name is only kept by the first version.
+                // Only the first version has the number as its name.
                 let n = if version.version == Version::FIRST { version.name.parse().ok() } else { None };
                 let given = read(&store, &version).await.unwrap();
                 assert!(n.is_none_or(|n| given == bytes_of(n, 1)));
@@ -487,7 +484,7 @@ async fn nothing_answered_is_lost_by_a_kill(place: &impl Place, test: &str) {
     }
 }
 
-/// The last version of each file that was told of, and how it came to be. That none was left out is checked.
+/// Returns each file's latest version and change kind in the outbox. Asserts that no version is skipped.
 async fn events_by_file(store: &Store) -> BTreeMap<FileId, (u64, ChangeKind)> {
     let mut last = BTreeMap::new();
     for OutboxRow { event, .. } in store.outbox_pending(0, 100_000).await.unwrap() {
@@ -505,7 +502,7 @@ fn hash(bytes: &[u8]) -> ContentHash {
     ContentHash(*blake3::hash(bytes).as_bytes())
 }
 
-/// Only while the file is at this version.
+/// A precondition that matches only `version`.
 fn at(version: u64) -> Precondition {
     Precondition { these: Versions::OneOf(vec![Version(version)]), ..Precondition::ANY }
 }

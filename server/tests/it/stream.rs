@@ -29,7 +29,6 @@ async fn message(socket: &mut Socket) -> Message {
     }
 }
 
-/// The next frame of any kind.
 async fn any_frame(socket: &mut Socket) -> StreamFrame {
     serde_json::from_str(message(socket).await.to_text().unwrap()).unwrap()
 }
@@ -45,7 +44,7 @@ async fn frame(socket: &mut Socket) -> StreamFrame {
 }
 
 #[tokio::test]
-async fn a_reader_gets_a_snapshot_and_then_what_happens() {
+async fn client_gets_a_snapshot_then_events() {
     let app = App::start().await;
     let before = app.upload("alice", "before", "x").await;
     let (mut socket, _) = connect_async(format!("ws://{}/ws", app.address)).await.unwrap();
@@ -59,7 +58,7 @@ async fn a_reader_gets_a_snapshot_and_then_what_happens() {
 }
 
 #[tokio::test]
-async fn who_was_disconnected_goes_on_where_it_was_and_large_messages_can_come_compressed() {
+async fn stream_supports_resume_and_compression() {
     let app = App::start().await;
     let connect = async |query: String| connect_async(format!("ws://{}/ws{query}", app.address)).await.unwrap().0;
     let mut socket = connect(String::new()).await;
@@ -67,12 +66,12 @@ async fn who_was_disconnected_goes_on_where_it_was_and_large_messages_can_come_c
     drop(socket);
     app.upload("alice", "meanwhile", "xy").await;
     let mut socket = connect(format!("?began_ms={began_ms}&after={}", overview.seq)).await;
-    let StreamFrame::Batch { entries } = frame(&mut socket).await else { panic!("nothing is missing") };
+    let StreamFrame::Batch { entries } = frame(&mut socket).await else { panic!("expected a batch on resume") };
     assert_eq!(entries[0].seq, overview.seq + 1);
 
     (0..100).for_each(|_| app.state.hub.emit(Event::LabFinished { run: "again and again".to_owned() }));
     let mut socket = connect("?compressed=true".to_owned()).await;
-    let Message::Binary(bytes) = message(&mut socket).await else { panic!("it isn't compressed") };
+    let Message::Binary(bytes) = message(&mut socket).await else { panic!("expected a compressed frame") };
     let snapshot: StreamFrame = serde_json::from_reader(flate2::read::DeflateDecoder::new(&bytes[..])).unwrap();
     assert!(matches!(snapshot, StreamFrame::Snapshot { overview, .. } if overview.log.len() > 100));
     let refused = connect_async(format!("ws://{}/ws?after=never", app.address)).await.unwrap_err();
@@ -80,7 +79,7 @@ async fn who_was_disconnected_goes_on_where_it_was_and_large_messages_can_come_c
 }
 
 #[tokio::test]
-async fn events_are_found_by_topic_peer_and_file_a_page_at_a_time() {
+async fn events_can_be_filtered_and_paginated() {
     let app = App::start().await;
     let (song, _) = (app.upload("alice", "song", "x").await, app.upload("alice", "other", "x").await);
     let (peer, other) = (PeerId([1; 32]), PeerId([2; 32]));
@@ -112,7 +111,7 @@ async fn events_are_found_by_topic_peer_and_file_a_page_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_reader_that_says_too_much_is_dropped() {
+async fn oversized_client_message_closes_the_stream() {
     let app = App::start().await;
     let (mut socket, _) = connect_async(format!("ws://{}/ws", app.address)).await.unwrap();
     frame(&mut socket).await;
@@ -122,7 +121,7 @@ async fn a_reader_that_says_too_much_is_dropped() {
 }
 
 #[tokio::test]
-async fn readers_hear_that_the_server_stops() {
+async fn shutdown_sends_a_close_frame() {
     let app = App::start().await;
     let (mut socket, _) = connect_async(format!("ws://{}/ws", app.address)).await.unwrap();
     frame(&mut socket).await;
@@ -137,7 +136,7 @@ async fn readers_hear_that_the_server_stops() {
 }
 
 #[tokio::test]
-async fn readers_hear_what_waits_in_the_outbox_while_it_does() {
+async fn heartbeats_report_outbox_depth() {
     let app = App::start().await;
     let (store, hub, token) = (app.state.store.clone(), app.state.hub.clone(), app.state.tasks.token().clone());
     app.state.tasks.spawn(gauge::run(store, hub, token));
@@ -154,7 +153,7 @@ async fn readers_hear_what_waits_in_the_outbox_while_it_does() {
 }
 
 #[tokio::test]
-async fn watch_notices_a_server_that_has_fallen_silent() {
+async fn watch_reconnects_to_a_silent_server() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (site, tasks) = (listener.local_addr().unwrap().to_string().parse().unwrap(), Tasks::default());
     let token = tasks.token().clone();
@@ -163,25 +162,25 @@ async fn watch_notices_a_server_that_has_fallen_silent() {
         .spawn(async move { watch::run(&site, None, false, &mut Cursor::new(Vec::new()), &watching).await });
     let connection = async || accept_async(listener.accept().await.unwrap().0).await.unwrap();
     let first = timeout(PATIENCE, connection()).await.unwrap();
-    // Nothing comes on it, and nobody closes it: it is given up.
+    // The first connection stays open but silent, so `watch` must time out and reconnect.
     let _second = timeout(SILENCE + PATIENCE, connection()).await.unwrap();
     drop(first);
     token.cancel();
     timeout(PATIENCE, watching).await.unwrap().unwrap().unwrap();
 }
 
-/// Lets a reader reach the server until that is `done`.
+/// Proxies one connection to the server and drops it when `done` completes.
 async fn relay(listener: &TcpListener, server: &str, done: impl Future) {
     let (mut reader, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
     let mut server = TcpStream::connect(server).await.unwrap();
     tokio::select! {
-        _ = copy_bidirectional(&mut reader, &mut server) => panic!("the connection ended by itself"),
+        _ = copy_bidirectional(&mut reader, &mut server) => panic!("the connection closed early"),
         _ = done => {}
     }
 }
 
 #[tokio::test]
-async fn watch_goes_on_where_it_was_after_a_lost_connection() {
+async fn watch_resumes_after_a_lost_connection() {
     let (app, listener) = (App::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let (server, site) = (app.address.to_string(), listener.local_addr().unwrap().to_string().parse().unwrap());
     let (out, told) = std::os::unix::net::UnixStream::pair().unwrap();

@@ -1,4 +1,4 @@
-//! What tests share.
+//! Fixtures and utilities shared by the integration tests.
 
 pub(crate) mod app;
 pub(crate) mod browser;

@@ -1,4 +1,4 @@
-//! Promise 6: what the page's picture shows of real peers is compared with the events that the server recorded.
+//! Checks that everything in the dashboard's topology graph is backed by an event that the server recorded.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,22 +22,21 @@ use crate::support::ports::free_ports;
 use crate::support::process::Process;
 use server::log_lines::Line;
 
-/// Something that can be seen in the picture.
+/// A visible element of the topology graph.
 #[derive(Debug, Clone, Copy)]
 enum Mark {
-    /// A peer, by its shape.
+    /// A peer, whose shape shows its state.
     Peer(PeerId, PeerState),
-    /// A link.
     Link(PeerId, PeerId),
-    /// A peer's ring, and how full it is.
+    /// A peer's download progress ring.
     Told(PeerId, Told),
-    /// The way that the news took.
+    /// A hop of an update, from sender to receiver.
     Carried(PeerId, PeerId),
-    /// Whom the bridge handed it to.
+    /// The entry peer that received the update from the bridge.
     Entry(PeerId),
 }
 
-/// All marks of the picture at one moment, with the way of the file that was changed last.
+/// Returns the most recently changed file and all graph elements, including that file's propagation trace.
 fn marks(model: &Model) -> (Option<FileId>, Vec<Mark>) {
     let file = model.latest_file().cloned();
     let ripple = file.clone().map(|file| Ripple { file, is_by_hops: false });
@@ -52,7 +51,7 @@ fn marks(model: &Model) -> (Option<FileId>, Vec<Mark>) {
     (file, marks)
 }
 
-/// Whether the events say so, read without the code that the page draws from.
+/// Whether `events` justify `mark`. Deliberately independent of the dashboard's model.
 fn is_told(mark: Mark, file: Option<&FileId>, events: &[Entry]) -> bool {
     let last = |is_it: &dyn Fn(&Event) -> bool| events.iter().rev().find(|entry| is_it(&entry.event));
     match mark {
@@ -99,7 +98,7 @@ fn is_told(mark: Mark, file: Option<&FileId>, events: &[Entry]) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_on_the_screen_is_invented_each_mark_has_its_event() {
+async fn every_graph_element_is_backed_by_an_event() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let arguments = ["serve", "--port", &port.to_string(), "--peer-port", "0", "--peers", "9", "--data-dir"];
     let server = Process::start(&[&arguments[..], &[dir.path().to_str().unwrap()]].concat());
@@ -116,7 +115,7 @@ async fn nothing_on_the_screen_is_invented_each_mark_has_its_event() {
         assert_eq!(killed.send().await.unwrap().status(), 200);
     }
     let recorded = async || call(Method::GET, "/recording").send().await.unwrap().text().await.unwrap();
-    eventually("the last file is everywhere", async || {
+    eventually("all running peers hold the last file", async || {
         let files: Vec<serde_json::Value> = call(Method::GET, "/files").send().await.unwrap().json().await.unwrap();
         files.len() == 4 && files[0]["peers_holding"] == 5
     })

@@ -1,10 +1,10 @@
-//! `grapevine way` finds the file that is meant.
+//! File lookup in the command that prints a propagation trace.
 
 use crate::data::grapevine;
 use crate::support::app::App;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_is_found_by_its_whole_name_however_many_have_it_in_theirs() {
+async fn file_is_found_by_exact_name_among_partial_matches() {
     let app = App::start().await;
     let meant = app.upload("alice", "plan 1&2", "x").await;
     for number in 0..120 {

@@ -1,4 +1,4 @@
-//! The page of a server with RabbitMQ, which stops and comes back.
+//! The dashboard during a RabbitMQ outage.
 
 use server::broker::{Broker as _, Message, Publisher as _};
 use uuid::Uuid;
@@ -10,7 +10,7 @@ use crate::support::browser::Browser;
 use crate::support::rabbit::Rabbit;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_broker_dies_in_mid_upload_and_what_was_set_aside_is_delivered_again() {
+async fn broker_outage_lesson_and_dead_letter_requeue() {
     let rabbit = Rabbit::start().await;
     let server = Server::start(5, &["--amqp-url", &rabbit.url()]);
     let browser = Browser::open(&format!("{}/ui/", server.url)).await;
@@ -29,7 +29,7 @@ async fn the_broker_dies_in_mid_upload_and_what_was_set_aside_is_delivered_again
     browser.sees("file-way", &name).await;
     browser.presses("Close").await;
 
-    // Nobody understands it, however often it comes.
+    // This message is invalid, so it is dead-lettered again after a requeue.
     let mut publisher = rabbit.broker().publisher().await.unwrap();
     let nonsense = Message { id: Uuid::now_v7(), routing_key: "file.uploaded".to_owned(), body: b"nonsense".to_vec() };
     publisher.send(vec![nonsense]).await.unwrap();
@@ -38,5 +38,5 @@ async fn the_broker_dies_in_mid_upload_and_what_was_set_aside_is_delivered_again
     browser.clicks("[data-testid='/requeue']").await;
     browser.sees("notice", "They go their way again").await;
     let told = async || server.call("/events?topic=broker").await.text().await.unwrap();
-    eventually("it is rejected once more", async || told().await.matches("dead_lettered").count() == 2).await;
+    eventually("the message is dead-lettered again", async || told().await.matches("dead_lettered").count() == 2).await;
 }

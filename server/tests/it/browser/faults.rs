@@ -1,4 +1,4 @@
-//! Faults that a person makes by hand, and the lessons that lead there.
+//! Fault injection, guided lessons and the concurrency lab.
 
 use reqwest::Method;
 use reqwest::multipart::{Form, Part};
@@ -10,7 +10,7 @@ use crate::support::app::eventually;
 use crate::support::browser::Browser;
 use crate::support::ports::free_ports;
 
-/// Chooses the first so many peers of the list.
+/// Selects the first `count` running peers in the list.
 async fn choose(browser: &Browser, count: usize) {
     let boxes = "[...document.querySelectorAll(`[data-testid='peer-row'][data-state='up'] input`)]";
     browser.runs(&format!("{boxes}.slice(0, {count}).forEach(box => box.click())")).await.unwrap();
@@ -18,7 +18,7 @@ async fn choose(browser: &Browser, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn peers_that_are_cut_off_or_frozen_learn_nothing_until_that_is_healed() {
+async fn partitioned_peers_catch_up_after_healing() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
@@ -35,13 +35,13 @@ async fn peers_that_are_cut_off_or_frozen_learn_nothing_until_that_is_healed() {
     browser.knows("file-reach", "3 of 5 peers").await;
     let stored = files("alice", port).await.remove(0);
     assert_eq!((stored.peers_reached, stored.peers_holding), (Some(3), Some(3)));
-    // The picture follows: the links between the two sides are gone.
+    // The graph drops the links across the partition.
     browser.is_so(&format!("return {links} < {before}")).await;
     browser.presses("Heal").await;
-    eventually("all have it", async || files("alice", port).await[0].peers_holding == Some(5)).await;
+    eventually("all peers hold the file", async || files("alice", port).await[0].peers_holding == Some(5)).await;
     browser.sees("headline", "5 of 5 peers up").await;
 
-    // Without a mouse: the arrow keys choose, and all can be done to who is chosen.
+    // Arrow keys select a peer, and all actions apply to the selection.
     let press = async |key: &str, chosen| {
         let press =
             format!("document.querySelector('canvas').dispatchEvent(new KeyboardEvent('keydown', {{ key: '{key}' }}))");
@@ -49,7 +49,7 @@ async fn peers_that_are_cut_off_or_frozen_learn_nothing_until_that_is_healed() {
         browser.counts("[data-testid='peer-row'] input:checked", chosen).await;
     };
     press("ArrowRight", 1).await;
-    // The server itself is one of them, and can't be killed.
+    // Skip the origin peer, which cannot be killed.
     let is_server = "return document.querySelector(`[data-testid='peer-row']:has(input:checked)`).textContent.includes('this server')";
     if browser.runs(is_server).await.unwrap() == true {
         press("ArrowRight", 1).await;
@@ -62,21 +62,21 @@ async fn peers_that_are_cut_off_or_frozen_learn_nothing_until_that_is_healed() {
     press("Enter", 1).await;
     browser.has_focus("[data-testid='peer-row']:has(input:checked) input").await;
     press("Escape", 0).await;
-    // On a phone what can be done is a sheet, which can be closed.
+    // On a phone, the actions appear in a dismissible sheet.
     press("ArrowRight", 1).await;
     let phone = serde_json::json!({ "width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": false });
     browser.commands("Emulation.setDeviceMetricsOverride", phone).await;
     browser.clicks(".tray .fold").await;
     browser.counts("[data-testid='peer-row'] input:checked", 0).await;
 
-    // Who learned of it from whom is known to a page that comes later, too.
+    // A tab opened later also shows the propagation tree.
     let late = Browser::open(&format!("http://127.0.0.1:{port}/ui/#hops")).await;
     late.is_so("return Number(document.querySelector('canvas').dataset.links) >= 3").await;
     late.is_so("return !document.querySelector('.modes').textContent.includes('this is the map')").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_is_cut_alone_and_parts_of_the_server_say_how_they_are() {
+async fn single_link_can_be_cut_and_components_show_status() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
@@ -90,7 +90,7 @@ async fn a_link_is_cut_alone_and_parts_of_the_server_say_how_they_are() {
     let panel = "document.querySelector(`[data-testid='server-part']`)";
     browser.points_at(&format!("{panel}?.textContent.includes('Keeps what changed')")).await;
     browser.counts("[data-testid='peer-row'] input:checked", 0).await;
-    // The arrow keys go on from there, and back to the peers.
+    // Arrow keys move on to the next component.
     for (key, says) in [("ArrowRight", "outbox to the bridge"), ("ArrowRight", "hears when that has them")] {
         let press =
             format!("document.querySelector('canvas').dispatchEvent(new KeyboardEvent('keydown', {{ key: '{key}' }}))");
@@ -100,7 +100,7 @@ async fn a_link_is_cut_alone_and_parts_of_the_server_say_how_they_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_is_cut_off_and_dies_the_others_hear_of_what_is_uploaded_meanwhile() {
+async fn uploads_propagate_whichever_peer_is_partitioned() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let peers: Vec<PeerOut> = by_alice(Method::GET, port, "/peers").send().await.unwrap().json().await.unwrap();
@@ -109,7 +109,10 @@ async fn whoever_is_cut_off_and_dies_the_others_hear_of_what_is_uploaded_meanwhi
         assert_eq!(by_alice(Method::POST, port, "/faults").json(&fault).send().await.unwrap().status(), 201);
         let form = Form::new().part("uploaded", Part::bytes(peer.id.clone().into_bytes()).file_name("song.txt"));
         assert_eq!(by_alice(Method::POST, port, "/files").multipart(form).send().await.unwrap().status(), 201);
-        eventually("the others have it", async || files("alice", port).await[0].peers_holding == Some(alive)).await;
+        eventually("the remaining peers hold the file", async || {
+            files("alice", port).await[0].peers_holding == Some(alive)
+        })
+        .await;
         let actions = format!("/peers/{}/actions", peer.id);
         let killed = by_alice(Method::POST, port, &actions).json(&json!({ "action": "kill" })).send().await.unwrap();
         assert_eq!(killed.status(), 200);
@@ -119,7 +122,7 @@ async fn whoever_is_cut_off_and_dies_the_others_hear_of_what_is_uploaded_meanwhi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_peer_catches_up_and_a_lesson_sees_by_itself_what_was_done() {
+async fn frozen_peer_catches_up_and_lesson_tracks_progress() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
@@ -155,7 +158,7 @@ async fn a_frozen_peer_catches_up_and_a_lesson_sees_by_itself_what_was_done() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_lab_shows_who_starves_who_waits_for_whom_and_why_additions_get_lost() {
+async fn lab_shows_starvation_deadlock_and_lost_updates() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#lab")).await;

@@ -1,4 +1,4 @@
-//! What the page plays: runs of the simulator, and what a server has recorded.
+//! Playback of simulator runs and server recordings.
 
 use std::io::Write as _;
 
@@ -10,18 +10,18 @@ use crate::browser::{file, serve};
 use crate::support::browser::Browser;
 use crate::support::ports::free_ports;
 
-/// What `shared`'s own tests pin, too.
+/// The replay digest that the tests in `shared` also check.
 const CHURN_32_SEED_1: &str = include_str!("../../../../shared/tests/it/snapshots/churn-32-seed-1.digest");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_simulator_needs_no_server_and_comes_to_the_same_as_in_the_terminal() {
+async fn simulator_runs_offline_and_matches_native_digest() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
     browser.sees("connection", "Connected").await;
     let fetched =
         "return performance.getEntriesByType('resource').filter(entry => /simulator/.test(entry.name)).length";
-    assert_eq!(browser.runs(fetched).await.unwrap(), 0, "before anybody goes there");
+    assert_eq!(browser.runs(fetched).await.unwrap(), 0, "the simulator must load lazily");
     browser.goes_to("simulator").await;
     browser.sees("now", "s").await;
     assert_eq!(browser.runs(fetched).await.unwrap(), 1);
@@ -37,7 +37,7 @@ async fn the_simulator_needs_no_server_and_comes_to_the_same_as_in_the_terminal(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_disturbs_simulated_peers_and_turns_time_back() {
+async fn simulator_supports_fault_injection_and_rewind() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#simulator/one-sender/20/1")).await;
@@ -54,7 +54,7 @@ async fn a_person_disturbs_simulated_peers_and_turns_time_back() {
     browser.sees("peers-up", "20 of 20 up").await;
     browser.presses("Partition into halves").await;
     browser.presses("Publish a file").await;
-    // The tree has to mend itself where it was cut.
+    // Give the broadcast tree time to repair itself after the partition.
     seek(18_000).await;
     browser.sees("shown-way", "10 of 20 peers").await;
     browser.sees("shown-way", "Your file").await;
@@ -92,14 +92,14 @@ async fn a_person_disturbs_simulated_peers_and_turns_time_back() {
     browser.sees("outcome", "Delivered").await;
     browser.presses("Play again").await;
     browser.counts("[data-testid='outcome']", 0).await;
-    // Nothing that was done by hand is done again.
+    // A reset discards manual actions.
     browser.presses("Begin anew").await;
     browser.is_so("return !document.body.innerText.includes('Begin anew')").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_happened_is_watched_again_by_a_link_and_from_a_file_without_a_server() {
+async fn recording_replays_from_a_link_and_from_a_file() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
@@ -110,7 +110,7 @@ async fn what_happened_is_watched_again_by_a_link_and_from_a_file_without_a_serv
     browser.clicks("[data-testid='peer-kill']").await;
     browser.counts("[data-testid='peer-row'][data-state='killed']", 1).await;
 
-    // It is now there until somebody turns back.
+    // The timeline stays live until the user rewinds.
     browser.goes_to("time").await;
     browser.sees("past-events", "was killed").await;
     browser.has("[data-testid='live']", "aria-current", "true").await;
@@ -154,7 +154,7 @@ async fn what_happened_is_watched_again_by_a_link_and_from_a_file_without_a_serv
         ))
         .await;
 
-    // What happened before the server's restart stays.
+    // Events from before a server restart are kept.
     let _server = serve(port, dir.path());
     browser.clicks("[data-testid='live']").await;
     browser.sees("past-events", "holds").await;

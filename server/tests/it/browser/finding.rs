@@ -1,4 +1,4 @@
-//! Finding files, events and peers among many, and showing the page to a room.
+//! Searching, filtering, selection and presentation mode.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ async fn upload(port: u16, name: &str, size: usize) {
     assert_eq!(by_alice(Method::POST, port, "/files").multipart(form).send().await.unwrap().status(), 201);
 }
 
-/// Writes into the field, or chooses in the list, that is so called or has this `data-testid`.
+/// Sets the value of the input or select with the given `data-testid` or ARIA label.
 async fn sets(browser: &Browser, name: &str, value: &str) {
     let field = format!("document.querySelector(`[data-testid='{name}'], select[aria-label='{name}']`)");
     let set = format!(
@@ -28,7 +28,7 @@ async fn sets(browser: &Browser, name: &str, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_are_found_by_name_and_stand_in_the_order_that_is_wanted() {
+async fn files_can_be_searched_and_sorted() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     for (name, size) in [("notes.txt", 9), ("song.ogg", 900), ("Notes of old", 90)] {
@@ -50,14 +50,14 @@ async fn files_are_found_by_name_and_stand_in_the_order_that_is_wanted() {
     sets(&browser, "order", "name").await;
     are(&["Notes of old", "notes.txt", "song.ogg"]).await;
 
-    // What happened to one of them is on its page.
+    // A file's page lists only its own events.
     browser.clicks("[data-testid='file-row'] .name").await;
     browser.sees("event-row", "Notes of old uploaded as v1").await;
     browser.is_so("return !document.querySelector(`[data-testid='file-events']`).textContent.includes('song')").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_are_of_one_kind_peer_or_file_stay_while_they_are_read_and_lead_to_their_moment() {
+async fn events_can_be_filtered_paused_and_linked() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     upload(port, "song.ogg", 9).await;
@@ -86,7 +86,7 @@ async fn events_are_of_one_kind_peer_or_file_stay_while_they_are_read_and_lead_t
     for what in ["Topic", "Peer"] {
         choose(what, 0).await;
     }
-    // With the events of a file its way is shown.
+    // Filtering by file also shows its propagation trace.
     choose("File", 2).await;
     browser.is_so(&all("row.textContent.includes('song.ogg')")).await;
     browser.sees("shown-way", "song.ogg").await;
@@ -99,7 +99,7 @@ async fn events_are_of_one_kind_peer_or_file_stay_while_they_are_read_and_lead_t
     upload(port, "later.ogg", 9).await;
     browser.sees("live", " new").await;
     assert_eq!(browser.runs(rows).await.unwrap(), before);
-    // Playing leads on to what happens now, as the button does.
+    // Playback catches up and goes live.
     browser.presses("Play").await;
     browser.has("[data-testid='live']", "aria-current", "true").await;
     browser.sees("event-row", "later.ogg").await;
@@ -107,7 +107,7 @@ async fn events_are_of_one_kind_peer_or_file_stay_while_they_are_read_and_lead_t
     browser.clicks("[data-testid='live']").await;
     browser.has("[data-testid='live']", "aria-current", "true").await;
 
-    // It leads to its file, too.
+    // An event's link selects both its time and its file.
     browser.clicks("[data-testid='event-row'][data-topic='content'] a").await;
     browser.has("[data-testid='live']", "aria-current", "false").await;
     browser.is_so("return /^#time\\/\\d+\\/[-\\w]+$/.test(location.hash)").await;
@@ -115,13 +115,13 @@ async fn events_are_of_one_kind_peer_or_file_stay_while_they_are_read_and_lead_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_many_peers_some_are_listed_until_somebody_wants_more() {
+async fn long_peer_list_is_paginated() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let port_text = port.to_string();
     let arguments =
         ["serve", "--port", &port_text, "--peer-port", "0", "--max-peers", "320", "--peers", "320", "--data-dir"];
     let server = Process::start(&[&arguments[..], &[dir.path().to_str().unwrap()]].concat());
-    // Each starts with files of its own: in a debug build that takes most of a minute, and other tests run beside it.
+    // Each peer creates its own files, which takes almost a minute in a debug build, and longer under load.
     server.says_times(Line::Ready(None), 1, Duration::from_mins(4));
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
     browser.has("[data-testid='topology']", "data-peers", "321").await;
@@ -136,7 +136,7 @@ async fn of_many_peers_some_are_listed_until_somebody_wants_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_line_around_peers_chooses_them_and_a_key_makes_all_larger() {
+async fn lasso_selects_peers_and_shortcut_toggles_presentation_mode() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
@@ -147,7 +147,7 @@ async fn a_line_around_peers_chooses_them_and_a_key_makes_all_larger() {
         for (const [x, y] of [[0, 0], [.5, 0], [1, 0], [1, .5], [1, 1], [.5, 1], [0, 1], [0, .5]]) at('mousemove', x, y);
         at('click', 0, 0)";
     browser.runs(around).await.unwrap();
-    // The server itself is among them.
+    // The selection includes the origin peer.
     browser.counts("[data-testid='peer-row'] input:checked", 6).await;
     browser.presses("Cut off").await;
     browser.sees("faults", "cut off").await;
@@ -156,7 +156,7 @@ async fn a_line_around_peers_chooses_them_and_a_key_makes_all_larger() {
     let size = "return parseFloat(getComputedStyle(document.querySelector('h1')).fontSize)";
     let before = browser.runs(size).await.unwrap().as_f64().unwrap();
     let press = "document.dispatchEvent(new KeyboardEvent('keydown', { key: 'p', bubbles: true }))";
-    // Not while somebody writes a p.
+    // The shortcut is ignored while an input has the focus.
     browser.runs(&format!("document.querySelector('.user input').focus(); {press}")).await.unwrap();
     assert_eq!(browser.runs(size).await.unwrap().as_f64(), Some(before));
     browser.runs(&format!("document.activeElement.blur(); {press}")).await.unwrap();

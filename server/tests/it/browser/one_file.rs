@@ -1,4 +1,4 @@
-//! One file: its way, and its page.
+//! A file's propagation trace and detail page.
 
 use reqwest::Method;
 use reqwest::multipart::{Form, Part};
@@ -10,7 +10,7 @@ use crate::support::browser::Browser;
 use crate::support::ports::free_ports;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_way_of_a_file_has_an_address() {
+async fn propagation_trace_has_a_permalink() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
@@ -22,9 +22,9 @@ async fn the_way_of_a_file_has_an_address() {
     browser.points_at("document.activeElement.matches(`[data-testid='peer-row'] input`)").await;
     browser.clicks("[data-testid='ripple']").await;
     browser.has("[data-testid='ripple']", "aria-current", "true").await;
-    // All that carried it: nobody but the first had it from the bridge.
+    // Only the entry peer got the update from the bridge, so the rest arrived over peer links.
     browser.is_so("return document.querySelector('.topology').dataset.links >= 3").await;
-    // It is that of the newest file, unless one was chosen.
+    // The trace follows the newest file unless one is selected.
     let (other, other_name) = file("other", b"lala");
     browser.chooses("[data-testid='upload-input']", other.path()).await;
     browser.sees("file-way", &other_name).await;
@@ -41,7 +41,7 @@ async fn the_way_of_a_file_has_an_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_has_a_page_with_its_versions_holders_and_shares() {
+async fn file_page_shows_versions_holders_and_shares() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let form = |text: &'static str| Form::new().part("uploaded", Part::bytes(text.as_bytes()).file_name("song.txt"));
@@ -67,7 +67,7 @@ async fn a_file_has_a_page_with_its_versions_holders_and_shares() {
     }
     let (code, _, wrong) = grapevine(&["way", &stored.id, &url]);
     assert!(code == 1 && wrong.contains("the server wants to know who is asking"), "{wrong}");
-    // The server's own peer has it, too.
+    // The origin peer is also a holder.
     browser.counts("[data-testid='holders'] li", 6).await;
     browser.presses("Download from it").await;
     browser.sees("notice", "Downloaded song.txt").await;
@@ -77,10 +77,10 @@ async fn a_file_has_a_page_with_its_versions_holders_and_shares() {
     bobs.sees("versions", "v2 · 11 B").await;
     browser.presses("End").await;
     browser.counts("[data-testid='shares'] li", 0).await;
-    // Who had the page open learns that, too.
+    // Revoking the share updates the recipient's open tab.
     bobs.counts("[data-testid='versions'] li", 0).await;
     assert_eq!(files("bob", port).await, []);
-    // What can be done in the list can be done here.
+    // The detail page offers the same actions as the list.
     let (third, _) = file("third", b"three");
     browser.chooses("[data-testid='deeds'] [data-testid='file-replace']", third.path()).await;
     browser.sees("versions", "v3 · 5 B").await;

@@ -1,11 +1,11 @@
-//! Files that somebody has chosen while the server goes away.
+//! Dashboard uploads during a server outage.
 
 use crate::browser::serve;
 use crate::support::browser::Browser;
 use crate::support::ports::free_ports;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uploads_that_wait_go_on_when_the_server_is_back_and_those_that_failed_can_be_tried_again() {
+async fn queued_uploads_resume_and_failed_ones_can_be_retried() {
     const FILES: usize = 8;
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
@@ -21,7 +21,7 @@ async fn uploads_that_wait_go_on_when_the_server_is_back_and_those_that_failed_c
     browser.runs(&choose).await.unwrap();
     browser.sees("upload-progress", " left").await;
 
-    // Whether the browser would let the page go without asking.
+    // Returns true if the tab could close without a confirmation prompt.
     let may_go = "return window.dispatchEvent(new Event('beforeunload', { cancelable: true }))";
     assert_eq!(browser.runs(may_go).await.unwrap(), false);
 

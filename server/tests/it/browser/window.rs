@@ -1,4 +1,4 @@
-//! The page of a single peer.
+//! The read-only dashboard of a standalone peer.
 
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method};
@@ -11,7 +11,7 @@ use crate::support::ports::free_ports;
 use crate::support::process::Process;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_of_its_own_shows_the_overlay_and_its_files_and_changes_nothing() {
+async fn peer_dashboard_shows_overlay_and_files_read_only() {
     let (dir, own, [port, page]) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let peers: Vec<PeerOut> = by_alice(Method::GET, port, "/peers").send().await.unwrap().json().await.unwrap();
@@ -21,7 +21,7 @@ async fn a_peer_of_its_own_shows_the_overlay_and_its_files_and_changes_nothing()
     peer.says(Line::Ready(None));
 
     let browser = Browser::open(&format!("http://{address}/")).await;
-    // The server's own peer is one of the others.
+    // The remote peers include the origin peer.
     browser.sees("headline", "1 of 1 peer up, 6 elsewhere").await;
     browser.goes_to("files").await;
     browser.is_so("return document.body.innerText.includes('None yet.')").await;
@@ -30,7 +30,7 @@ async fn a_peer_of_its_own_shows_the_overlay_and_its_files_and_changes_nothing()
     browser.sees("file-row", "song.ogg").await;
     browser.sees("file-reach", "1 of 1 peer").await;
     browser.sees("file-row", "song.ogg").await;
-    // What it has can be had from it.
+    // Files that the peer holds can be downloaded from it.
     browser.clicks("[data-testid='file-row'] [popovertarget]").await;
     let offered = "return [...document.querySelectorAll('.menu:popover-open button, .menu:popover-open label')].filter(button => button.checkVisibility()).map(button => button.innerText)";
     assert_eq!(browser.runs(offered).await.unwrap(), serde_json::json!(["Download"]));

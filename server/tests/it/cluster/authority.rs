@@ -1,4 +1,4 @@
-//! Who lets machines into a cluster when the first one is gone, and what members show and bear.
+//! Backup, restore and key rotation of the cluster's certificate authority (CA).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -19,7 +19,7 @@ use crate::support::ports::free_ports;
 use crate::support::process::{PATIENCE, Process};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_machine_with_the_authority_burns_and_another_one_takes_its_place() {
+async fn ca_can_be_restored_on_another_machine() {
     let mut first = first_member();
     let (peer, files) = (member(&first, Role::Peer).await, tempfile::tempdir().unwrap());
     let file = files.path().join("authority.backup");
@@ -28,7 +28,7 @@ async fn the_machine_with_the_authority_burns_and_another_one_takes_its_place() 
         .output()
         .unwrap();
     let key = String::from_utf8(save.stdout).unwrap().trim().to_owned();
-    // Let in after the backup: no list that is left knows it.
+    // Enrolled after the backup, so missing from the restored member registry.
     let later = member(&first, Role::Peer).await;
     first.kill();
 
@@ -56,7 +56,7 @@ async fn the_machine_with_the_authority_burns_and_another_one_takes_its_place() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_find_each_other_again_without_the_machine_that_invited_them() {
+async fn members_reconnect_without_the_ca_machine() {
     let mut first = first_member();
     let (one, two) = (member(&first, Role::Peer).await, member(&first, Role::Peer).await);
     let ports: [u16; 2] = free_ports();
@@ -72,7 +72,7 @@ async fn members_find_each_other_again_without_the_machine_that_invited_them() {
 }
 
 #[test]
-fn whom_a_former_authority_let_in_or_invited_is_nobody_to_the_next_one() {
+fn new_ca_discards_old_members_and_invitations() {
     let dir = tempfile::tempdir().unwrap();
     let begin = || cluster::begin(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let (former, folder) = (begin(), dir.path().join("cluster"));
@@ -87,7 +87,7 @@ fn whom_a_former_authority_let_in_or_invited_is_nobody_to_the_next_one() {
 }
 
 #[test]
-fn whom_a_machine_has_revoked_stays_so_when_it_takes_up_the_authoritys_newest_key() {
+fn revocations_survive_restoring_a_rotated_key() {
     let [first, second, files] = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let own = cluster::begin(first.path(), &CLUSTER.parse().unwrap()).unwrap().to_string();
     let hand_on = |name: &str| {
@@ -100,19 +100,19 @@ fn whom_a_machine_has_revoked_stays_so_when_it_takes_up_the_authoritys_newest_ke
     for id in [&thief, &own] {
         admin::revoke(second.path(), id).unwrap();
     }
-    // The first machine doesn't know of it, and goes on with another key.
+    // The first machine rotates the key without knowing about the revocations.
     succession::rotate(first.path()).unwrap();
     hand_on("after");
     let is_revoked = |id: &str| {
         let members = admin::members(second.path()).unwrap();
         members.iter().find(|member| member.machine.to_string() == id).unwrap().revoked
     };
-    assert!(is_revoked(&thief), "it could come back");
-    assert!(!is_revoked(&own), "the machine whose key counts is cut off");
+    assert!(is_revoked(&thief), "the revocation was lost");
+    assert!(!is_revoked(&own), "the holder of the current CA key must not stay revoked");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_certificate_is_shown_without_a_restart() {
+async fn certificate_is_reloaded_without_restart() {
     let server = first_member();
     let dir = member(&server, Role::Peer).await;
     let member = cluster::Cluster::of(dir.path()).unwrap().unwrap();
@@ -120,7 +120,7 @@ async fn a_new_certificate_is_shown_without_a_restart() {
     let place = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)).into();
     let is_let_in = async || Connection::dial(&place, &Resolver::System, &shows).await.map(drop);
     is_let_in().await.unwrap();
-    // Believing another authority it can't speak with anybody here: so what its directory has now is what counts.
+    // Trusting another CA makes the dial fail, which proves that the credentials were reloaded.
     let file = dir.path().join("cluster/member.json");
     let kept = std::fs::read(&file).unwrap();
     let other = first_member();
@@ -131,14 +131,14 @@ async fn a_new_certificate_is_shown_without_a_restart() {
     wrong.authority = foreign.authority;
     std::fs::write(&file, serde_json::to_vec(&wrong).unwrap()).unwrap();
     member.refresh(dir.path()).unwrap();
-    assert!(is_let_in().await.is_err(), "it believes what it did before");
+    assert!(is_let_in().await.is_err(), "the old CA is still trusted");
     std::fs::write(&file, kept).unwrap();
     member.refresh(dir.path()).unwrap();
     is_let_in().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_follow_an_authority_that_gets_another_key_and_nothing_is_lost_while_they_do() {
+async fn members_follow_key_rotation_without_losing_updates() {
     let server = first_member();
     let place = format!("127.0.0.1:{}", server.peer_port().await);
     let (follows, away, files) =
@@ -150,13 +150,13 @@ async fn members_follow_an_authority_that_gets_another_key_and_nothing_is_lost_w
         peer.says("[P2P] connected ");
         peer
     };
-    // Somebody has the authority's key, and lets a machine of its own in.
+    // An attacker enrols a machine with a stolen CA key.
     let (backup, thiefs) = (files.path().join("stolen"), tempfile::tempdir().unwrap());
     let first_key = cluster::backup::save(server.dir(), &backup).unwrap();
     cluster::backup::restore(thiefs.path(), &backup, &first_key).unwrap();
     let (peer, thief) = (starts(&follows), starts(&thiefs));
     let renews = || run(&["renew", &place, "--data-dir", path(&thiefs)]);
-    assert_eq!(renews().0, 0, "it has a signature of the authority's key");
+    assert_eq!(renews().0, 0, "a certificate signed by the current CA key must be renewable");
     let id = cluster::status(thiefs.path()).unwrap().machine.short();
 
     let dir = path_of(server.dir()).to_owned();
@@ -178,15 +178,15 @@ async fn members_follow_an_authority_that_gets_another_key_and_nothing_is_lost_w
     }
     let last = upload(&server, "secret.txt", b"secret").await.id.parse().unwrap();
     peer.says(Line::Holds(&last, Version(1)));
-    assert_eq!(thief.count(&last), 0, "whoever has the former key is in still");
+    assert_eq!(thief.count(&last), 0, "the holder of the old key still receives updates");
 
-    // Whoever was away follows over several keys.
+    // An offline member catches up across several rotations.
     for _ in 1..4 {
         assert_eq!(run(&["rotate", "--data-dir", path_of(server.dir())]).0, 0);
     }
     starts(&away).says(Line::Holds(&last, Version(1)));
     let again = cluster::backup::restore(server.dir(), &backup, &first_key);
-    assert!(again.is_err(), "the former key is back");
+    assert!(again.is_err(), "a backup of the old key was restored");
     let (code, said) = renews();
     assert!(code == 1 && said.contains("isn't known as a member"), "{said}");
     drop(thief);
@@ -197,7 +197,7 @@ async fn members_follow_an_authority_that_gets_another_key_and_nothing_is_lost_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_machine_with_the_authority_says_so_when_that_gets_another_key_elsewhere() {
+async fn second_ca_machine_reports_superseded_key() {
     let (first, files, dir) = (first_member(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (file, place) = (files.path().join("backup"), format!("127.0.0.1:{}", first.peer_port().await));
     let key = cluster::backup::save(first.dir(), &file).unwrap();
@@ -217,17 +217,17 @@ async fn a_second_machine_with_the_authority_says_so_when_that_gets_another_key_
     }
     let (code, said) = run(&["renew", &format!("127.0.0.1:{}", second.peer_port().await), "--data-dir", path(&member)]);
     assert!(code == 1 && said.contains("got another key on another machine"), "{said}");
-    // Had somebody stolen the key, this machine would give it another one in its turn.
+    // If an attacker did the rotation, this machine can rotate again.
     assert_eq!(on_second("rotate").0, 0);
     second.process().says("no more superseded authority");
     assert_eq!(on_second("invite").0, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_cant_ask_the_authority_for_its_newest_key_says_so_until_it_has_that() {
+async fn unreachable_ca_is_reported_until_renewal() {
     let first = first_member();
     let (dir, place) = (member(&first, Role::Api).await, format!("127.0.0.1:{}", first.peer_port().await));
-    // As if the authority had moved since.
+    // Simulate a CA that has changed its address.
     let (file, [gone]) = (dir.path().join("cluster/member.json"), free_ports());
     let mut admission: Admission = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     admission.peers = vec![format!("127.0.0.1:{gone}")];
@@ -245,7 +245,7 @@ async fn a_server_that_cant_ask_the_authority_for_its_newest_key_says_so_until_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_had_the_authority_is_a_member_like_others_afterwards() {
+async fn superseded_ca_machine_becomes_an_ordinary_member() {
     let (mut first, files) = (first_member(), tempfile::tempdir().unwrap());
     let (dir, file) = (member(&first, Role::Peer).await, files.path().join("backup"));
     let key = cluster::backup::save(first.dir(), &file).unwrap();
@@ -261,14 +261,14 @@ async fn a_machine_that_had_the_authority_is_a_member_like_others_afterwards() {
     assert!(outdated.contains("was made before"), "{outdated}");
     let (code, said) = run(&["renew", &place, "--data-dir", path(&dir)]);
     assert!(code == 0 && said.contains("can't let others in any more"), "{said}");
-    // It hears of the next key as others do.
+    // The machine follows the next rotation like any member.
     rotate();
     let plan = upload(&first, "plan.txt", b"plan").await;
     second.says(Line::Holds(&plan.id.parse().unwrap(), Version(1)));
-    // Once when it was told to ask there, and once by itself.
+    // Once for the manual renewal and once automatically.
     second.says_times("the authority has another key", 2, PATIENCE);
 
-    // Without the authority all goes on.
+    // Replication does not need the CA key.
     first.kill();
     std::fs::remove_file(first.dir().join("cluster/authority.key")).unwrap();
     first.restart();

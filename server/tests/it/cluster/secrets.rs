@@ -1,4 +1,4 @@
-//! What is secret stands nowhere but where it has to.
+//! Secrets do not leak through output or file permissions.
 
 use std::os::unix::fs::{MetadataExt as _, chown, lchown, symlink};
 use std::path::Path;
@@ -14,14 +14,14 @@ use crate::access::secret_of;
 use crate::cluster::{CLUSTER, HOUR, first_member, path_of, run};
 use crate::pipeline::Server;
 
-/// The lines of a PEM file that have something in them.
+/// Returns the Base64 lines of a PEM file.
 fn pem_lines(file: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap();
     text.lines().filter(|line| !line.starts_with('-')).map(str::to_owned).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_secret_is_in_a_log_an_error_or_an_answer() {
+async fn secrets_never_appear_in_logs_errors_or_responses() {
     let dir = tempfile::tempdir().unwrap();
     cluster::begin(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let ann = "ann".parse().unwrap();
@@ -41,7 +41,7 @@ async fn no_secret_is_in_a_log_an_error_or_an_answer() {
         let answer = client.get(format!("{}{path}", server.url)).bearer_auth(&token).send().await.unwrap();
         told.push(format!("{:?} {}", answer.headers().clone(), answer.text().await.unwrap()));
     }
-    // What is almost right is refused in words that don't repeat it.
+    // Errors must not echo an almost valid secret.
     let almost = &word[..word.len() - 4];
     told.push(run(&["join", almost, "--data-dir", path_of(&data)]).1);
     told.push(run(&["join", &word, "--data-dir", path_of(&data)]).1);
@@ -57,12 +57,12 @@ async fn no_secret_is_in_a_log_an_error_or_an_answer() {
     told.push(std::fs::read_to_string(data.join("audit.log")).unwrap());
     for secret in &secrets {
         let found = told.iter().find(|text| text.contains(secret.as_str()));
-        assert!(found.is_none(), "{secret} is told: {found:?}");
+        assert!(found.is_none(), "{secret} leaked in {found:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn openssl_is_asked_for_a_certificate_and_hears_nothing_without_one() {
+async fn openssl_client_without_certificate_is_rejected() {
     let server = first_member();
     let port = server.peer_port().await;
     let words = ["s_client", "-connect", &format!("127.0.0.1:{port}"), "-alpn", "grapevine/2", "-ign_eof"];
@@ -76,18 +76,17 @@ async fn openssl_is_asked_for_a_certificate_and_hears_nothing_without_one() {
     server.process().says("it shows no certificate");
 }
 
-/// All files and folders there, and below.
 #[test]
-fn root_writes_nothing_in_somebody_elses_data_directory() {
+fn root_refuses_another_users_data_directory() {
     const SOMEBODY: u32 = 54_321;
     let dir = tempfile::tempdir().unwrap();
     let [own, theirs, link] = ["own", "theirs", "link"].map(|name| dir.path().join(name));
     assert_eq!(run(&["init", "--data-dir", path_of(&own)]).0, 0);
-    assert_eq!(std::fs::metadata(&own).unwrap().mode() & 0o777, 0o700, "others could lock it");
+    assert_eq!(std::fs::metadata(&own).unwrap().mode() & 0o777, 0o700, "other users could lock the directory");
     std::fs::create_dir(&theirs).unwrap();
     symlink(&own, &link).unwrap();
     if chown(&theirs, Some(SOMEBODY), None).is_err() {
-        return; // only root can be somebody else
+        return; // `chown` requires root
     }
     lchown(&link, Some(SOMEBODY), None).unwrap();
     for path in [&theirs, &link, &link.join("")] {

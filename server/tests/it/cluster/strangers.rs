@@ -1,4 +1,4 @@
-//! Those who only mean to keep a peer busy.
+//! A peer's defences against TLS handshake floods.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,11 +19,11 @@ use crate::support::ports::free_ports;
 use crate::support::process::{PATIENCE, Process};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_who_fill_a_peers_door_keep_no_member_out() {
+async fn stalled_handshakes_do_not_lock_out_members() {
     let server = first_member();
     let (dir, port) = (member(&server, Role::Peer).await, server.peer_port().await);
     let tasks = Tasks::default();
-    // From an address of their own, each as soon as another one was turned away.
+    // All clients share one address and reconnect as soon as they are dropped.
     for _ in 0..200 {
         let token = tasks.token().clone();
         tasks.spawn(token.run_until_cancelled_owned(async move {
@@ -31,7 +31,7 @@ async fn strangers_who_fill_a_peers_door_keep_no_member_out() {
                 let socket = TcpSocket::new_v4().unwrap();
                 socket.bind(([127, 0, 0, 9], 0).into()).unwrap();
                 let Ok(mut stream) = socket.connect(([127, 0, 0, 1], port).into()).await else { continue };
-                // The beginning of a handshake that never goes on.
+                // Start a TLS record and never finish it.
                 drop(stream.write_all(&[22, 3, 1, 2, 0]).await);
                 drop(stream.read_to_end(&mut Vec::new()).await);
             }
@@ -44,7 +44,7 @@ async fn strangers_who_fill_a_peers_door_keep_no_member_out() {
     tasks.shut_down(HOUR).await;
 }
 
-/// The beginning of a handshake, which costs a peer more than who sends it.
+/// Builds a TLS `ClientHello`, which costs more to answer than to send.
 fn client_hello() -> Vec<u8> {
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&TLS13])
@@ -57,7 +57,7 @@ fn client_hello() -> Vec<u8> {
     hello
 }
 
-/// Whether a peer answers somebody at the address 127.0.0.`host`, who breaks off then.
+/// Sends `hello` from 127.0.0.`host`, abandons the handshake and returns whether the peer responded.
 async fn is_answered(host: u8, peer: SocketAddr, hello: &[u8]) -> bool {
     let answered = async {
         let socket = TcpSocket::new_v4()?;
@@ -66,19 +66,19 @@ async fn is_answered(host: u8, peer: SocketAddr, hello: &[u8]) -> bool {
         stream.write_all(hello).await?;
         stream.read(&mut [0; 64]).await
     };
-    let count: io::Result<usize> = timeout(PATIENCE, answered).await.expect("it is kept waiting");
+    let count: io::Result<usize> = timeout(PATIENCE, answered).await.expect("the peer neither responded nor closed");
     count.is_ok_and(|count| count > 0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_fails_to_show_who_it_is_again_and_again_is_not_listened_to_for_a_while() {
+async fn failed_handshakes_are_rate_limited_per_address() {
     let server = first_member();
     let (peer, hello) = (SocketAddr::from(([127, 0, 0, 1], server.peer_port().await)), client_hello());
-    // All at once, so that they are counted together however slow this machine is.
+    // Connect concurrently so that all attempts fall into one window, even on a slow machine.
     let answers = join_all((0..400).map(|_| is_answered(9, peer, &hello))).await;
     let answers = answers.into_iter().filter(|is_answered| *is_answered).count();
     assert!((100..400).contains(&answers), "{answers}");
-    assert!(is_answered(10, peer, &hello).await, "others have to wait, too");
+    assert!(is_answered(10, peer, &hello).await, "another address was rate-limited");
     let forgiven = async { while !is_answered(9, peer, &hello).await {} };
-    timeout(PATIENCE, forgiven).await.expect("it is never listened to again");
+    timeout(PATIENCE, forgiven).await.expect("the rate limit never expired");
 }

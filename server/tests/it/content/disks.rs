@@ -1,4 +1,4 @@
-//! What disks do to contents: what a power cut leaves, other mounts, files that have the same bytes.
+//! Blob storage under power loss, separate mounts, duplicate content and quotas.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,7 +11,7 @@ use crate::pipeline::Server;
 use crate::support::app::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_manifest_that_a_power_cut_has_emptied_is_made_anew() {
+async fn empty_manifest_is_rebuilt() {
     let server = Server::start(0, &[]);
     let bytes = noise(40, 3 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
@@ -20,7 +20,7 @@ async fn a_manifest_that_a_power_cut_has_emptied_is_made_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_peers_get_contents_that_are_on_another_mount_than_theirs() {
+async fn local_peers_replicate_across_mounts() {
     let mut server = Server::start(3, &[]);
     server.stop();
     let (contents, mount) = (server.dir().join("contents"), tempfile::tempdir_in("/dev/shm").unwrap());
@@ -34,7 +34,7 @@ async fn local_peers_get_contents_that_are_on_another_mount_than_theirs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_of_many_files_with_the_same_bytes_is_held() {
+async fn files_with_identical_content_are_all_held() {
     let server = Server::start(3, &[]);
     let uploads = (0..20).map(|number| server.upload(number.to_string(), b"the same".to_vec()));
     for file in join_all(uploads).await {
@@ -43,7 +43,7 @@ async fn each_of_many_files_with_the_same_bytes_is_held() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_former_version_stays_until_the_new_one_is_here_also_across_a_kill() {
+async fn old_version_is_kept_until_new_one_arrives_across_a_crash() {
     let server = Server::start(0, &[]);
     let mut peer = Peer::with(&[server.peer_port().await], &["--download-limit", "4MiB"]);
     let (old, new) = (noise(17, MIB), noise(18, 24 * MIB));
@@ -51,21 +51,21 @@ async fn a_former_version_stays_until_the_new_one_is_here_also_across_a_kill() {
     peer.holds(&first, &old);
     let second = server.put(&first.id, 1, new.clone()).await;
     let partial = peer.dir.path().join("contents/partial");
-    eventually("the new one has begun", async || fs::read_dir(&partial).unwrap().next().is_some()).await;
+    eventually("the download starts", async || fs::read_dir(&partial).unwrap().next().is_some()).await;
     peer.kill();
     peer.restart();
     let is_there = async || {
         let is_former_there = peer.content(&first).exists();
         let is_new_there = peer.content(&second).exists();
-        assert!(is_former_there || is_new_there, "neither version is here");
+        assert!(is_former_there || is_new_there, "neither version is stored");
         is_new_there
     };
-    eventually("the new one is here", is_there).await;
-    eventually("the former one goes", async || !peer.content(&first).exists()).await;
+    eventually("the new version is stored", is_there).await;
+    eventually("the old version is removed", async || !peer.content(&first).exists()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_only_one_new_version_has_room_the_other_file_keeps_its_former_one() {
+async fn old_version_is_kept_when_new_one_exceeds_quota() {
     let server = Server::start(0, &[]);
     let mut peer = Peer::with(&[server.peer_port().await], &["--disk-quota", "16MiB"]);
     let mut former = Vec::new();
@@ -80,13 +80,13 @@ async fn where_only_one_new_version_has_room_the_other_file_keeps_its_former_one
     let new = [server.put(&former[0].id, 1, one).await, server.put(&former[1].id, 1, other).await];
     peer.restart();
     let has = |files: &[FileOut]| files.iter().filter(|file| peer.content(file).exists()).count();
-    eventually("one of the new versions is here", async || has(&new) == 1).await;
+    eventually("one new version is stored", async || has(&new) == 1).await;
     peer.process().says("within the quota");
     assert_eq!((has(&new), has(&former)), (1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_former_version_stays_while_nobody_can_bring_the_new_one() {
+async fn old_version_is_kept_while_new_one_has_no_source() {
     let mut server = Server::start(0, &[]);
     let port = server.peer_port().await;
     let teller = Peer::with(&[port], &["--content", "none"]);
@@ -102,5 +102,5 @@ async fn a_former_version_stays_while_nobody_can_bring_the_new_one() {
     peer.contacts = vec![teller.port];
     peer.restart();
     peer.process().says_all(&[&news, "no content of"]);
-    assert!(peer.content(&first).exists(), "neither version is here");
+    assert!(peer.content(&first).exists(), "neither version is stored");
 }

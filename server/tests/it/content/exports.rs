@@ -1,4 +1,4 @@
-//! What a machine does with the files that it holds: the plain folder, and the program that is run.
+//! The `--export` directory and the `--on-held` hook.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,7 +13,7 @@ use crate::pipeline::Server;
 use crate::support::app::eventually;
 use crate::support::process::Process;
 
-/// A peer that exports to a folder, and that folder.
+/// Starts an exporting peer and returns it with its export directory.
 async fn exporting(server: &Server) -> (Peer, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let peer = Peer::with(&[server.peer_port().await], &["--export", dir.path().to_str().unwrap()]);
@@ -21,12 +21,12 @@ async fn exporting(server: &Server) -> (Peer, TempDir) {
 }
 
 async fn has(path: &Path, bytes: &[u8]) {
-    let what = format!("{} is there", path.display());
+    let what = format!("{} has the expected content", path.display());
     eventually(&what, async || fs::read(path).is_ok_and(|found| found == bytes)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn held_files_are_in_a_plain_folder_and_a_persons_change_is_kept() {
+async fn export_tracks_versions_and_preserves_local_edits() {
     let server = Server::start(0, &[]);
     let (_peer, dir) = exporting(&server).await;
     let path = dir.path().join("alice/a");
@@ -39,12 +39,12 @@ async fn held_files_are_in_a_plain_folder_and_a_persons_change_is_kept() {
     has(&path, b"three").await;
     has(&dir.path().join("alice/a.mine"), b"a person's").await;
     server.delete(&file.id, 3).await;
-    eventually("what is deleted isn't exported", async || !path.exists()).await;
+    eventually("the deleted file leaves the export directory", async || !path.exists()).await;
     has(&dir.path().join("alice/a.mine"), b"a person's").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_file_is_exported_once_however_many_have_its_bytes_and_peers_tell_of_it() {
+async fn each_file_is_exported_once_with_several_local_peers() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(3, &["--export", dir.path().to_str().unwrap()]);
     let bytes = b"the same".to_vec();
@@ -52,7 +52,7 @@ async fn each_file_is_exported_once_however_many_have_its_bytes_and_peers_tell_o
         server.upload(name.to_owned(), bytes.clone()).await.unwrap();
         has(&dir.path().join("alice").join(name), &bytes).await;
     }
-    // A peer that comes back knows the former version only, and has it.
+    // A rejoining peer that still holds the old version must not export it.
     let file = server.upload("c".to_owned(), b"one".to_vec()).await.unwrap();
     super::held_by_all(&server, 3, &file.id).await;
     let topology: TopologyOut = server.get("/topology").await;
@@ -65,14 +65,14 @@ async fn each_file_is_exported_once_however_many_have_its_bytes_and_peers_tell_o
             .filter_map(|entry| fs::read(entry.unwrap().path()).ok())
             .collect()
     };
-    eventually("the new version is there", async || exported().contains(&b"two".to_vec())).await;
+    eventually("the new version is exported", async || exported().contains(&b"two".to_vec())).await;
     server.act(&peer, "rejoin").await;
     super::held_by_all(&server, 3, &file.id).await;
-    assert!(!exported().contains(&b"one".to_vec()), "the former version came back");
+    assert!(!exported().contains(&b"one".to_vec()), "the old version was exported again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_peers_do_not_export_to_one_folder() {
+async fn export_directory_is_locked() {
     let server = Server::start(0, &[]);
     let (_peer, dir) = exporting(&server).await;
     let data = tempfile::tempdir().unwrap();
@@ -82,7 +82,7 @@ async fn two_peers_do_not_export_to_one_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_bytes_are_fetched_again_and_then_exported() {
+async fn corrupt_blob_is_refetched_before_export() {
     let server = Server::start(0, &[]);
     let (mut peer, dir) = exporting(&server).await;
     let file = server.upload("a".to_owned(), b"one".to_vec()).await.unwrap();
@@ -96,13 +96,13 @@ async fn damaged_bytes_are_fetched_again_and_then_exported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_name_leads_out_of_the_folder_and_files_of_one_name_are_told_apart() {
+async fn export_does_not_follow_symlinks_and_disambiguates_names() {
     let server = Server::start(0, &[]);
     let (_peer, dir) = exporting(&server).await;
     let outside = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(outside.path(), dir.path().join("alice")).unwrap();
     server.upload("Notes.txt".to_owned(), b"one".to_vec()).await.unwrap();
-    // A link that leads out is a person's: it is kept, and nothing is written behind it.
+    // The symlink counts as a local edit: it is renamed and never followed.
     has(&dir.path().join("alice/Notes.txt"), b"one").await;
     assert_eq!(fs::read_link(dir.path().join("alice.mine")).unwrap(), outside.path());
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
@@ -113,11 +113,11 @@ async fn no_name_leads_out_of_the_folder_and_files_of_one_name_are_told_apart() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_is_run_once_for_each_version_and_again_where_it_fails() {
+async fn hook_runs_once_per_version_and_retries_on_failure() {
     let server = Server::start(0, &[]);
     let dir = tempfile::tempdir().unwrap();
     let (program, log) = (dir.path().join("reload"), dir.path().join("log"));
-    // It fails the first time. A name is data, whatever is in it.
+    // The hook fails on its first run. Shell syntax in a file name must not be interpreted.
     let script = format!(
         "#!/bin/sh\nprintf '%s|%s|%s\\n' \"$2\" \"$3\" \"$(cat \"$GRAPEVINE_PATH\")\" >> '{log}'\n[ \"$(wc -l < '{log}')\" -gt 1 ]\n",
         log = log.display()

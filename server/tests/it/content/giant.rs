@@ -1,4 +1,4 @@
-//! A content of as many chunks as any may have: five times what 64 GiB have on average.
+//! Memory use for a blob with the maximum chunk count, five times the average for 64 GiB.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -14,19 +14,18 @@ use crate::content::Peer;
 use crate::content::strangers::Guest;
 use crate::support::stranger::Stranger;
 
-/// So many chunks are really there.
+/// Number of chunks that the mock source can serve.
 const HELD: u32 = 1000;
-/// The length of each, in bytes.
+/// Chunk length in bytes.
 const CHUNK: u32 = 1024;
 
-/// Who has the beginning of the content.
+/// A mock source that holds the first chunks of the blob.
 struct Giver {
     name: ManifestHash,
     root: Vec<u8>,
     pages: Vec<Vec<u8>>,
 }
 
-/// The bytes of a chunk.
 fn chunk(number: u32) -> Vec<u8> {
     number.to_be_bytes().repeat(CHUNK as usize / 4)
 }
@@ -41,7 +40,7 @@ impl Giver {
         Self { name: Root::name(&root), root, pages: bytes }
     }
 
-    /// A version of a file that has this content.
+    /// Builds a file update that refers to the blob.
     fn update(&self) -> FileUpdate {
         let stamp = Clock::default().tick(wall::now_ms());
         let update = FileUpdate::injected("giant".parse().unwrap(), Version::FIRST, stamp, PeerId([7; 32]));
@@ -49,11 +48,11 @@ impl Giver {
         FileUpdate { size_bytes: root.size_bytes, content: Some(root.content), manifest: Some(self.name), ..update }
     }
 
-    /// Gives what it has until all of that has been asked for.
+    /// Serves requests until every held chunk has been sent.
     async fn gives(&self, guest: &mut Guest) {
         let mut left = HELD;
         while left > 0 {
-            match guest.hears().await.expect("the connection stays") {
+            match guest.hears().await.expect("the peer closed the connection") {
                 ContentMessage::Interest { manifest } if manifest == self.name => {
                     let held = Held::Runs(vec![Run { first: 0, count: HELD }]);
                     guest.say(&ContentMessage::Have { manifest, held }).await;
@@ -83,7 +82,7 @@ impl Giver {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_content_of_as_many_chunks_as_there_may_be_takes_little_memory() {
+async fn maximum_chunk_count_uses_bounded_memory() {
     let peer = Peer::start(&[]);
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, peer.port));
     let giver = Giver::new();
@@ -95,6 +94,6 @@ async fn a_content_of_as_many_chunks_as_there_may_be_takes_little_memory() {
     client.is_accepted(1).await;
     giver.gives(&mut guest).await;
     let rise = peer.process().memory_kib() - before;
-    println!("{MAX_CHUNKS} chunks: {rise} KiB more");
+    println!("{MAX_CHUNKS} chunks: memory grew by {rise} KiB");
     assert!(rise < 64 * 1024, "{rise} KiB");
 }

@@ -1,4 +1,4 @@
-//! Whatever strangers say on a content connection: it gets a clear answer or ends, and others are served on.
+//! Invalid input on a content connection is rejected without affecting other clients.
 
 use std::net::SocketAddr;
 
@@ -20,7 +20,7 @@ use crate::support::app::{PATIENCE, eventually};
 const NOBODYS: ManifestHash = ManifestHash([7; 32]);
 const SOMEBODY: PeerId = PeerId([9; 32]);
 
-/// Somebody on a content connection.
+/// A scripted client of the content protocol.
 pub(super) struct Guest {
     stream: TcpStream,
     heard: Vec<u8>,
@@ -36,7 +36,7 @@ impl Guest {
         guest
     }
 
-    /// One who has been greeted.
+    /// Connects and completes the handshake.
     pub(super) async fn enter(addr: SocketAddr) -> Self {
         let mut guest = Self::dial(addr, "grapevine", SOMEBODY).await;
         assert!(matches!(guest.hears().await, Some(ContentMessage::Hello(_))));
@@ -48,25 +48,27 @@ impl Guest {
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) {
-        // Who has closed the connection doesn't hear it.
+        // The peer may already have closed the connection.
         drop(self.stream.write_all(bytes).await);
     }
 
-    /// The next message; `None` at the connection's end.
+    /// Returns the next message, or `None` once the connection is closed.
     pub(super) async fn hears(&mut self) -> Option<ContentMessage> {
         loop {
             if let Some((message, taken)) = read(&self.heard).unwrap() {
                 self.heard.drain(..taken);
                 return Some(message);
             }
-            let came = timeout(PATIENCE, self.stream.read_buf(&mut self.heard)).await.expect("no word and no end");
+            let came = timeout(PATIENCE, self.stream.read_buf(&mut self.heard))
+                .await
+                .expect("the peer neither responded nor closed");
             if came.unwrap_or(0) == 0 {
                 return None;
             }
         }
     }
 
-    /// Waits until the connection is closed, whatever is said before.
+    /// Discards messages until the connection is closed.
     async fn ends(mut self) {
         while self.hears().await.is_some() {}
     }
@@ -77,7 +79,7 @@ fn ask(request: u32, manifest: ManifestHash, first: u32, count: u32) -> ContentM
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_on_content_connections_gets_an_answer_or_ends_them_and_harms_nobody_else() {
+async fn bad_input_on_content_connections_is_rejected() {
     let server = Server::start(1, &[]);
     let addr = SocketAddr::from(([127, 0, 0, 1], server.peer_port().await));
     let file = server.upload("a".to_owned(), noise(1, 1 << 20)).await.unwrap();
@@ -96,7 +98,7 @@ async fn bad_input_on_content_connections_gets_an_answer_or_ends_them_and_harms_
     guest.say(&ask(2, NOBODYS, 0, 1)).await;
     assert_eq!(guest.hears().await, Some(ContentMessage::Refused { request: 2, why: Refusal::Lacks }));
 
-    // A frame that is longer than any.
+    // An oversized frame.
     guest.stream.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
     guest.ends().await;
 
@@ -114,14 +116,14 @@ async fn bad_input_on_content_connections_gets_an_answer_or_ends_them_and_harms_
     let mut silent = TcpStream::connect(addr).await.unwrap();
     silent.write_all(&[FIRST_BYTE]).await.unwrap();
     let mut end = [0];
-    let ended = timeout(PATIENCE, silent.read(&mut end)).await.expect("who says nothing is left");
+    let ended = timeout(PATIENCE, silent.read(&mut end)).await.expect("the idle connection was not closed");
     assert_eq!(ended.unwrap_or(0), 0);
 
     super::held_by_all(&server, 1, &file.id).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_loses_a_content_because_a_stranger_calls_it_damaged() {
+async fn false_corruption_report_does_not_remove_a_blob() {
     let server = Server::start(1, &["--own-copies"]);
     let bytes = noise(1, 1 << 20);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
@@ -141,7 +143,7 @@ async fn nobody_loses_a_content_because_a_stranger_calls_it_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_when_all_places_are_taken_is_turned_away_until_one_goes() {
+async fn content_connections_are_limited() {
     let peer = Peer::start(&[]);
     let addr = SocketAddr::from(([127, 0, 0, 1], peer.port));
     let guest = async |number: usize| {
@@ -151,9 +153,9 @@ async fn who_comes_when_all_places_are_taken_is_turned_away_until_one_goes() {
     };
     let mut guests = Vec::new();
     for number in 0..MOST_GUESTS {
-        guests.push(guest(number).await.expect("there is room"));
+        guests.push(guest(number).await.expect("rejected below the connection limit"));
     }
-    assert!(guest(MOST_GUESTS).await.is_none(), "there is no room");
+    assert!(guest(MOST_GUESTS).await.is_none(), "accepted above the connection limit");
     guests.pop();
-    eventually("there is room again", async || guest(MOST_GUESTS).await.is_some()).await;
+    eventually("a connection slot is free", async || guest(MOST_GUESTS).await.is_some()).await;
 }

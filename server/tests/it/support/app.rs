@@ -1,4 +1,4 @@
-//! The API on a port of its own, with a store in a temporary folder.
+//! An in-process API server on an ephemeral port, with a temporary store.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,18 +22,18 @@ use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-/// The largest upload that the tests' server takes.
+/// Default upload size limit, in bytes.
 pub(crate) const UPLOAD_MAX: u64 = 1 << 20;
-/// How long anything may take. Generous: the tests share two cores.
+/// Hang timeout, generous enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
 
-/// A running API.
+/// An in-process API server. Stops when dropped.
 pub(crate) struct App {
     pub(crate) address: SocketAddr,
     pub(crate) client: Client,
     pub(crate) state: AppState,
     pub(crate) dir: PathBuf,
-    /// Removed with it.
+    /// Deletes the data directory on drop, unless the caller supplied it.
     own_dir: Option<TempDir>,
 }
 
@@ -45,7 +45,7 @@ impl App {
         app
     }
 
-    /// Where a proxy puts it under `path`.
+    /// Starts a server with `path` as its base path.
     pub(crate) async fn start_under(path: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut app = Self::start_at(dir.path(), UPLOAD_MAX, path, StoreConfig::default()).await;
@@ -53,29 +53,29 @@ impl App {
         app
     }
 
-    /// With its store in `dir`.
+    /// Starts a server with `dir` as its data directory.
     pub(crate) async fn start_in(dir: &Path, upload_max: u64) -> Self {
         Self::start_with(dir, upload_max, StoreConfig::default()).await
     }
 
-    /// With a store that is opened as `config` says.
+    /// Like [`Self::start_in`], with a custom store configuration.
     pub(crate) async fn start_with(dir: &Path, upload_max: u64, config: StoreConfig) -> Self {
         Self::start_at(dir, upload_max, "/", config).await
     }
 
     async fn start_at(dir: &Path, upload_max: u64, base_path: &str, config: StoreConfig) -> Self {
-        Self::start_all(dir, base_path, config, (upload_max, Limits::default())).await
+        Self::start_all(dir, base_path, config, upload_max, Limits::default()).await
     }
 
-    /// With other limits on its callers.
+    /// Starts a server with custom connection limits and timeouts.
     pub(crate) async fn start_limited(upload_max: u64, limits: Limits) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut app = Self::start_all(dir.path(), "/", StoreConfig::default(), (upload_max, limits)).await;
+        let mut app = Self::start_all(dir.path(), "/", StoreConfig::default(), upload_max, limits).await;
         app.own_dir = Some(dir);
         app
     }
 
-    async fn start_all(dir: &Path, base_path: &str, config: StoreConfig, (upload_max, limits): (u64, Limits)) -> Self {
+    async fn start_all(dir: &Path, base_path: &str, config: StoreConfig, upload_max: u64, limits: Limits) -> Self {
         let tasks = Tasks::default();
         let hub = Hub::new(1000, true);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -115,12 +115,12 @@ impl App {
         format!("http://{}{path}", self.address)
     }
 
-    /// A call by nobody.
+    /// Builds an anonymous request.
     pub(crate) fn call(&self, method: Method, path: &str) -> RequestBuilder {
         self.client.request(method, self.url(path))
     }
 
-    /// A call by a user.
+    /// Builds a request with `X-User-Id` set to `user`.
     pub(crate) fn by(&self, user: &str, method: Method, path: &str) -> RequestBuilder {
         self.call(method, path).header("x-user-id", user)
     }
@@ -129,7 +129,7 @@ impl App {
         self.by(user, Method::GET, path).send().await.unwrap()
     }
 
-    /// Uploads for `user` and gives what the server says of it.
+    /// Uploads a file as `user` and returns its metadata.
     pub(crate) async fn upload(&self, user: &str, name: &str, bytes: impl Into<Vec<u8>>) -> FileOut {
         let form = form("uploaded", name, bytes);
         let answer = self.by(user, Method::POST, "/files").multipart(form).send().await.unwrap();
@@ -147,7 +147,7 @@ impl App {
         self.by(user, Method::POST, &format!("/shares/{id}")).json(&body).send().await.unwrap()
     }
 
-    /// The files in the content store: names of whole ones, and how many are on their way.
+    /// Returns the names of the stored blobs and the number of temporary upload files.
     pub(crate) fn contents(&self) -> (Vec<String>, usize) {
         let names = |dir: PathBuf| {
             let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
@@ -160,7 +160,7 @@ impl App {
         (names(dir.clone()), names(dir.join("tmp")).len())
     }
 
-    /// Nothing is stored, known or told.
+    /// Asserts that there are no blobs, temporary files, outbox rows or listed files.
     pub(crate) async fn assert_no_trace(&self) {
         eventually("no temporary file is left", async || self.contents().1 == 0).await;
         assert_eq!(self.contents(), (vec![], 0));
@@ -180,7 +180,7 @@ pub(crate) fn form(field: &str, name: &str, bytes: impl Into<Vec<u8>>) -> Form {
     Form::new().part(field.to_owned(), part)
 }
 
-/// Checks that an answer is this problem.
+/// Asserts that a response is an RFC 9457 problem with the given status and type.
 pub(crate) async fn assert_problem(answer: Response, status: u16, kind: &str) {
     assert_eq!(answer.status().as_u16(), status, "{}", answer.url());
     assert_eq!(answer.headers()["content-type"], "application/problem+json");
@@ -190,12 +190,14 @@ pub(crate) async fn assert_problem(answer: Response, status: u16, kind: &str) {
     assert!(problem["detail"].as_str().is_some_and(|detail| !detail.is_empty()));
 }
 
-/// Waits for a condition.
+/// Polls `condition` until it is true. Panics after [`PATIENCE`].
 pub(crate) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
     let wait = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_elapsed| panic!("{what}: not within {PATIENCE:?}"));
+    tokio::time::timeout(PATIENCE, wait)
+        .await
+        .unwrap_or_else(|_elapsed| panic!("timed out after {PATIENCE:?} waiting until {what}"));
 }

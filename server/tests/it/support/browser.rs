@@ -1,4 +1,4 @@
-//! Headless Chromium through its driver, both ended with the value.
+//! Headless Chromium, controlled through chromedriver.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use thirtyfour::{
 use crate::support::ports::free_ports;
 use crate::support::process::PATIENCE;
 
-/// A browser window on one page.
+/// A browser window. Closes when dropped.
 pub(crate) struct Browser {
     driver: WebDriver,
     url: String,
@@ -27,14 +27,13 @@ struct Driver(Child);
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // The browser ends with its driver; one that is gone already is fine.
+        // The browser exits with its driver, which may already be gone.
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
 impl Browser {
-    /// A window that shows `url`.
     pub(crate) async fn open(url: &str) -> Self {
         let [port] = free_ports();
         let driver = Command::new("chromedriver")
@@ -43,7 +42,7 @@ impl Browser {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .expect("chromedriver is installed (make test does it)");
+            .expect("failed to start chromedriver; `make test` installs it");
         let process = Driver(driver);
         let profile = tempfile::tempdir().unwrap();
         let driver_url = format!("http://127.0.0.1:{port}");
@@ -52,7 +51,7 @@ impl Browser {
         Self { driver, url: driver_url, _process: process, _profile: profile }
     }
 
-    /// The first element with this `data-testid` whose text has `text`; waits for it.
+    /// Waits for an element with this `data-testid` that contains `text`.
     pub(crate) async fn sees(&self, testid: &str, text: &str) -> WebElement {
         let end = Instant::now() + PATIENCE;
         let selector = format!("[data-testid='{testid}']");
@@ -63,25 +62,25 @@ impl Browser {
                     return element;
                 }
             }
-            assert!(Instant::now() < end, "no {testid:?} with {text:?}; the page says:\n{}", self.text().await);
+            assert!(Instant::now() < end, "no {testid:?} with {text:?}; page text:\n{}", self.text().await);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// Goes to one of the page's places.
+    /// Navigates to a dashboard view.
     pub(crate) async fn goes_to(&self, place: &str) {
         self.clicks(&format!("nav [href='#{place}']")).await;
         self.has(&format!("nav [href='#{place}']"), "aria-current", "page").await;
     }
 
-    /// Looks into the list of files until an element with this `data-testid` has this text, and goes back.
+    /// Runs [`Self::sees`] in the Files view, then returns to the current view.
     pub(crate) async fn knows(&self, testid: &str, text: &str) {
         let before = self.runs("const before = location.hash; location.hash = '#files'; return before").await.unwrap();
         self.sees(testid, text).await;
         self.runs(&format!("location.hash = {before}")).await.unwrap();
     }
 
-    /// Waits until so many elements match.
+    /// Waits until exactly `count` elements match.
     pub(crate) async fn counts(&self, selector: &str, count: usize) -> Vec<WebElement> {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -94,13 +93,13 @@ impl Browser {
         }
     }
 
-    /// The first element that matches; waits for it.
+    /// Waits for a matching element and returns the first.
     pub(crate) async fn finds(&self, selector: &str) -> WebElement {
         let query = self.driver.query(By::Css(selector)).wait(PATIENCE, Duration::from_millis(100));
         query.first().await.unwrap_or_else(|error| panic!("no {selector:?}: {error}"))
     }
 
-    /// Waits until the first element that matches has this attribute's value.
+    /// Waits until `attribute` of the first matching element equals `value`.
     pub(crate) async fn has(&self, selector: &str, attribute: &str, value: &str) {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -113,14 +112,14 @@ impl Browser {
         }
     }
 
-    /// What `body`, the body of an async function, returns in the page, as in its console.
+    /// Runs `body` as an async JavaScript function in the page and returns its result.
     pub(crate) async fn runs(&self, body: &str) -> Result<serde_json::Value, String> {
         let script = format!(
             "const done = arguments[0];
              (async () => {{ {body} }})().then(value => done({{value}}), error => done({{error: String(error)}}));"
         );
         self.driver.set_script_timeout(PATIENCE).await.unwrap();
-        // A page that goes meanwhile doesn't answer.
+        // This fails if the page navigates away during the script.
         let answer = self.driver.execute_async(script, []).await.map_err(|error| error.to_string())?;
         let mut answer: serde_json::Value = answer.convert().unwrap();
         match answer.get("error").and_then(serde_json::Value::as_str) {
@@ -129,7 +128,7 @@ impl Browser {
         }
     }
 
-    /// Somebody else uses the page from now on.
+    /// Switches the dashboard to another user.
     pub(crate) async fn becomes(&self, user: &str) {
         self.is_so(&format!(
             "const field = document.querySelector(`[data-testid='user']`);
@@ -139,17 +138,17 @@ impl Browser {
         .await;
     }
 
-    /// Clicks the first element that matches; waits for it.
+    /// Waits for a matching element and clicks it.
     pub(crate) async fn clicks(&self, selector: &str) {
         let end = Instant::now() + PATIENCE;
-        // It may be replaced, or be covered for a moment.
+        // Retry, because the element may be replaced or briefly covered.
         while let Err(error) = self.finds(selector).await.click().await {
             assert!(Instant::now() < end, "{selector:?} can't be clicked: {error}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// Presses the button that says this; waits for it.
+    /// Waits for a visible button with exactly this label and clicks it.
     pub(crate) async fn presses(&self, words: &str) {
         let buttons = "[...document.querySelectorAll('button')]";
         let is_meant = format!("button.checkVisibility() && button.textContent === {}", json!(words));
@@ -159,7 +158,7 @@ impl Browser {
         .await;
     }
 
-    /// Clicks everywhere in the picture until `chosen` is so. Where anything stands, only the picture knows.
+    /// Clicks across the canvas until the JavaScript expression `chosen` is true. Node positions are not in the DOM.
     pub(crate) async fn points_at(&self, chosen: &str) {
         self.is_so(&format!(
             "const canvas = document.querySelector('main > :not([hidden]) canvas'), box = canvas.getBoundingClientRect();
@@ -172,21 +171,20 @@ impl Browser {
         .await;
     }
 
-    /// Chooses a file in the input that matches.
+    /// Selects a file in the matching file input.
     pub(crate) async fn chooses(&self, selector: &str, file: &Path) {
         self.finds(selector).await.send_keys(file.to_str().unwrap()).await.unwrap();
     }
 
-    /// Waits until `condition`, the body of an async function, gives true in the page.
+    /// Waits until `condition`, the body of an async JavaScript function, returns true.
     pub(crate) async fn is_so(&self, condition: &str) {
         let end = Instant::now() + PATIENCE;
         while self.runs(condition).await != Ok(json!(true)) {
-            assert!(Instant::now() < end, "not so: {condition}; the page says:\n{}", self.text().await);
+            assert!(Instant::now() < end, "script never returned true: {condition}; page text:\n{}", self.text().await);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// Waits until the element that matches has the focus.
     pub(crate) async fn has_focus(&self, selector: &str) {
         self.is_so(&format!("return document.activeElement.matches({})", json!(selector))).await;
     }
@@ -199,13 +197,13 @@ impl Browser {
         assert!(answer.status().is_success(), "{command}: {}", answer.text().await.unwrap());
     }
 
-    /// Lets the page think that this is the user's choice: `light` or `dark`.
+    /// Emulates `prefers-color-scheme`: `light` or `dark`.
     pub(crate) async fn prefers(&self, scheme: &str) {
         let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
         self.commands("Emulation.setEmulatedMedia", features).await;
     }
 
-    /// Sends at most so many bytes a second; `None`: as many as it can.
+    /// Limits upload throughput. `None` removes the limit.
     pub(crate) async fn sends_slowly(&self, bytes_a_second: Option<u32>) {
         let upload = bytes_a_second.map_or(-1, i64::from);
         let conditions = json!({"offline": false, "latency": 0, "downloadThroughput": -1, "uploadThroughput": upload});
@@ -213,17 +211,17 @@ impl Browser {
         self.commands("Network.emulateNetworkConditions", conditions).await;
     }
 
-    /// Keeps a picture of the window, for people to look at: target/tmp/pictures/`name`.
+    /// Saves a screenshot under `target/tmp/pictures` for manual review.
     pub(crate) async fn is_pictured(&self, name: &str) {
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pictures");
         fs::create_dir_all(&folder).unwrap();
         self.driver.screenshot(&folder.join(name.replace(' ', "-"))).await.unwrap();
     }
 
-    /// What axe-core finds wrong with the page as it is, each with where and why.
+    /// Runs axe-core and returns each violation with its element and explanation.
     pub(crate) async fn accessibility_faults(&self) -> Vec<String> {
         let axe = Path::new(env!("CARGO_TARGET_TMPDIR")).join("axe/node_modules/axe-core/axe.min.js");
-        let source = fs::read_to_string(&axe).expect("axe-core is installed (scripts/test-setup.sh does it)");
+        let source = fs::read_to_string(&axe).expect("failed to read axe-core; scripts/test-setup.sh installs it");
         let run = "const result = await axe.run(document, { resultTypes: ['violations'] });
             return result.violations.flatMap(fault => fault.nodes.map(node =>
                 `${fault.id}: ${node.html.slice(0, 200)} ${node.failureSummary}`));";
@@ -231,7 +229,7 @@ impl Browser {
         serde_json::from_value(faults).unwrap()
     }
 
-    /// What went wrong in the page, by the browser's own console.
+    /// Returns the errors logged to the browser console.
     pub(crate) async fn console_errors(&self) -> Vec<String> {
         let address = format!("{}/session/{}/se/log", self.url, self.driver.session_id());
         let answer = reqwest::Client::new().post(address).json(&json!({"type": "browser"})).send().await.unwrap();
@@ -253,7 +251,7 @@ async fn session(driver_url: &str, profile: &str) -> WebDriver {
     loop {
         match WebDriver::new(driver_url, capabilities(profile).unwrap()).await {
             Ok(driver) => return driver,
-            Err(error) => assert!(Instant::now() < end, "no browser: {error}"),
+            Err(error) => assert!(Instant::now() < end, "failed to start the browser: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

@@ -1,4 +1,4 @@
-//! A small disk of a test's own: a tmpfs in a mount namespace that ends with the test, whatever becomes of it.
+//! A small tmpfs in a private mount namespace, which disappears when the test process exits.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -7,11 +7,13 @@ use std::process::Command;
 
 use crate::support::rerun::{current_test, rerun_current_test};
 
-/// Set in the process that has the disk, to where it is.
+/// Environment variable that passes the mount point to the child process.
 const DISK: &str = "GRAPEVINE_TEST_DISK";
 
-/// Runs the test with this name again, in a process that has a disk of `mib` MiB, and passes on what it says. There,
-/// gives where the disk is. Where this machine doesn't allow that it is said, and is a failure in CI.
+/// Reruns the current test in a child process with a tmpfs of `mib` MiB. Returns the mount point in the child and
+/// `None` in the parent.
+///
+/// Without mount namespaces, the test is skipped, or fails in CI.
 pub(crate) fn small_disk(mib: u32) -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(DISK) {
         return Some(dir.into());
@@ -19,7 +21,7 @@ pub(crate) fn small_disk(mib: u32) -> Option<PathBuf> {
     let Some(unshare) = own_mounts() else {
         let test = current_test();
         assert!(std::env::var_os("CI").is_none(), "{test} needs a mount namespace, and mustn't be skipped in CI");
-        eprintln!("SKIPPED {test}: this process may not mount a small disk in a namespace of its own");
+        eprintln!("SKIPPED {test}: not permitted to mount a tmpfs in a private namespace");
         return None;
     };
     let dir = tempfile::tempdir().unwrap();
@@ -34,7 +36,7 @@ pub(crate) fn small_disk(mib: u32) -> Option<PathBuf> {
     None
 }
 
-/// How this machine lets a process have mounts of its own, if it does.
+/// Finds `unshare` flags that allow mounting on this machine.
 fn own_mounts() -> Option<&'static [&'static str]> {
     let ways: [&[&str]; 2] = [&["--mount"], &["--mount", "--map-root-user"]];
     let works = |way: &&&[&str]| {
@@ -44,7 +46,7 @@ fn own_mounts() -> Option<&'static [&'static str]> {
     ways.iter().find(works).copied()
 }
 
-/// Fills a disk to its last byte with a file, which is removed when this is dropped.
+/// A file that uses all free space on a disk. Deleted when dropped.
 pub(crate) struct Full(PathBuf);
 
 impl Full {

@@ -1,4 +1,4 @@
-//! A real nginx with a configuration of its own, one process, ended with the value.
+//! A single-process nginx with a temporary configuration, killed on drop.
 
 use std::fs::File;
 use std::path::Path;
@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use crate::support::app::eventually;
 
-/// Debian's place, which isn't in everybody's PATH.
+/// Debian's install path, which is not always on `PATH`.
 const BINARY: &str = "/usr/sbin/nginx";
 
 pub(crate) struct Nginx {
@@ -17,7 +17,7 @@ pub(crate) struct Nginx {
 }
 
 impl Nginx {
-    /// Serves what `http` (the inside of the `http` block) says, and waits until it listens on `port`.
+    /// Starts nginx with `http` as the body of its `http` block and waits until it listens on `port`.
     pub(crate) async fn start(http: &str, port: u16) -> Self {
         let dir = tempfile::Builder::new().prefix("grapevine-nginx").tempdir().unwrap();
         let path = |name: &str| dir.path().join(name).display().to_string();
@@ -36,7 +36,7 @@ impl Nginx {
             .stdout(Stdio::null())
             .stderr(File::create(dir.path().join("stderr")).unwrap())
             .spawn()
-            .expect("nginx is installed (make test does it)");
+            .expect("failed to start nginx; `make test` installs it");
         let nginx = Self { child, dir };
         eventually("nginx listens", async || TcpStream::connect(("127.0.0.1", port)).await.is_ok()).await;
         nginx
@@ -44,7 +44,7 @@ impl Nginx {
 }
 
 impl Drop for Nginx {
-    /// Shows what it had to say when a test failed.
+    /// Prints the nginx logs if the test failed.
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());

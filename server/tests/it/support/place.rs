@@ -1,5 +1,4 @@
-//! A place where a store is kept, and what befalls such places: whoever keeps stores otherwise than in a folder gives
-//! one, and runs the same promises in it.
+//! Storage backends for the store conformance suite. Implement [`Place`] to run the suite against a new backend.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -12,51 +11,51 @@ use server::store::{Store, StoreConfig};
 use shared::ids::ContentHash;
 use tempfile::TempDir;
 
-/// Set in a process that writes to a store until it is killed, to where the store is.
+/// Environment variable that passes the store's location to the writer process.
 const PLACE: &str = "GRAPEVINE_TEST_STORE";
-/// Before what such a process says; the rest of its words are the test harness's.
+/// Prefix that separates the writer's acknowledgements from test harness output.
 const SAYS: &str = "done: ";
 
-/// How many versions of a file a store keeps here.
+/// Number of versions retained per file.
 pub(crate) const KEPT_VERSIONS: usize = 3;
 
-/// Where one store is kept.
+/// The storage behind one store, with hooks to inspect and damage it.
 pub(crate) trait Place {
-    /// A new one, with nothing in it.
+    /// Creates empty storage.
     fn new() -> Self;
 
-    /// The one of this name, which another process has made.
+    /// Attaches to storage that another process created.
     fn named(name: OsString) -> Self;
 
-    /// Its name for another process.
+    /// The name that another process can pass to [`Self::named`].
     fn name(&self) -> &OsStr;
 
-    /// Opens the store, which is open nowhere else.
+    /// Opens the store, which must not be open elsewhere.
     async fn open(&self) -> Store;
 
-    /// Whether a content is where it would be given from.
+    /// Whether the blob is stored and not quarantined.
     fn holds(&self, content: ContentHash) -> bool;
 
-    /// How many contents are on their way.
+    /// Number of incomplete uploads.
     fn on_their_way(&self) -> usize;
 
-    /// Puts a content where it would be, as a crash does before anything refers to it.
+    /// Writes an unreferenced blob, as a crash before the commit would leave it.
     fn put(&self, bytes: &[u8]);
 
-    /// A content is lost.
+    /// Deletes a blob.
     fn lose(&self, content: ContentHash);
 
-    /// A content loses its second half.
+    /// Truncates a blob to half its length.
     fn cut(&self, content: ContentHash);
 
-    /// A byte of a content isn't what it was.
+    /// Flips a bit in a blob.
     fn damage(&self, content: ContentHash);
 }
 
-/// A folder on the disk: `SQLite`'s catalogue, and files.
+/// A local directory with an `SQLite` catalogue and blob files.
 pub(crate) struct Folder {
     dir: PathBuf,
-    /// Removed with it.
+    /// Deletes the directory on drop, in the process that created it.
     _own: Option<TempDir>,
 }
 
@@ -116,22 +115,22 @@ impl Place for Folder {
     }
 }
 
-/// In a process that is to write until it is killed: where.
+/// Returns the storage to write to if this is the writer process.
 pub(crate) fn to_write_to<P: Place>() -> Option<P> {
     std::env::var_os(PLACE).map(P::named)
 }
 
-/// Says, in such a process, that something is done.
+/// Reports an acknowledged change from the writer process to its parent.
 pub(crate) fn say(done: &str) {
-    // A line at once, which a kill can't cut.
+    // One write per line, so that SIGKILL cannot truncate it.
     println!("\n{SAYS}{done}");
 }
 
-/// Runs the test with this name in a process of its own, in which [`to_write_to`] gives `place`, and kills it when it
-/// has said `count` times that something is done. Returns all that it said.
-pub(crate) fn write_and_be_killed(place: &impl Place, test: &str, count: usize) -> Vec<String> {
+/// Reruns the current test as a writer process and kills it after `count` acknowledgements. Returns all that it
+/// reported.
+pub(crate) fn write_and_be_killed(place: &impl Place, count: usize) -> Vec<String> {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
+        .args(["--exact", &super::rerun::current_test(), "--nocapture"])
         .env(PLACE, place.name())
         .stdout(Stdio::piped())
         .spawn()
@@ -145,6 +144,6 @@ pub(crate) fn write_and_be_killed(place: &impl Place, test: &str, count: usize) 
         }
     }
     child.wait().unwrap();
-    assert!(done.len() >= count, "it ended before it was killed: {done:?}");
+    assert!(done.len() >= count, "the writer exited before it was killed: {done:?}");
     done
 }

@@ -1,17 +1,17 @@
-//! Ports for processes that must come back at the same address.
+//! Port allocation for processes that must restart on the same address.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::Mutex;
 
-/// Below the range from which the system takes ports for outgoing connections (32,768 on Linux), so that none of those
-/// can sit on a port between a process's death and its return.
+/// Below the ephemeral range (from 32,768 on Linux), so that no outgoing connection takes a port during a restart.
 const LOWEST: u16 = 20_000;
 const COUNT: u16 = 12_000;
 
 static NEXT: Mutex<u16> = Mutex::new(0);
 
-/// Ports that nobody listens on, one after the other where that can be; no other call gives them. A server's own peer has the one behind
-/// those of its peers: ask for it, too.
+/// Returns free ports, consecutive where possible, that no other call returns.
+///
+/// A server's origin peer uses the port after those of its local peers, so reserve that one too.
 pub(crate) fn free_ports<const N: usize>() -> [u16; N] {
     let mut next = NEXT.lock().unwrap();
     std::array::from_fn(|_| free_port(&mut next))

@@ -1,4 +1,4 @@
-//! The real binary as a process of its own: started, listened to, stopped, killed.
+//! Runs the `grapevine` binary as a child process and captures its log.
 
 use std::fmt::{Debug, Display};
 use std::io::{BufRead, BufReader};
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use server::log_lines::Line;
 use shared::ids::Version;
 
-/// How long a process may take to say what is expected of it. Generous: the tests share two cores.
+/// Hang timeout for a log line or an exit, generous enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
 
 /// A running `grapevine`. Killed when dropped.
@@ -29,22 +29,21 @@ struct Said {
 #[derive(Default)]
 struct Speech {
     lines: Vec<String>,
-    /// Whether no more can come.
+    /// Whether standard error has been closed.
     ended: bool,
 }
 
 impl Process {
-    /// Starts `grapevine` with these words.
     pub(crate) fn start(words: &[&str]) -> Self {
         Self::spawn(Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words), words.join(" "))
     }
 
-    /// The same by another command, which becomes `grapevine`.
+    /// Starts `grapevine` through a wrapper command that `exec`s it.
     pub(crate) fn start_by(mut command: Command, words: &[&str]) -> Self {
         Self::spawn(command.args(words), words.join(" "))
     }
 
-    /// Starts what a shell is told to.
+    /// Runs a command line with `sh -c`.
     pub(crate) fn shell(command: &str) -> Self {
         Self::spawn(Command::new("sh").args(["-c", command]), command.to_owned())
     }
@@ -70,12 +69,12 @@ impl Process {
         Self { name, child, said }
     }
 
-    /// Waits until it has said a line with this text, and gives the first such line.
+    /// Waits for a log line that contains `text` and returns the first match.
     pub(crate) fn says(&self, text: impl Display) -> String {
         self.says_all(&[text.to_string()]).pop().unwrap()
     }
 
-    /// Waits until it has said each of these.
+    /// Waits until each of `texts` has been logged and returns their first matches.
     pub(crate) fn says_all(&self, texts: &[impl AsRef<str>]) -> Vec<String> {
         let speech = self.hear(PATIENCE, |lines| {
             let texts = texts.iter().map(AsRef::as_ref);
@@ -86,7 +85,7 @@ impl Process {
         texts.iter().filter_map(|text| first(text.as_ref())).collect()
     }
 
-    /// Waits until it has said so many lines with this text.
+    /// Waits until at least `times` log lines contain `text`.
     pub(crate) fn says_times(&self, text: impl Display, times: usize, limit: Duration) {
         let text = text.to_string();
         drop(self.hear(limit, |lines| {
@@ -95,17 +94,17 @@ impl Process {
         }));
     }
 
-    /// Listens until nothing is missing, or nothing more can come.
+    /// Waits until `missing` returns `None`. Panics on timeout or if the process exits first.
     fn hear<T: Debug>(&self, limit: Duration, missing: impl Fn(&[String]) -> Option<T>) -> MutexGuard<'_, Speech> {
         let end = Instant::now() + limit;
         let mut speech = self.said.speech.lock().unwrap();
         while let Some(missing) = missing(&speech.lines) {
             let left = end.saturating_duration_since(Instant::now());
-            let why = if speech.ended { "ended and" } else { "" };
+            let why = if speech.ended { "exited and" } else { "" };
             let said = || speech.lines.join("\n");
             assert!(
                 !left.is_zero() && !speech.ended,
-                "`{}` {why} didn't say {missing:?}; it said:\n{}",
+                "`{}` {why} did not log {missing:?}; log:\n{}",
                 self.name,
                 said()
             );
@@ -114,53 +113,52 @@ impl Process {
         speech
     }
 
-    /// How many sockets it has open.
+    /// Number of open sockets.
     pub(crate) fn sockets(&self) -> usize {
         let files = std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap();
         let leads_to = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
         leads_to.filter(|place| place.to_string_lossy().starts_with("socket:")).count()
     }
 
-    /// The memory that it has for itself, in KiB.
+    /// Resident anonymous memory, in KiB.
     pub(crate) fn memory_kib(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.trim().trim_end_matches(" kB").parse().unwrap()
     }
 
-    /// How many lines have this text so far.
+    /// Number of log lines so far that contain `text`.
     pub(crate) fn count(&self, text: impl Display) -> usize {
         let text = text.to_string();
         self.said.speech.lock().unwrap().lines.iter().filter(|line| line.contains(&text)).count()
     }
 
-    /// SIGSTOP: it hangs, its connections stay.
+    /// Suspends the process with SIGSTOP. Its connections stay open.
     pub(crate) fn freeze(&self) {
         kill_process(Pid::from_child(&self.child), Signal::STOP).unwrap();
     }
 
-    /// SIGCONT.
+    /// Resumes the process with SIGCONT.
     pub(crate) fn thaw(&self) {
         kill_process(Pid::from_child(&self.child), Signal::CONT).unwrap();
     }
 
-    /// Sends it a signal.
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// SIGTERM, and waits until it has stopped by itself.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) fn terminate(self) -> ExitStatus {
         self.stop().0
     }
 
-    /// The same, with all that it has said.
+    /// Like [`Self::terminate`], but also returns the log.
     pub(crate) fn stop(self) -> (ExitStatus, Vec<String>) {
         self.signal(Signal::TERM);
         self.end()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit.
     pub(crate) fn ends(self) -> ExitStatus {
         self.end().0
     }
@@ -170,7 +168,7 @@ impl Process {
         let mut speech = self.said.speech.lock().unwrap();
         while !speech.ended {
             let left = end.saturating_duration_since(Instant::now());
-            assert!(!left.is_zero(), "`{}` doesn't stop; it said:\n{}", self.name, speech.lines.join("\n"));
+            assert!(!left.is_zero(), "`{}` did not exit; log:\n{}", self.name, speech.lines.join("\n"));
             speech = self.said.more.wait_timeout(speech, left).unwrap().0;
         }
         let lines = speech.lines.clone();
@@ -178,7 +176,7 @@ impl Process {
         (self.child.wait().unwrap(), lines)
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -187,22 +185,22 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may be gone already; what matters is that nothing of it is left.
+        // The process may already have exited.
         drop(self.child.kill());
         drop(self.child.wait());
         if std::thread::panicking() {
             let speech = self.said.speech.lock().unwrap_or_else(PoisonError::into_inner);
-            println!("`{}` said:\n{}", self.name, speech.lines.join("\n"));
+            println!("log of `{}`:\n{}", self.name, speech.lines.join("\n"));
         }
     }
 }
 
-/// What a peer says that has a file's first version.
+/// The line that a peer logs when it applies version 1 of `file`.
 pub(crate) fn applied(file: &str) -> String {
     Line::Applied(&file.parse().unwrap(), Version(1)).to_string()
 }
 
-/// What the bridge says then.
+/// The line that the bridge logs when it forwards version 1 of `file`.
 pub(crate) fn forwarded(file: &str) -> String {
     Line::Forwarded(&file.parse().unwrap(), Version(1)).to_string()
 }

@@ -1,5 +1,6 @@
-//! A private RabbitMQ node on free ports of the loopback interface, with its own name server, data and cookie. Both
-//! processes run under a guardian that kills them as soon as this process lets go of it, be it by a panic or by dying.
+//! A private RabbitMQ node on loopback, with its own epmd, data directory and cookie.
+//!
+//! Both processes run under a watchdog that kills them when the handle is dropped or the test process dies.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -28,7 +29,7 @@ const CTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
 /// A node starts within 8 s on an idle machine; 16 s were measured under load.
 const START_LIMIT: Duration = Duration::from_mins(2);
 
-/// Runs its arguments as a process group of their own, until its standard input ends.
+/// Watchdog script: runs its arguments in a new process group and kills the group when standard input closes.
 const GUARDIAN: &str = r#"
 set -m
 "$@" </dev/null >>"$LOG" 2>&1 &
@@ -39,10 +40,10 @@ kill -KILL -- "-$group" 2>/dev/null
 wait "$group" 2>/dev/null
 "#;
 
-/// A group of processes that ends with this value, whatever happens to this process.
+/// A process group that is killed on drop or when the test process dies.
 struct Guarded {
     guardian: Child,
-    /// Closing it tells the guardian to kill.
+    /// Closing this pipe makes the watchdog kill the group.
     lifeline: Option<ChildStdin>,
     group: Pid,
 }
@@ -57,7 +58,7 @@ impl Guarded {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(File::options().append(true).create(true).open(log).unwrap())
-            // So that Ctrl+C in the terminal leaves it the time to clean up.
+            // Keep Ctrl+C from killing the watchdog before it cleans up.
             .process_group(0)
             .spawn()
             .unwrap();
@@ -79,7 +80,7 @@ impl Drop for Guarded {
     }
 }
 
-/// The node. Fields are dropped from above to below.
+/// A RabbitMQ node. Field order matters: the processes must stop before the directory is deleted.
 pub(crate) struct Rabbit {
     node: Option<Guarded>,
     _names: Guarded,
@@ -90,14 +91,14 @@ pub(crate) struct Rabbit {
 }
 
 impl Rabbit {
-    /// A node that accepts connections.
+    /// Starts a node and waits until it accepts connections.
     pub(crate) async fn start() -> Self {
         let mut rabbit = Self::prepare().await;
         rabbit.restart().await;
         rabbit
     }
 
-    /// A node that doesn't run yet.
+    /// Configures a node without starting it.
     pub(crate) async fn prepare() -> Self {
         let dir = tempfile::Builder::new().prefix("grapevine-rabbit").tempdir().unwrap();
         let [port, encrypted_port, distribution, names] = free_ports();
@@ -111,7 +112,7 @@ impl Rabbit {
         Self { node: None, _names: name_server, port, encrypted_port, environment, dir }
     }
 
-    /// A node that accepts encrypted connections, too, and shows this certificate.
+    /// Starts a node that also has a TLS listener with the given certificate.
     pub(crate) async fn start_encrypted(certificate: &Path, key: &Path) -> Self {
         let mut rabbit = Self::prepare().await;
         let config = format!(
@@ -127,23 +128,21 @@ impl Rabbit {
         rabbit
     }
 
-    /// Where it listens.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
 
-    /// Where it listens for encrypted connections.
     pub(crate) fn encrypted_port(&self) -> u16 {
         self.encrypted_port
     }
 
-    /// Where it is, for a command's flag.
+    /// The value for `--amqp-url`.
     pub(crate) fn url(&self) -> String {
         format!("amqp://guest:guest@127.0.0.1:{}/%2f", self.port)
     }
 
-    /// Whether the node would find its queue again. RabbitMQ 3.10 writes the register of quorum queues with a delay;
-    /// killed before that, it begins the queue anew, empty and without a leader.
+    /// Whether `queue` would survive a crash. RabbitMQ 3.10 persists its quorum queue registry with a delay. If killed
+    /// earlier, it recreates the queue empty and without a leader.
     fn has_registered(&self, queue: &str) -> bool {
         let node = format!("grapevine{}@localhost", self.port);
         let register = self.dir.path().join("mnesia").join(&node).join("quorum").join(&node).join("names.dets");
@@ -151,17 +150,17 @@ impl Rabbit {
         bytes.windows(queue.len()).any(|window| window == queue.as_bytes())
     }
 
-    /// The broker on this node.
+    /// Returns a broker client for the default queue.
     pub(crate) fn broker(&self) -> Amqp {
         self.broker_on(DEFAULT_QUEUE)
     }
 
-    /// The same with another queue.
+    /// Returns a broker client for `queue`.
     pub(crate) fn broker_on(&self, queue: &str) -> Amqp {
         Amqp::new(&self.url(), queue).unwrap()
     }
 
-    /// Has the node's administrator do something. Takes seconds.
+    /// Runs `rabbitmqctl`, which takes seconds.
     pub(crate) async fn ctl(&self, words: &[&str]) {
         let mut command = tokio::process::Command::new(CTL);
         command.args(["-q"]).args(words).envs(self.environment.iter().map(|(name, value)| (name, value)));
@@ -169,7 +168,7 @@ impl Rabbit {
         assert!(done.status.success(), "{words:?}: {done:?}");
     }
 
-    /// Starts the node (again) and waits until it serves.
+    /// Starts or restarts the node and waits until it is ready.
     pub(crate) async fn restart(&mut self) {
         self.kill().await;
         let (log, environment) = (self.dir.path().join("rabbit.log"), self.environment.clone());
@@ -177,21 +176,21 @@ impl Rabbit {
         self.node = Some(spawned.await.unwrap());
         let broker = self.broker();
         wait_for("RabbitMQ", async || broker.dead_letters().await.is_ok()).await;
-        wait_for("the register of queues", async || self.has_registered(DEFAULT_QUEUE)).await;
+        wait_for("the quorum queue registry", async || self.has_registered(DEFAULT_QUEUE)).await;
     }
 
-    /// SIGKILL. Its end is waited for, which takes seconds on a busy machine: on a thread where nobody else waits.
+    /// Sends SIGKILL and waits on a blocking thread, because the exit can take seconds under load.
     pub(crate) async fn kill(&mut self) {
         let node = self.node.take();
         spawn_blocking(move || drop(node)).await.unwrap();
     }
 
-    /// SIGSTOP: the node hangs, its connections stay.
+    /// Suspends the node with SIGSTOP. Its connections stay open.
     pub(crate) fn freeze(&self) {
         self.node.as_ref().unwrap().signal(Signal::STOP);
     }
 
-    /// SIGCONT.
+    /// Resumes the node with SIGCONT.
     pub(crate) fn thaw(&self) {
         self.node.as_ref().unwrap().signal(Signal::CONT);
     }
@@ -304,7 +303,7 @@ fn environment(dir: &Path, [port, distribution, names]: [u16; 3]) -> Vec<(&'stat
         ("RABBITMQ_ENABLED_PLUGINS_FILE", path("enabled_plugins")),
         ("RABBITMQ_CONFIG_FILE", path("rabbitmq.conf")),
         ("RABBITMQ_CONF_ENV_FILE", "/dev/null".to_owned()),
-        // Without a shell between the guardian and the node, which would not wait for the node when it is killed.
+        // Makes the start script `exec` the node, so that the watchdog waits for the node itself to exit.
         ("RUNNING_UNDER_SYSTEMD", "true".to_owned()),
         ("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "-kernel inet_dist_use_interface {127,0,0,1}".to_owned()),
     ]

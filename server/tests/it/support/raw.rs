@@ -1,4 +1,4 @@
-//! A client that says its bytes itself: what no proper client would send, or when.
+//! A raw HTTP client for malformed, partial and slow requests.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,14 +10,12 @@ use tokio::time::timeout;
 
 use crate::support::app::PATIENCE;
 
-/// A connection.
 pub(crate) struct Raw(pub(crate) TcpStream);
 
-/// An answer as it came.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    /// In lower case, without the status line.
+    /// The status line and headers, in lower case.
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
@@ -31,9 +29,12 @@ impl Raw {
         self.0.write_all(bytes.as_ref()).await.unwrap();
     }
 
-    /// Reads one answer whose length is said.
+    /// Reads one response, using `Content-Length` to find its end.
     pub(crate) async fn answer(&mut self) -> Answer {
-        timeout(PATIENCE, self.read_answer()).await.expect("no answer").expect("closed instead of an answer")
+        timeout(PATIENCE, self.read_answer())
+            .await
+            .expect("no response")
+            .expect("the connection closed without a response")
     }
 
     async fn read_answer(&mut self) -> Option<Answer> {
@@ -59,11 +60,11 @@ impl Raw {
         Some(Answer { status, head, body })
     }
 
-    /// Waits until the server has closed it, at most `limit`; what came until then.
+    /// Waits up to `limit` for the server to close the connection and returns the bytes received.
     pub(crate) async fn closed(&mut self, limit: Duration) -> Vec<u8> {
         let mut rest = Vec::new();
         let read = async { while !matches!(self.0.read_buf(&mut rest).await, Ok(0) | Err(_)) {} };
-        timeout(limit, read).await.expect("still open");
+        timeout(limit, read).await.expect("the connection is still open");
         rest
     }
 }
@@ -73,7 +74,7 @@ impl Answer {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
-    /// The stable name of the problem that it is.
+    /// Returns the problem type without its URN prefix.
     pub(crate) fn problem(&self) -> String {
         assert_eq!(self.header("content-type"), Some("application/problem+json"), "{self:?}");
         let problem: Value = serde_json::from_slice(&self.body).unwrap();

@@ -1,4 +1,4 @@
-//! Somebody who listens on the way between two processes.
+//! Traffic capture for the encryption tests.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -8,7 +8,7 @@ use server::shutdown::Tasks;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A way to a port of this machine on which everything is written down.
+/// A TCP proxy to a local port that records the traffic in both directions.
 pub(crate) struct Recorder {
     port: u16,
     record: Arc<Mutex<Vec<u8>>>,
@@ -40,7 +40,7 @@ impl Recorder {
         self.port
     }
 
-    /// How many bytes have passed.
+    /// Number of bytes recorded.
     pub(crate) fn len(&self) -> usize {
         self.record.lock().unwrap().len()
     }

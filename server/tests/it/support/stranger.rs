@@ -1,4 +1,4 @@
-//! A hand-made other end of a peer's link.
+//! A scripted client of the peer protocol.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::support::process::PATIENCE;
 
 const ID: PeerId = PeerId([7; 32]);
 
-/// Somebody who dialled a peer.
+/// A connection to a peer on which a test sends arbitrary messages or bytes.
 pub(crate) struct Stranger {
     stream: TcpStream,
     decoder: Decoder,
@@ -26,14 +26,14 @@ impl Stranger {
         Self { stream: TcpStream::connect(addr).await.unwrap(), decoder: Decoder::default() }
     }
 
-    /// One that has introduced itself as a client.
+    /// Connects and sends a client `Hello`.
     pub(crate) async fn client(addr: SocketAddr) -> Self {
         let mut client = Self::connect(addr).await;
         client.say(&hello(MAJOR, "grapevine")).await;
         client
     }
 
-    /// Where the peer sees it.
+    /// The local address, as the peer sees it.
     pub(crate) fn addr(&self) -> SocketAddr {
         self.stream.local_addr().unwrap()
     }
@@ -46,7 +46,7 @@ impl Stranger {
         self.write(&frame::encode(message).unwrap()).await;
     }
 
-    /// What the peer says until it closes the link, at most until `enough`.
+    /// Returns the first message that satisfies `enough`, or `None` if the peer closes the connection.
     pub(crate) async fn hear(&mut self, enough: impl Fn(&PeerMessage) -> bool) -> Option<PeerMessage> {
         let hearing = async {
             let mut bytes = [0; 4096];
@@ -62,17 +62,17 @@ impl Stranger {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, hearing).await.expect("the peer answers or closes the link")
+        tokio::time::timeout(PATIENCE, hearing).await.expect("the peer neither responded nor closed")
     }
 
     pub(crate) async fn hears_goodbye(&mut self) -> String {
         match self.hear(|message| matches!(message, PeerMessage::Goodbye { .. })).await {
             Some(PeerMessage::Goodbye { reason, .. }) => reason,
-            _ => panic!("closed without a reason"),
+            _ => panic!("the connection closed without a Goodbye"),
         }
     }
 
-    /// Hands over the first version of each of these files, and doesn't wait.
+    /// Submits version 1 of each file without waiting for responses.
     pub(crate) async fn submits(&mut self, files: &[String]) {
         let mut clock = Clock::default();
         for (request, file) in (0..).zip(files) {
@@ -82,7 +82,7 @@ impl Stranger {
         }
     }
 
-    /// Waits until so many are accepted: the peer has them on disk, and all that it learned before.
+    /// Waits for `count` acceptances, which mean that the peer has persisted these and all earlier updates.
     pub(crate) async fn is_accepted(&mut self, count: usize) {
         for _ in 0..count {
             let is_answer =
@@ -92,17 +92,17 @@ impl Stranger {
         }
     }
 
-    /// The sum of all that the peer knows.
+    /// Fetches the peer's catalogue fingerprint.
     pub(crate) async fn hears_the_catalogue(&mut self) -> Fingerprint {
         self.say(&PeerMessage::Ping { nonce: 1, catalogue: Fingerprint::default(), partner: Partner::You }).await;
         match self.hear(|message| matches!(message, PeerMessage::Pong { .. })).await {
             Some(PeerMessage::Pong { catalogue, .. }) => catalogue,
-            _ => panic!("closed without an answer"),
+            _ => panic!("the connection closed without a Pong"),
         }
     }
 }
 
-/// A client's hello.
+/// Builds the `Hello` of a client that submits changes.
 pub(crate) fn hello(major: u16, cluster: &str) -> PeerMessage {
     PeerMessage::Hello(Hello {
         major,
