@@ -1,6 +1,8 @@
-//! `grapevine bench gossip`: what the overlay does on real TCP, one process a node, beside a bare tree of TCP
-//! connections on the same machine in the same run. Compare the ratios: times alone say more about the machine.
-//! `grapevine bench content` is in [`content`].
+//! Multi-process benchmarks.
+//!
+//! `grapevine bench gossip` measures the overlay over real TCP, by default with one process per node, and a plain TCP
+//! tree as a baseline in the same run. Compare the ratios: absolute times depend mostly on the machine. See [`content`]
+//! for `grapevine bench content`.
 
 use std::io::{self, Write};
 
@@ -32,74 +34,58 @@ pub mod stop;
 mod times;
 pub mod versions;
 
-/// Why nothing could be measured.
+/// An error that aborts a benchmark.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// A process, a socket or a file can't be used.
-    #[error("a process, socket or file can't be used")]
+    #[error("benchmark I/O failed")]
     Io(#[from] io::Error),
-    /// The processes don't understand each other.
-    #[error("the processes don't understand each other")]
+    #[error("failed to encode or decode benchmark JSON")]
     Json(#[from] serde_json::Error),
-    /// A peer can't be started.
-    #[error("a peer can't be started")]
+    #[error("failed to start a peer")]
     Peer(#[from] crate::peer::PeerError),
-    /// A child process ended.
-    #[error("the process of node {0} ended")]
+    #[error("the process of node {0} exited unexpectedly")]
     Ended(usize),
-    /// A child process doesn't answer.
-    #[error("the process of node {0} doesn't answer")]
+    #[error("timed out waiting for the process of node {0}")]
     Silent(usize),
-    /// A child process couldn't do what it was told.
     #[error("the process of node {node} failed: {reason}")]
     Failed {
-        /// Its first node.
+        /// The first node that the process hosts.
         node: usize,
-        /// Why.
         reason: String,
     },
-    /// A number is wrong.
-    #[error("there is no node {0}")]
+    #[error("node {0} does not exist")]
     NoSuchNode(usize),
-    /// The network can't be cut in two, or mustn't be.
-    #[error("the network can't be split: {0}")]
+    #[error("failed to partition the network: {0}")]
     Uncut(String),
-    /// A peer doesn't get a file's bytes.
-    #[error("a file doesn't get to every peer")]
+    #[error("failed to replicate a file to every peer")]
     NotHeld,
-    /// The server refuses a call.
-    #[error("the server refuses: {0}")]
+    #[error("the server rejected a request: {0}")]
     Refused(String),
-    /// Somebody found no neighbour.
-    #[error("not every node found a neighbour")]
+    #[error("timed out waiting for every node to find a neighbour")]
     NeverJoined,
 }
 
-/// Both systems' figures, as `--json` prints them.
+/// Results for Grapevine and the baseline, as printed by `--json`.
 #[derive(Debug, Serialize)]
 pub struct Comparison {
-    /// Nodes.
     pub nodes: usize,
-    /// Processes.
     pub procs: usize,
-    /// Bytes of an update.
+    /// Size of an update in bytes.
     pub payload: usize,
-    /// The bare tree, if a phase that it has was asked for.
+    /// Results for the plain TCP tree, if any selected phase has a baseline.
     pub baseline: Option<Figures>,
-    /// Ours.
     pub grapevine: Figures,
-    /// Ours by the baseline's.
     pub ratio: Ratio,
 }
 
-/// Ours by the baseline's, where that was measured.
+/// Grapevine's results divided by the baseline's, where both were measured.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Ratio {
-    /// Of the median time to the last delivery, one sender: small is good.
+    /// Ratio of median last-delivery latency with one sender. Lower is better.
     pub last_delivery_p50: Option<f64>,
-    /// Of the updates a second in a burst: large is good.
+    /// Ratio of burst throughput. Higher is better.
     pub saturation: Option<f64>,
-    /// Of the CPU time of a delivery in a burst: small is good.
+    /// Ratio of CPU time per delivery in a burst. Lower is better.
     pub cpu_per_delivery: Option<f64>,
 }
 
@@ -123,10 +109,10 @@ impl Ratio {
     }
 }
 
-/// Measures ours, and the baseline where a phase has one, and prints line by line, or one JSON object.
+/// Runs the gossip benchmark and prints the results as text or as one JSON object.
 ///
 /// # Errors
-/// When something can't be measured.
+/// Fails if a phase cannot complete or writing to `out` fails.
 pub async fn run(order: &BenchGossip, out: &mut impl Write) -> Result<(), BenchError> {
     if order.phases.contains(&Phase::Split) {
         split::check()?;
@@ -157,7 +143,7 @@ pub async fn run(order: &BenchGossip, out: &mut impl Write) -> Result<(), BenchE
     Ok(())
 }
 
-/// Prints a line. When it can't, nobody wants to know the rest.
+/// Prints a line of the report. An error aborts the benchmark.
 type Say<'a> = dyn FnMut(String) -> io::Result<()> + 'a;
 
 async fn measure(system: System, order: &BenchGossip, say: &mut Say<'_>) -> Result<Figures, BenchError> {

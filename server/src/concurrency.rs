@@ -1,5 +1,6 @@
-//! The concurrency lab: real threads that share a queue, a lock and permits, and a race that loses updates. It can be
-//! watched in the event stream or in the terminal; all that it tells comes from the run.
+//! The concurrency lab: producer-consumer, lost-update, fairness and deadlock demonstrations on real threads.
+//!
+//! Steps are reported to the event stream or the terminal as they happen.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -27,21 +28,22 @@ mod stop;
 mod terminal;
 mod turns;
 
-/// How many runs can be asked for; older ones are forgotten. A guess: what a class looks back at.
+/// Number of recent runs retained for lookup. Not tuned.
 const KEPT_RUNS: usize = 16;
 
-/// Why a run wasn't started. Nothing was changed.
+/// The reason a lab run was not started.
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
-    /// Another run is going on, or the process can't have one now: it stops, or has no thread to spare.
-    #[error("the lab is busy; it does one run at a time")]
+    /// Another run is in progress, the lab is shutting down, or a thread could not be spawned.
+    #[error("the lab is busy; try again when the current run finishes")]
     Busy,
-    /// A number of the configuration is out of its range.
+    /// A configuration value is out of range.
     #[error("{0}")]
     Invalid(String),
 }
 
-/// The lab of a server; clones are the same lab. Its threads end with the last clone, or with [`Lab::stop`].
+/// Runs concurrency demonstrations, one at a time. Clones share state. Dropping the last clone or calling [`Lab::stop`]
+/// stops the threads.
 #[derive(Debug, Clone)]
 pub struct Lab {
     bench: Arc<Bench>,
@@ -50,7 +52,7 @@ pub struct Lab {
 #[derive(Debug)]
 struct Bench {
     hub: Hub,
-    /// A lock is enough: it is held to look up or to add a run, and never across an await.
+    /// Held only briefly, and never across an await.
     runs: Mutex<Runs>,
 }
 
@@ -58,22 +60,22 @@ struct Bench {
 struct Runs {
     /// Oldest first, at most [`KEPT_RUNS`].
     kept: VecDeque<Arc<Mutex<LabRunOut>>>,
-    /// The thread of the last run, and what ends it early.
+    /// The coordinator thread and stop signal of the latest run.
     conductor: Option<(JoinHandle<()>, Arc<Stop>)>,
-    /// Whether none is started any more.
+    /// Set on shutdown to reject new runs.
     is_closed: bool,
 }
 
 impl Lab {
-    /// A lab that tells its steps to `hub`.
+    /// Creates a lab that emits its events to `hub`.
     pub fn new(hub: Hub) -> Self {
         Self { bench: Arc::new(Bench { hub, runs: Mutex::default() }) }
     }
 
-    /// Starts a run and returns at once; its state can be asked for by its id.
+    /// Starts a run in the background. Poll it with [`Lab::get`].
     ///
     /// # Errors
-    /// When a number of `config` is out of its range, or the lab is busy.
+    /// Fails if a value in `config` is out of range or the lab is busy.
     pub fn start(&self, config: LabConfig) -> Result<LabRunOut, LabError> {
         check(&config).map_err(LabError::Invalid)?;
         let mut runs = lock(&self.bench.runs);
@@ -87,7 +89,7 @@ impl Lab {
         let asked = Arc::clone(&stop);
         let conductor = thread::Builder::new().name("lab".to_owned()).spawn(move || conduct(&hub, &asked, &record));
         let conductor = conductor.map_err(|error| {
-            warn!(%error, "no thread for the lab");
+            warn!(%error, "failed to spawn the lab thread");
             LabError::Busy
         })?;
         runs.conductor = Some((conductor, stop));
@@ -98,13 +100,13 @@ impl Lab {
         Ok(begun)
     }
 
-    /// One of the last 16 runs, as far as it is.
+    /// Returns the current state of a run, if it is among the last 16.
     pub fn get(&self, id: &str) -> Option<LabRunOut> {
         let runs = lock(&self.bench.runs);
         runs.kept.iter().map(|run| lock(run)).find(|run| run.id == id).map(|run| run.clone())
     }
 
-    /// Has a run end now, if it is still at work; its threads need some milliseconds for that. Returns whether there is such a run.
+    /// Cancels a run without waiting for its threads to exit. Returns whether the run exists.
     pub fn cancel(&self, id: &str) -> bool {
         let runs = lock(&self.bench.runs);
         let is_last = runs.kept.back().is_some_and(|last| lock(last).id == id);
@@ -114,7 +116,7 @@ impl Lab {
         is_last || runs.kept.iter().any(|run| lock(run).id == id)
     }
 
-    /// Ends the run, if there is one, and waits for its threads (milliseconds); after this none is started.
+    /// Cancels the current run, blocks for the few milliseconds its threads need to exit, and rejects further runs.
     pub fn stop(&self) {
         self.bench.stop();
     }
@@ -128,7 +130,7 @@ impl Bench {
         drop(runs);
         stop.ask();
         if conductor.join().is_err() {
-            warn!("a thread of the lab panicked");
+            warn!("a lab thread panicked");
         }
     }
 }
@@ -139,22 +141,21 @@ impl Drop for Bench {
     }
 }
 
-/// Does one run for `grapevine concurrency`: writes to `out` what the threads say as they say it, the shared log, and
-/// the race's counts.
+/// Runs the lab for `grapevine concurrency`, writing progress and results to `out`.
 ///
 /// # Errors
-/// When `config` has a number out of its range, a thread can't be started, or `out` takes no more; the run's threads
-/// have ended then.
+/// Fails if a value in `config` is out of range, a thread cannot be spawned, or writing fails. All threads have exited
+/// by then.
 pub fn run_in_terminal(config: LabConfig, out: &mut impl Write) -> io::Result<LabRunOut> {
     terminal::run(config, out)
 }
 
-/// Leads one run from its own thread.
+/// Runs all demonstrations on the coordinator thread and marks the run as finished.
 fn conduct(hub: &Hub, stop: &Stop, run: &Mutex<LabRunOut>) {
     let tell = |event: Event| hub.emit(event);
     let recorder = Recorder::new(run, &tell);
     if let Err(error) = perform(&recorder, stop) {
-        warn!(%error, "a run of the lab ended early");
+        warn!(%error, "lab run failed");
         recorder.say(format!("the run ended early: {error}"));
     } else if stop.asked() {
         recorder.say("the run was stopped".to_owned());
@@ -186,7 +187,7 @@ fn new_run(mut config: LabConfig) -> LabRunOut {
     }
 }
 
-/// Returns which number is out of its range, if one is.
+/// Checks the configuration. The error names the first value that is out of range.
 fn check(config: &LabConfig) -> Result<(), String> {
     let numbers: [(&str, u32, RangeInclusive<u32>); 8] = [
         ("producers", config.producers, LabConfig::THREADS),
@@ -206,7 +207,7 @@ fn check(config: &LabConfig) -> Result<(), String> {
     }
 }
 
-/// A lock whose data is right at every moment, so that one thread's panic doesn't take it from the others.
+/// Locks a mutex, ignoring poisoning: the lab's data stays consistent if a thread panics.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -226,17 +227,17 @@ mod tests {
     fn finished(lab: &Lab, id: &str) -> LabRunOut {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
-            let run = lab.get(id).expect("a run that was just started is kept");
+            let run = lab.get(id).expect("a new run should be retained");
             if run.state == LabState::Finished {
                 return run;
             }
-            assert!(Instant::now() < deadline, "the run hangs: {run:?}");
+            assert!(Instant::now() < deadline, "run did not finish: {run:?}");
             thread::yield_now();
         }
     }
 
     #[tokio::test]
-    async fn a_run_tells_every_step_to_the_hub_and_ends() {
+    async fn run_emits_every_step_and_finishes() {
         let hub = Hub::new(10, false);
         let mut reader = hub.subscribe();
         reader.next_frame().await;
@@ -246,8 +247,10 @@ mod tests {
         let mut events = Vec::new();
         while !matches!(events.last(), Some(Event::LabFinished { .. })) {
             let next = tokio::time::timeout(Duration::from_secs(30), reader.next_frame()).await;
-            // Heartbeats come in between.
-            events.extend(next.expect("the run goes on").entries().iter().map(|entry| entry.event.clone()));
+            // Some frames are heartbeats without entries.
+            events.extend(
+                next.expect("timed out waiting for a lab event").entries().iter().map(|entry| entry.event.clone()),
+            );
         }
         let run = finished(&lab, &begun.id);
         assert_eq!((run.log.len(), run.shared_log.len(), run.race.len()), (12, 6, 5));
@@ -264,26 +267,26 @@ mod tests {
     }
 
     #[test]
-    fn one_run_at_a_time_and_a_slow_one_ends_with_the_lab() {
+    fn runs_are_exclusive_and_cancelled_on_stop_or_drop() {
         let lab = Lab::new(Hub::new(10, false));
         let slow = LabConfig { packets: 100, work_ms: 1_000, race_ms: 2_000, ..LabConfig::default() };
         let begun = lab.start(slow.clone()).unwrap();
         assert!(matches!(lab.start(quick()), Err(LabError::Busy)));
-        let asked = Instant::now();
         lab.stop();
-        assert!(asked.elapsed() < Duration::from_secs(5));
+        assert!(lab.get(&begun.id).unwrap().shared_log.len() < 300, "stop should cancel the producers");
         assert_eq!(lab.get(&begun.id).unwrap().state, LabState::Finished);
         assert!(matches!(lab.start(quick()), Err(LabError::Busy)));
 
         let dropped = Lab::new(Hub::new(10, false));
         dropped.start(slow).unwrap();
-        let asked = Instant::now();
+        let run = Arc::clone(&lock(&dropped.bench.runs).kept[0]);
         drop(dropped);
-        assert!(asked.elapsed() < Duration::from_secs(5));
+        assert_eq!(lock(&run).state, LabState::Finished);
+        assert!(lock(&run).shared_log.len() < 300, "drop should cancel the producers");
     }
 
     #[test]
-    fn a_run_that_is_cancelled_ends_and_the_next_can_begin() {
+    fn new_run_can_start_after_cancel() {
         let lab = Lab::new(Hub::new(10, false));
         let slow = LabConfig { packets: 100, work_ms: 1_000, race_ms: 2_000, ..LabConfig::default() };
         let first = lab.start(slow).unwrap();
@@ -291,12 +294,12 @@ mod tests {
         let cut_short = finished(&lab, &first.id);
         assert!(cut_short.race.is_empty() && cut_short.turns.is_empty() && cut_short.deadlocks.is_empty());
         let second = lab.start(quick()).unwrap();
-        assert!(lab.cancel(&first.id), "it is over, and ends no other");
+        assert!(lab.cancel(&first.id), "a finished run should still be found");
         assert_eq!(finished(&lab, &second.id).race.len(), 5);
     }
 
     #[test]
-    fn the_last_runs_are_kept() {
+    fn only_recent_runs_are_retained() {
         let lab = Lab::new(Hub::new(10, false));
         let config = LabConfig { producers: 1, packets: 1, work_ms: 0, race_threads: 1, race_ms: 1, ..quick() };
         let ids: Vec<_> = (0..=KEPT_RUNS)
@@ -310,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_out_of_its_range_is_named() {
+    fn out_of_range_error_names_the_field() {
         let lab = Lab::new(Hub::new(10, false));
         let refused = lab.start(LabConfig { permits: 9, ..LabConfig::default() }).unwrap_err();
         assert_eq!(refused.to_string(), "permits must be from 1 to 8, not 9");

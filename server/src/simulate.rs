@@ -1,5 +1,5 @@
-//! `grapevine simulate`: a whole overlay in virtual time, in the terminal. The same code as the peers', the same seed
-//! the same run.
+//! `grapevine simulate`: runs the peers' protocol code in virtual time and prints a report. Runs are deterministic for
+//! a given seed.
 
 use std::io::{self, Write};
 
@@ -8,54 +8,41 @@ use shared::sim::outcome::{self, Outcome};
 use shared::sim::report::Report;
 use shared::sim::scenario::Name;
 
-/// What the figures of the reports are called by those who measure such overlays.
+/// Definitions of the standard broadcast metrics, printed after the reports.
 const LEGEND: &str = "\
-RMR, relative message redundancy: copies of an update that a delivery took beyond the one that it needs; 0 is the least.
-LDH, last delivery hop: over how many links an update came to the last peer that it reached by broadcast.
-Both as in: Leitão, Pereira, Rodrigues, Epidemic Broadcast Trees, SRDS 2007.";
+RMR, relative message redundancy: extra copies of an update sent per delivery; 0 is optimal.
+LDH, last delivery hop: hop count of an update's last delivery by broadcast.
+Both are defined in: Leitão, Pereira, Rodrigues, Epidemic Broadcast Trees, SRDS 2007.";
 
-/// What to simulate.
+/// Options for `grapevine simulate`.
 #[derive(Debug, Clone, Copy)]
 pub struct Order {
-    /// What happens.
     pub scenario: Name,
-    /// How many peers there are.
     pub peers: usize,
-    /// What all chance follows from.
+    /// Random seed of the first run.
     pub seed: u64,
-    /// How many runs, each with the next seed.
+    /// Number of runs, with consecutive seeds.
     pub runs: u64,
-    /// One JSON object a run instead of text.
+    /// Print one JSON object per run instead of text.
     pub json: bool,
 }
 
-/// Why a simulation ended early.
+/// An error that aborts a simulation.
 #[derive(Debug, thiserror::Error)]
 pub enum SimulateError {
-    /// A promise was broken.
+    /// A protocol invariant was violated.
     #[error("{violation}; replay with: grapevine simulate --scenario {scenario} --peers {peers} --seed {seed}")]
-    Broken {
-        /// Which.
-        violation: Violation,
-        /// In which scenario.
-        scenario: Name,
-        /// With how many peers.
-        peers: usize,
-        /// With which seed.
-        seed: u64,
-    },
-    /// The report can't be printed.
-    #[error("can't print the report")]
+    Broken { violation: Violation, scenario: Name, peers: usize, seed: u64 },
+    #[error("failed to print the report")]
     Print(#[from] io::Error),
-    /// The report can't be written as JSON.
-    #[error("can't write the report as JSON")]
+    #[error("failed to encode the report as JSON")]
     Json(#[from] serde_json::Error),
 }
 
-/// Runs what is ordered, and prints what it was like.
+/// Runs the simulations and prints a report for each.
 ///
 /// # Errors
-/// When a promise is broken, or nothing can be printed.
+/// Fails if an invariant is violated or writing to `out` fails.
 pub fn run(order: Order, out: &mut impl Write) -> Result<(), SimulateError> {
     for seed in order.seed..order.seed.saturating_add(order.runs) {
         let Order { scenario, peers, .. } = order;
@@ -83,13 +70,9 @@ fn print(outcome: &Outcome, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "{scenario}, seed {seed}: {} peers at the end, {} updates", report.peers, report.updates)?;
     writeln!(out, "  {}", verdict(report))?;
     let delivered = report.expected.saturating_sub(report.lost);
-    writeln!(out, "  delivered            {delivered} of {} that could be", report.expected)?;
+    writeln!(out, "  delivered            {delivered} of {} possible", report.expected)?;
     if report.unreachable > 0 {
-        writeln!(
-            out,
-            "  out of reach         {}: nobody who lived and could be reached had the update",
-            report.unreachable
-        )?;
+        writeln!(out, "  unreachable          {}: no live, reachable peer had the update", report.unreachable)?;
     }
     writeln!(
         out,
@@ -100,7 +83,7 @@ fn print(outcome: &Outcome, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "  redundancy           {:.3} (RMR)", report.rmr)?;
     writeln!(
         out,
-        "  a delivery costs     {:.0} bytes, {:.2} control messages",
+        "  cost per delivery    {:.0} bytes, {:.2} control messages",
         report.bytes_per_delivery, report.control_per_delivery
     )?;
     if report.heal_ms > 0.0 || report.first_after_fault < 1.0 {
@@ -111,19 +94,19 @@ fn print(outcome: &Outcome, out: &mut impl Write) -> io::Result<()> {
         )?;
         writeln!(out, "  time to heal         {:.0} ms", report.heal_ms)?;
     }
-    writeln!(out, "  all agreed           {converged_ms} ms after the last fault")?;
+    writeln!(out, "  converged            {converged_ms} ms after the last fault")?;
     writeln!(out, "  sent                 {}", sent(report))?;
     writeln!(out, "  trace digest         {digest}")
 }
 
-/// One sentence that is true for this run.
+/// Summarises in one sentence whether all updates were delivered.
 fn verdict(report: &Report) -> String {
     match (report.updates, report.lost) {
         (0, _) => "nothing was published".to_owned(),
-        (1, 0) => "the update reached all who lived and could be reached".to_owned(),
-        (updates, 0) => format!("all {updates} updates reached all who lived and could be reached"),
+        (1, 0) => "the update reached every live, reachable peer".to_owned(),
+        (updates, 0) => format!("all {updates} updates reached every live, reachable peer"),
         (updates, lost) => {
-            format!("of {updates} updates, {lost} deliveries never came to who lived and could be reached")
+            format!("{updates} updates published; {lost} deliveries to live, reachable peers were lost")
         }
     }
 }
@@ -145,33 +128,33 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_told_with_a_verdict_and_a_legend() {
+    fn report_has_verdict_and_legend() {
         let (_, text) = printed(Name::OneSender, 16, 1);
-        assert_eq!(text.lines().nth(1).unwrap(), "  all 30 updates reached all who lived and could be reached");
+        assert_eq!(text.lines().nth(1).unwrap(), "  all 30 updates reached every live, reachable peer");
         for name in ["RMR", "LDH"] {
             let told = text.lines().filter(|line| line.starts_with(&format!("{name}, ")));
             assert_eq!(told.count(), 1, "{text}");
         }
-        assert!(!text.contains("out of reach") && !text.contains("lost"), "{text}");
+        assert!(!text.contains("unreachable") && !text.contains("lost"), "{text}");
     }
 
     #[test]
-    fn under_chaos_what_could_reach_nobody_isnt_called_lost_and_no_redundancy_is_negative() {
+    fn chaos_reports_unreachable_separately_from_lost() {
         let mut out_of_reach = 0;
         for seed in 1..=20 {
             let (outcome, text) = printed(Name::Chaos, 8, seed);
             let Report { lost, rmr, unreachable, updates, .. } = outcome.report;
             assert!(lost == 0 && rmr >= 0.0, "{text}");
-            let verdict = format!("all {updates} updates reached all who lived and could be reached");
+            let verdict = format!("all {updates} updates reached every live, reachable peer");
             assert!(updates < 2 || text.contains(&verdict), "{text}");
-            assert_eq!(unreachable > 0, text.contains(&format!("out of reach         {unreachable}: ")), "{text}");
+            assert_eq!(unreachable > 0, text.contains(&format!("unreachable          {unreachable}: ")), "{text}");
             out_of_reach += unreachable;
         }
-        assert!(out_of_reach > 0, "none of the seeds shows it");
+        assert!(out_of_reach > 0, "no seed produced an unreachable delivery");
     }
 
     #[test]
-    fn a_run_prints_one_json_object_with_the_figures_of_the_papers() {
+    fn json_output_has_one_object_per_run() {
         let order = Order { scenario: Name::OneSender, peers: 16, seed: 1, runs: 2, json: true };
         let mut out = Vec::new();
         run(order, &mut out).unwrap();

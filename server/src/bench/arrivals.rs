@@ -1,5 +1,7 @@
-//! When each node of this process got each update; and, in a file that all processes share, how many it got. Measuring
-//! costs a delivery one reading of the clock, and a write of 8 bytes at most once in a millisecond.
+//! Records when each node in this process receives each update.
+//!
+//! Delivery counts go to a file shared by all processes. Recording costs one clock read per delivery and an occasional
+//! 8-byte write.
 
 use std::fs::File;
 use std::io;
@@ -13,13 +15,13 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use crate::bench::file_names::{Arrival, VERSION_FILES};
 use crate::bench::procfs::now_ns;
 
-/// Bytes of a node's counter in the file.
+/// Size of a node's counter in the progress file, in bytes.
 const SLOT: u64 = 8;
-/// The counter is written after so many deliveries, or after a millisecond without any write.
+/// Deliveries between counter writes. A delivery also triggers a write if the last one is over 1 ms old.
 const WRITE_EVERY: u64 = 8;
 const MILLISECOND_NS: u64 = 1_000_000;
 
-/// The nodes' counters, one slot each.
+/// Per-node delivery counters, shared between processes.
 #[derive(Debug)]
 pub(super) struct Progress {
     file: File,
@@ -27,25 +29,25 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Counters in memory. They are in no folder, so that nothing is left of them however the run ends.
+    /// Creates the counters in a memfd, so that even a killed run leaves no file behind.
     pub(super) fn new(nodes: usize) -> io::Result<Self> {
         let file = File::from(memfd_create("grapevine-bench", MemfdFlags::empty())?);
         file.set_len(slot(nodes))?;
         Ok(Self { file, nodes })
     }
 
-    /// Where the child processes find them, which inherit them.
+    /// The path at which child processes open the inherited memfd.
     pub(super) fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.file.as_raw_fd()).into()
     }
 
-    /// The parent's counters.
+    /// Opens the counters created by the parent process.
     pub(super) fn open(path: &Path, nodes: usize) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(path)?;
         Ok(Self { file, nodes })
     }
 
-    /// How many updates each node has.
+    /// Returns the number of updates each node has received.
     pub(super) fn read(&self) -> io::Result<Vec<u64>> {
         let mut bytes = vec![0; usize::try_from(slot(self.nodes)).unwrap_or(0)];
         self.file.read_exact_at(&mut bytes, 0)?;
@@ -53,7 +55,7 @@ impl Progress {
     }
 
     fn write(&self, node: usize, count: u64) {
-        // A counter that isn't written only makes somebody wait; the figures come from the times.
+        // A failed write only delays readers. Results come from the timestamps.
         drop(self.file.write_all_at(&count.to_le_bytes(), slot(node)));
     }
 }
@@ -62,7 +64,7 @@ fn slot(node: usize) -> u64 {
     u64::try_from(node).unwrap_or(u64::MAX).saturating_mul(SLOT)
 }
 
-/// One node's deliveries.
+/// The delivery timestamps of one node.
 #[derive(Debug)]
 pub(super) struct Arrivals {
     node: usize,
@@ -72,18 +74,18 @@ pub(super) struct Arrivals {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// By update; 0: not yet.
+    /// Delivery time in nanoseconds, indexed by update; 0 if not yet delivered.
     times: Vec<u64>,
-    /// The versions of [`Files::Untimed`](super::file_names::Files), by file.
+    /// Latest version of each [`Files::Untimed`](super::file_names::Files) file.
     versions: Vec<usize>,
-    /// How many updates of them there have been, as far as the node knows.
+    /// Number of untimed updates published, inferred from the versions received.
     untimed: usize,
     count: u64,
     written_ns: u64,
 }
 
 impl Inner {
-    /// Returns whether that is news.
+    /// Records a delivery. Returns `false` for a duplicate or out-of-range update.
     fn note(&mut self, update: usize, now_ns: u64) -> bool {
         let Some(time) = self.times.get_mut(update).filter(|time| **time == 0) else { return false };
         *time = now_ns;
@@ -102,17 +104,17 @@ impl Inner {
 }
 
 impl Arrivals {
-    /// No deliveries yet, of so many updates that there may be.
+    /// Creates an empty record with capacity for `updates` deliveries.
     pub(super) fn new(node: usize, updates: usize, progress: Arc<Progress>) -> Self {
         Self { node, progress, inner: Mutex::new(Inner { times: vec![0; updates], ..Inner::default() }) }
     }
 
-    /// The node has an update now. Only the first time counts.
+    /// Records the delivery of an update at the current time, ignoring duplicates.
     pub(super) fn delivered(&self, update: usize) {
         self.arrived(&Arrival::Update { base: update, stride: 0, version: 1 });
     }
 
-    /// The node knows a version now. Of a file that the others knew from the start, nothing is noted.
+    /// Records the delivery of a file version, ignoring preloaded files.
     pub(super) fn arrived(&self, arrival: &Arrival) {
         match *arrival {
             Arrival::Update { base, stride, version } => self.note(|inner, now_ns| {
@@ -142,14 +144,14 @@ impl Arrivals {
         }
     }
 
-    /// How many files the node knows in an older version than the last, or not at all, after `updates` untimed ones.
+    /// Counts the files that are missing or stale on this node, given that `updates` untimed updates were published.
     pub(super) fn behind(&self, updates: usize) -> usize {
         let inner = self.lock();
         let last = |file: usize| updates.saturating_sub(file).div_ceil(VERSION_FILES);
         (0..VERSION_FILES).filter(|file| inner.versions.get(*file).copied().unwrap_or(0) < last(*file)).count()
     }
 
-    /// When the node got each of some updates, in nanoseconds; 0: it doesn't have it.
+    /// Returns the delivery times of a range of updates in nanoseconds, with 0 for undelivered updates.
     pub(super) fn times(&self, first: usize, count: usize) -> Vec<u64> {
         let inner = self.lock();
         self.progress.write(self.node, inner.count);

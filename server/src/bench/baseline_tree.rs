@@ -1,5 +1,7 @@
-//! The baseline: a fixed tree over plain TCP. No membership, no check for duplicates, no repair: what a node reads it notes
-//! and writes on, in one piece, to its other neighbours. Nothing that gossips on this machine can be much faster.
+//! The benchmark baseline: a static broadcast tree over plain TCP.
+//!
+//! Nodes forward frames unchanged, without membership, deduplication or repair. This approximates the best performance
+//! that any gossip protocol can reach on the machine.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,16 +17,14 @@ use crate::bench::arrivals::Arrivals;
 use crate::peer::conn::Traffic;
 use crate::shutdown::Tasks;
 
-/// Children of a node.
+/// Number of children per node.
 pub(super) const FAN_OUT: usize = 4;
-/// Bytes of a frame's header: its length and the update's number.
+/// Size of a frame header, which holds the frame length and the update index.
 const HEADER: usize = 12;
-/// Bytes that are read at once.
 const READ_BYTES: usize = 64 * 1024;
 
 type Links = Arc<Mutex<BTreeMap<SocketAddr, Arc<Mutex<OwnedWriteHalf>>>>>;
 
-/// One node of the tree.
 #[derive(Debug, Clone)]
 pub(super) struct Node {
     links: Links,
@@ -34,7 +34,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// A node that accepts its children on `listener`.
+    /// Starts a node that accepts its children on `listener`.
     pub(super) fn start(listener: TcpListener, arrivals: Arc<Arrivals>, traffic: Arc<Traffic>, tasks: &Tasks) -> Self {
         let node = Self { links: Links::default(), arrivals, traffic, tasks: tasks.clone() };
         let accepting = node.clone();
@@ -53,12 +53,11 @@ impl Node {
         Ok(())
     }
 
-    /// How many neighbours it has.
     pub(super) async fn neighbours(&self) -> usize {
         self.links.lock().await.len()
     }
 
-    /// Sends an update to all.
+    /// Broadcasts an update of `payload` bytes.
     pub(super) async fn publish(&self, update: usize, payload: usize) {
         self.arrivals.delivered(update);
         let mut frame = vec![0xa5; HEADER + payload];
@@ -94,7 +93,7 @@ impl Node {
         }
     }
 
-    /// Notes the updates of all whole frames, and says how many bytes these are.
+    /// Records a delivery for each complete frame in `buffer`. Returns the number of bytes consumed.
     fn note(&self, buffer: &[u8]) -> usize {
         let mut rest = buffer;
         while let Some((update, frame)) = first_frame(rest) {
@@ -108,14 +107,14 @@ impl Node {
         let outputs: Vec<_> =
             self.links.lock().await.iter().filter(|(to, _)| Some(**to) != except).map(|(_, out)| out.clone()).collect();
         for output in outputs {
-            // A neighbour that is gone gets nothing more; the tree has no repair.
+            // The tree has no repair, so write errors are ignored.
             drop(output.lock().await.write_all(bytes).await);
             self.traffic.wrote(bytes.len());
         }
     }
 }
 
-/// The number of the first frame's update, and the frame's size.
+/// Returns the update index and size of the first frame, if it is complete.
 fn first_frame(buffer: &[u8]) -> Option<(usize, usize)> {
     let (length, rest) = buffer.split_first_chunk::<4>()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;

@@ -1,4 +1,5 @@
-//! All cores have something else to do: nobody may be suspected for that. And somebody who is stopped must be, soon.
+//! The `busy` phase: checks that CPU saturation causes no false suspicions, then measures how quickly the failure
+//! detector notices a paused process.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -19,40 +20,37 @@ use crate::bench::latency::{Latency, ns};
 use crate::bench::limits::{LOST_AFTER, SETTLE, whole_seconds};
 use crate::bench::procfs::now_ns;
 
-/// Threads that do nothing but count, for each core.
+/// Busy-loop threads per core.
 const SPINNERS_PER_CORE: usize = 2;
-/// Updates a second meanwhile.
+/// Updates published per second.
 const RATE: usize = 5;
-/// How many processes are stopped afterwards, one after the other.
+/// Number of processes paused, one at a time, after the CPU load ends.
 const STOPS: usize = 5;
-/// How long anybody may take to notice that.
+/// Maximum wait for a paused process to be suspected.
 const NOTICE_LIMIT: Duration = Duration::from_secs(20);
-/// How often it is asked whether somebody has.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// All cores were busy.
+/// Results of the `busy` phase, which saturates all cores.
 #[derive(Debug, Clone, Serialize)]
 pub struct Busy {
-    /// For so many seconds.
     pub seconds: f64,
-    /// How often a neighbour was suspected meanwhile, though all lived.
+    /// Number of false suspicions under load.
     pub suspected: u64,
-    /// How many neighbours were lost meanwhile, by reason.
+    /// Neighbours lost under load, by reason.
     pub neighbours_lost: BTreeMap<String, u64>,
-    /// Deliveries that never came.
+    /// Number of missing deliveries.
     pub lost: usize,
-    /// From the publication to the last delivery.
+    /// Time from publishing an update until the last node receives it.
     pub last_delivery_ms: Latency,
-    /// Afterwards: from the stop of a process until somebody suspected it.
+    /// Time from pausing a process until a peer suspects it, measured after the load ends.
     pub stopped_suspected_after_ms: Latency,
 }
 
 impl Busy {
-    /// The result in one line, for people.
     pub(super) fn line(&self) -> String {
         let (last, noticed) = (self.last_delivery_ms, self.stopped_suspected_after_ms);
         format!(
-            "busy            for {:.0} s: {} suspected, neighbours lost: {:?}; {} lost; last delivery p50 {:.2} p99 {:.2} max {:.2} ms; afterwards a stopped process is suspected after {:.0} ms, at worst {:.0} ms",
+            "busy            for {:.0} s: {} suspected, neighbours lost: {:?}; {} lost; last delivery p50 {:.2} p99 {:.2} max {:.2} ms; time to suspect a paused process p50 {:.0} max {:.0} ms",
             self.seconds,
             self.suspected,
             self.neighbours_lost,
@@ -66,12 +64,11 @@ impl Busy {
     }
 }
 
-/// How many updates that takes.
+/// Number of updates this phase publishes.
 pub(super) fn updates(busy: Duration) -> usize {
     RATE * whole_seconds(busy)
 }
 
-/// Measures it.
 pub(super) async fn run(cluster: &mut Cluster) -> Result<Busy, BenchError> {
     let busy = cluster.order.busy;
     let count = updates(busy);
@@ -95,7 +92,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> Result<Busy, BenchError> {
     })
 }
 
-/// Stops some processes, one at a time, until each is suspected.
+/// Pauses random processes one at a time and measures how long each takes to be suspected.
 async fn stops(cluster: &mut Cluster) -> Result<Latency, BenchError> {
     let mut rng = Rng::from_seed(cluster.order.seed);
     let mut noticed = Vec::new();
@@ -142,7 +139,7 @@ impl Drop for Spinners {
     fn drop(&mut self) {
         self.over.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // It can't have panicked.
+            // A busy loop cannot panic.
             drop(thread.join());
         }
     }

@@ -1,4 +1,5 @@
-//! A process that runs some of the nodes, and does what its parent tells it: one JSON object a line, in and out.
+//! A benchmark child process. Hosts a range of nodes and serves the parent's requests as JSON lines on stdin and
+//! stdout.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,9 +22,9 @@ use crate::peer::log::Logs;
 use crate::peer::pool::Pool;
 use crate::shutdown::Tasks;
 
-/// A pause shorter than this isn't worth a timer.
+/// Delays shorter than this are skipped when pacing updates.
 const TIMER_GRAIN: Duration = Duration::from_micros(800);
-/// A publisher that has to wait for the slowest node gives up after this long without any progress.
+/// A publisher waiting for the slowest node gives up after this long without progress.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -41,10 +42,10 @@ struct Child {
     traffic: Arc<Traffic>,
 }
 
-/// Runs until the parent closes this process's standard input.
+/// Serves requests until the parent closes stdin.
 ///
 /// # Errors
-/// When a node can't be started, or the parent is gone.
+/// Fails if a node cannot start or communication with the parent fails.
 pub async fn run(charge: BenchChild) -> Result<(), BenchError> {
     let tasks = Tasks::default();
     let (mut child, addrs) = Child::start(charge, &tasks).await?;
@@ -138,7 +139,7 @@ impl Child {
         status
     }
 
-    /// Returns how many it could publish before it gave up waiting.
+    /// Publishes a stream of updates. Returns the number published, which falls short if delivery stalls.
     async fn publish(&mut self, publication: Publication) -> Result<usize, BenchError> {
         let Publication { node, first, stream, alive } = publication;
         let window = Window { size: stream.window, alive };
@@ -163,7 +164,7 @@ impl Child {
     }
 }
 
-/// On this port, or on any if it is taken.
+/// Binds `port` on loopback, falling back to an ephemeral port.
 async fn listen(port: Option<u16>) -> io::Result<TcpListener> {
     match TcpListener::bind((Ipv4Addr::LOCALHOST, port.unwrap_or(0))).await {
         Err(_taken) if port.is_some() => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
@@ -171,15 +172,15 @@ async fn listen(port: Option<u16>) -> io::Result<TcpListener> {
     }
 }
 
-/// How many updates may be on their way.
+/// Limits the number of updates in flight.
 struct Window {
-    /// 0: any number.
+    /// Maximum updates in flight; 0 means unlimited.
     size: u64,
     alive: Vec<usize>,
 }
 
 impl Window {
-    /// Waits until an update may go. Returns whether it may; it may not when nothing moves any more.
+    /// Waits until the window admits another update. Returns `false` if delivery stalls.
     async fn opens(&self, done: u64, progress: &Progress, before: &[u64]) -> Result<bool, BenchError> {
         let mut moved = (0, Instant::now());
         if self.size == 0 {

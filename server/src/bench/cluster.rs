@@ -1,4 +1,4 @@
-//! The parent's side: starts the child processes, tells them what to do, asks what came of it.
+//! Spawns and controls the benchmark's child processes and collects their measurements.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -17,25 +17,24 @@ use crate::bench::times::Times;
 use crate::bench::{BenchError, baseline_tree};
 use crate::cli::bench::{BenchGossip, Phase, System};
 
-/// The group of the upper half's processes, which can be cut off: `nogroup`.
+/// Group ID (`nogroup`) of the upper half of the processes. The partition's firewall rules match on it.
 pub(super) const UPPER_GROUP: u32 = 65_534;
-/// How long any answer may take that isn't the end of a publication.
+/// Timeout for every request to a child except publishing.
 const ANSWER_LIMIT: Duration = Duration::from_mins(1);
-/// How long the nodes may take to find neighbours.
+/// Maximum wait for all nodes to find a neighbour.
 const JOIN_LIMIT: Duration = Duration::from_mins(2);
-/// When no counter has moved for this long, the nodes themselves are asked.
+/// How long the progress counters must be unchanged before the nodes are queried directly.
 const QUIET: Duration = Duration::from_millis(50);
 
-/// The processes of one run.
+/// The child processes of one benchmark run.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    /// What was asked for on the command line.
     pub(super) order: BenchGossip,
     system: System,
     children: Vec<ChildProcess>,
     addrs: Vec<SocketAddr>,
     progress: Progress,
-    /// How many updates there may be.
+    /// Maximum number of timed updates in the run.
     updates: usize,
     next_update: usize,
 }
@@ -51,22 +50,20 @@ struct ChildProcess {
     alive: bool,
 }
 
-/// What all processes together had used at a moment.
+/// A snapshot of the cumulative resource usage of all live processes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Usage {
-    /// When.
     pub(super) at: Instant,
-    /// CPU time of all processes until then, in microseconds.
+    /// CPU time in microseconds.
     pub(super) cpu_us: u64,
-    /// What they had written to their links, in bytes.
+    /// Bytes sent over loopback, including TCP and IP headers.
     pub(super) wire_bytes: u64,
-    /// What that was, and in how many calls.
     pub(super) written: Written,
 }
 
 impl ChildProcess {
-    async fn send(&mut self, order: &Order) -> Result<(), BenchError> {
-        let mut line = serde_json::to_vec(order)?;
+    async fn send(&mut self, request: &Order) -> Result<(), BenchError> {
+        let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
         Ok(self.orders.write_all(&line).await?)
     }
@@ -87,14 +84,14 @@ impl ChildProcess {
         }
     }
 
-    async fn ask(&mut self, order: &Order) -> Result<Answer, BenchError> {
-        self.send(order).await?;
+    async fn ask(&mut self, request: &Order) -> Result<Answer, BenchError> {
+        self.send(request).await?;
         self.hear(ANSWER_LIMIT).await
     }
 }
 
 impl Cluster {
-    /// Starts the processes; all listen, and nobody knows anybody.
+    /// Spawns the processes and waits until all nodes listen. The nodes have not joined yet.
     pub(super) async fn start(system: System, order: &BenchGossip, updates: usize) -> Result<Self, BenchError> {
         let progress = Progress::new(order.nodes)?;
         let (children, addrs) = (Vec::new(), Vec::new());
@@ -109,7 +106,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts the process of that number, on the ports that it had if it was there before.
+    /// Spawns process `number`, reusing its ports on a restart.
     fn spawn(&self, number: usize, files: usize) -> Result<ChildProcess, BenchError> {
         let BenchGossip { nodes, payload, .. } = self.order;
         let processes = self.order.processes();
@@ -136,8 +133,8 @@ impl Cluster {
         Ok(ChildProcess { process, pid, orders, answers: BufReader::new(answers).lines(), from, to, alive: true })
     }
 
-    /// Starts a dead process again: it listens where it did, has forgotten everything but so many files, and hasn't
-    /// joined.
+    /// Restarts a killed process on its previous ports, with only `files` preloaded files. Its nodes have not joined
+    /// yet.
     pub(super) async fn restart(&mut self, process: usize, files: usize) -> Result<(), BenchError> {
         let old = self.children.get_mut(process).ok_or(BenchError::NoSuchNode(process))?;
         old.process.wait().await?;
@@ -152,7 +149,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// All join, one after the other. Returns how long it took until everybody had a neighbour.
+    /// Joins all nodes in sequence. Returns the time until every node had a neighbour.
     pub(super) async fn join(&mut self) -> Result<Duration, BenchError> {
         let began = Instant::now();
         for node in 0..self.order.nodes {
@@ -161,7 +158,7 @@ impl Cluster {
         self.all_joined(began).await
     }
 
-    /// A node joins: in the tree below its parent, else through the first.
+    /// Joins a node through its parent (baseline tree) or through node 0 (Grapevine).
     pub(super) async fn join_node(&mut self, node: usize) -> Result<(), BenchError> {
         let contact = match (self.system, node.checked_sub(1)) {
             (_, None) => None,
@@ -171,7 +168,7 @@ impl Cluster {
         self.child_of(node)?.ask(&Order::Join { node, contact }).await.map(drop)
     }
 
-    /// Waits until everybody has a neighbour. Returns how long that was after `began`.
+    /// Waits until every node has a neighbour. Returns the time since `began`.
     pub(super) async fn all_joined(&mut self, began: Instant) -> Result<Duration, BenchError> {
         while self.order.nodes > 1 && self.status(None).await?.neighbours == 0 {
             if began.elapsed() > JOIN_LIMIT {
@@ -182,7 +179,7 @@ impl Cluster {
         Ok(began.elapsed())
     }
 
-    /// How the living nodes fare, but for those of a process that can't answer.
+    /// Returns the combined status of all live nodes, optionally skipping one paused process.
     pub(super) async fn status(&mut self, but: Option<usize>) -> Result<Status, BenchError> {
         let mut status = Status::none();
         for (_, child) in
@@ -195,7 +192,7 @@ impl Cluster {
         Ok(status)
     }
 
-    /// How the nodes of one process fare.
+    /// Returns the combined status of the nodes in one process.
     pub(super) async fn status_of(&mut self, process: usize) -> Result<Status, BenchError> {
         let child = self.children.get_mut(process).ok_or(BenchError::NoSuchNode(process))?;
         match child.ask(&Order::Status).await? {
@@ -204,27 +201,26 @@ impl Cluster {
         }
     }
 
-    /// The nodes whose processes live.
+    /// Indices of the nodes whose process has not been killed.
     pub(super) fn alive(&self) -> Vec<usize> {
         self.children.iter().filter(|child| child.alive).flat_map(|child| child.from..child.to).collect()
     }
 
-    /// How many processes there are, dead ones included.
+    /// Number of processes, including killed ones.
     pub(super) fn processes(&self) -> usize {
         self.children.len()
     }
 
-    /// The nodes of a process.
+    /// Indices of the nodes that a process hosts.
     pub(super) fn nodes_of(&self, process: usize) -> Vec<usize> {
         self.children.get(process).map(|child| (child.from..child.to).collect()).unwrap_or_default()
     }
 
-    /// Where the nodes listen.
     pub(super) fn addrs(&self) -> &[SocketAddr] {
         &self.addrs
     }
 
-    /// Begins a publication, and says which update is its first.
+    /// Starts publishing `stream` from `node`. Returns the index of the first update.
     pub(super) async fn publish(&mut self, node: usize, stream: Stream) -> Result<usize, BenchError> {
         let (first, alive) = (self.next_update, self.alive());
         if !matches!(stream.files, Files::Untimed) {
@@ -234,7 +230,7 @@ impl Cluster {
         Ok(first)
     }
 
-    /// Waits for the end of a publication. Returns how many were published.
+    /// Waits for `node` to finish publishing. Returns the number of updates published.
     pub(super) async fn published(&mut self, node: usize, limit: Duration) -> Result<usize, BenchError> {
         match self.child_of(node)?.hear(limit).await? {
             Answer::Published(count) => Ok(count),
@@ -242,7 +238,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until every living node has `count` updates from `first` on, or nothing has moved for `limit`.
+    /// Waits until every live node has `count` updates starting at `first`, or progress stalls for `limit`.
     pub(super) async fn settle(&mut self, first: usize, count: usize, limit: Duration) -> Result<Times, BenchError> {
         let (mut seen, mut moved) = (self.progress.read()?, Instant::now());
         loop {
@@ -266,7 +262,7 @@ impl Cluster {
         }
     }
 
-    /// When the living nodes got some updates.
+    /// Collects the delivery times of a range of updates from all live nodes.
     pub(super) async fn times(&mut self, first: usize, count: usize) -> Result<Times, BenchError> {
         let mut nodes = Vec::new();
         for child in self.children.iter_mut().filter(|child| child.alive) {
@@ -277,8 +273,8 @@ impl Cluster {
         Ok(Times { nodes })
     }
 
-    /// Waits until every living node knows all files in the last of so many untimed versions, or nothing has moved for
-    /// `limit`. Returns how many they don't.
+    /// Waits until every live node has the latest version of each untimed file, or progress stalls for `limit`. Returns
+    /// the number of stale files, summed over nodes.
     pub(super) async fn settle_untimed(&mut self, updates: usize, limit: Duration) -> Result<usize, BenchError> {
         let (mut seen, mut moved) = (usize::MAX, Instant::now());
         loop {
@@ -298,7 +294,7 @@ impl Cluster {
         }
     }
 
-    /// What has been used so far.
+    /// Samples cumulative CPU time and traffic.
     pub(super) async fn usage(&mut self) -> Result<Usage, BenchError> {
         let mut written = Written::default();
         let mut cpu_us = 0;
@@ -313,7 +309,7 @@ impl Cluster {
         Ok(Usage { at: Instant::now(), cpu_us, wire_bytes: procfs::loopback_bytes(), written })
     }
 
-    /// Each living process's memory, with its number.
+    /// Returns the index and memory usage of each live process.
     pub(super) fn memory(&self) -> impl Iterator<Item = (usize, Memory)> {
         self.children
             .iter()
@@ -322,7 +318,7 @@ impl Cluster {
             .map(|(number, child)| (number, procfs::memory(child.pid)))
     }
 
-    /// Sends a process the signal that can't be caught.
+    /// Sends `SIGKILL` to a process.
     pub(super) fn kill(&mut self, process: usize) -> Result<(), BenchError> {
         if let Some(child) = self.children.get_mut(process) {
             child.process.start_kill()?;
@@ -331,7 +327,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a process, or lets it go on.
+    /// Sends a signal, such as `SIGSTOP` or `SIGCONT`, to a process.
     pub(super) fn signal(&self, process: usize, signal: Signal) -> Result<(), BenchError> {
         let pid = self.children.get(process).and_then(|child| Pid::from_raw(child.pid.cast_signed()));
         Ok(kill_process(pid.ok_or(BenchError::NoSuchNode(process))?, signal).map_err(std::io::Error::from)?)

@@ -1,5 +1,7 @@
-//! `grapevine bench content`: how soon every peer holds a file's bytes, verified. Real processes on real disks: a server whose
-//! peer has the file, and peers that fetch it. Beside them in the same run: what the machine can do at best.
+//! `grapevine bench content`: measures the time until every peer has a verified copy of an uploaded file.
+//!
+//! The server and peers are real processes writing to disk. The same run measures protocol-free baselines for
+//! comparison.
 
 use std::io::Write;
 use std::time::Duration;
@@ -17,74 +19,71 @@ use crate::cli::bench::BenchContent;
 mod machine;
 mod network;
 
-/// An update changes so much of a file: one part of 100.
+/// An edit changes one in this many bytes of the file.
 const CHANGED: usize = 100;
-/// What is changed in many places has so many bytes in each.
+/// Size of each scattered edit in bytes.
 const BLOCK: usize = 4 << 10;
-/// Bytes of a file among many.
+/// File size for the small-file throughput measurement.
 const SMALL: usize = 4 << 10;
-/// Bytes of a file whose way is timed alone.
+/// File size for the latency measurement.
 const MEDIUM: usize = 1 << 20;
 
-/// What was measured, as `--json` prints it.
+/// Results of the content benchmark, as printed by `--json`.
 #[derive(Debug, Serialize)]
 pub struct ContentFigures {
-    /// Peers that fetch.
+    /// Number of downloading peers.
     pub nodes: usize,
-    /// Bytes of the large file.
+    /// Size of the large file.
     pub size_bytes: usize,
-    /// As many copies, made beside each other by reading and writing.
+    /// Baseline: one local file copy per peer, made in parallel.
     pub floor: Cost,
-    /// One source sends it by sendfile to as many receivers, each of which hashes and writes it: no protocol.
+    /// Baseline: `sendfile` to one receiver per peer, which only hashes and writes the data.
     pub ideal: Cost,
-    /// Grapevine, from the answer of the upload until the last peer holds the file.
+    /// Time from the upload response until the last peer has the file.
     pub grapevine: Cost,
-    /// Grapevine's by the floor's.
+    /// `grapevine` divided by `floor`.
     pub ratio: Cost,
-    /// Grapevine's by the ideal's.
+    /// `grapevine` divided by `ideal`.
     pub ratio_ideal: Cost,
-    /// Until the upload was answered.
+    /// Median duration of the upload request.
     pub upload_seconds: f64,
-    /// What a new version moves.
     pub update: Update,
-    /// Many small files.
     pub small_files: Option<SmallFiles>,
-    /// Files of 1 MiB, one at a time, from the answer until the last peer holds it, in milliseconds.
+    /// Time from the upload response to the last replica for sequential 1 MiB files, in milliseconds.
     pub one_mib: Option<Latency>,
-    /// The most memory of its own that a process had at the end, in KiB.
+    /// Private memory of the largest process at the end of the run, in KiB.
     pub private_kib: u64,
 }
 
-/// Bytes that the peer with the most fetched for a new version, by the size of the file.
+/// Fraction of a file downloaded after each kind of edit, by the peer that downloaded the most.
 #[derive(Debug, Default, Serialize)]
-#[expect(clippy::struct_field_names, reason = "they are read by these names in the JSON")]
+#[expect(clippy::struct_field_names, reason = "the field names are part of the JSON output")]
 pub struct Update {
-    /// A hundredth is other bytes, in one place.
+    /// After overwriting a contiguous 1% of the file.
     pub in_place_moved_share: f64,
-    /// As much, in blocks of 4 KiB all over the file.
+    /// After overwriting 1% of the file in scattered 4 KiB blocks.
     pub scattered_moved_share: f64,
-    /// 4 KiB are inserted in the middle.
+    /// After inserting 4 KiB in the middle of the file.
     pub inserted_moved_share: f64,
 }
 
-/// Many small files, through the API.
+/// Results of uploading many 4 KiB files through the API.
 #[derive(Debug, Serialize)]
 pub struct SmallFiles {
-    /// How many.
     pub count: usize,
-    /// Until the last peer held the last.
+    /// Time until every peer had every file.
     pub seconds: f64,
 }
 
-/// Measures, and prints lines or one JSON object.
+/// Runs the content benchmark and prints the results as text or as one JSON object.
 ///
 /// # Errors
-/// When a process fails, or a file doesn't arrive.
+/// Fails if a process fails or a file does not reach every peer.
 pub async fn run(order: &BenchContent, out: &mut impl Write) -> Result<(), BenchError> {
     let size = usize::try_from(order.size).unwrap_or(usize::MAX);
     let mut network = Network::start(order.nodes).await?;
     let (mut floors, mut ideals, mut ours, mut uploads) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    // The first touch of memory costs a virtual machine more than a copy: the first round isn't counted.
+    // Round 0 is a warm-up: on a virtual machine, first-touch page faults cost more than the copy.
     for round in 0..=order.runs {
         let upload =
             Upload::new(network.dir(), &noise(order.seed.wrapping_add(u64::try_from(round).unwrap_or(0)), size))?;
@@ -121,7 +120,7 @@ pub async fn run(order: &BenchContent, out: &mut impl Write) -> Result<(), Bench
     Ok(())
 }
 
-/// Bytes that aren't alike anywhere.
+/// Generates pseudo-random bytes, which cannot be deduplicated.
 fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut rng = Rng::from_seed(seed);
     let mut bytes = Vec::with_capacity(len.next_multiple_of(8));
@@ -178,15 +177,15 @@ fn print(figures: &ContentFigures, out: &mut impl Write) -> Result<(), BenchErro
     }
     writeln!(
         out,
-        "{:<12} {:.2}, CPU {:.2}; by the floor {:.2}, {:.2}",
-        "by the ideal", ratio_ideal.wall, ratio_ideal.cpu, ratio.wall, ratio.cpu
+        "{:<12} {:.2}, CPU {:.2}; vs floor {:.2}, {:.2}",
+        "vs ideal", ratio_ideal.wall, ratio_ideal.cpu, ratio.wall, ratio.cpu
     )?;
-    writeln!(out, "{:<12} answered after {:.3} s", "upload", figures.upload_seconds)?;
+    writeln!(out, "{:<12} completed in {:.3} s", "upload", figures.upload_seconds)?;
     let Update { in_place_moved_share, scattered_moved_share, inserted_moved_share } = update;
     let shares = [in_place_moved_share, scattered_moved_share, inserted_moved_share].map(|share| share * 100.0);
     writeln!(
         out,
-        "{:<12} moves {:.2} % in place, {:.2} % scattered, {:.3} % inserted",
+        "{:<12} transfers {:.2} % in place, {:.2} % scattered, {:.3} % inserted",
         "update", shares[0], shares[1], shares[2]
     )?;
     if let Some(SmallFiles { count, seconds }) = figures.small_files {
@@ -195,5 +194,5 @@ fn print(figures: &ContentFigures, out: &mut impl Write) -> Result<(), BenchErro
     if let Some(Latency { p50, p99, .. }) = figures.one_mib {
         writeln!(out, "{:<12} p50 {p50:.1} ms, p99 {p99:.1} ms", "1 MiB")?;
     }
-    Ok(writeln!(out, "{:<12} {} KiB of its own, at most, in a process", "memory", figures.private_kib)?)
+    Ok(writeln!(out, "{:<12} {} KiB private in the largest process", "memory", figures.private_kib)?)
 }

@@ -1,4 +1,4 @@
-//! What the parent and its processes say to each other: one JSON object a line.
+//! The JSON-lines control protocol between the benchmark and its child processes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,57 +7,59 @@ use serde::{Deserialize, Serialize};
 
 use crate::bench::file_names::Files;
 
-/// What the bench tells a process to do.
+/// A request from the parent to a child process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Order {
-    /// The node connects to another.
-    Join { node: usize, contact: Option<SocketAddr> },
-    /// How do the nodes fare?
+    /// Joins `node` to the overlay through `contact`.
+    Join {
+        node: usize,
+        contact: Option<SocketAddr>,
+    },
     Status,
-    /// A node publishes.
     Publish(Publication),
-    /// When did the nodes get these?
-    Times { first: usize, count: usize },
-    /// How many files do the nodes know in an older version, after so many [`Files::Untimed`]?
-    Behind { updates: usize },
-    /// What was written?
+    /// Requests the delivery times of a range of updates.
+    Times {
+        first: usize,
+        count: usize,
+    },
+    /// Requests the number of stale files after `updates` updates to [`Files::Untimed`].
+    Behind {
+        updates: usize,
+    },
+    /// Requests the socket write counters.
     Traffic,
 }
 
-/// Updates that a node publishes.
+/// A stream of updates for one node to publish.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Publication {
-    /// Which peer.
     pub(super) node: usize,
-    /// The number of the first update.
+    /// Index of the first update.
     pub(super) first: usize,
-    /// How many, and how fast.
     pub(super) stream: Stream,
-    /// Who must have them before the window opens.
+    /// The nodes that must receive an update before it leaves the in-flight window.
     pub(super) alive: Vec<usize>,
 }
 
-/// Updates, one after the other.
+/// The length and pacing of a sequence of updates.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Stream {
-    /// How many.
     pub(super) count: usize,
-    /// How far apart, in microseconds.
+    /// Interval between updates, in microseconds.
     pub(super) gap_us: u64,
-    /// How many may not be everywhere yet; 0: any number.
+    /// Maximum updates in flight; 0 means unlimited.
     pub(super) window: u64,
-    /// Which files.
     pub(super) files: Files,
 }
 
-/// What a process answers.
+/// A child process's response to the parent.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Answer {
-    /// Where the nodes listen, in order.
+    /// Listen addresses, in node order.
     Listening(Vec<SocketAddr>),
     Joined,
     Status(Status),
-    /// So many were published.
+    /// Number of updates published.
     Published(usize),
     Times(Vec<Vec<u64>>),
     Behind(usize),
@@ -65,60 +67,58 @@ pub(super) enum Answer {
     Failed(String),
 }
 
-/// How nodes fare.
+/// Membership and catch-up status, aggregated over a set of nodes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Status {
-    /// Neighbours of the node that has the fewest.
+    /// Lowest neighbour count of any node.
     pub(super) neighbours: usize,
-    /// What came of files that others knew from the start, at the node that got the fewest.
+    /// Lowest number of preloaded files that any node has received from its peers.
     pub(super) files: usize,
-    /// When the last of these came, in nanoseconds.
+    /// Arrival time of the latest preloaded file, in nanoseconds.
     pub(super) files_at_ns: u64,
     /// How often a neighbour was suspected.
     pub(super) suspected: u64,
-    /// When that was, the last time, in nanoseconds.
+    /// Time of the latest suspicion, in nanoseconds.
     pub(super) suspected_at_ns: u64,
     /// How many neighbours were lost, by reason.
     pub(super) lost: BTreeMap<String, u64>,
 }
 
-/// What was written to sockets.
+/// Socket write counters.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Written {
-    /// Calls that wrote to a link.
+    /// Number of write calls.
     pub(super) writes: u64,
-    /// Bytes written.
     pub(super) bytes: u64,
-    /// Messages that weren't updates.
+    /// Number of messages that carry no update.
     pub(super) control: u64,
 }
 
 impl Stream {
-    /// `count` updates, `per_second` of them in a second.
+    /// A stream of `count` updates at a fixed rate.
     pub(super) fn paced(count: usize, per_second: usize) -> Self {
         let gap_us = 1_000_000 / u64::try_from(per_second.max(1)).unwrap_or(u64::MAX);
         Self { count, gap_us, window: 0, files: Files::Own }
     }
 
-    /// As fast as possible, with at most `window` (if not 0) not everywhere yet.
+    /// An unpaced stream with at most `window` updates in flight; 0 means unlimited.
     pub(super) fn quick(count: usize, window: usize) -> Self {
         Self { count, gap_us: 0, window: u64::try_from(window).unwrap_or(u64::MAX), files: Files::Own }
     }
 
-    /// Of these files.
     pub(super) fn of(self, files: Files) -> Self {
         Self { files, ..self }
     }
 }
 
 impl Status {
-    /// Nobody's.
+    /// The status of an empty set of nodes, used as the starting value for merging.
     pub(super) fn none() -> Self {
         let (neighbours, files) = (usize::MAX, usize::MAX);
         Self { neighbours, files, files_at_ns: 0, suspected: 0, suspected_at_ns: 0, lost: BTreeMap::new() }
     }
 
-    /// Of these nodes and others.
+    /// Merges the statuses of two sets of nodes.
     pub(super) fn and(mut self, other: Self) -> Self {
         for (reason, count) in other.lost {
             *self.lost.entry(reason).or_default() += count;

@@ -1,35 +1,36 @@
-//! What the files are called, so that a version's arrival tells which update it was.
+//! Encodes update indices in file IDs, so that a receiver can tell which benchmark update arrived.
 
 use serde::{Deserialize, Serialize};
 use shared::ids::{FileId, IdError, Version};
 
-/// How many files the versions of [`Files::Untimed`] are of.
+/// Number of files that [`Files::Untimed`] cycles through.
 pub(super) const VERSION_FILES: usize = 10_000;
 
-/// Which files the updates of a publication are of.
+/// How a stream's updates are distributed over files.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Files {
-    /// Each is of its own.
+    /// Each update creates a new file.
     Own,
-    /// Of so many in turn. Who knows a version has what is before it.
+    /// Updates cycle through this many files. Receiving a version counts as receiving all earlier ones.
     Shared(usize),
-    /// Of [`VERSION_FILES`] in turn. Nobody notes when they came: that would take more memory than what is measured.
+    /// Updates cycle through [`VERSION_FILES`] files. Delivery times are not recorded, because they would dominate the
+    /// memory measurement.
     Untimed,
 }
 
-/// What a version's arrival means.
+/// The benchmark update that a received file version represents.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
-    /// An update, and that all before it of the same file are of no use any more.
+    /// A timed update, which supersedes earlier updates to the same file.
     Update { base: usize, stride: usize, version: usize },
-    /// One of [`Files::Untimed`].
+    /// An update from a [`Files::Untimed`] stream.
     Untimed { file: usize, version: usize },
-    /// A file that others knew from the start.
+    /// A file from the preloaded catalogue.
     Kept,
 }
 
 impl Files {
-    /// What update number `place` of a publication, which begins with update `first`, is of.
+    /// Returns the file and version for one update of a stream that starts at update `first`.
     pub(super) fn name(self, first: usize, place: usize) -> Result<(FileId, Version), IdError> {
         let (name, round) = match self {
             Self::Own => (format!("u-{}", first + place), 0),
@@ -40,12 +41,12 @@ impl Files {
     }
 }
 
-/// A file that peers know from the start.
+/// Returns the ID of a preloaded file.
 pub(super) fn kept(number: usize) -> Result<FileId, IdError> {
     format!("f-{number}").parse()
 }
 
-/// What it means that a version came; `None` if it is nobody's here.
+/// Decodes a received file version. Returns `None` if the benchmark did not generate the ID.
 pub(super) fn arrival(file: &FileId, version: Version) -> Option<Arrival> {
     let (kind, numbers) = file.as_str().split_once('-')?;
     let version = usize::try_from(version.0).ok()?;
@@ -71,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arrival_tells_the_update() {
+    fn file_ids_round_trip() {
         check(Files::Own, 100, 7, Arrival::Update { base: 107, stride: 0, version: 1 });
         check(Files::Shared(5), 100, 7, Arrival::Update { base: 102, stride: 5, version: 2 });
         check(Files::Untimed, 100, 20_003, Arrival::Untimed { file: 3, version: 3 });

@@ -1,4 +1,4 @@
-//! The phases that the baseline has, too: nobody publishes, one update at a time, and many.
+//! The phases that also run on the baseline: idle, single updates and streams.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use crate::bench::control::Stream;
 use crate::bench::latency::{Latency, between, float, ns};
 use crate::bench::limits::LOST_AFTER;
 
-/// The pause between two updates that go alone, and what chance adds, so that no beat of a protocol is met.
+/// Range of the delay between single updates. It is random to avoid synchronising with protocol timers.
 const GAP: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(200));
-/// How long a publication may take: a million updates at 1,000 a second, twice.
+/// Timeout for publishing a stream: twice the time for a million updates at 1,000 per second.
 pub(super) const PUBLISH_LIMIT: Duration = Duration::from_mins(33);
 
-/// What one delivery cost.
+/// Average cost of delivering one update to one node.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Cost {
-    /// Bytes on the loopback with TCP's and IP's headers, less what idleness takes.
+    /// Loopback bytes, including TCP and IP headers. Idle traffic is subtracted for single updates.
     pub wire_bytes: f64,
-    /// Bytes handed to sockets.
+    /// Bytes written to sockets.
     pub bytes: f64,
     /// Writes to sockets.
     pub writes: f64,
@@ -32,27 +32,26 @@ pub struct Cost {
     pub cpu_us: f64,
 }
 
-/// Nobody publishes.
+/// Resource usage while no updates are published.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Idle {
-    /// Bytes on the loopback, a second and node.
+    /// Loopback bytes per second per node.
     pub wire_bytes: f64,
-    /// CPU time a node, in millionths of one core.
+    /// CPU usage per node, in millionths of a core.
     pub cpu_ppm: f64,
 }
 
-/// Updates, one at a time or many.
+/// Latency, throughput and cost of a series of updates.
 #[derive(Debug, Clone, Serialize)]
 pub struct Flow {
     /// Updates published.
     pub updates: usize,
-    /// Deliveries that never came.
+    /// Number of missing deliveries.
     pub lost: usize,
-    /// From the publication to the last delivery.
+    /// Time from publishing an update until the last node receives it.
     pub last_delivery_ms: Latency,
-    /// Updates a second, from the first publication until everybody had all.
+    /// Throughput from the first publish to the last delivery; 0 for single updates.
     pub updates_per_second: f64,
-    /// What a delivery cost.
     pub cost: Cost,
 }
 
@@ -72,7 +71,6 @@ impl Cost {
 }
 
 impl Flow {
-    /// The result in one line, for people.
     pub(super) fn line(&self, name: &str) -> String {
         let Self { last_delivery_ms: last, cost, lost, .. } = self;
         let rate = if self.updates_per_second > 0.0 {
@@ -81,13 +79,13 @@ impl Flow {
             String::new()
         };
         format!(
-            "{name:15} last delivery p50 {:.2} p99 {:.2} max {:.2} ms{rate}; {lost} lost; a delivery: {:.0} B on the wire, {:.2} writes, {:.2} control, {:.1} µs CPU",
+            "{name:15} last delivery p50 {:.2} p99 {:.2} max {:.2} ms{rate}; {lost} lost; per delivery: {:.0} B on the wire, {:.2} writes, {:.2} control, {:.1} µs CPU",
             last.p50, last.p99, last.max, cost.wire_bytes, cost.writes, cost.control, cost.cpu_us
         )
     }
 }
 
-/// Measures what a quiet overlay costs.
+/// Measures the traffic and CPU usage of an idle overlay.
 pub(super) async fn idle(cluster: &mut Cluster) -> Result<Idle, BenchError> {
     let before = cluster.usage().await?;
     sleep(cluster.order.idle).await;
@@ -100,7 +98,7 @@ pub(super) async fn idle(cluster: &mut Cluster) -> Result<Idle, BenchError> {
     })
 }
 
-/// Updates one at a time. `idle_bytes`: what a node sends in a second anyway.
+/// Measures updates published one at a time. `idle_bytes` is the background traffic per node per second.
 pub(super) async fn alone(
     cluster: &mut Cluster,
     rounds: usize,
@@ -117,7 +115,7 @@ pub(super) async fn alone(
         first.get_or_insert(update);
         sleep(rng.duration(GAP.0, GAP.1)).await;
     }
-    // Only now: to be asked costs the nodes more CPU than an update.
+    // Query only at the end, because a query costs the nodes more CPU than an update.
     let times = cluster.settle(first.unwrap_or(0), rounds, LOST_AFTER).await?;
     let after = cluster.usage().await?;
     let lost = times.missing();
@@ -131,7 +129,7 @@ pub(super) async fn alone(
     })
 }
 
-/// Many updates by the first node.
+/// Measures a stream of updates published by node 0.
 pub(super) async fn stream(cluster: &mut Cluster, stream: Stream) -> Result<Flow, BenchError> {
     let count = stream.count;
     let before = cluster.usage().await?;

@@ -1,4 +1,4 @@
-//! Many processes are killed at once, while updates go on; then they come back.
+//! The `kill` phase: kills many processes at once during a stream of updates, then restarts them.
 
 use std::slice;
 use std::time::Duration;
@@ -14,33 +14,32 @@ use crate::bench::limits::{LOST_AFTER, SETTLE, whole_seconds};
 use crate::bench::procfs::now_ns;
 use crate::bench::{BenchError, Say};
 
-/// Updates a second.
+/// Updates published per second.
 const RATE: usize = 5;
-/// How long they go on before and after.
+/// How long to publish before and after the kill.
 const AROUND: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
 
-/// Some of the processes are killed at once, each time others.
+/// Results of the `kill` phase. Each run kills a new random set of processes.
 #[derive(Debug, Clone, Serialize)]
 pub struct Kill {
-    /// How often.
     pub runs: usize,
-    /// Processes that were killed each time.
+    /// Processes killed per run.
     pub killed: usize,
-    /// Deliveries to survivors that never came.
+    /// Number of missing deliveries to surviving nodes.
     pub lost: usize,
-    /// Updates before a kill: what the machine does to any update.
+    /// Last-delivery latency before the kill, for reference.
     pub before_ms: Latency,
-    /// Updates after a kill.
+    /// Last-delivery latency after the kill.
     pub last_delivery_ms: Latency,
-    /// From the kill until the last update was published that took longer than 100 ms, in the worst run.
+    /// Time from the kill until latency stayed within 100 ms, in the worst run.
     pub slow_until_ms: f64,
-    /// From the new start of the dead until all of them knew all that had happened, in the worst run.
+    /// Time for the restarted nodes to catch up, in the worst run.
     pub back_after_ms: f64,
-    /// Deliveries to those that came back that never came.
+    /// Number of deliveries still missing after the restart.
     pub lost_at_return: usize,
 }
 
-/// One time.
+/// Results of one kill-and-restart run.
 struct Once {
     killed: usize,
     lost: usize,
@@ -67,11 +66,10 @@ impl Kill {
         }
     }
 
-    /// The result in one line, for people.
     pub(super) fn line(&self, name: &str) -> String {
         let (before, last) = (self.before_ms, self.last_delivery_ms);
         format!(
-            "{name:15} {} processes: {} lost; last delivery p50 {:.2} max {:.2} ms before, {:.2} {:.2} ms afterwards; slower than 100 ms until {:.0} ms; all back after {:.0} ms, {} lost",
+            "{name:15} {} processes: {} lost; last delivery p50 {:.2} max {:.2} ms before, {:.2} {:.2} ms afterwards; slower than 100 ms until {:.0} ms; restarted nodes caught up in {:.0} ms, {} lost",
             self.killed,
             self.lost,
             before.p50,
@@ -85,12 +83,11 @@ impl Kill {
     }
 }
 
-/// How many updates one run takes.
+/// Number of updates published per run.
 pub(super) fn updates() -> usize {
     RATE * whole_seconds(AROUND.0 + AROUND.1)
 }
 
-/// Measures it.
 pub(super) async fn run(cluster: &mut Cluster, say: &mut Say<'_>) -> Result<Kill, BenchError> {
     let mut runs = Vec::new();
     for run in 0..cluster.order.runs {
@@ -104,7 +101,7 @@ pub(super) async fn run(cluster: &mut Cluster, say: &mut Say<'_>) -> Result<Kill
     Ok(Kill::of(&runs))
 }
 
-/// Never the first: it publishes.
+/// Kills and restarts a random set of processes, sparing process 0, the publisher.
 async fn once(cluster: &mut Cluster, rng: &mut Rng) -> Result<Once, BenchError> {
     let candidates: Vec<usize> = (1..cluster.processes()).collect();
     let victims = rng.sample(candidates, cluster.processes() * cluster.order.kill / 100);
@@ -130,8 +127,8 @@ async fn once(cluster: &mut Cluster, rng: &mut Rng) -> Result<Once, BenchError> 
     })
 }
 
-/// The dead start anew, knowing nothing. Returns how long it took until they knew the last updates, and how many of
-/// these they don't.
+/// Restarts the killed processes without their state. Returns the catch-up time in milliseconds and the number of
+/// missing deliveries.
 async fn bring_back(
     cluster: &mut Cluster,
     dead: &[usize],

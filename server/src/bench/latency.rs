@@ -1,20 +1,16 @@
-//! What times and counts are summed up with.
+//! Latency percentiles and numeric conversions for benchmark reports.
 
 use serde::Serialize;
 
-/// A distribution, in milliseconds.
+/// Latency percentiles, in milliseconds.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Latency {
-    /// The median.
     pub p50: f64,
-    /// The 99th percentile.
     pub p99: f64,
-    /// The largest.
     pub max: f64,
 }
 
 impl Latency {
-    /// Returns the distribution of the values.
     pub(super) fn of(mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         let at = |share: usize| {
@@ -25,19 +21,17 @@ impl Latency {
     }
 }
 
-/// Returns nanoseconds as milliseconds.
 #[expect(clippy::cast_precision_loss, reason = "a run is far shorter than 2^52 ns")]
 pub(super) fn ns(nanoseconds: u64) -> f64 {
     nanoseconds as f64 / 1e6
 }
 
-/// Returns by how much a counter has grown.
+/// Returns the increase of a counter between two samples.
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
 pub(super) fn between(before: u64, after: u64) -> f64 {
     after.saturating_sub(before) as f64
 }
 
-/// Returns a count as a number to divide with.
 pub(super) fn float(count: usize) -> f64 {
     between(0, u64::try_from(count).unwrap_or(u64::MAX))
 }

@@ -1,13 +1,13 @@
-//! The times that all phases keep.
+//! Timeouts and delays shared by all benchmark phases.
 
 use std::time::Duration;
 
-/// How long nothing may move before what is missing counts as lost.
+/// Missing deliveries count as lost after this long without progress.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(10);
-/// The pause before and after a fault, so that no phase sees what the last one left.
+/// Delay before and after a fault, so that one phase does not affect the next.
 pub(super) const SETTLE: Duration = Duration::from_secs(5);
 
-/// Returns the seconds of a duration, begun ones counted.
+/// Returns a duration in seconds, rounded up.
 pub(super) fn whole_seconds(duration: Duration) -> usize {
     usize::try_from(duration.as_millis().div_ceil(1000)).unwrap_or(usize::MAX)
 }

@@ -1,4 +1,4 @@
-//! Ours: a peer as `grapevine peer` runs it, with the same observers and one more, who notes when what comes.
+//! The Grapevine node under test: a peer as `grapevine peer` runs it, plus an observer that records delivery times.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,21 +29,18 @@ use crate::peer::{self, PeerConfig, PeerError, PeerHandle};
 use crate::shutdown::Tasks;
 use crate::wall;
 
-/// Bytes of an update whose name is empty.
+/// Encoded size of an update with an empty name.
 const BARE_BYTES: usize = 56;
 
-/// What the peers of one process share.
+/// Resources shared by the peers of one process.
 #[derive(Debug, Clone)]
 pub(super) struct Shared {
-    /// What its peers wrote.
     pub(super) traffic: Arc<Traffic>,
-    /// What its peers share, if they do.
+    /// Set if the process hosts more than one peer.
     pub(super) pool: Option<Pool>,
-    /// What came to its peers, and when.
     pub(super) logs: Logs,
 }
 
-/// One peer.
 #[derive(Debug)]
 pub(super) struct Node {
     listener: Option<TcpListener>,
@@ -118,7 +115,7 @@ impl Watcher {
 }
 
 impl Node {
-    /// A peer that will listen on `listener`, and knows `kept`.
+    /// Prepares a peer with a preloaded catalogue, without starting it.
     pub(super) fn new(
         listener: TcpListener,
         kept: Catalogue,
@@ -131,7 +128,7 @@ impl Node {
         Self { listener: Some(listener), kept, handle: None, watcher, shared, tasks, clock: Clock::default() }
     }
 
-    /// Starts it.
+    /// Starts the peer and joins the overlay through `contact`.
     pub(super) async fn join(&mut self, contact: Option<SocketAddr>) -> Result<(), BenchError> {
         let Some(listener) = self.listener.take() else { return Ok(()) };
         let config = PeerConfig {
@@ -146,18 +143,17 @@ impl Node {
         Ok(())
     }
 
-    /// What is measured isn't to wait for what is logged.
+    /// Puts the timing observer first, so that logging does not delay its timestamps.
     fn observers(&self) -> Observers {
         let watcher = Observers::default().and(self.watcher.clone());
         watcher.and(self.shared.logs.of_a_peer()).and(Arc::new(Counts::default()))
     }
 
-    /// How it fares.
     pub(super) fn status(&self) -> Status {
         self.watcher.seen().clone()
     }
 
-    /// Publishes update number `place` of those that begin with `first`, of about `payload` bytes.
+    /// Publishes one update, of about `payload` bytes, from the stream that starts at update `first`.
     pub(super) async fn publish(
         &mut self,
         files: Files,
@@ -175,7 +171,7 @@ impl Node {
     }
 }
 
-/// Files that peers know from the start, the same for all.
+/// Builds the preloaded catalogue, which is identical on every peer.
 pub(super) fn kept(files: usize, payload: usize) -> Result<Catalogue, BenchError> {
     let change =
         |number| Ok(Arc::new(change(file_names::kept(number)?, Version(1), Stamp(0), PeerId([1; 32]), payload)));

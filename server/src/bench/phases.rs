@@ -1,4 +1,4 @@
-//! What is measured, phase by phase, and what the phases have in common.
+//! Runs the selected phases of the gossip benchmark and collects their results.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use crate::bench::report::Figures;
 use crate::bench::{BenchError, Say, busy, flow, kill, procfs, rejoin, split, stop, versions};
 use crate::cli::bench::{BenchGossip, Phase, System};
 
-/// Updates before the first that count: the first floods, and its duplicates prune the tree.
+/// Number of unmeasured warm-up updates. The first update floods the overlay, and its duplicates prune the tree.
 const WARM_UP: usize = 10;
-/// The paced stream: so many a second, for so long.
+/// Rate (updates per second) and duration (seconds) of the paced stream.
 const PACED: (usize, usize) = (1000, 5);
-/// A fault needs the first process, which publishes, another that it happens to, and one that sees it.
+/// A fault phase needs a publisher, a victim and an observer.
 const FAULT_PROCESSES: usize = 3;
 
-/// How many updates all phases publish.
+/// Total number of timed updates that the selected phases publish.
 pub(super) fn updates(order: &BenchGossip) -> usize {
     let of_phase = |phase: &Phase| match phase {
         Phase::Idle | Phase::Versions => 0,
@@ -33,7 +33,7 @@ pub(super) fn updates(order: &BenchGossip) -> usize {
     WARM_UP + order.phases.iter().map(of_phase).sum::<usize>()
 }
 
-/// Runs the phases with one system.
+/// Runs the selected phases against Grapevine or the baseline.
 pub(super) async fn run(cluster: &mut Cluster, system: System, say: &mut Say<'_>) -> Result<Figures, BenchError> {
     let joined_ms = cluster.join().await?.as_secs_f64() * 1000.0;
     sleep(if system == System::Grapevine { cluster.order.rest } else { Duration::ZERO }).await;
@@ -44,7 +44,7 @@ pub(super) async fn run(cluster: &mut Cluster, system: System, say: &mut Say<'_>
             continue;
         }
         if phase.is_fault() && cluster.processes() < FAULT_PROCESSES {
-            say(format!("{phase:?} is left out: it needs {FAULT_PROCESSES} processes"))?;
+            say(format!("skipping {phase:?}: it needs at least {FAULT_PROCESSES} processes"))?;
             continue;
         }
         if phase != Phase::Idle && !std::mem::replace(&mut warm, true) {
@@ -65,7 +65,7 @@ async fn measure(
         Phase::Idle => {
             let idle = flow::idle(cluster).await?;
             say(format!(
-                "idle            {:.0} B/s and node, {:.0} millionths of a core; {} KiB private a node",
+                "idle            per node: {:.0} B/s, {:.0} ppm of a core, {} KiB private memory",
                 idle.wire_bytes, idle.cpu_ppm, figures.private_kib
             ))?;
             figures.idle = Some(idle);
@@ -140,20 +140,20 @@ async fn streams(cluster: &mut Cluster, figures: &mut Figures, say: &mut Say<'_>
     let burst = flow::stream(cluster, Stream::quick(burst, 0)).await?;
     say(burst.line("burst"))?;
     let private_kib_after = private_kib(cluster);
-    say(format!("memory          {private_kib_after} KiB private a node, after all that"))?;
+    say(format!("memory          {private_kib_after} KiB private per node after the streams"))?;
     figures.lost += paced.lost + in_flight.lost + burst.lost;
     figures.private_kib_after = Some(private_kib_after);
     (figures.paced, figures.window, figures.burst) = (Some(paced), Some(in_flight), Some(burst));
     Ok(())
 }
 
-/// Memory that only one process has, for each of its nodes.
+/// Mean private memory per live node, in KiB.
 fn private_kib(cluster: &Cluster) -> u64 {
     let nodes = u64::try_from(cluster.alive().len()).unwrap_or(u64::MAX);
     cluster.memory().map(|(_, memory)| memory.private).sum::<u64>() / nodes.max(1)
 }
 
-/// The machine's load, as a line.
+/// Formats the system load averages as a report line.
 pub(super) fn load() -> String {
     format!("load            {}", procfs::load())
 }

@@ -1,25 +1,25 @@
-//! What the kernel knows: one clock for all processes, the loopback's counters, CPU time, memory.
+//! Reads the monotonic clock, loopback traffic, CPU time and memory usage from the kernel.
 
 use std::fs;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds on the clock that all processes of a machine share (`CLOCK_MONOTONIC`).
+/// Reads `CLOCK_MONOTONIC` in nanoseconds. Values are comparable across processes.
 pub(super) fn now_ns() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
     seconds * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
 }
 
-/// Bytes that went over the loopback, headers included. All processes' in this network namespace.
+/// Total bytes sent over loopback in this network namespace, including headers.
 pub(super) fn loopback_bytes() -> u64 {
     let devices = fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
     let counters = devices.lines().find_map(|line| line.trim().strip_prefix("lo:"));
-    // The ninth column is what was sent.
+    // The ninth column is transmitted bytes.
     counters.and_then(|columns| columns.split_whitespace().nth(8)?.parse().ok()).unwrap_or(0)
 }
 
-/// CPU time of a process, all its threads, in microseconds.
+/// CPU time of a process, summed over its threads, in microseconds.
 pub(super) fn cpu_us(pid: u32) -> u64 {
     let tasks = fs::read_dir(format!("/proc/{pid}/task"));
     let on_cpu_ns = tasks.into_iter().flatten().flatten().filter_map(|task| {
@@ -32,13 +32,12 @@ pub(super) fn cpu_us(pid: u32) -> u64 {
 /// Memory of a process in KiB.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Memory {
-    /// All that is in memory, shared pages included.
+    /// Resident set size, including shared pages.
     pub(super) resident: u64,
-    /// What only this process has, and has written.
+    /// Private dirty pages.
     pub(super) private: u64,
 }
 
-/// Memory of a process.
 pub(super) fn memory(pid: u32) -> Memory {
     let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
     let field = |name: &str| {
@@ -48,7 +47,7 @@ pub(super) fn memory(pid: u32) -> Memory {
     Memory { resident: field("Rss:"), private: field("Private_Dirty:") }
 }
 
-/// The machine's load, for the reader of the figures.
+/// Returns the 1, 5 and 15 minute load averages.
 pub(super) fn load() -> String {
     let averages = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     averages.split_whitespace().take(3).collect::<Vec<_>>().join(" ")

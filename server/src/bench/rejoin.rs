@@ -1,4 +1,4 @@
-//! A peer joins that lacks what the others know: all of it, or one file.
+//! The `newcomer` and `difference` phases: a restarted peer catches up on the whole catalogue or on one file.
 
 use std::time::Duration;
 
@@ -14,31 +14,31 @@ use crate::bench::limits::{LOST_AFTER, SETTLE};
 use crate::bench::procfs::now_ns;
 use crate::bench::{BenchError, overlay};
 
-/// How often it is asked how much it has. To answer takes it some microseconds.
+/// Interval between status requests, each of which costs the peer a few microseconds.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 
-/// A peer has caught up.
+/// Time and traffic needed for a restarted peer to catch up.
 #[derive(Debug, Clone, Serialize)]
 pub struct Rejoin {
-    /// Files that the others knew.
+    /// Number of files in the preloaded catalogue.
     pub files: usize,
-    /// Files that it didn't get.
+    /// Number of files that the peer never received.
     pub lost: usize,
-    /// From the beginning of its join until it had all.
+    /// Time from starting the join until the peer had caught up.
     pub took_ms: f64,
-    /// Bytes on the loopback meanwhile, headers included.
+    /// Loopback bytes during catch-up, including headers.
     pub wire_bytes: f64,
-    /// Bytes handed to sockets.
+    /// Bytes written to sockets.
     pub bytes: f64,
-    /// Bytes of what it lacked alone.
+    /// Encoded size of the entries that the peer was missing.
     pub lacked_bytes: f64,
 }
 
 impl Rejoin {
-    /// The result in one line, for people.
     pub(super) fn line(&self, name: &str) -> String {
         format!(
-            "{name:15} {} files: {} lost; {:.0} bytes lacking came in {:.0} ms, with {:.0} B on the wire ({:.2} times), {:.0} of them written",
+            "{name:15} {} files: {} lost; fetched {:.0} B of missing entries in {:.0} ms; {:.0} B on the \
+             wire ({:.2} times), {:.0} B written to sockets",
             self.files,
             self.lost,
             self.lacked_bytes,
@@ -50,19 +50,19 @@ impl Rejoin {
     }
 }
 
-/// The last process starts anew, knowing nothing.
+/// Measures catch-up after restarting the last process with an empty catalogue.
 pub(super) async fn newcomer(cluster: &mut Cluster) -> Result<Rejoin, BenchError> {
     let files = cluster.order.files;
     rejoin(cluster, 0, Lacking::Files(files)).await
 }
 
-/// The last process starts anew, knowing all but an update that was made before.
+/// Measures catch-up after restarting the last process with one update missing.
 pub(super) async fn difference(cluster: &mut Cluster) -> Result<Rejoin, BenchError> {
     let files = cluster.order.files;
     rejoin(cluster, files, Lacking::Update).await
 }
 
-/// What the last process lacks.
+/// The entries that the restarted process must fetch.
 #[derive(Clone, Copy)]
 enum Lacking {
     Files(usize),
@@ -104,8 +104,8 @@ async fn rejoin(cluster: &mut Cluster, knows: usize, lacking: Lacking) -> Result
     })
 }
 
-/// Waits until a process has so many of the files that the others began with, or none has come for long. Returns how
-/// many it lacks, and when the last came.
+/// Waits until a process has received `files` preloaded files, or progress stalls. Returns the number still missing and
+/// the time of the last arrival.
 async fn until_it_has(cluster: &mut Cluster, process: usize, files: usize) -> Result<(usize, u64), BenchError> {
     let began = now_ns();
     loop {
@@ -119,7 +119,7 @@ async fn until_it_has(cluster: &mut Cluster, process: usize, files: usize) -> Re
     }
 }
 
-/// What so many files take in full pages.
+/// Returns the encoded size of `files` catalogue entries, sent in full pages.
 fn bytes_of(files: usize, payload: usize) -> Result<usize, BenchError> {
     let entries: Vec<_> = overlay::kept(files, payload)?.iter().cloned().collect();
     let pages = entries.chunks(MAX_ENTRIES).map(|page| {

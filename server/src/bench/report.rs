@@ -1,4 +1,4 @@
-//! The figures of a run. What a phase found is in the phase's file.
+//! The combined results of a gossip benchmark. Each phase defines its own result type.
 
 use serde::Serialize;
 
@@ -10,41 +10,35 @@ use crate::bench::split::Split;
 use crate::bench::stop::Stop;
 use crate::bench::versions::Versions;
 
-/// One system's figures; those of phases that weren't asked for are absent.
+/// Results for Grapevine or the baseline. Phases that did not run are `None`.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Figures {
-    /// Until everybody had a neighbour.
+    /// Time until every node had a neighbour.
     pub joined_ms: f64,
-    /// KiB that only one process has, for each of its nodes, at the start.
+    /// Private memory per node before the first phase, in KiB.
     pub private_kib: u64,
-    /// Nobody publishes.
     pub idle: Option<Idle>,
-    /// The first node publishes now and then.
+    /// Single updates published by node 0.
     pub one_sender: Option<Flow>,
-    /// Each update is another node's.
+    /// Single updates published by random nodes.
     pub random_senders: Option<Flow>,
-    /// A thousand a second.
+    /// A stream of 1,000 updates per second.
     pub paced: Option<Flow>,
-    /// As fast as the publisher can.
+    /// An unthrottled stream of updates.
     pub burst: Option<Flow>,
-    /// At most some that haven't reached everybody.
+    /// A stream with a bounded number of updates in flight.
     pub window: Option<Flow>,
-    /// The same after these streams.
+    /// Private memory per node after the streams, in KiB.
     pub private_kib_after: Option<u64>,
-    /// One is stopped for a while.
     pub stop: Option<Stop>,
-    /// Many die.
     pub kill: Option<Kill>,
-    /// Two halves lose each other.
     pub split: Option<Split>,
-    /// One joins that knows nothing.
+    /// Catch-up of a peer with an empty catalogue.
     pub newcomer: Option<Rejoin>,
-    /// One joins that lacks one file.
+    /// Catch-up of a peer that is missing one file.
     pub difference: Option<Rejoin>,
-    /// Many versions of few files.
     pub versions: Option<Versions>,
-    /// All cores are busy.
     pub busy: Option<Busy>,
-    /// All deliveries that never came.
+    /// Missing deliveries, summed over all phases.
     pub lost: usize,
 }

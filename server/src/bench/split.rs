@@ -1,11 +1,10 @@
-//! Two halves that don't reach each other for a while, both publishing.
+//! The `split` phase: partitions the network into two halves that both keep publishing.
 //!
-//! The network is cut by a table of nftables, whose rules drop all connections between the halves, old and new. The
-//! processes of the upper half run in a group of their own, by which the rules know them. A rule can't tell who dialled
-//! before the dialler speaks: the first word of who was dialled still gets through.
+//! nftables rules drop existing and new connections between the halves, identifying the upper half by its group ID. A
+//! connection is marked only when its initiator sends a packet, so data from the accepting side can leak through until
+//! then.
 //!
-//! The rules apply to the network namespace that the bench runs in; so it must be one of its own, with nothing in it
-//! but the loopback.
+//! The rules affect the whole network namespace, so this phase requires one that contains only loopback.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -22,35 +21,34 @@ use crate::bench::latency::{Latency, ns};
 use crate::bench::limits::{LOST_AFTER, SETTLE, whole_seconds};
 use crate::bench::procfs::now_ns;
 
-/// The table's name.
+/// Family and name of the nftables table.
 const TABLE: &str = "inet grapevine_bench";
-/// Updates a second by each half.
+/// Updates published per second by each half.
 const RATE: usize = 2;
-/// How long they go on before the cut, and after it is mended.
+/// How long to publish before the partition and after it heals.
 const AROUND: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
 
-/// Two halves lose each other.
+/// Results of the `split` (network partition) phase.
 #[derive(Debug, Clone, Serialize)]
 pub struct Split {
-    /// For so many seconds.
+    /// Duration of the partition.
     pub seconds: f64,
-    /// Deliveries that never came.
+    /// Number of missing deliveries.
     pub lost: usize,
-    /// Deliveries to the other half that did, meanwhile: by the first words after the cut.
+    /// Deliveries that crossed the partition before the firewall had marked their connection.
     pub leaked: usize,
-    /// Within the halves, meanwhile.
+    /// Last-delivery latency within each half during the partition.
     pub meanwhile_ms: Latency,
-    /// From mending until everybody had all that was published before.
+    /// Time from healing until every node had the updates published during the partition.
     pub merged_after_ms: f64,
-    /// From mending until the last update was published that took longer than 100 ms.
+    /// Time from healing until latency stayed within 100 ms.
     pub slow_until_ms: f64,
 }
 
 impl Split {
-    /// The result in one line, for people.
     pub(super) fn line(&self) -> String {
         format!(
-            "split           for {:.0} s: {} lost, {} leaked; the halves' last delivery p50 {:.2} max {:.2} ms meanwhile; merged {:.0} ms after mending; slower than 100 ms until {:.0} ms",
+            "split           for {:.0} s: {} lost, {} leaked; last delivery within each half p50 {:.2} max {:.2} ms; converged {:.0} ms after healing; slower than 100 ms until {:.0} ms",
             self.seconds,
             self.lost,
             self.leaked,
@@ -62,7 +60,7 @@ impl Split {
     }
 }
 
-/// How many updates that takes.
+/// Number of updates this phase publishes.
 pub(super) fn updates(split: Duration) -> usize {
     2 * half(split)
 }
@@ -71,22 +69,21 @@ fn half(split: Duration) -> usize {
     RATE * whole_seconds(AROUND.0 + split + AROUND.1)
 }
 
-/// Whether the network can be cut here.
+/// Checks that the network can be partitioned safely.
 ///
 /// # Errors
-/// When it can't, or mustn't.
+/// Fails if the namespace has an interface other than loopback, or `nft` fails.
 pub(super) fn check() -> Result<(), BenchError> {
     let devices = fs::read_to_string("/proc/self/net/dev")?;
     if devices.lines().filter_map(|line| line.split_once(':')).any(|(name, _)| name.trim() != "lo") {
         return Err(BenchError::Uncut(
-            "this network namespace has more than a loopback; run it with: unshare -n sh -c \"ip link set lo up; ...\""
+            "this network namespace has non-loopback interfaces; run with: unshare -n sh -c \"ip link set lo up; ...\""
                 .to_owned(),
         ));
     }
     nft("list tables")
 }
 
-/// Measures it.
 pub(super) async fn run(cluster: &mut Cluster) -> Result<Split, BenchError> {
     let split = cluster.order.split;
     let count = half(split);
@@ -125,7 +122,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> Result<Split, BenchError> {
     })
 }
 
-/// Whoever dialled somebody of the other half has a connection that carries nothing any more, in neither direction.
+/// Builds nftables rules that drop traffic in both directions on connections between the halves.
 fn rules(lower: &[SocketAddr], upper: &[SocketAddr]) -> String {
     let ports = |addrs: &[SocketAddr]| addrs.iter().map(|addr| addr.port().to_string()).collect::<Vec<_>>().join(", ");
     format!(

@@ -1,4 +1,4 @@
-//! One process is stopped and goes on, while updates go on.
+//! The `stop` phase: pauses one process with `SIGSTOP` during a stream of updates, then resumes it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,40 +15,37 @@ use crate::bench::latency::{Latency, ns};
 use crate::bench::limits::{LOST_AFTER, SETTLE, whole_seconds};
 use crate::bench::procfs::now_ns;
 
-/// How long updates go on before, and after: the target is that 2 s are enough.
+/// How long to publish before and after the pause. The catch-up target is 2 s.
 const AROUND: Duration = Duration::from_secs(5);
-/// How long they go on before that, uncounted: the first of a stream are slow, and would make any p99 meanwhile look
-/// good.
+/// Unmeasured warm-up. The first updates of a stream are slow and would inflate the reference p99.
 const WARM_UP: Duration = Duration::from_secs(5);
-/// The updates are of so many files, so that what is known takes no more memory in the end than before.
+/// Updates cycle through this many files, so that catalogue growth does not affect the memory measurement.
 const FILES: usize = 1000;
-/// How often the others' memory is looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// One process is stopped for a while.
+/// Results of the `stop` phase, which pauses one process.
 #[derive(Debug, Clone, Serialize)]
 pub struct Stop {
-    /// For so many seconds.
+    /// Duration of the pause.
     pub seconds: f64,
-    /// Updates a second.
+    /// Updates published per second.
     pub per_second: usize,
-    /// Deliveries that never came.
+    /// Number of missing deliveries.
     pub lost: usize,
-    /// The others', before.
+    /// Last-delivery latency of the other nodes before the pause.
     pub before_ms: Latency,
-    /// The others', meanwhile.
+    /// Last-delivery latency of the other nodes during the pause.
     pub meanwhile_ms: Latency,
-    /// How much more private memory one of the others had meanwhile than before, in KiB, at most.
+    /// Largest growth in private memory of any other process during the pause, in KiB.
     pub private_growth_kib: u64,
-    /// From going on until the stopped one had everything that was published until then.
+    /// Time for the resumed process to receive the updates it missed.
     pub whole_after_ms: f64,
 }
 
 impl Stop {
-    /// The result in one line, for people.
     pub(super) fn line(&self) -> String {
         format!(
-            "stop            one process for {:.0} s at {}/s: {} lost; the others' p50 {:.2}, p99 {:.2} ms before, {:.2}, {:.2} ms meanwhile, {} KiB more private memory at most; whole again after {:.0} ms",
+            "stop            one process paused for {:.0} s at {}/s: {} lost; other nodes p50 {:.2} p99 {:.2} ms before, p50 {:.2} p99 {:.2} ms during, memory growth at most {} KiB; caught up in {:.0} ms",
             self.seconds,
             self.per_second,
             self.lost,
@@ -62,12 +59,11 @@ impl Stop {
     }
 }
 
-/// How many updates that takes.
+/// Number of updates this phase publishes.
 pub(super) fn updates(rate: usize, stop: Duration) -> usize {
     rate * whole_seconds(WARM_UP + stop + 2 * AROUND)
 }
 
-/// Measures it.
 pub(super) async fn run(cluster: &mut Cluster) -> Result<Stop, BenchError> {
     let (stop, rate) = (cluster.order.stop, cluster.order.stop_rate);
     let count = updates(rate, stop);
@@ -104,12 +100,12 @@ pub(super) async fn run(cluster: &mut Cluster) -> Result<Stop, BenchError> {
     })
 }
 
-/// The others' private memory, in KiB.
+/// Private memory of each process except `victim`, in KiB.
 fn private(cluster: &Cluster, victim: usize) -> impl Iterator<Item = (usize, u64)> {
     cluster.memory().filter(move |(process, _)| *process != victim).map(|(process, memory)| (process, memory.private))
 }
 
-/// For as long as the process is stopped. Returns by how much anybody's private memory grew, at most.
+/// Samples memory for the duration of the pause. Returns the largest growth of any process, in KiB.
 async fn watch_memory(cluster: &Cluster, victim: usize, before: &BTreeMap<usize, u64>) -> u64 {
     let end = Instant::now() + cluster.order.stop;
     let mut largest = 0;

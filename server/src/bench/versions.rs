@@ -1,4 +1,5 @@
-//! Many versions of few files: what they cost in memory, and that everybody has the last of each.
+//! The `versions` phase: publishes many versions of a fixed set of files, measures memory growth and checks
+//! convergence.
 
 use serde::Serialize;
 
@@ -11,40 +12,38 @@ use crate::bench::latency::{float, ns};
 use crate::bench::limits::LOST_AFTER;
 use crate::bench::procfs::{Memory, now_ns};
 
-/// Versions were published.
+/// Results of the `versions` phase, which updates the same files repeatedly.
 #[derive(Debug, Clone, Serialize)]
 pub struct Versions {
-    /// So many.
     pub updates: usize,
-    /// Of so many files.
     pub files: usize,
-    /// So many hadn't reached everybody yet, at most.
+    /// Maximum updates in flight.
     pub window: usize,
-    /// Files that somebody doesn't know in their last version.
+    /// Stale files summed over all nodes, plus updates that could not be published.
     pub lost: usize,
-    /// Updates a second, until everybody had all.
+    /// Publishing throughput, limited by the in-flight window.
     pub updates_per_second: f64,
-    /// A process's memory before, on average and at most.
+    /// Memory per process before publishing.
     pub before: Footprint,
-    /// And after.
+    /// Memory per process after publishing.
     pub after: Footprint,
 }
 
 /// Memory of a process, in KiB.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Footprint {
-    /// Resident, on average.
+    /// Mean resident memory.
     pub resident_kib: u64,
-    /// What only the process has, on average.
+    /// Mean private memory.
     pub private_kib: u64,
-    /// Resident, the largest process's.
+    /// Largest resident memory of any process.
     pub resident_kib_max: u64,
-    /// What only it has, the largest process's.
+    /// Largest private memory of any process.
     pub private_kib_max: u64,
 }
 
 impl Footprint {
-    /// Reads what the processes hold now.
+    /// Samples the memory usage of all live processes.
     pub(super) fn of(cluster: &Cluster) -> Self {
         let (mut sum, mut largest, mut processes) = (Memory::default(), Memory::default(), 0);
         for (_, memory) in cluster.memory() {
@@ -65,11 +64,10 @@ impl Footprint {
 }
 
 impl Versions {
-    /// The result in one line, for people.
     pub(super) fn line(&self) -> String {
         let Self { before, after, .. } = self;
         format!(
-            "versions        {} of {} files, {} in flight: {} lost, {:.0}/s; a process has {} KiB resident, {} private before, {} and {} after ({} and {} at most)",
+            "versions        {} of {} files, {} in flight: {} lost, {:.0}/s; per process {} KiB resident, {} private before, {} and {} after ({} and {} at most)",
             self.updates,
             self.files,
             self.window,
@@ -85,7 +83,6 @@ impl Versions {
     }
 }
 
-/// Measures it.
 pub(super) async fn run(cluster: &mut Cluster) -> Result<Versions, BenchError> {
     let (updates, window) = (cluster.order.versions, cluster.order.window);
     let before = Footprint::of(cluster);

@@ -1,6 +1,7 @@
-//! Two threads that each want two locks. Where they take them in opposite orders each ends up with one and waits for the other's;
-//! where both take the same one first, nobody does. Who waits for whom is a graph, and a deadlock is a cycle in it (Coffman,
-//! Elphick and Shoshani, "System Deadlocks", 1971). Whoever closes the cycle notices and gives way, so that the run ends.
+//! Deadlock demonstration: two threads acquire two locks, first in opposite orders, then in the same order.
+//!
+//! A deadlock is a cycle in the wait-for graph (Coffman, Elphick and Shoshani, "System Deadlocks", 1971). The thread
+//! that would close the cycle releases its lock instead, so the run always finishes.
 
 use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -14,10 +15,10 @@ use super::recorder::Recorder;
 const THREADS: [&str; 2] = ["thread 1", "thread 2"];
 const LOCKS: [&str; 2] = ["lock A", "lock B"];
 
-/// Runs both orders, and records what happened.
+/// Runs both lock orders and records the results.
 ///
 /// # Errors
-/// When a thread can't be started.
+/// Fails if a thread cannot be spawned.
 pub(super) fn run(recorder: &Recorder<'_>) -> io::Result<()> {
     for (order, of_the_second) in [("opposite orders", [1, 0]), ("the same order", [0, 1])] {
         let table = Table::default();
@@ -40,7 +41,7 @@ pub(super) fn run(recorder: &Recorder<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Who holds what, and who waits for what.
+/// Tracks lock holders and waiters to detect deadlocks.
 #[derive(Debug, Default)]
 struct Table {
     state: Mutex<State>,
@@ -49,11 +50,11 @@ struct Table {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Of each lock, which thread holds it.
+    /// The thread that holds each lock.
     held_by: [Option<usize>; 2],
-    /// Of each thread, for which lock it waits.
+    /// The lock that each thread is waiting for.
     waits_for: [Option<usize>; 2],
-    /// Threads that have or want their first lock, or never will.
+    /// Number of threads that have requested their first lock or failed to spawn.
     begun: usize,
     steps: Vec<String>,
     cycle: Option<String>,
@@ -65,7 +66,7 @@ impl Table {
         state.begun += 1;
         self.changed.notify_all();
         state = self.take(state, thread, first);
-        // Else one could be done before the other begins, and nobody would see anything.
+        // Force contention: otherwise one thread could finish before the other starts.
         state = self.wait_while(state, |state| state.begun < THREADS.len());
         if let Some(cycle) = state.cycle_through(thread, second) {
             state.say(format!(
@@ -106,7 +107,7 @@ impl Table {
         waited.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The other thread never comes.
+    /// Releases the start barrier after a thread failed to spawn.
     fn leave_alone(&self) {
         lock(&self.state).begun = THREADS.len();
         self.changed.notify_all();
@@ -122,7 +123,7 @@ impl State {
         self.steps.push(step);
     }
 
-    /// The cycle that there would be if the thread waited for this lock.
+    /// Describes the wait-for cycle, if any, that `thread` would create by waiting for lock `wanted`.
     fn cycle_through(&self, thread: usize, wanted: usize) -> Option<String> {
         let mut way = name(&THREADS, thread).to_owned();
         let mut wanted = Some(wanted);
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn opposite_orders_always_end_in_a_cycle_and_the_same_order_never_does() {
+    fn only_opposite_lock_orders_deadlock() {
         for _ in 0..50 {
             let run = Mutex::new(new_run(LabConfig::default()));
             super::run(&Recorder::new(&run, &|_| ())).unwrap();

@@ -1,16 +1,17 @@
-//! A counting semaphore that serves in the order of asking, so that nobody starves: a thread that gives its permit back
-//! and asks at once stands behind those that wait. Its counterpart without order lets it pass them, for ever if it is
-//! quick.
+//! A counting semaphore with FIFO or barging admission.
+//!
+//! FIFO order prevents starvation. With barging, a thread that releases a permit and immediately reacquires it can
+//! overtake waiting threads indefinitely.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
 use super::lock;
 
-/// The permits.
+/// A blocking counting semaphore.
 #[derive(Debug)]
 pub(super) struct Permits {
     total: u32,
-    /// Whether who asks later may pass others.
+    /// Whether a new request may overtake waiting threads.
     is_barging: bool,
     state: Mutex<State>,
     changed: Condvar,
@@ -20,24 +21,24 @@ pub(super) struct Permits {
 struct State {
     held: u32,
     max_held: u32,
-    /// How many have asked; the number of the next one.
+    /// The next ticket number to hand out.
     asked: u64,
-    /// How many were served; the number of the one whose turn it is.
+    /// The ticket number to be served next.
     served: u64,
 }
 
 impl Permits {
-    /// All of `total` are free.
+    /// Creates a FIFO semaphore with `total` permits.
     pub(super) fn new(total: u32) -> Self {
         Self { total, is_barging: false, state: Mutex::default(), changed: Condvar::new() }
     }
 
-    /// The same without order.
+    /// Creates a semaphore that lets new requests overtake waiting threads.
     pub(super) fn barging(total: u32) -> Self {
         Self { is_barging: true, ..Self::new(total) }
     }
 
-    /// Waits for a permit; it goes back when it is dropped.
+    /// Blocks until a permit is available.
     pub(super) fn acquire(&self) -> Permit<'_> {
         let mut state = lock(&self.state);
         let number = state.asked;
@@ -49,7 +50,7 @@ impl Permits {
         state.served += 1;
         state.held += 1;
         state.max_held = state.max_held.max(state.held);
-        // The next one may have a free permit too.
+        // A permit may also be available for the next waiter.
         self.changed.notify_all();
         Permit { permits: self }
     }
@@ -60,7 +61,7 @@ impl Permits {
     }
 }
 
-/// The right to be active.
+/// A semaphore permit, released on drop.
 #[derive(Debug)]
 pub(super) struct Permit<'a> {
     permits: &'a Permits,
@@ -83,13 +84,13 @@ mod tests {
     fn wait_until_asked(permits: &Permits, asked: u64) {
         let deadline = Instant::now() + Duration::from_secs(10);
         while lock(&permits.state).asked < asked {
-            assert!(Instant::now() < deadline, "the thread doesn't ask");
+            assert!(Instant::now() < deadline, "thread did not request a permit");
             thread::yield_now();
         }
     }
 
     #[test]
-    fn permits_go_in_the_order_of_asking() {
+    fn permits_are_granted_in_fifo_order() {
         let permits = Permits::new(1);
         let served = Mutex::new(Vec::new());
         thread::scope(|scope| {
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_passes_one_who_waits_by_asking_again_at_once() {
+    fn reacquiring_does_not_overtake_waiters() {
         let permits = Permits::new(1);
         let served = Mutex::new(Vec::new());
         thread::scope(|scope| {
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn never_more_than_the_permits_are_held() {
+    fn permit_limit_is_never_exceeded() {
         let permits = Permits::new(2);
         thread::scope(|scope| {
             for _ in 0..6 {

@@ -1,12 +1,12 @@
-//! Producers that need a permit to work, a bounded queue, and consumers that write one log under a lock:
+//! Producer-consumer demonstration with a semaphore, a bounded queue and a mutex-protected log.
 //!
 //! ```text
-//! producer: wait for permit, work, generate, put (wait for room), give permit back
-//! consumer: take (wait for packet), work, wait for lock, write (as long), unlock
+//! producer: acquire permit, work, generate packet, enqueue, release permit
+//! consumer: dequeue, work, lock, write to log, unlock
 //! ```
 //!
-//! Consumers end when all producers have and the queue is empty. A producer that waits for room keeps its permit:
-//! consumers need none, so the queue always gets room.
+//! Consumers exit once all producers have finished and the queue is empty. A producer keeps its permit while the queue
+//! is full. This cannot deadlock, because consumers need no permit.
 
 use std::io;
 use std::sync::Mutex;
@@ -22,7 +22,7 @@ use super::queue::{Inlet, Queue};
 use super::recorder::{Recorder, line};
 use super::stop::Stop;
 
-/// What the threads share.
+/// State shared by the producer and consumer threads.
 struct Stage<'a> {
     recorder: &'a Recorder<'a>,
     stop: &'a Stop,
@@ -32,14 +32,14 @@ struct Stage<'a> {
     seed: u32,
 }
 
-/// Runs the producers and consumers of the recorder's configuration to their end. After a stop nobody works any
-/// longer: producers end after the packet at hand, and what is in the queue is still logged.
+/// Runs the producers and consumers to completion. On a stop request, simulated work is skipped, producers exit after
+/// their current packet, and consumers drain the queue.
 ///
 /// # Errors
-/// When a thread can't be started; those that were end first.
+/// Fails if a thread cannot be spawned, after joining those already running.
 pub(super) fn run(recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
     let stage = Stage::new(recorder, stop);
-    // Made before any consumer looks, or it would see a queue that has ended. A thread that doesn't start drops its own.
+    // Create the senders first, or consumers would see a closed queue. A failed spawn drops its sender.
     let inlets: Vec<_> = (0..recorder.config().producers).map(|_| stage.queue.inlet()).collect();
     let started = thread::scope(|scope| stage.start(scope, inlets));
     let max_active = stage.permits.max_held();
@@ -92,7 +92,7 @@ impl<'a> Stage<'a> {
             let message = line(me, &generated).unwrap_or_default();
             say(generated);
             inlet.put(message, |depth| say(LabStep::Queued { depth }));
-            // Said while the permit is still held, so that a watcher never counts more active ones than permits.
+            // Record before releasing, so that observers never see more active producers than permits.
             say(LabStep::ReleasedPermit);
             drop(permit);
         }
@@ -112,14 +112,14 @@ impl<'a> Stage<'a> {
             say(LabStep::Writes);
             self.stop.pause(half);
             log.push(format!("{number}: {entry}"));
-            // Said while the lock is still held, so that a watcher never sees two who have it.
+            // Record before unlocking, so that observers never see two lock holders.
             say(LabStep::Logged { entry });
             drop(log);
         }
         say(LabStep::Finished);
     }
 
-    /// Each thread's own, so that it doesn't depend on who comes first.
+    /// Creates a per-thread generator, so that work times do not depend on scheduling.
     fn chance(&self, thread: u64) -> Rng {
         Rng::from_seed(u64::from(self.seed) << 33 | thread)
     }
@@ -128,7 +128,7 @@ impl<'a> Stage<'a> {
         self.stop.pause(self.work_time(rng));
     }
 
-    /// Returns from a quarter of the configured time (the original's spread) to all of it.
+    /// Returns a random time from 25% to 100% of `work_ms`, as in the legacy Python demo.
     fn work_time(&self, rng: &mut Rng) -> Duration {
         let longest = Duration::from_millis(u64::from(self.recorder.config().work_ms));
         rng.duration(longest / 4, longest)
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn every_packet_is_logged_exactly_once_and_every_thread_finishes() {
+    fn every_packet_is_logged_once() {
         let (run, steps) = watched(crowded());
         let mut expected: Vec<_> = (0..6)
             .flat_map(|producer| {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_generated_before_it_is_logged() {
+    fn packets_are_generated_before_being_logged() {
         let (run, _) = watched(crowded());
         for (at, line) in run.log.iter().enumerate() {
             if let Some((_, entry)) = line.split_once("logged message → ") {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_never_sees_more_active_producers_than_permits_nor_two_with_the_lock_nor_an_overfull_queue() {
+    fn events_respect_permit_lock_and_queue_limits() {
         let (run, steps) = watched(crowded());
         let (mut active, mut most_active, mut depth, mut with_lock) = (0_u32, 0, 0_u32, 0_u32);
         for (_, step) in steps {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_of_one_seed_take_the_same_times() {
+    fn seed_determines_work_times() {
         let times = |seed| {
             let run = Mutex::new(new_run(LabConfig { work_ms: 1_000, seed, ..LabConfig::default() }));
             let (tell, stop) = (|_| {}, Stop::default());
@@ -230,12 +230,12 @@ mod tests {
         let first = times(Some(7));
         assert_eq!(first, times(Some(7)));
         assert_ne!(first, times(Some(8)));
-        assert_ne!(first[0], first[1], "the threads keep different paces");
-        assert_ne!(times(None), times(None), "without a seed one is drawn");
+        assert_ne!(first[0], first[1], "threads should have different work times");
+        assert_ne!(times(None), times(None), "unseeded runs should differ");
     }
 
     #[test]
-    fn a_stop_ends_it_and_nothing_in_the_queue_is_lost() {
+    fn stop_drains_the_queue() {
         let run = Mutex::new(new_run(LabConfig { work_ms: 1_000, packets: 100, ..LabConfig::default() }));
         let stop = Stop::default();
         let tell = |event: Event| {

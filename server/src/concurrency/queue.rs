@@ -1,11 +1,10 @@
-//! A queue with a bound: who puts waits for room, who takes waits for an item, and it ends when nobody can put any more.
+//! A bounded, blocking queue for multiple producers and consumers.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, PoisonError};
 
 use super::lock;
 
-/// The queue.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     capacity: u32,
@@ -21,20 +20,20 @@ struct State<T> {
 }
 
 impl<T> Queue<T> {
-    /// A queue for `capacity` items. It ends until somebody gets an inlet.
+    /// Creates a queue for `capacity` items. It counts as closed until a sender exists.
     pub(super) fn new(capacity: u32) -> Self {
         let state = State { items: VecDeque::new(), depth: 0, inlets: 0 };
         Self { capacity, state: Mutex::new(state), changed: Condvar::new() }
     }
 
-    /// The right to put; the queue ends when the last one is dropped.
+    /// Creates a sender. The queue closes when the last sender is dropped.
     pub(super) fn inlet(&self) -> Inlet<'_, T> {
         lock(&self.state).inlets += 1;
         Inlet { queue: self }
     }
 
-    /// Waits for the next item; `None` when the queue is empty and ends. `then` hears how many items are left before
-    /// any other thread can change it.
+    /// Blocks for the next item, or returns `None` if the queue is empty and closed. Passes the new depth to the
+    /// callback while holding the lock.
     pub(super) fn take(&self, then: impl FnOnce(u32)) -> Option<T> {
         let waited = self.changed.wait_while(lock(&self.state), |state| state.items.is_empty() && state.inlets > 0);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
@@ -46,14 +45,14 @@ impl<T> Queue<T> {
     }
 }
 
-/// The right to put into a queue.
+/// The sending half of a [`Queue`].
 #[derive(Debug)]
 pub(super) struct Inlet<'a, T> {
     queue: &'a Queue<T>,
 }
 
 impl<T> Inlet<'_, T> {
-    /// Waits for room. `then` hears how many items are in the queue now before any other thread can change it.
+    /// Enqueues an item, blocking while the queue is full. Passes the new depth to the callback while holding the lock.
     pub(super) fn put(&self, item: T, then: impl FnOnce(u32)) {
         let Queue { capacity, state, changed } = self.queue;
         let waited = changed.wait_while(lock(state), |state| state.depth == *capacity);
@@ -79,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_keeps_its_bound_and_its_order_and_ends() {
+    fn queue_is_bounded_ordered_and_closes() {
         let queue = Queue::new(3);
         let inlet = queue.inlet();
         let taken = thread::scope(|scope| {

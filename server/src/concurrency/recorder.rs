@@ -1,4 +1,4 @@
-//! What a run says: kept in its record and told to whoever watches, both in one order.
+//! Records the steps of a lab run and emits them as events in the same order.
 
 use std::sync::Mutex;
 
@@ -7,7 +7,7 @@ use shared::wire::lab::{DeadlockOut, LabConfig, LabRunOut, LabState, LabStep, La
 
 use super::lock;
 
-/// The record of one run, shared by its threads.
+/// Collects the steps and results of one run from all its threads.
 pub(super) struct Recorder<'a> {
     id: String,
     config: LabConfig,
@@ -16,7 +16,7 @@ pub(super) struct Recorder<'a> {
 }
 
 impl<'a> Recorder<'a> {
-    /// Notes in `run` what happens, and tells it.
+    /// Creates a recorder that stores results in `run` and passes events to the callback.
     pub(super) fn new(run: &'a Mutex<LabRunOut>, tell: &'a (dyn Fn(Event) + Sync)) -> Self {
         let (id, config) = {
             let run = lock(run);
@@ -25,50 +25,49 @@ impl<'a> Recorder<'a> {
         Self { id, config, run, tell }
     }
 
-    /// What the run was asked for.
     pub(super) fn config(&self) -> &LabConfig {
         &self.config
     }
 
-    /// A thread did a step.
+    /// Records and emits a producer or consumer step.
     pub(super) fn step(&self, thread: LabThread, step: LabStep) {
         let line = line(thread, &step);
         let mut run = lock(self.run);
         run.log.extend(line);
-        // Told under the lock, so that the record and the watcher have the same order.
+        // Emit under the lock, so that the log and the events have the same order.
         (self.tell)(Event::Lab { run: self.id.clone(), thread, step });
     }
 
-    /// A line that belongs to no thread.
+    /// Appends a line about the run as a whole to the log.
     pub(super) fn say(&self, line: String) {
         lock(self.run).log.push(line);
     }
 
-    /// The producers and consumers are done.
+    /// Records the result of the producer-consumer demonstration.
     pub(super) fn pipeline(&self, shared_log: Vec<String>, max_active_producers: u32) {
         let mut run = lock(self.run);
         run.shared_log = shared_log;
         run.max_active_producers = max_active_producers;
     }
 
-    /// A variant of the race is done.
+    /// Records and emits the result of one increment method.
     pub(super) fn race(&self, result: RaceOut) {
         let mut run = lock(self.run);
         run.race.push(result.clone());
         (self.tell)(Event::LabRace { run: self.id.clone(), result });
     }
 
-    /// It is known who had how many turns.
+    /// Records the result of one semaphore fairness policy.
     pub(super) fn turns(&self, result: TurnsOut) {
         lock(self.run).turns.push(result);
     }
 
-    /// Two threads have taken two locks, or haven't.
+    /// Records the result of one lock order.
     pub(super) fn deadlock(&self, result: DeadlockOut) {
         lock(self.run).deadlocks.push(result);
     }
 
-    /// The run is over.
+    /// Marks the run as finished and emits the final event.
     pub(super) fn finish(&self) {
         let mut run = lock(self.run);
         run.state = LabState::Finished;
@@ -76,7 +75,7 @@ impl<'a> Recorder<'a> {
     }
 }
 
-/// What a thread says aloud at a step, in the original's words.
+/// Returns the log line for a step, if it has one, worded as in the legacy Python demo.
 pub(super) fn line(thread: LabThread, step: &LabStep) -> Option<String> {
     match step {
         LabStep::Generated { .. } | LabStep::Logged { .. } => Some(format!("{thread} {step}")),

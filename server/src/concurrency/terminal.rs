@@ -1,4 +1,4 @@
-//! The lab in the terminal, in the original's words.
+//! Terminal output of `grapevine concurrency`, which follows the format of the legacy Python demo.
 
 use std::io::{self, Write};
 use std::sync::mpsc;
@@ -13,10 +13,10 @@ use super::recorder::{Recorder, line};
 use super::stop::Stop;
 use super::{check, deadlock, new_run, pipeline, turns};
 
-/// Lines that wait for the terminal; when it is slower than the threads, they wait for it. A guess.
+/// Lines buffered before a slow terminal blocks the lab's threads. Not tuned.
 const LINES: usize = 64;
 
-/// Runs the lab and writes to `out` what it does. Returns what came out.
+/// Runs all demonstrations, prints their progress to `out` and returns the results.
 pub(super) fn run(config: LabConfig, out: &mut impl Write) -> io::Result<LabRunOut> {
     check(&config).map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
     let run = Mutex::new(new_run(config));
@@ -44,12 +44,12 @@ fn print_pipeline(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()
             };
             pipeline::run(&Recorder::new(run, &tell), stop)
         })?;
-        // Nobody reads any longer (a closed pipe): the threads needn't go on. The rest of the lines is dropped.
+        // If writing fails, for example on a closed pipe, stop the threads and discard the remaining lines.
         let printed = listener.into_iter().try_for_each(|line| writeln!(out, "{line}"));
         if printed.is_err() {
             stop.ask();
         }
-        conductor.join().map_err(|_panic| io::Error::other("a thread of the lab panicked"))??;
+        conductor.join().map_err(|_panic| io::Error::other("a lab thread panicked"))??;
         printed
     })?;
     writeln!(out, "All messages processed.\nFinal shared_log contents:")?;
@@ -57,7 +57,7 @@ fn print_pipeline(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()
     run.shared_log.iter().try_for_each(|entry| writeln!(out, "  {entry}"))?;
     let LabConfig { producers, permits, .. } = run.config;
     let most = run.max_active_producers;
-    writeln!(out, "Semaphore of {permits}: at most {most} of {producers} producers were at work at once.")
+    writeln!(out, "Semaphore of {permits}: at most {most} of {producers} producers were active at once.")
 }
 
 fn print_race(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
@@ -66,7 +66,7 @@ fn print_race(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
     writeln!(
         out,
         "  {method:<16} {threads:>7} {expected:>13} {actual:>13} {lost:>13} {:>13} {:>12}",
-        "counted/s", "ran at once"
+        "increments/s", "parallelism"
     )?;
     let stop = Stop::default();
     for method in Method::ALL {
@@ -79,11 +79,12 @@ fn print_race(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
 }
 
 fn print_turns(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
-    writeln!(out, "One permit, which all threads want all the time...")?;
+    writeln!(out, "Running fairness demonstration (all threads compete for one permit)...")?;
     turns::run(&Recorder::new(run, &|_| ()), &Stop::default())?;
     for TurnsOut { served, turns, longest_wait_us } in &super::lock(run).turns {
         let turns = turns.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        writeln!(out, "  it goes to {served}: {turns} turns; the longest wait took {} ms", longest_wait_us / 1000)?;
+        let policy = if served == turns::BARGING { "barging" } else { "FIFO" };
+        writeln!(out, "  {policy}: {turns} acquisitions; longest wait {} ms", longest_wait_us / 1000)?;
     }
     Ok(())
 }
@@ -107,14 +108,14 @@ fn row(result: &RaceOut) -> String {
     )
 }
 
-/// One sentence that is true for these results.
+/// Summarises in one sentence which methods lost updates.
 fn conclusion(results: &[RaceOut]) -> String {
     let (losing, safe): (Vec<_>, Vec<_>) = results.iter().partition(|result| result.lost > 0);
     let safe = safe.iter().map(|result| result.method.as_str()).collect::<Vec<_>>().join(", ");
     let Some(worst) = losing.first() else {
         return format!(
-            "Race condition demo finished: nothing was lost this time ({safe}); only load+store may lose, when two \
-             threads meet between its two steps."
+            "Race condition demo finished: nothing was lost this time ({safe}); only load+store can lose updates, when \
+             another thread writes between the load and the store."
         );
     };
     let per_mille = worst.lost.saturating_mul(1_000) / worst.expected.max(1);
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn it_prints_the_run_in_the_originals_words() {
+    fn output_follows_the_legacy_format() {
         let mut out = Vec::new();
         let run = run(quick(), &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
@@ -151,18 +152,18 @@ mod tests {
         assert_eq!(lines[14..20], shared);
         assert_eq!(
             lines[20],
-            format!("Semaphore of 2: at most {} of 3 producers were at work at once.", run.max_active_producers)
+            format!("Semaphore of 2: at most {} of 3 producers were active at once.", run.max_active_producers)
         );
         assert_eq!(lines[21], "Running race condition demonstration...");
-        assert_eq!(lines[29], "One permit, which all threads want all the time...");
-        assert!(lines[30].starts_with("  it goes to whoever is there: "), "{text}");
+        assert_eq!(lines[29], "Running fairness demonstration (all threads compete for one permit)...");
+        assert!(lines[30].starts_with("  barging: "), "{text}");
         assert!(text.contains("\nTwo threads take two locks in opposite orders...\n"));
         assert!(text.contains("\n  deadlock: thread ") && text.ends_with("\n  no deadlock\n"), "{text}");
         assert_eq!((run.state, run.race.len()), (LabState::Finished, 5));
     }
 
     #[test]
-    fn the_conclusion_says_what_was_lost() {
+    fn conclusion_reports_lost_updates() {
         let result = |method: &str, lost| RaceOut {
             method: method.to_owned(),
             threads: 2,
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_ends_the_run() {
+    fn closed_pipe_stops_the_run() {
         struct Closed;
         impl Write for Closed {
             fn write(&mut self, _: &[u8]) -> io::Result<usize> {
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_number_is_refused() {
+    fn out_of_range_value_is_rejected() {
         let refused = run(LabConfig { consumers: 0, ..quick() }, &mut Vec::new()).unwrap_err();
         assert_eq!(refused.to_string(), "consumers must be from 1 to 8, not 0");
     }

@@ -1,5 +1,6 @@
-//! Who gets how many turns when threads want one permit all the time: where it goes to who asked first, and where it goes to
-//! whoever is there. In the second case who gives it back is there already, and others starve.
+//! Fairness demonstration: threads compete for one permit under barging and FIFO policies.
+//!
+//! With barging, the releasing thread usually reacquires the permit at once and starves the others.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,15 +13,19 @@ use super::permits::Permits;
 use super::recorder::Recorder;
 use super::stop::Stop;
 
-/// How long a turn takes: far longer than passing a permit on, far shorter than the run.
+/// How long a thread holds the permit: much longer than a handover, much shorter than the run.
 const TURN: Duration = Duration::from_micros(100);
 
-/// Runs with either kind of permit, and records the results.
+// Policy names as they appear in the API's `served` field.
+pub(super) const BARGING: &str = "whoever is there";
+const FIFO: &str = "who asked first";
+
+/// Runs both semaphore policies and records the results.
 ///
 /// # Errors
-/// When a thread can't be started; those that were end first.
+/// Fails if a thread cannot be spawned, after joining those already running.
 pub(super) fn run(recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
-    for (served, permits) in [("whoever is there", Permits::barging(1)), ("who asked first", Permits::new(1))] {
+    for (served, permits) in [(BARGING, Permits::barging(1)), (FIFO, Permits::new(1))] {
         let config = recorder.config();
         let over = AtomicBool::new(false);
         let threads = thread::scope(|scope| {
@@ -33,7 +38,7 @@ pub(super) fn run(recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
                 stop.pause(Duration::from_millis(config.race_ms.into()));
             }
             over.store(true, Ordering::Relaxed);
-            // A panic has been reported.
+            // The panic hook has already reported any panic.
             Ok::<_, io::Error>(started?.into_iter().map(|thread| thread.join().unwrap_or_default()).collect::<Vec<_>>())
         })?;
         if stop.asked() {
@@ -49,7 +54,7 @@ pub(super) fn run(recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns how many turns this thread had, and the longest time that it waited for one.
+/// Acquires the permit repeatedly until stopped. Returns the number of acquisitions and the longest wait.
 fn take_turns(permits: &Permits, over: &AtomicBool) -> (u64, Duration) {
     let (mut turns, mut longest) = (0, Duration::ZERO);
     while !over.load(Ordering::Relaxed) {
@@ -76,14 +81,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asked_first_is_served_first_so_that_all_have_as_many_turns() {
+    fn fifo_shares_the_permit_evenly() {
         let run = Mutex::new(new_run(LabConfig { race_threads: 3, race_ms: 100, ..LabConfig::default() }));
         super::run(&Recorder::new(&run, &|_| ()), &Stop::default()).unwrap();
         let results = run.into_inner().unwrap().turns;
         let [barging, fair] = results.as_slice() else { panic!("{results:?}") };
         assert_eq!((barging.turns.len(), fair.turns.len()), (3, 3));
         let (least, most) = (fair.turns.iter().min().unwrap(), fair.turns.iter().max().unwrap());
-        // Threads begin and end one after the other.
+        // Allow some slack, because the threads do not start and stop simultaneously.
         assert!(*least > 0 && most - least <= most / 2, "{fair:?}");
     }
 }

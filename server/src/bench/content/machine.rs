@@ -1,4 +1,4 @@
-//! What the machine can do with a file and as many receivers, without any protocol.
+//! Protocol-free baselines for the content benchmark: local copies and `sendfile` over loopback.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -11,41 +11,38 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
-/// What is read and written at a time.
 const BLOCK: usize = 256 << 10;
 
-/// Seconds that something took.
+/// Wall-clock and CPU time, in seconds.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Cost {
-    /// On the clock.
     pub wall: f64,
-    /// Of CPUs, all processes together.
+    /// CPU time summed over all processes.
     pub cpu: f64,
 }
 
 impl Cost {
-    /// Returns what is in the middle, of each kind of seconds.
+    /// Returns the median of each field.
     pub(super) fn median(costs: &[Self]) -> Self {
         Self { wall: median(costs.iter().map(|cost| cost.wall)), cpu: median(costs.iter().map(|cost| cost.cpu)) }
     }
 
-    /// Returns how many times as much as `other` it is.
+    /// Divides each field by the same field of `other`.
     pub(super) fn by(&self, other: &Self) -> Self {
         Self { wall: self.wall / other.wall, cpu: self.cpu / other.cpu }
     }
 }
 
-/// Returns the value in the middle.
 pub(super) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// Measures the floor and the ideal: see [`ContentFigures`](super::ContentFigures).
+/// Measures the `floor` and `ideal` baselines of [`ContentFigures`](super::ContentFigures).
 ///
 /// # Errors
-/// When the disk or the loopback fails.
+/// Fails on a disk or socket error.
 pub(super) async fn measure(source: PathBuf, dir: PathBuf, nodes: usize) -> io::Result<(Cost, Cost)> {
     let measured = move || {
         let copies: Vec<PathBuf> = (0..nodes).map(|node| dir.join(format!("copy-{node}"))).collect();
@@ -63,7 +60,7 @@ fn job<'a>(work: impl FnOnce() -> io::Result<()> + Send + 'a) -> Job<'a> {
     Box::new(work)
 }
 
-/// Does all at once, each on a thread that was there before.
+/// Runs the jobs in parallel and times them, excluding thread creation.
 fn together(jobs: Vec<Job<'_>>) -> io::Result<Cost> {
     let ready = Barrier::new(jobs.len() + 1);
     thread::scope(|scope| {

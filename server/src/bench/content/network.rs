@@ -1,5 +1,5 @@
-//! The processes: a server and its peers. What is uploaded goes through the API, as everybody's files do, and a peer's log says
-//! when it holds them.
+//! Runs the server and peers of the content benchmark. Uploads go through the REST API, and completed downloads are
+//! detected in the peers' logs.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -29,15 +29,13 @@ use crate::bench::procfs;
 use crate::log_lines::{HOLDS, LISTENING, READY};
 use crate::shutdown::Tasks;
 
-/// Whoever holds nothing new for so long is stuck.
+/// Maximum wait for a startup log line or the next completed download.
 const PATIENCE: Duration = Duration::from_mins(2);
-/// Uploads of small files that are under way at once.
+/// Number of concurrent small-file uploads.
 const CONNECTIONS: usize = 32;
-/// Lines of logs that wait to be read.
+/// Capacity of the channel of completed downloads.
 const LINES: usize = 1024;
-/// What is read of an upload at a time.
 const BLOCK: usize = 256 << 10;
-/// Between the parts of a form.
 const BOUNDARY: &str = "grapevine-bench";
 
 /// A file to upload.
@@ -56,7 +54,7 @@ impl Upload {
     }
 }
 
-/// A peer holds a version.
+/// A completed download, parsed from a peer's log.
 struct Held {
     file: FileId,
     version: Version,
@@ -64,45 +62,45 @@ struct Held {
     at: Instant,
 }
 
-/// All processes. They end when this is dropped.
+/// The server and peer processes, which are killed on drop.
 pub(super) struct Network {
     dir: TempDir,
     api: SocketAddr,
     processes: Vec<Child>,
     held: mpsc::Receiver<Held>,
-    /// Who reads their logs.
+    /// Tasks that read the processes' logs.
     _readers: Tasks,
 }
 
 impl Network {
-    /// A server, and `nodes` peers that know it.
+    /// Starts a server and `nodes` peers connected to it.
     pub(super) async fn start(nodes: usize) -> Result<Self, BenchError> {
         let dir = tempfile::Builder::new().prefix("grapevine-bench").tempdir()?;
         let ((tell, held), readers) = (mpsc::channel(LINES), Tasks::default());
-        let words = ["serve", "--port", "0", "--peers", "0", "--peer-port", "0", "--keep-versions", "2"];
-        let (server, said) = start(&words, &dir.path().join("server"), None, [LISTENING, READY], &readers).await?;
+        let args = ["serve", "--port", "0", "--peers", "0", "--peer-port", "0", "--keep-versions", "2"];
+        let (server, said) = start(&args, &dir.path().join("server"), None, [LISTENING, READY], &readers).await?;
         let [origin, api] = said;
         let mut processes = vec![server];
         for node in 0..nodes {
-            let words = ["peer", "--port", "0", "--peer", &origin.to_string()];
+            let args = ["peer", "--port", "0", "--peer", &origin.to_string()];
             let to = Some(tell.clone());
-            processes.push(start(&words, &dir.path().join(format!("peer-{node}")), to, [LISTENING], &readers).await?.0);
+            processes.push(start(&args, &dir.path().join(format!("peer-{node}")), to, [LISTENING], &readers).await?.0);
         }
         Ok(Self { dir, api, processes, held, _readers: readers })
     }
 
-    /// Where files can be.
+    /// The run's temporary directory.
     pub(super) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// The most memory of its own that one of them has, in KiB.
+    /// Private memory of the largest process, in KiB.
     pub(super) fn private_kib(&self) -> u64 {
         self.processes.iter().filter_map(Child::id).map(|pid| procfs::memory(pid).private).max().unwrap_or_default()
     }
 
-    /// Uploads a file and waits until all peers hold it; then it is deleted. Returns what came after the answer, and how
-    /// long that took to come.
+    /// Uploads a file, waits until all peers have it, then deletes it. Returns the replication cost, counted from the
+    /// upload response, and the duration of the upload.
     pub(super) async fn spread(&mut self, upload: &Upload) -> Result<(Cost, Duration), BenchError> {
         let begun = Instant::now();
         let file = send(self.api, None, upload.path().to_owned()).await?;
@@ -113,14 +111,14 @@ impl Network {
         Ok((Cost { wall: last.saturating_duration_since(answered).as_secs_f64(), cpu }, answered - begun))
     }
 
-    /// Uploads many files; returns how long it took until all peers held all of them.
+    /// Uploads files concurrently. Returns the time until every peer has all of them.
     pub(super) async fn spread_many(&mut self, files: Vec<Vec<u8>>) -> Result<Duration, BenchError> {
         let uploads: Vec<Upload> =
             files.into_iter().map(|file| Upload::new(self.dir(), &file)).collect::<Result<_, _>>()?;
         let (begun, api) = (Instant::now(), self.api);
         let sent = stream::iter(uploads.iter().map(|upload| send(api, None, upload.path().to_owned())));
         let files = sent.buffer_unordered(CONNECTIONS).map_ok(|file| file.id).try_collect();
-        // What peers say meanwhile is read meanwhile: their logs would fill up otherwise.
+        // Drain the peers' logs while uploading, or their pipes would fill up.
         let mut early = Vec::new();
         let files: BTreeSet<String> = {
             tokio::pin!(files);
@@ -146,7 +144,7 @@ impl Network {
         Ok(file.id)
     }
 
-    /// Replaces a file's version; returns how many bytes the peer fetched that fetched the most.
+    /// Uploads a new version of a file. Returns the most bytes that any peer downloaded.
     pub(super) async fn update(&mut self, file: &str, former: Version, bytes: &[u8]) -> Result<u64, BenchError> {
         let upload = Upload::new(self.dir(), bytes)?;
         let file = send(self.api, Some((file, former)), upload.path().to_owned()).await?;
@@ -161,7 +159,8 @@ impl Network {
         self.processes.iter().filter_map(Child::id).map(procfs::cpu_us).sum()
     }
 
-    /// Waits until all peers hold a version of these files. Returns when the last did, and the most that one fetched.
+    /// Waits until all peers have `version` of `files`. Returns the time of the last download and the size of the
+    /// largest.
     async fn held_by_all(&mut self, files: BTreeSet<String>, version: Version) -> Result<(Instant, u64), BenchError> {
         let (mut missing, mut last, mut most) = (files.len() * self.peers(), Instant::now(), 0);
         while missing > 0 {
@@ -180,25 +179,25 @@ impl Network {
     }
 }
 
-/// Starts this program with `words`; returns the process, and the addresses behind what it says first. What it holds later is
-/// told to `held`.
+/// Spawns this executable and returns the process and the address logged after each startup marker. Completed downloads
+/// are then sent to `held`.
 async fn start<const N: usize>(
-    words: &[&str],
+    args: &[&str],
     dir: &Path,
     held: Option<mpsc::Sender<Held>>,
     first: [&str; N],
     readers: &Tasks,
 ) -> Result<(Child, [SocketAddr; N]), BenchError> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(words).arg("--data-dir").arg(dir).env("RUST_LOG", "info").env("NO_COLOR", "1");
+    command.args(args).arg("--data-dir").arg(dir).env("RUST_LOG", "info").env("NO_COLOR", "1");
     let mut process = command.stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     let log = process.stderr.take().ok_or(BenchError::NotHeld)?;
     let mut lines = BufReader::new(log).lines();
     let mut addrs = [None; N];
     while addrs.iter().any(Option::is_none) {
         let line = timeout(PATIENCE, lines.next_line()).await.map_err(io::Error::from)??.ok_or(BenchError::NotHeld)?;
-        for (addr, words) in addrs.iter_mut().zip(first) {
-            *addr = addr.or_else(|| said_addr(&line, words));
+        for (addr, marker) in addrs.iter_mut().zip(first) {
+            *addr = addr.or_else(|| said_addr(&line, marker));
         }
     }
     readers.spawn(async move {
@@ -213,8 +212,8 @@ async fn start<const N: usize>(
     Ok((process, addrs.map(|addr| addr.unwrap_or_else(|| SocketAddr::from(([0; 4], 0))))))
 }
 
-fn said_addr(line: &str, words: &str) -> Option<SocketAddr> {
-    let (_, rest) = line.split_once(words)?;
+fn said_addr(line: &str, marker: &str) -> Option<SocketAddr> {
+    let (_, rest) = line.split_once(marker)?;
     rest.split([' ', '/']).find_map(|word| word.parse().ok())
 }
 
@@ -224,8 +223,6 @@ fn said_held(line: &str) -> Option<Held> {
     let fetched_bytes = words.find_map(|word| word.strip_prefix("fetched_bytes="))?.parse().ok()?;
     Some(Held { file, version, fetched_bytes, at: Instant::now() })
 }
-
-// --- the API's client -------------------------------------------------------------------------------------------------
 
 async fn send(api: SocketAddr, former: Option<(&str, Version)>, path: PathBuf) -> Result<FileOut, BenchError> {
     let head = format!("--{BOUNDARY}\r\nContent-Disposition: form-data; name=\"uploaded\"; filename=\"bench\"\r\n\r\n");
@@ -237,7 +234,7 @@ async fn send(api: SocketAddr, former: Option<(&str, Version)>, path: PathBuf) -
     Ok(serde_json::from_slice(&answer)?)
 }
 
-/// A call about a file's version, or about all files.
+/// Builds a request for one file, conditional on its version, or for `/files`.
 fn request(method: Method, file: Option<(&str, Version)>, body: Body) -> Result<Request<Body>, BenchError> {
     let mut request = Request::builder().method(method).header(header::HOST, "localhost").header("X-User-Id", "bench");
     request = request.header(header::CONTENT_TYPE, format!("multipart/form-data; boundary={BOUNDARY}"));
@@ -259,7 +256,7 @@ async fn call(api: SocketAddr, request: Request<Body>) -> Result<Vec<u8>, BenchE
         let body = axum::body::to_bytes(Body::new(response.into_body()), usize::MAX).await.map_err(io::Error::other)?;
         Ok::<_, io::Error>((status, body))
     };
-    // It ends when the sender is dropped.
+    // The connection future completes when the sender is dropped.
     let (answer, _ended) = tokio::join!(exchange, connection);
     let (status, body) = answer?;
     if status.is_success() {
