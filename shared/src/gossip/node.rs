@@ -293,7 +293,7 @@ impl Node {
             (_, PeerMessage::Unknown { .. }) => self.stats.unknown += 1,
             // Handled by the driver.
             (_, PeerMessage::Revocations(_)) => {}
-            (Role::Asked { peer, addr }, PeerMessage::Welcome { others }) => self.welcomed(id, (peer, addr), others),
+            (Role::Asked { peer, addr }, PeerMessage::Welcome { others }) => self.welcomed(id, peer, addr, others),
             (_, PeerMessage::Ping { nonce, catalogue, partner }) => {
                 liveness::ping(id, nonce, partner, sets.catalogue.total(), &mut self.rt);
                 self.anti_entropy.compare_sums(id, catalogue, sets.catalogue, &mut self.rt);
@@ -331,7 +331,7 @@ impl Node {
         let (originals, now) = (&self.originals, self.rt.now);
         match message {
             PeerMessage::Broadcast { id: name, hops, payload } => {
-                self.broadcast((id, peer), name, Pushed { hops, payload });
+                self.broadcast(id, peer, name, Pushed { hops, payload });
             }
             PeerMessage::IHave(announced) => self.tree.announced(id, &announced, now, &mut self.rt.rng),
             PeerMessage::Graft(wanted) => {
@@ -349,7 +349,7 @@ impl Node {
             PeerMessage::ShuffleReply { walk, addrs } => {
                 self.membership.shuffle_replied(walk, addrs, originals, &mut self.rt);
             }
-            PeerMessage::State { entries, rest } => self.state((id, peer), &entries, rest),
+            PeerMessage::State { entries, rest } => self.state(id, peer, &entries, rest),
             PeerMessage::Records { entries, rest } => self.records(id, &entries, rest),
             // Simultaneous dials can cause a second `Welcome`. The rest are handled by the caller or meant for clients.
             PeerMessage::Welcome { .. }

@@ -300,7 +300,7 @@ impl Originals {
             self.say(links, lines::state(own_addr(rt), [], &peers), rt);
         }
         if let Some((link, from)) = self.poll_state() {
-            self.tell_state((link, from), known, catalogue, rt);
+            self.tell_state(link, from, known, catalogue, rt);
         }
     }
 
@@ -314,7 +314,8 @@ impl Originals {
     /// Sends the catalogue page that starts at `from`. The driver applies backpressure by reporting congestion.
     fn tell_state(
         &mut self,
-        (link, from): (LinkId, Key),
+        link: LinkId,
+        from: Key,
         known: impl Fn(&Runtime) -> Vec<SocketAddr>,
         catalogue: &Catalogue,
         rt: &mut Runtime,

@@ -48,7 +48,7 @@ impl Node {
             match self.rt.links.heard(id, self.rt.now) {
                 Admission::Closed => return,
                 Admission::TooMany => return self.refuse(id, Reason::TooManyLines),
-                Admission::Admitted => self.line((remote, found.is_some() || is_dialled(role)), line),
+                Admission::Admitted => self.line(remote, found.is_some() || is_dialled(role), line),
             }
         }
         if let Some(addr) = found {
@@ -67,7 +67,7 @@ impl Node {
             return;
         }
         for line in lines {
-            self.line((remote, false), line);
+            self.line(remote, false, line);
         }
     }
 
@@ -81,7 +81,7 @@ impl Node {
         self.membership.contacts.found_an_original(&mut self.rt);
     }
 
-    fn line(&mut self, (remote, is_dialled): (SocketAddr, bool), line: Line) {
+    fn line(&mut self, remote: SocketAddr, is_dialled: bool, line: Line) {
         self.originals.heard(line.ts);
         match line.message {
             // A dialled peer is identified by the dialled address, not the one it advertises.

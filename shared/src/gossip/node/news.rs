@@ -47,7 +47,7 @@ impl Node {
     }
 
     /// Delivers a received broadcast and forwards it unless it is a duplicate.
-    pub(super) fn broadcast(&mut self, (link, from): (LinkId, PeerId), id: MessageId, pushed: Pushed) {
+    pub(super) fn broadcast(&mut self, link: LinkId, from: PeerId, id: MessageId, pushed: Pushed) {
         let hops = pushed.hops.saturating_add(1);
         let first_time = self.tree.note(id, self.rt.now);
         let news = match &pushed.payload {
@@ -78,7 +78,8 @@ impl Node {
     /// Merges a page of catalogue entries fetched by anti-entropy.
     pub(super) fn state(
         &mut self,
-        (link, from): (LinkId, PeerId),
+        link: LinkId,
+        from: PeerId,
         entries: &[Arc<FileUpdate>],
         rest: Option<(Prefix, Key)>,
     ) {

@@ -164,7 +164,7 @@ impl Node {
     }
 
     /// Handles `Welcome`: the remote peer has accepted this node as a neighbour.
-    pub(super) fn welcomed(&mut self, id: LinkId, (peer, addr): (PeerId, SocketAddr), others: Vec<SocketAddr>) {
+    pub(super) fn welcomed(&mut self, id: LinkId, peer: PeerId, addr: SocketAddr, others: Vec<SocketAddr>) {
         let purpose = self.rt.links.get(id).and_then(Link::purpose);
         self.neighbour_up(id, peer, addr);
         self.make_room(id, purpose.unwrap_or(Purpose::Neighbour));

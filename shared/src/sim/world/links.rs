@@ -46,18 +46,18 @@ impl World {
     pub(super) fn send(&mut self, from: Life, to: &[LinkId], message: &PeerMessage) {
         let Ok(frame) = frame::encode(message) else { return };
         let ordered = matches!(message, PeerMessage::Hello(_) | PeerMessage::Goodbye { .. });
-        self.send_bytes(from, to, &frame.into(), (message.kind().name, ordered));
+        self.send_bytes(from, to, &frame.into(), message.kind().name, ordered);
     }
 
     /// Encodes legacy JSON lines and sends them on each link in `to`.
     pub(super) fn send_lines(&mut self, from: Life, to: &[LinkId], lines: &[Line]) {
         for line in lines {
             let Ok(bytes) = lines::encode(line) else { return };
-            self.send_bytes(from, to, &bytes.into(), ("line", true));
+            self.send_bytes(from, to, &bytes.into(), "line", true);
         }
     }
 
-    fn send_bytes(&mut self, from: Life, to: &[LinkId], frame: &Arc<[u8]>, (kind, ordered): (&'static str, bool)) {
+    fn send_bytes(&mut self, from: Life, to: &[LinkId], frame: &Arc<[u8]>, kind: &'static str, ordered: bool) {
         for link in to {
             let Some(wire) = self.wires.get(*link) else { continue };
             let Some(end) = wire.peer_end(from) else { continue };
