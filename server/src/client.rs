@@ -1,5 +1,4 @@
-//! A client's connection to a peer: frames in both directions, each wait with a limit. The bridge submits
-//! over it.
+//! A framed client connection to a peer, which the bridge uses to submit changes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,73 +14,62 @@ use crate::connection::codec::{Codec, Decoded};
 use crate::connection::{Connection, HELLO_LIMIT, WRITE_LIMIT};
 use crate::dial::{HostPort, Resolver};
 
-/// Why a peer is of no use now.
+/// An error communicating with a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// Nobody accepts the connection.
-    #[error("it can't be reached")]
+    #[error("failed to connect to the peer")]
     Unreachable(#[source] io::Error),
-    /// It broke.
-    #[error("the link to the peer broke")]
+    #[error("lost the connection to the peer")]
     Broken(#[source] io::Error),
-    /// The peer closed it.
-    #[error("the peer closed the link")]
+    #[error("the peer closed the connection")]
     Closed,
-    /// The peer took too long for this.
-    #[error("the peer took too long to {0}")]
+    #[error("timed out waiting for the peer to {0}")]
     Silent(&'static str),
-    /// The peer said goodbye, and why.
-    #[error("the peer said goodbye: {0}")]
+    #[error("the peer disconnected: {0}")]
     Goodbye(String),
-    /// What is to be said breaks the format.
-    #[error("it can't be said")]
+    #[error("failed to encode peer message")]
     Frame(#[from] FrameError),
-    /// What was said breaks it.
-    #[error("the peer sent nonsense: {0}")]
+    #[error("the peer sent an invalid message: {0}")]
     Unreadable(String),
-    /// The peer began with something else.
-    #[error("the peer didn't begin with a hello")]
+    #[error("the peer's first message was not a hello")]
     NoHello,
-    /// A peer of the original system.
-    #[error("it speaks JSON lines: a peer of the original system can't be the bridge's entry")]
+    #[error("the peer uses the legacy JSON lines protocol and cannot be the bridge's entry peer")]
     Original,
-    /// Something that speaks otherwise, such as an HTTP server.
-    #[error("it is no peer: {0}")]
+    /// The remote end uses another protocol, such as HTTP.
+    #[error("the remote end is not a Grapevine peer: {0}")]
     NoPeer(String),
-    /// It says that it is somebody else than it has shown to be.
-    #[error("its certificate is somebody else's")]
+    #[error("certificate does not match the claimed peer ID")]
     Another,
-    /// Another major version of the protocol.
-    #[error("the peer speaks version {0} of the protocol, not {MAJOR}")]
+    #[error("the peer uses protocol version {0}, expected {MAJOR}")]
     Major(u16),
-    /// Another overlay.
     #[error("the peer belongs to the cluster {0:?}")]
     Cluster(String),
 }
 
-/// A link over which both sides have said hello.
+/// A client connection that has completed the hello exchange.
 #[derive(Debug)]
 pub struct Link {
-    /// Whose it is, as a person named it.
+    /// The peer's address as configured.
     pub entry: HostPort,
-    /// The address that answered.
+    /// The resolved address in use.
     pub addr: SocketAddr,
-    /// Whether what the peer accepts is on its disk.
+    /// Whether the peer persists the changes it accepts.
     pub durable: bool,
     me: Credentials,
     connection: Connection,
     codec: Codec,
-    /// What was heard and not received yet.
+    /// Decoded messages not yet returned to the caller.
     heard: VecDeque<PeerMessage>,
-    /// Why nothing can be heard behind that.
+    /// Decoding error to return after the pending messages.
     failure: Option<LinkError>,
 }
 
 impl Link {
-    /// Connects to `entry` as the client `me`.
+    /// Connects to `entry` with the credentials `me` and exchanges hellos.
     ///
     /// # Errors
-    /// When nobody accepts the connection, or who does is no peer of this overlay.
+    ///
+    /// Fails if the address is unreachable or is not a compatible peer of `cluster`.
     pub async fn open(entry: HostPort, me: &Credentials, cluster: &str) -> Result<Self, LinkError> {
         let connection = Connection::dial(&entry, &Resolver::System, me).await.map_err(LinkError::Unreachable)?;
         let mut link = Self {
@@ -105,7 +93,8 @@ impl Link {
             features: Vec::new(),
         };
         link.send(&PeerMessage::Hello(hello)).await?;
-        let first = timeout(HELLO_LIMIT, link.receive()).await.map_err(|_elapsed| LinkError::Silent("say hello"))??;
+        let first =
+            timeout(HELLO_LIMIT, link.receive()).await.map_err(|_elapsed| LinkError::Silent("send its hello"))??;
         link.durable = check_hello(first, cluster, link.connection.member())?;
         Ok(link)
     }
@@ -113,17 +102,19 @@ impl Link {
     /// Sends one message.
     ///
     /// # Errors
-    /// When it can't be written; the link is of no use any more, unless it is [`LinkError::Frame`].
+    ///
+    /// Fails if encoding or writing fails. The link stays usable only after [`LinkError::Frame`].
     pub async fn send(&mut self, message: &PeerMessage) -> Result<(), LinkError> {
         let frame = frame::encode(message)?;
         let written = timeout(WRITE_LIMIT, self.connection.write_all(&frame)).await;
-        written.map_err(|_elapsed| LinkError::Silent("take a frame"))?.map_err(LinkError::Broken)
+        written.map_err(|_elapsed| LinkError::Silent("accept a frame"))?.map_err(LinkError::Broken)
     }
 
-    /// The next message. May be cancelled; nothing is lost by it.
+    /// Receives the next message. Cancel safe.
     ///
     /// # Errors
-    /// When there will be none.
+    ///
+    /// Fails if the connection closes or the peer sends invalid data.
     pub async fn receive(&mut self) -> Result<PeerMessage, LinkError> {
         loop {
             match self.heard.pop_front() {
@@ -155,7 +146,7 @@ impl Link {
     }
 }
 
-/// Whether the peer is durable, if it is one of ours.
+/// Validates the peer's hello and returns whether the peer persists changes.
 fn check_hello(first: PeerMessage, cluster: &str, member: Option<Member>) -> Result<bool, LinkError> {
     match first {
         PeerMessage::Hello(hello) if member.is_some_and(|member| member.disagrees_with(&hello).is_some()) => {

@@ -1,14 +1,14 @@
-//! Who belongs to a cluster, and how a machine shows that it does. A machine that was let in has, in its data directory:
+//! Cluster membership and its public key infrastructure. An enrolled machine has these files in its data directory:
 //!
 //! ```text
-//! identity.key           its key, as every data directory has one
-//! cluster/member.json    of which cluster, what it may do there, and the certificates that show it
-//! cluster/authority.key  where the cluster was begun, and who has taken it up since: who has it lets others in
-//! cluster/invitations/   there, too: those that can still be used
-//! cluster/members/       there, too: who was let in
+//! identity.key           the machine's private key
+//! cluster/member.json    cluster name, role and certificates
+//! cluster/authority.key  private key of the certificate authority (CA machines only)
+//! cluster/invitations/   open invitations (CA machines only)
+//! cluster/members/       member registry (CA machines only)
 //! ```
 //!
-//! Once the authority has another key, the last two are below a folder that is named by it.
+//! After a CA key rotation, the last two are in a subdirectory named after the new key.
 
 use std::fs;
 use std::future::pending;
@@ -45,91 +45,68 @@ pub mod revocations;
 pub mod roll;
 pub mod succession;
 
-/// The folder of what a machine has as a member.
+/// Subdirectory of the data directory that holds the membership files.
 const DIR: &str = "cluster";
-/// What it was told when it became one.
+/// File that stores the machine's [`Admission`].
 const MEMBER: &str = "member.json";
-/// What is said where the authority has another key than the one on this machine.
-pub const SUPERSEDED: &str = "the cluster's authority got another key on another machine, so this one can let nobody in any more, nor revoke \
-     anybody. If that was you, restore a new backup of that machine here. If not, somebody has stolen the key: run `grapevine cluster \
-     rotate` here";
+/// Message for a machine whose CA key was rotated on another machine.
+pub const SUPERSEDED: &str = "the cluster's CA key was rotated on another machine, so this machine can no longer enrol or revoke members. \
+ If you rotated it, restore a new backup of that machine here. If not, the key was stolen: run `grapevine \
+ cluster rotate` here";
 
-/// Why a machine can't begin, join or use a cluster.
+/// An error creating, joining or administering a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// It belongs to one.
-    #[error("{dir} belongs to the cluster {cluster} already; `grapevine cluster leave` changes that")]
-    Member {
-        /// The data directory.
-        dir: PathBuf,
-        /// Its cluster.
-        cluster: ClusterName,
-    },
-    /// It has to, for this.
+    #[error("{dir} already belongs to the cluster {cluster}; run `grapevine cluster leave` first")]
+    Member { dir: PathBuf, cluster: ClusterName },
     #[error(
-        "{0} belongs to no cluster: `cluster init` begins one, `cluster join` enters one, --data-dir names another folder"
+        "{0} belongs to no cluster: run `cluster init` or `cluster join`, or choose another directory with \
+         --data-dir"
     )]
     NoMember(PathBuf),
-    /// The authority of a cluster would be lost.
+    /// Continuing would overwrite an existing CA key.
     #[error(
-        "{0} is the authority of a cluster, whose member.json is missing beside it; move it away to begin or join another"
+        "{0} holds a cluster's CA key, but member.json is missing; move it away before creating or joining \
+         another cluster"
     )]
     HasAuthority(PathBuf),
-    /// Others are let in elsewhere.
-    #[error("the authority of the cluster {0} isn't on this machine; machines are invited, listed and revoked there")]
+    #[error("the CA key of the cluster {0} is not on this machine; run this command on a machine that has it")]
     NoAuthority(ClusterName),
-    /// What is kept isn't what was written.
     #[error("{0} is damaged: {1}")]
     Damaged(PathBuf, String),
-    /// A file can't be read or written.
-    #[error("can't use {0}")]
+    #[error("failed to access {0}")]
     File(PathBuf, #[source] io::Error),
-    /// A key can't be used.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// Certificates can't.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// It wasn't let in.
     #[error("{0}")]
     Join(#[from] JoinError),
-    /// No machine, or more than one, has an id that begins so.
+    /// An ID prefix matches no machine, or more than one.
     #[error(
-        "{count} machines that were let in here have ids that begin with {id}; see `grapevine cluster members`. One that was let in \
-         elsewhere is named by its whole id"
+        "{count} machines enrolled here match the ID prefix {id}; see `grapevine cluster members`. Use the \
+         full ID for a machine enrolled elsewhere"
     )]
-    WhichMachine {
-        /// What was said of the id.
-        id: String,
-        /// How many.
-        count: usize,
-    },
-    /// Nobody could be let in any more.
+    WhichMachine { id: String, count: usize },
+    /// Leaving the cluster would delete its CA key.
     #[error(
-        "the authority of the cluster {cluster} is on this machine. If another one has it, too, or the cluster is to end, remove {folder}, and \
-         identity.key beside it"
+        "cannot leave the cluster {cluster}: this machine holds its CA key. If another machine also has the \
+         key, or you are retiring the cluster, remove {folder} and the identity.key next to it"
     )]
-    Leave {
-        /// The cluster.
-        cluster: ClusterName,
-        /// What it is in.
-        folder: PathBuf,
-    },
-    /// What is done here would count for nobody.
+    Leave { cluster: ClusterName, folder: PathBuf },
+    /// The CA key was rotated on another machine.
     #[error("{SUPERSEDED}")]
     Superseded,
-    /// The one with the authority can't be revoked: nobody could take it back.
-    #[error("this machine has the cluster's authority, and can't be revoked")]
+    /// A CA machine tried to revoke itself, which could not be undone.
+    #[error("this machine holds the cluster's CA key and cannot revoke itself")]
     Itself,
-    /// A backup can't be used.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// A machine can't be revoked.
     #[error(transparent)]
     Revocation(#[from] RevocationError),
 }
 
-/// The cluster that a process takes part in: a name, and where the machine is a member, what shows that. Clones are the same.
+/// The cluster this process belongs to: its name and, on an enrolled machine, the credentials. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
     name: ClusterName,
@@ -144,15 +121,16 @@ struct Member {
 }
 
 impl Cluster {
-    /// One that has a name and nothing else: whoever knows it takes part.
+    /// Creates an unauthenticated cluster, open to any peer that knows its name.
     pub fn open(name: ClusterName) -> Self {
         Self { name, member: None }
     }
 
-    /// The one that the machine with the data directory `dir` is a member of; `None` where it is none. Blocks.
+    /// Loads the membership from the data directory `dir`, or returns `None` if the machine is not enrolled. Blocking.
     ///
     /// # Errors
-    /// When what it has as a member is of no use.
+    ///
+    /// Fails if the key or certificates are unreadable or invalid.
     pub fn of(dir: &Path) -> Result<Option<Self>, ClusterError> {
         let Some((key, admission, authority)) = papers(dir)? else { return Ok(None) };
         let peers = watch::Sender::new(peers_of(dir, &admission)?);
@@ -161,11 +139,12 @@ impl Cluster {
         Ok(Some(Self { name: admission.cluster, member: Some(Arc::new(member)) }))
     }
 
-    /// Has whoever speaks for this machine show what it has got since, as `dir` has it now. Links that are open stay, unless the
-    /// authority has another key. Returns whether it has. Blocks.
+    /// Reloads the certificates from `dir` and returns whether the CA key changed. Open connections survive unless it
+    /// did. Blocking.
     ///
     /// # Errors
-    /// When that is of no use; then all stays as it was.
+    ///
+    /// Fails if the new certificates are unusable. The previous ones then stay in effect.
     pub fn refresh(&self, dir: &Path) -> Result<bool, ClusterError> {
         let mut has_other_key = false;
         if let Some((member, (_key, admission, authority))) = self.member.as_ref().zip(papers(dir)?) {
@@ -177,28 +156,27 @@ impl Cluster {
         Ok(has_other_key)
     }
 
-    /// Its name.
     pub fn name(&self) -> &ClusterName {
         &self.name
     }
 
-    /// What this machine may do there; `None` where everybody may do everything.
+    /// Returns this machine's role, or `None` in an unauthenticated cluster.
     pub fn role(&self) -> Option<Role> {
         self.member.as_ref().map(|member| member.role)
     }
 
-    /// Peers of the machine that gives this one its certificates.
+    /// Returns the peer addresses of the CA machine that renews this machine's certificate.
     pub fn peers(&self) -> Vec<HostPort> {
         self.member.as_ref().map_or_else(Vec::new, |member| member.peers.borrow().clone())
     }
 
-    /// The same, and each time that they are others; `None` where there is no such machine.
+    /// Subscribes to changes of [`Self::peers`]. Returns `None` in an unauthenticated cluster.
     pub fn watch_peers(&self) -> Option<watch::Receiver<Vec<HostPort>>> {
         self.member.as_ref().map(|member| member.peers.subscribe())
     }
 
-    /// Waits until somebody was dialled whom the authority hasn't let in, as far as this machine knows; for ever where there is none.
-    /// Returns where.
+    /// Waits until a dialled peer presents a certificate from an unknown CA, and returns the addresses of such peers.
+    /// Never completes in an unauthenticated cluster.
     pub async fn doubted(&self) -> Vec<HostPort> {
         match &self.member {
             Some(member) => member.machine.doubted().await,
@@ -206,38 +184,41 @@ impl Cluster {
         }
     }
 
-    /// Who doesn't belong there any more; `None` where everybody does.
+    /// Returns the revocation state, or `None` in an unauthenticated cluster.
     pub fn revocations(&self) -> Option<&Arc<Revocations>> {
         self.member.as_ref().map(|member| member.machine.revocations())
     }
 
-    /// What `key` shows, which speaks for this machine.
+    /// Issues credentials for a peer or bridge on this machine that uses `key`.
     ///
     /// # Errors
-    /// When there can't be a certificate.
+    ///
+    /// Fails if the leaf certificate cannot be issued.
     pub fn credentials(&self, key: &Key, speaker: Speaker) -> Result<Credentials, CredentialsError> {
         Credentials::new(key, speaker, self.member.as_ref().map(|member| Arc::clone(&member.machine)))
     }
 
-    /// The same for somebody who is nobody for longer than a connection, or a process.
+    /// Issues credentials with an ephemeral key, for one connection or process.
     ///
     /// # Errors
-    /// When there can't be a key or a certificate.
+    ///
+    /// Fails if the key or certificate cannot be generated.
     pub fn passing(&self, speaker: Speaker) -> Result<Credentials, CredentialsError> {
         self.credentials(&Key::generate()?, speaker)
     }
 }
 
-/// The peers through which the machine with the data directory `dir` was let in.
+/// Parses the CA machine's peer addresses from `admission`.
 fn peers_of(dir: &Path, admission: &Admission) -> Result<Vec<HostPort>, ClusterError> {
     let peers = admission.peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>();
     peers.map_err(|reason| ClusterError::Damaged(member_file(dir), reason))
 }
 
-/// Begins a cluster of this name: `dir` has its authority, and is its first member. Returns that one's id. Blocks.
+/// Creates a cluster with `dir` as its CA and first member. Returns the machine ID. Blocking.
 ///
 /// # Errors
-/// When it is a member of one, or nothing can be written there.
+///
+/// Fails if `dir` already belongs to a cluster or is not writable.
 pub fn begin(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
     refuse_member(dir)?;
     let folder = dir.join(DIR);
@@ -247,7 +228,7 @@ pub fn begin(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
     become_first(dir, name, Role::Api, Vec::new())
 }
 
-/// Whom another authority had let in, whose notes are in a member's `folder`, doesn't belong to the next one's cluster. Blocks.
+/// Deletes the members and invitations left by a previous CA, so that a new cluster does not inherit them. Blocking.
 fn forget_notes(folder: &Path) -> io::Result<()> {
     for notes in [roll::FOLDER, open_invitations::FOLDER] {
         match fs::remove_dir_all(folder.join(notes)) {
@@ -258,19 +239,20 @@ fn forget_notes(folder: &Path) -> io::Result<()> {
     succession::forget(folder)
 }
 
-/// The file that is there while the authority of the machine with the data directory `dir` has another key elsewhere.
+/// Returns the path of the marker file that exists once the CA key was rotated on another machine.
 pub fn superseded_file(dir: &Path) -> PathBuf {
     succession::superseded_file(&dir.join(DIR))
 }
 
-/// Makes the machine with the data directory `dir` a member of the cluster that it was invited to. Returns what it is there.
+/// Enrols this machine with `invitation` and stores its certificates in `dir`.
 ///
 /// # Errors
-/// When it is a member of one, or isn't let in.
+///
+/// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
 pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, ClusterError> {
     refuse_member(dir)?;
     Key::of(dir, false)?;
-    // What others can read would be refused later, and the invitation gone.
+    // Check the key's permissions first: failing later would waste the invitation.
     let key = Key::read_private(&dir.join(FILE))?;
     let admission = joining::join(invitation, &key).await?;
     let admission = Admission { peers: vec![invitation.place.clone()], ..admission };
@@ -278,11 +260,12 @@ pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, Clus
     Ok(admission)
 }
 
-/// Has the machine with the data directory `dir` belong to no cluster, as far as it knows itself, and have another key: with the old one it could
-/// have been revoked. Returns to which cluster it belonged. Blocks.
+/// Deletes the local membership and the identity key, which may have been revoked. Returns the cluster's name. Other
+/// members are not notified. Blocking.
 ///
 /// # Errors
-/// When it belongs to none, or has the authority, which would be lost.
+///
+/// Fails if `dir` belongs to no cluster or holds the current CA key.
 pub fn leave(dir: &Path) -> Result<ClusterName, ClusterError> {
     let (admission, folder) = (admission(dir)?, dir.join(DIR));
     let Admission { cluster, .. } = admission.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
@@ -298,7 +281,7 @@ pub fn leave(dir: &Path) -> Result<ClusterName, ClusterError> {
     Ok(cluster)
 }
 
-/// The authority in `dir` lets its own machine in, which may do so much, and joins through these peers. Returns which that is.
+/// Enrols this machine with its own CA key and returns the machine ID.
 fn become_first(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String>) -> Result<PeerId, ClusterError> {
     let (folder, key) = (dir.join(DIR), Key::of(dir, false)?);
     let authority = Authority::of(&folder, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
@@ -309,12 +292,12 @@ fn become_first(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String
     Ok(key.peer())
 }
 
-/// The key of the machine with the data directory `dir`, what it shows, and the authority, where it has that.
+/// Loads the machine's key, its certificates and, if present, the CA.
 fn papers(dir: &Path) -> Result<Option<(Key, Admission, Option<Authority>)>, ClusterError> {
     let Some(admission) = admission(dir)? else { return Ok(None) };
     let (key, authority) = (Key::read_private(&dir.join(FILE))?, Authority::of(&dir.join(DIR), &admission.cluster)?);
     let admission = match &authority {
-        // Whoever lets others in needn't be let in again after a year.
+        // A CA machine reissues its own certificate, so it never expires.
         Some(authority) => {
             let anew = authority.sign(admission.role, key.public()).map_err(CredentialsError::from)?;
             Admission { peers: admission.peers, ..anew }
@@ -324,10 +307,11 @@ fn papers(dir: &Path) -> Result<Option<(Key, Admission, Option<Authority>)>, Clu
     Ok(Some((key, admission, authority)))
 }
 
-/// What the machine with the data directory `dir` is a member of, and has for that; `None` where it is none. Blocks.
+/// Reads `member.json`, or returns `None` if the machine is not enrolled. Blocking.
 ///
 /// # Errors
-/// When that can't be read.
+///
+/// Fails if the file is unreadable or corrupt.
 pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
     let path = member_file(dir);
     match fs::read(&path) {
@@ -340,10 +324,11 @@ pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
     }
 }
 
-/// What the machine with the data directory `dir` is. Blocks.
+/// Returns the membership status of the data directory `dir`. Blocking.
 ///
 /// # Errors
-/// When it is no member.
+///
+/// Fails if `dir` belongs to no cluster.
 pub fn status(dir: &Path) -> Result<Status, ClusterError> {
     let (key, admission, authority) = papers(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
     let (machine, folder) = (key.peer(), dir.join(DIR));
@@ -355,12 +340,12 @@ pub fn status(dir: &Path) -> Result<Status, ClusterError> {
     Ok(Status { cluster, machine, role, invites, revoked, superseded })
 }
 
-/// The file that changes last when the machine with the data directory `dir` has something else to show.
+/// Returns the path of `member.json`, the last file written when credentials change.
 pub fn member_file(dir: &Path) -> PathBuf {
     dir.join(DIR).join(MEMBER)
 }
 
-/// Where the authority's key is, on the machine that has it.
+/// Returns the path of the CA's private key.
 pub fn authority_key(dir: &Path) -> PathBuf {
     dir.join(DIR).join(authority::KEY)
 }
@@ -372,7 +357,7 @@ fn refuse_member(dir: &Path) -> Result<(), ClusterError> {
     if key.exists() { Err(ClusterError::HasAuthority(key)) } else { Ok(()) }
 }
 
-/// With it the machine is a member.
+/// Writes `member.json`, which completes enrolment.
 fn keep(dir: &Path, admission: &Admission) -> Result<(), ClusterError> {
     let path = member_file(dir);
     let text =

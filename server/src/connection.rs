@@ -1,12 +1,13 @@
-//! A TCP connection between two who speak the peers' protocol: the one way out, [`Connection::dial`], and the one way
-//! in, [`Connection::accept`]. Peers and the bridge have no other. What is done to a
-//! connection before anybody says a word on it, and to its bytes before they are words, is done here for all of them.
+//! TCP connections for the peer protocol, with mutual TLS between cluster members. Peers and the bridge connect only
+//! through [`Connection::dial`] and [`Connection::accept`].
+//!
+//! The first plaintext byte selects the protocol:
 //!
 //! ```text
-//! a peer's node ─┐                         ┌─ 0             frames: a link of the node
-//! bridge ────────┼─ dial ═══════ accept ── peer/door.rs ──┼─ { or blank    lines of the original
-//! transfer ──────┘                         ├─ C             contents (`bulk`)
-//!                                          └─ other         turned away
+//! 0                binary frames (gossip, bridge)
+//! { or whitespace  legacy JSON lines
+//! C                blob transfer (`bulk`)
+//! other            rejected
 //! ```
 
 use std::borrow::Cow;
@@ -40,53 +41,53 @@ pub mod bulk;
 pub mod codec;
 mod session;
 
-/// How long a dial of an address may take. The original's, doubled.
+/// Connect timeout for an IP address: twice that of legacy peers.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
-/// How long a dial of a name may take, all its addresses included.
+/// Connect timeout for a host name, covering all its addresses.
 const NAME_LIMIT: Duration = Duration::from_secs(5);
-/// How long the other end may take to say what it is and who it is.
+/// Timeout for the TLS handshake and for the hello message.
 pub const HELLO_LIMIT: Duration = Duration::from_secs(5);
-/// How long the other end may take to accept a write before the connection counts as broken: a little more than what a
-/// silent link has.
+/// How long a write may stall before the connection counts as broken. Slightly longer than the idle timeout of a link.
 pub const WRITE_LIMIT: Duration = Duration::from_secs(5);
-/// Bytes that are read at once.
+/// Size of the read buffer.
 const READ_BYTES: usize = 16 * 1024;
-/// The same while only the first byte is of interest.
+/// Read size when peeking at the first byte.
 const FIRST_BYTES: usize = 1024;
-/// What an encrypted connection begins with: RFC 8446, section 5.1, "handshake".
+/// First byte of a TLS connection: the handshake record type (RFC 8446, section 5.1).
 pub(crate) const HANDSHAKE: u8 = 22;
 
-/// A connection, both ways of it. Dropping it closes it.
+/// A peer connection, closed on drop.
 #[derive(Debug)]
 pub struct Connection {
     remote: SocketAddr,
     stream: TcpStream,
-    /// Where both ends belong to a cluster.
+    /// TLS state, if both ends are cluster members.
     session: Option<Arc<Session>>,
 }
 
-/// What comes.
+/// The read half of a connection.
 #[derive(Debug)]
 pub struct Input(OwnedReadHalf, Option<Arc<Session>>);
 
-/// What goes. Dropping it says that no more will.
+/// The write half of a connection. Dropping it shuts down the write direction.
 #[derive(Debug)]
 pub struct Output(OwnedWriteHalf, Option<Arc<Session>>);
 
-/// Who has dialled a member of a cluster.
+/// An inbound connection after the handshake.
 #[derive(Debug)]
 pub enum Arrival {
-    /// Another member.
+    /// A peer or bridge.
     Member(Connection),
-    /// Somebody who wants to be one.
+    /// A machine requesting enrolment or renewal.
     Applicant(Applicant),
 }
 
 impl Connection {
-    /// Connects to `to`, all of whose addresses are tried, and shows `credentials` there. May be cancelled.
+    /// Connects to `to`, trying all its addresses, and authenticates with `credentials`. Cancel safe.
     ///
     /// # Errors
-    /// When nobody answers there in time, or who does isn't of the same cluster.
+    ///
+    /// Fails if no address responds in time or the remote end is not a member of this cluster.
     pub async fn dial(to: &HostPort, resolver: &Resolver, credentials: &Credentials) -> io::Result<Self> {
         let limit = if to.addr().is_some() { DIAL_LIMIT } else { NAME_LIMIT };
         let (stream, addr) = dial::connect(to, resolver, limit).await?;
@@ -97,7 +98,7 @@ impl Connection {
             timeout(HELLO_LIMIT, TlsConnector::from(Arc::clone(&shown.client)).connect(name, connection.stream));
         let shaken = shaken.await?.map_err(|error| {
             if cause(&error).is_some_and(session::is_foreign) {
-                credentials.doubt(to);
+                credentials.report_untrusted(to);
             }
             explained(&error)
         });
@@ -107,19 +108,20 @@ impl Connection {
         Ok(connection)
     }
 
-    /// The next one that comes in at `listener`. May be cancelled.
+    /// Accepts the next connection from `listener`. Cancel safe.
     ///
     /// # Errors
-    /// When the system can't accept a connection now.
+    ///
+    /// Fails if the `accept` system call fails.
     pub async fn accept(listener: &TcpListener) -> io::Result<Self> {
         let (stream, mut remote) = listener.accept().await?;
-        // One that listens on both families sees IPv4 addresses as IPv6 ones.
+        // A dual-stack listener reports IPv4 clients as IPv4-mapped IPv6 addresses.
         remote.set_ip(remote.ip().to_canonical());
         Ok(Self::new(stream, remote))
     }
 
     fn new(stream: TcpStream, remote: SocketAddr) -> Self {
-        // Only latency suffers without it.
+        // A failure only affects latency.
         drop(stream.set_nodelay(true));
         Self { remote, stream, session: None }
     }
@@ -129,21 +131,22 @@ impl Connection {
         Ok(Self { remote, stream, session: Some(Arc::new(session)) })
     }
 
-    /// Has who dialled show who it is, and shows `credentials`. Outside of a cluster nobody shows anything. May be cancelled.
+    /// Performs the server side of the TLS handshake, or none in an unauthenticated cluster. May be cancelled.
     ///
     /// # Errors
-    /// When it doesn't, or isn't of the same cluster.
+    ///
+    /// Fails if only one end uses TLS or the client is not a member of this cluster.
     pub async fn identify(self, credentials: &Credentials) -> io::Result<Arrival> {
         let encrypts = self.first_byte().await == Some(HANDSHAKE);
         let Some(shown) = credentials.shown() else {
             return if encrypts {
-                Err(io::Error::other("it encrypts, and this peer belongs to no cluster"))
+                Err(io::Error::other("the remote end uses TLS, but this peer belongs to no cluster"))
             } else {
                 Ok(Arrival::Member(self))
             };
         };
         if !encrypts {
-            return Err(io::Error::other("it doesn't encrypt, as members of a cluster do"));
+            return Err(io::Error::other("the remote end does not use TLS, which this cluster requires"));
         }
         let begun =
             LazyConfigAcceptor::new(Acceptor::default(), self.stream).await.map_err(|error| explained(&error))?;
@@ -162,12 +165,12 @@ impl Connection {
         Ok(Arrival::Member(connection))
     }
 
-    /// Nothing is said to a machine that was revoked.
+    /// Fails if either machine was revoked or the CA key was rotated.
     fn check(&self) -> io::Result<()> {
         self.session.as_ref().map_or(Ok(()), |session| session.check())
     }
 
-    /// The last word to a machine that was revoked: so it knows, and why it can't come back.
+    /// Sends a revoked machine the revocation list and a goodbye, so that it can report why it is refused.
     async fn say_revoked(&mut self) {
         let reason = "this machine was revoked from the cluster".to_owned();
         let goodbye = PeerMessage::Goodbye { reason, leaving: false, others: Vec::new() };
@@ -176,17 +179,17 @@ impl Connection {
         let frames: Vec<u8> =
             list.iter().chain([&goodbye]).filter_map(|word| frame::encode(word).ok()).flatten().collect();
         if let Ok(sealed) = session.seal(&frames) {
-            // Whoever doesn't take it doesn't hear it.
+            // Best effort.
             drop(write_all(&self.stream, &sealed).await);
         }
     }
 
-    /// Who is at the other end; `None` where nobody has shown it.
+    /// Returns the authenticated remote identity, or `None` without TLS.
     pub fn member(&self) -> Option<Member> {
         self.session.as_ref().map(|session| session.member)
     }
 
-    /// The first byte that comes, which stays where it is; `None` where the connection ends before. May be cancelled.
+    /// Peeks at the first plaintext byte. Returns `None` if the connection closes first. Cancel safe.
     pub async fn first_byte(&self) -> Option<u8> {
         let mut first = [0];
         let Some(session) = &self.session else {
@@ -208,29 +211,29 @@ impl Connection {
         }
     }
 
-    /// The address that answered, or that it comes from.
     pub fn remote(&self) -> SocketAddr {
         self.remote
     }
 
-    /// Moves what has come to its decoder. Returns how much that was: nothing at the end. May be cancelled; nothing is
-    /// lost by it.
+    /// Reads available data into `codec`. Returns the byte count, or 0 at end of stream. Cancel safe.
     ///
     /// # Errors
-    /// When the connection is broken.
+    ///
+    /// Fails if the connection is broken.
     pub async fn hear(&mut self, codec: &mut Codec) -> io::Result<usize> {
         hear(&mut self.stream, self.session.as_deref(), codec).await
     }
 
-    /// Writes `bytes`. Not to be used again when the future was dropped.
+    /// Writes all of `bytes`. Not cancel safe: discard the connection if the future is dropped.
     ///
     /// # Errors
-    /// When the other end takes nothing for [`WRITE_LIMIT`], or the connection is broken.
+    ///
+    /// Fails if the write stalls for [`WRITE_LIMIT`] or the connection is broken.
     pub async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         write_all(&self.stream, &sealed(self.session.as_deref(), bytes)?).await
     }
 
-    /// Its two ways, for two who don't wait for each other.
+    /// Splits the connection into independent read and write halves.
     pub fn split(self) -> (Input, Output) {
         let (input, output) = self.stream.into_split();
         (Input(input, self.session.clone()), Output(output, self.session))
@@ -238,50 +241,55 @@ impl Connection {
 }
 
 impl Input {
-    /// As [`Connection::hear`].
+    /// See [`Connection::hear`].
     ///
     /// # Errors
-    /// When the connection is broken.
+    ///
+    /// Fails if the connection is broken.
     pub async fn hear(&mut self, codec: &mut Codec) -> io::Result<usize> {
         hear(&mut self.0, self.1.as_deref(), codec).await
     }
 
-    /// Takes what comes and forgets it, to the end.
+    /// Discards incoming data until end of stream.
     ///
     /// # Errors
-    /// When the connection is broken.
+    ///
+    /// Fails if the connection is broken.
     pub async fn ignore(&mut self) -> io::Result<()> {
         tokio::io::copy(&mut self.0, &mut tokio::io::sink()).await.map(drop)
     }
 }
 
 impl Output {
-    /// Returns `bytes` as they are to be written, in this order and whole.
+    /// Encrypts `bytes` if the connection uses TLS. The results must be written in full and in order.
     ///
     /// # Errors
-    /// When the connection is broken.
+    ///
+    /// Fails if the connection is broken.
     pub fn seal<'a>(&self, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
         sealed(self.1.as_deref(), bytes)
     }
 
-    /// Writes as much of `bytes`, which are sealed, as the system takes now.
+    /// Writes output of [`Self::seal`] without waiting. Returns the byte count.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] when that is nothing, or when the connection is broken.
+    ///
+    /// Fails if the socket buffer is full ([`io::ErrorKind::WouldBlock`]) or the connection is broken.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }
 
-    /// Writes some of `bytes`, which are sealed, as soon as the other end takes any. Returns how much. May be cancelled.
+    /// Writes output of [`Self::seal`] once the socket is writable. Returns the byte count. Cancel safe.
     ///
     /// # Errors
-    /// When it takes nothing for [`WRITE_LIMIT`], or the connection is broken.
+    ///
+    /// Fails if the write stalls for [`WRITE_LIMIT`] or the connection is broken.
     pub async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         write(self.0.as_ref(), bytes).await
     }
 }
 
-/// Moves what has come to its decoder. Returns how much that was: nothing at the end.
+/// Reads available data into `codec`. Returns the byte count, or 0 at end of stream.
 async fn hear(
     stream: &mut (impl AsyncRead + Unpin),
     session: Option<&Session>,
@@ -293,7 +301,7 @@ async fn hear(
             Ok(bytes.len())
         }),
         Some(session) => loop {
-            // What an earlier read has brought comes first.
+            // Drain buffered plaintext first.
             let mut read = |sealed: &[u8]| {
                 PLAIN.with_borrow_mut(|plain| {
                     let count = session.open(sealed, plain)?;
@@ -310,7 +318,7 @@ async fn hear(
                     read(sealed)
                 }))?;
             }
-            // A part of what was encrypted together says nothing yet.
+            // A partial TLS record yields no plaintext.
             if came != Some(0) {
                 return Poll::Ready(Ok(came.unwrap_or_default()));
             }
@@ -319,7 +327,7 @@ async fn hear(
     .await
 }
 
-/// Reads what has come, and gives it to `take`.
+/// Reads into the thread's shared buffer and passes the bytes to `take`.
 fn poll_read<T>(
     stream: Pin<&mut impl AsyncRead>,
     context: &mut Context<'_>,
@@ -338,17 +346,17 @@ fn sealed<'a>(session: Option<&Session>, bytes: &'a [u8]) -> io::Result<Cow<'a, 
     Ok(Cow::Owned(session.seal(bytes)?))
 }
 
-/// What the library says of a handshake that failed.
+/// Extracts the rustls error from a failed handshake.
 fn cause(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Why a handshake failed, for people.
+/// Rewrites a handshake error for operators.
 fn explained(error: &io::Error) -> io::Error {
     let told = match cause(error) {
         Some(cause) => session::explain(cause),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "it has closed the connection instead of encrypting it".to_owned()
+            "the remote end closed the connection during the TLS handshake".to_owned()
         }
         None => error.to_string(),
     };
@@ -374,9 +382,9 @@ async fn write(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
 }
 
 thread_local! {
-    /// Where bytes are read into: one buffer for all connections, since none needs it for longer than a read.
+    /// Read buffer shared by the thread's connections, each of which needs it for one read only.
     static CHUNK: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
-    /// Where they are decrypted to: with room for what was read, and for what an earlier read had brought in part.
+    /// Plaintext buffer, sized for one read plus a partial record from an earlier one.
     static PLAIN: RefCell<Vec<u8>> = RefCell::new(vec![0; 2 * READ_BYTES]);
 }
 
@@ -397,7 +405,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_one_end_writes_the_other_hears_to_its_end() {
+    async fn written_data_is_read_until_eof() {
         let (mut near, mut far) = pair().await;
         near.write_all(b"{\"type\": \"hello\", \"from\": \"127.0.0.1:9\", \"ts\": 1}\n").await.unwrap();
         let mut codec = Codec::Unknown { original: true };
@@ -408,7 +416,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_end_that_takes_nothing_is_waited_for_only_so_long() {
+    async fn stalled_write_times_out() {
         let (near, _far) = pair().await;
         let (_input, output) = near.split();
         while output.try_write(&[0; 16_384]).is_ok() {}

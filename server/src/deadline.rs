@@ -1,10 +1,10 @@
-//! Waiting for a moment that may never come.
+//! Sleeping until an optional deadline.
 
 use std::future::pending;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Waits until `deadline`; for ever when there is none. May be cancelled.
+/// Sleeps until `deadline`, or forever if it is `None`. Cancel safe.
 pub async fn at(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,

@@ -1,5 +1,5 @@
-//! From a HOST:PORT as a person wrote it to a connection. A name stays a name until it is dialled: it is looked up each
-//! time, and all its addresses are tried, as RFC 8305 ("Happy Eyeballs") orders them.
+//! Parses and connects to `HOST:PORT` addresses. Host names are resolved on every dial, and their addresses are tried
+//! as in RFC 8305 (Happy Eyeballs).
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,14 +13,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// The longest name of a host, in bytes (RFC 1035, section 2.3.4).
+/// Maximum length of a host name (RFC 1035, section 2.3.4).
 const MAX_NAME_BYTES: usize = 253;
-/// The most addresses of a name that are tried. A guess: as many as a message between peers has.
+/// Maximum addresses tried per name. Chosen to match the address limit of a peer message.
 const MAX_ADDRS: usize = 16;
-/// How long one address is tried alone: RFC 8305, section 5, "Connection Attempt Delay".
+/// Delay before also trying the next address (RFC 8305, section 5).
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// Where somebody listens, as a person wrote it.
+/// An unresolved host name or an IP address, with a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
     host: Host,
@@ -34,7 +34,7 @@ enum Host {
 }
 
 impl HostPort {
-    /// The address, where it isn't a name.
+    /// Returns the socket address, or `None` for a host name.
     pub fn addr(&self) -> Option<SocketAddr> {
         match &self.host {
             Host::Addr(addr) => Some(*addr),
@@ -42,10 +42,11 @@ impl HostPort {
         }
     }
 
-    /// A host's name, or an IP address without brackets, and a port.
+    /// Combines a host name, or an IP address without brackets, with a port.
     ///
     /// # Errors
-    /// Why it can be neither.
+    ///
+    /// Fails if `host` is neither.
     pub fn new(host: &str, port: u16) -> Result<Self, String> {
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Ok(SocketAddr::new(ip, port).into());
@@ -53,10 +54,10 @@ impl HostPort {
         let is_usual = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
         if host.is_empty() || host.len() > MAX_NAME_BYTES || !host.bytes().all(is_usual) || last.is_empty() {
-            return Err(format!("{host:?} is neither a host's name nor an IP address"));
+            return Err(format!("{host:?} is not a valid host name or IP address"));
         }
         if last.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(format!("{host:?} is no IP address, and no name ends in a number"));
+            return Err(format!("{host:?} is not a valid IP address, and a host name cannot end in a numeric label"));
         }
         Ok(Self { host: Host::Name(host.to_owned()), port })
     }
@@ -77,17 +78,19 @@ impl FromStr for HostPort {
             Err(_a_name) => {
                 let (host, port) = text.rsplit_once(':').ok_or("expected HOST:PORT")?;
                 if host.contains(':') {
-                    return Err("an IPv6 address stands in brackets: [ADDRESS]:PORT".to_owned());
+                    return Err("an IPv6 address must be in brackets: [ADDRESS]:PORT".to_owned());
                 }
-                Self::new(host, port.parse().map_err(|_digits| format!("{port:?} is no port"))?)?
+                Self::new(host, port.parse().map_err(|_digits| format!("{port:?} is not a valid port"))?)?
             }
         };
         if place.port == 0 {
-            return Err("nobody listens on port 0".to_owned());
+            return Err("cannot connect to port 0".to_owned());
         }
         match place.addr().map(|addr| addr.ip()) {
-            Some(ip) if ip.is_unspecified() => Err(format!("{ip} is where one listens; name an address to dial")),
-            Some(ip) if ip.is_multicast() => Err(format!("{ip} isn't one host's address")),
+            Some(ip) if ip.is_unspecified() => {
+                Err(format!("cannot connect to the wildcard address {ip}; specify a host"))
+            }
+            Some(ip) if ip.is_multicast() => Err(format!("cannot connect to the multicast address {ip}")),
             Some(_) | None => Ok(place),
         }
     }
@@ -102,7 +105,7 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// Where on this machine one reaches who listens at `addr`: everywhere means here, too.
+/// Returns the address for connecting to a local listener: a wildcard becomes loopback.
 pub fn seen_from_here(addr: SocketAddr) -> SocketAddr {
     match addr.ip() {
         ip if !ip.is_unspecified() => addr,
@@ -111,16 +114,15 @@ pub fn seen_from_here(addr: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The addresses of a host.
+/// A function that resolves a host name.
 pub type Lookup = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
-/// How names are looked up.
+/// A host name resolver.
 #[derive(Clone, Default)]
 pub enum Resolver {
-    /// As the system does it.
     #[default]
     System,
-    /// As a test wants it.
+    /// A custom lookup function, for tests.
     Fixed(Arc<Lookup>),
 }
 
@@ -134,10 +136,11 @@ impl fmt::Debug for Resolver {
 }
 
 impl Resolver {
-    /// The addresses behind `to`, in the order in which they are to be tried.
+    /// Resolves `to` into addresses, in the order to try them.
     ///
     /// # Errors
-    /// When its name can't be looked up, or has no address.
+    ///
+    /// Fails if the lookup fails or returns no address.
     pub async fn resolve(&self, to: &HostPort) -> io::Result<Vec<SocketAddr>> {
         let name = match &to.host {
             Host::Addr(addr) => return Ok(vec![*addr]),
@@ -148,7 +151,7 @@ impl Resolver {
             Self::Fixed(find) => find(name).map(|ips| ips.into_iter().map(|ip| SocketAddr::new(ip, to.port)).collect()),
         };
         let found =
-            found.map_err(|error| io::Error::new(error.kind(), format!("{name} can't be looked up: {error}")))?;
+            found.map_err(|error| io::Error::new(error.kind(), format!("failed to resolve {name}: {error}")))?;
         if found.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("{name} has no address")));
         }
@@ -156,8 +159,8 @@ impl Resolver {
     }
 }
 
-/// The families by turns, beginning with the first address's: RFC 8305, section 4. What is left as it was is the
-/// system's own order (RFC 6724).
+/// Alternates between IPv6 and IPv4, starting with the first address's family (RFC 8305, section 4). Keeps the system's
+/// order (RFC 6724) within each family.
 fn interleave(addrs: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_is_v6 = addrs.first().is_some_and(SocketAddr::is_ipv6);
     let (mut one, mut other): (VecDeque<_>, VecDeque<_>) =
@@ -172,17 +175,18 @@ fn interleave(addrs: Vec<SocketAddr>) -> Vec<SocketAddr> {
     mixed
 }
 
-/// Connects to `to`, and says at which address. It is looked up and tried for `limit` in all; may be cancelled.
+/// Resolves and connects to `to` within `limit`. Returns the stream and the address used. Cancel safe.
 ///
 /// # Errors
-/// When it can't be looked up, or nobody answers at any of its addresses: why at the last that failed.
+///
+/// Fails if the name does not resolve or no address accepts in time. Reports the last error.
 pub async fn connect(to: &HostPort, resolver: &Resolver, limit: Duration) -> io::Result<(TcpStream, SocketAddr)> {
     let connecting = async { race(resolver.resolve(to).await?).await };
-    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
+    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {limit:?}"));
     timeout(limit, connecting).await.unwrap_or_else(|_elapsed| Err(late()))
 }
 
-/// The next address is tried when one has failed, or has been tried for a while.
+/// Races connection attempts, starting the next after a failure or after [`STAGGER`].
 async fn race(addrs: Vec<SocketAddr>) -> io::Result<(TcpStream, SocketAddr)> {
     let named = addrs.len() > 1;
     let attempt = async |addr: SocketAddr| match TcpStream::connect(addr).await {
@@ -207,7 +211,8 @@ async fn race(addrs: Vec<SocketAddr>) -> io::Result<(TcpStream, SocketAddr)> {
     }
 }
 
-/// What counts as one address: of IPv6 the network, for a household has 2^64 of them.
+/// Returns the key for per-address limits. IPv6 addresses are masked to /64, because one client typically controls the
+/// whole prefix.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() & (!0 << 64))),
@@ -229,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_host_and_port_is_told_from_a_name_that_may_not_exist_yet() {
+    fn parsing_checks_syntax_without_resolving() {
         for good in
             ["10.0.0.1:9001", "[::1]:9001", "localhost:1", "peer-0.peers.default.svc.cluster.local:9001", "a_b:2"]
         {
@@ -244,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_families_of_a_names_addresses_take_turns() {
+    async fn address_families_alternate() {
         let resolver = fixed(&["::1", "::2", "::3", "10.0.0.1"]);
         let found = resolver.resolve(&"name:7".parse().unwrap()).await.unwrap();
         let expected = ["[::1]:7", "10.0.0.1:7", "[::2]:7", "[::3]:7"];
@@ -252,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_address_of_a_name_that_answers_is_found_among_those_that_dont() {
+    async fn connect_falls_back_to_reachable_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let place = HostPort::new("name", port).unwrap();
@@ -267,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_looked_up_each_time_it_is_dialled() {
+    async fn name_is_resolved_on_every_dial() {
         let listener = TcpListener::bind("127.0.0.2:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let place = HostPort::new("name", port).unwrap();

@@ -1,4 +1,4 @@
-//! Files that a command changes while another process uses them.
+//! Polls files that a CLI command may change while a server is using them.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -13,11 +13,10 @@ use tracing::warn;
 use crate::outage::Outage;
 use crate::private_file::Mark;
 
-/// How often it is looked whether one has changed.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Has `look` look at the file at `path` soon, and each time that somebody has changed it; where it can't, again and again. `look` may
-/// block.
+/// Runs the callback when the file at `path` is first seen and whenever it changes, retrying after errors. The callback
+/// may block.
 pub async fn follow<E: Error + Send + 'static>(
     path: &Path,
     look: impl Fn() -> Result<(), E> + Send + Sync + 'static,
@@ -34,10 +33,10 @@ pub async fn follow<E: Error + Send + 'static>(
             Ok(Ok(())) => (seen, outage) = (now, Outage::default()),
             Ok(Err(error)) => {
                 if let Some(news) = outage.failed(&error.to_string(), Instant::now()) {
-                    warn!(error = &error as &dyn Error, "{} has changed, and can't be used: {news}", path.display());
+                    warn!(error = &error as &dyn Error, "failed to reload {}: {news}", path.display());
                 }
             }
-            // Reported by the runtime.
+            // The runtime has already reported the panic.
             Err(_panicked) => {}
         }
     }

@@ -1,5 +1,5 @@
-//! Fan-out of what happens inside the process. Keeps the [`Overview`], and what happened lately: from there readers get it in
-//! frames that are written once for all of them.
+//! The in-process event hub. Maintains the [`Overview`] and recent history, and fans events out in frames that are
+//! encoded once for all subscribers.
 
 pub mod frame;
 mod recording;
@@ -23,25 +23,25 @@ use crate::hub::recording::Recording;
 use crate::hub::subscription::Subscription;
 use crate::wall;
 
-/// How long all who ask for the recording get the same. A guess: nobody misses a second, and a thousand callers cost as much as one.
+/// How long the encoded recording is cached, so that a burst of requests costs one encoding.
 const SAME_RECORDING: Duration = Duration::from_secs(1);
 
-/// What has happened until now.
+/// The hub's current state and recent history.
 #[derive(Debug)]
 struct Past {
     overview: Overview,
     recording: Recording,
-    /// What lies in the outbox, as last counted.
+    /// The latest outbox counts.
     outbox: Option<OutboxView>,
-    /// How often the overview changed in a way that no entry tells.
+    /// Number of bulk loads, which change the overview without emitting an event.
     loads: u64,
-    /// The number of the last entry before that.
+    /// Sequence number of the last event before the latest bulk load.
     loaded_after: u64,
-    /// Whether nothing is told any more.
+    /// Whether new events are discarded.
     is_closed: bool,
 }
 
-/// The hub; clones are the same hub.
+/// Collects events and distributes them to subscribers. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Hub {
     inner: Arc<Inner>,
@@ -49,23 +49,23 @@ pub struct Hub {
 
 #[derive(Debug)]
 struct Inner {
-    /// When the numbering of entries began, in milliseconds since 1970.
+    /// When sequence numbering started, in Unix milliseconds.
     began_ms: u64,
-    /// A lock is enough: it is held to fold in one entry, never across an await.
+    /// Locked briefly, never across an await.
     past: Mutex<Past>,
-    /// The recording as it was last written, and when.
+    /// The cached JSON recording and its creation time.
     written: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
-    /// Wakes the readers: something waits for them.
+    /// Wakes subscribers when there is something to send.
     news: watch::Sender<()>,
 }
 
 impl Hub {
-    /// A hub that knows of nothing yet and keeps at most `file_limit` files.
+    /// Creates an empty hub that tracks at most `file_limit` files.
     pub fn new(file_limit: u32, bridge: bool) -> Self {
         Self::with(Overview::new(file_limit, bridge))
     }
 
-    /// The hub of a single peer, which has no server's parts beside it.
+    /// Creates a hub for a standalone peer, which has no broker or bridge.
     pub fn of_a_peer(file_limit: u32) -> Self {
         Self::with(Overview { broker: None, ..Overview::new(file_limit, false) })
     }
@@ -77,7 +77,7 @@ impl Hub {
         Self { inner: Arc::new(Inner { began_ms, past, written: tokio::sync::Mutex::default(), news }) }
     }
 
-    /// Something happened now.
+    /// Publishes an event with the current time.
     pub fn emit(&self, event: Event) {
         let mut past = self.lock();
         if past.is_closed {
@@ -87,19 +87,19 @@ impl Hub {
         past.overview.apply(entry.clone());
         let is_first = past.recording.note(entry);
         drop(past);
-        // The others of a batch come with it.
+        // Wake subscribers only once per batch.
         if is_first {
             self.inner.news.send_replace(());
         }
     }
 
-    /// The server stops: that its parts end one after the other is nothing that happens to the network, and the last that everybody
-    /// hears is how it was.
+    /// Discards all further events. Called at shutdown, so that subscribers do not mistake stopping components for
+    /// network failures.
     pub fn close(&self) {
         self.lock().is_closed = true;
     }
 
-    /// A fault lasts; told and logged when it begins, and when `detail` (a sentence for people) is another.
+    /// Raises a health condition. Publishes and logs it only if it is new or its human-readable `detail` changed.
     pub fn raise(&self, condition: Condition, detail: impl Into<String>) {
         let detail = detail.into();
         if self.begin(condition, detail.clone()) {
@@ -107,14 +107,14 @@ impl Hub {
         }
     }
 
-    /// A fault is over, if it lasted; told and logged once.
+    /// Clears a health condition. Publishes and logs the change if the condition was active.
     pub fn clear(&self, condition: Condition) {
         if self.end(condition) {
-            info!("no more {condition}");
+            info!("condition cleared: {condition}");
         }
     }
 
-    /// [`Hub::raise`] without a line in the log, for a fault that is logged elsewhere. Returns whether it is news.
+    /// Like [`Hub::raise`], without logging. Returns whether the condition is new or changed.
     pub fn begin(&self, condition: Condition, detail: String) -> bool {
         let known = self.read(|overview| overview.conditions.get(&condition).is_some_and(|now| now.detail == detail));
         if !known {
@@ -123,7 +123,7 @@ impl Hub {
         !known
     }
 
-    /// [`Hub::clear`] without a line in the log. Returns whether it lasted.
+    /// Like [`Hub::clear`], without logging. Returns whether the condition was active.
     pub fn end(&self, condition: Condition) -> bool {
         let lasted = self.read(|overview| overview.conditions.contains_key(&condition));
         if lasted {
@@ -132,13 +132,13 @@ impl Hub {
         lasted
     }
 
-    /// So much lies in the outbox; told at once when it differs from what was told last.
+    /// Updates the outbox counts. Subscribers receive changed counts immediately.
     pub fn count_outbox(&self, counted: OutboxView) {
         self.lock().outbox = Some(counted);
         self.inner.news.send_replace(());
     }
 
-    /// A peer is about to start with what it kept, or has had the contents of many versions from its start.
+    /// Loads the file versions that a peer restored from disk into the overview, without emitting an event for each.
     pub fn load(&self, kept: Kept) {
         let recorded = recording::newest_of(&kept);
         let mut past = self.lock();
@@ -151,12 +151,13 @@ impl Hub {
         self.inner.news.send_replace(());
     }
 
-    /// Returns what happened lately, as JSON: an array of frames. It is large, so for a moment all who ask get the same.
+    /// Returns recent history as a JSON array of frames. The result is large, so it is cached briefly.
     ///
     /// # Errors
-    /// When it can't be written.
+    ///
+    /// Fails if serialisation fails.
     pub async fn recording(&self) -> io::Result<Bytes> {
-        // Held while it is written: who comes meanwhile wants the same.
+        // Hold the lock while encoding, so that concurrent callers share the result.
         let mut written = self.inner.written.lock().await;
         if let Some((at, json)) = &*written
             && at.elapsed() < SAME_RECORDING
@@ -168,7 +169,7 @@ impl Hub {
         Ok(written.insert((Instant::now(), json.into())).1.clone())
     }
 
-    /// Returns the last `limit` recorded entries with numbers below `before` that `takes` takes, the newest first.
+    /// Returns up to `limit` matching entries with sequence numbers below `before`, newest first.
     pub fn recorded(&self, before: u64, limit: u32, takes: impl Fn(&Event) -> bool) -> Vec<Entry> {
         let recording = self.lately();
         let wanted = recording.newest_first().filter(|entry| entry.seq < before && takes(&entry.event));
@@ -181,17 +182,17 @@ impl Hub {
         past.recording.clone()
     }
 
-    /// Reads the overview; `read` should be short.
+    /// Calls `read` on the overview under the hub's lock, so it must return quickly.
     pub fn read<T>(&self, read: impl FnOnce(&Overview) -> T) -> T {
         read(&self.lock().overview)
     }
 
-    /// A reader that begins now.
+    /// Subscribes to events, starting with a snapshot.
     pub fn subscribe(&self) -> Subscription {
         Subscription::new(self.clone(), None)
     }
 
-    /// A reader that had the stream until `place`. It goes on there if that is known; else it begins anew.
+    /// Resumes the stream at an earlier position, or starts with a snapshot if that position is unavailable.
     pub fn resume(&self, place: Place) -> Subscription {
         Subscription::new(self.clone(), Some(place))
     }
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn all_who_ask_for_the_recording_within_a_moment_get_the_same() {
+    async fn recording_is_cached_briefly() {
         let hub = Hub::new(10, true);
         hub.emit(learned(1));
         let first = hub.recording().await.unwrap();
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_is_told_when_it_begins_changes_and_ends() {
+    fn conditions_emit_events_only_on_change() {
         let hub = Hub::new(10, true);
         hub.raise(Condition::LostContents, "two");
         hub.raise(Condition::LostContents, "two");

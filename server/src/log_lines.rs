@@ -1,40 +1,40 @@
-//! The log lines that people know, from the original system or from our own documents. Their words are here and nowhere
-//! else: who logs one and what waits for one both take it from here, and one test pins them all.
+//! Log lines with stable wording, inherited from the legacy system or quoted in the manual. Code that logs or waits for
+//! one takes the text from here.
 
 use std::fmt;
 use std::net::SocketAddr;
 
 use shared::ids::{FileId, Version};
 
-/// What a server says when it takes calls, before its address.
+/// Prefix of the line logged when the server accepts requests.
 pub const READY: &str = "Grapevine is ready";
-/// What a peer says before the address at which it listens.
+/// Prefix of the line logged when a peer starts listening.
 pub const LISTENING: &str = "[P2P] listening";
-/// What a peer says before the version whose content it has.
+/// Prefix of the line logged when a peer has a version's content.
 pub const HOLDS: &str = "[P2P] holds";
 
-/// One of them.
+/// A log line whose wording must not change.
 #[derive(Debug, Clone, Copy)]
 pub enum Line<'a> {
-    /// `serve` takes calls; in this way and at this address, where that is known.
+    /// The server accepts requests. Holds the URL scheme and address, if known.
     Ready(Option<(&'a str, SocketAddr)>),
-    /// A peer listens.
+    /// A peer started listening.
     Listening(SocketAddr),
-    /// A peer was told of another's address.
+    /// A peer learned another peer's address.
     Learned(SocketAddr),
     /// Two peers became neighbours.
     Connected(SocketAddr),
-    /// They are no longer; by its short id, where it was, and why.
+    /// A neighbour disconnected. Holds its short ID, its address and the reason.
     Lost(&'a str, SocketAddr, &'a str),
-    /// Somebody who breaks the rules was sent away, and why.
+    /// A connection was rejected for the given protocol violation.
     Refused(SocketAddr, &'a str),
-    /// A change is in a peer's catalogue.
+    /// A peer applied a change to its catalogue.
     Applied(&'a FileId, Version),
-    /// A peer has a version's whole content, verified.
+    /// A peer has the complete, verified content of a version.
     Holds(&'a FileId, Version),
-    /// The bridge has an entry peer.
+    /// The bridge connected to an entry peer.
     Forwarding(SocketAddr),
-    /// An entry peer has taken a change from the bridge.
+    /// An entry peer accepted a change from the bridge.
     Forwarded(&'a FileId, Version),
 }
 
@@ -60,7 +60,7 @@ impl fmt::Display for Line<'_> {
 mod tests {
     use super::*;
 
-    /// Whoever changes one of these changes what is in people's instructions, scripts and heads.
+    /// Users' scripts and runbooks depend on this exact wording.
     #[test]
     fn the_log_lines_that_people_know_are_as_they_know_them() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 9001));

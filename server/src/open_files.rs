@@ -1,29 +1,29 @@
-//! How many files and sockets the process may have open: raised to what the system lets it have, and shared out.
+//! Raises the file descriptor limit and derives a connection budget from it.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::debug;
 
-/// What a server has open besides connections and local peers: databases, their readers, logs, the runtime's own. About
-/// 30, and room for as many changes at once.
+/// Descriptors reserved for the server: about 30 for databases, logs and the runtime, and as many again for concurrent
+/// changes.
 const SERVER: u64 = 64;
-/// What a local peer has open: its journal's three files, its port, and its links at both ends. Eight links are the most
-/// that it keeps, and some come while others go.
+/// Descriptors reserved per local peer: three journal files, a listener, both ends of up to eight links, and slack for
+/// churn.
 const PEER: u64 = 24;
 
-/// Raises the limit of open files to the hard limit; says what it is then.
+/// Raises the soft limit on open files to the hard limit. Returns the limit in effect.
 pub fn raise_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let limit = if raised.is_ok() { maximum } else { current };
     if let Err(error) = raised {
-        debug!(%error, "the limit of open files stays as it is");
+        debug!(%error, "failed to raise the open file limit");
     }
-    // No limit at all.
+    // `None` means unlimited.
     limit.unwrap_or(u64::MAX)
 }
 
-/// How many connections a server with `peers` local peers can serve when it may have `limit` files open: each may need a
-/// second one, the content that goes in or out. Never none.
+/// Returns how many connections fit in `limit` descriptors with `peers` local peers, but at least 16. Each connection
+/// may need a second descriptor for a blob.
 pub fn connections_within(limit: u64, peers: u32) -> u64 {
     let reserved = SERVER.saturating_add(PEER.saturating_mul(u64::from(peers)));
     (limit.saturating_sub(reserved) / 2).max(16)
@@ -34,14 +34,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_raised_to_the_hard_one() {
+    fn soft_limit_is_raised_to_hard_limit() {
         let hard = getrlimit(Resource::Nofile).maximum;
         assert_eq!(raise_limit(), hard.unwrap_or(u64::MAX));
         assert_eq!(getrlimit(Resource::Nofile).current, hard);
     }
 
     #[test]
-    fn connections_leave_room_for_files_and_peers() {
+    fn connection_budget_reserves_descriptors() {
         assert_eq!(connections_within(256, 0), 96);
         assert_eq!(connections_within(256, 5), 36);
         assert_eq!(connections_within(1024, 5), 420);

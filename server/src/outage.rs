@@ -1,5 +1,5 @@
-//! A fault that repeats, as it is logged: each reason at once, then once a minute in sum, then its end. It says what to
-//! log; whoever has the fault logs it in its own words.
+//! Throttles the logging of repeated failures: each new reason is reported immediately, then a summary every minute,
+//! then the recovery. The caller writes the log lines.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,28 +7,29 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How often a fault that lasts is summed up.
+/// Interval between summaries of an ongoing failure.
 const SUMMED_UP_EVERY: Duration = Duration::from_mins(1);
-/// How many reasons are told apart; what goes beyond is counted only. A guess: a few for each of some addresses.
+/// Maximum number of distinct reasons tracked; further ones only add to the total. An estimate: a few each for several
+/// addresses.
 const REASONS: usize = 16;
 
-/// What is to be logged of a failure.
+/// A failure report that is due to be logged.
 #[derive(Debug, PartialEq, Eq)]
 pub enum News {
-    /// This reason, which is told for the first time.
+    /// The first failure with this reason.
     Reason(String),
-    /// It still fails.
+    /// A periodic summary of an ongoing outage.
     Still {
-        /// For how long it has.
+        /// Time since the first failure.
         time: Duration,
-        /// How often it has.
+        /// Total failures during the outage.
         failures: u64,
-        /// How often each has been the reason lately.
+        /// Failures per reason since the last summary.
         reasons: Vec<(u64, String)>,
     },
 }
 
-/// One thing that works or doesn't, such as the way to an address.
+/// Tracks repeated failures of one operation, such as dialling an address, and decides when to log them.
 #[derive(Debug, Default)]
 pub struct Outage {
     lasting: Option<Lasting>,
@@ -39,13 +40,12 @@ struct Lasting {
     began: Instant,
     summed_up: Instant,
     failures: u64,
-    /// How often each has been the reason since it was summed up.
+    /// Failures per reason since the last summary.
     reasons: BTreeMap<String, u64>,
 }
 
 impl Outage {
-    /// It failed, because of `reason`, which should be the same text each time. Returns what is to be logged now, if
-    /// anything.
+    /// Records a failure and returns a report if one is due. Failures are grouped by the exact text of `reason`.
     pub fn failed(&mut self, reason: &str, now: Instant) -> Option<News> {
         let begin = || Lasting { began: now, summed_up: now, failures: 0, reasons: BTreeMap::new() };
         let lasting = self.lasting.get_or_insert_with(begin);
@@ -59,13 +59,13 @@ impl Outage {
         (now.duration_since(lasting.summed_up) >= SUMMED_UP_EVERY).then(|| lasting.sum_up(now))
     }
 
-    /// It works. Returns what is to be logged if it didn't before.
+    /// Records a success. If that ends an outage, returns its duration and failure count as log text.
     pub fn over(&mut self, now: Instant) -> Option<String> {
         let Lasting { began, failures, .. } = self.lasting.take()?;
         Some(format!("after {} and {failures} failures", seconds(now - began)))
     }
 
-    /// Whether it doesn't work.
+    /// Returns whether an outage is in progress.
     pub fn lasts(&self) -> bool {
         self.lasting.is_some()
     }
@@ -88,7 +88,7 @@ impl fmt::Display for News {
                 let lately: Vec<String> =
                     reasons.iter().map(|(count, reason)| format!("{count} times: {reason}")).collect();
                 let lately = lately.join("; ");
-                write!(f, "still so after {} and {failures} failures; lately {lately}", seconds(*time))
+                write!(f, "still failing after {} and {failures} failures; recently {lately}", seconds(*time))
             }
         }
     }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_that_repeats_is_told_at_once_then_summed_up_each_minute_and_its_end_is_told() {
+    fn repeated_failures_are_summarised_every_minute() {
         let begin = Instant::now();
         let at = |second| begin + Duration::from_secs(second);
         let mut outage = Outage::default();
@@ -112,14 +112,17 @@ mod tests {
         assert_eq!(outage.failed("another cluster", at(1)), Some(News::Reason("another cluster".to_owned())));
         let said: Vec<String> =
             (2..120).filter_map(|second| Some(outage.failed("refused", at(second))?.to_string())).collect();
-        assert_eq!(said, ["still so after 60 s and 61 failures; lately 1 times: another cluster; 60 times: refused"]);
+        assert_eq!(
+            said,
+            ["still failing after 60 s and 61 failures; recently 1 times: another cluster; 60 times: refused"]
+        );
         assert!(outage.lasts());
         assert_eq!(outage.over(at(125)), Some("after 125 s and 120 failures".to_owned()));
         assert_eq!(outage.failed("refused", at(130)), Some(News::Reason("refused".to_owned())), "another outage");
     }
 
     #[test]
-    fn reasons_without_end_take_no_room_without_end() {
+    fn tracked_reasons_are_bounded() {
         let (now, mut outage) = (Instant::now(), Outage::default());
         let said = (0..1000).filter_map(|number| outage.failed(&format!("reason {number}"), now)).count();
         assert_eq!(said, REASONS);

@@ -1,4 +1,4 @@
-//! Files and folders that only their owner can read: secrets, what refers to them, and data directories.
+//! Files and directories with owner-only permissions, for secrets and data directories.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -7,17 +7,17 @@ use std::path::Path;
 
 use tempfile::NamedTempFile;
 
-/// What its owner may do with such a file: read and write it.
 const OWNERS: u32 = 0o600;
-/// The same of a folder: whoever could open a data directory could lock it, and keep its server from starting.
+/// Any user who can open a data directory could lock it and keep the server from starting.
 const OWNERS_FOLDER: u32 = 0o700;
-/// What others may do: nothing.
+/// Permission bits for group and others.
 const OTHERS: u32 = 0o077;
 
-/// Makes one, or replaces it; it is there as a whole or not at all. Blocks.
+/// Atomically creates or replaces an owner-only file and syncs it to disk. Blocking.
 ///
 /// # Errors
-/// When it can't be written.
+///
+/// Fails if the file cannot be written.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = folder_of(path);
     let mut file = NamedTempFile::new_in(dir)?;
@@ -27,30 +27,32 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Makes a folder, and those that it is in, where there is none. One that is there stays as its owner has it. Blocks.
+/// Creates an owner-only directory and any missing parents. Existing directories keep their permissions. Blocking.
 ///
 /// # Errors
-/// When it can't be made.
+///
+/// Fails if a directory cannot be created.
 pub fn make_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(OWNERS_FOLDER).create(path)
 }
 
 fn folder_of(path: &Path) -> &Path {
-    // A bare name has an empty one.
+    // The parent of a bare file name is empty.
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Waits until nobody else has locked `path`, which is made for that; it is locked until what is returned is dropped. Blocks.
+/// Locks `path` exclusively, creating it if needed, until the returned file is dropped. Blocking.
 ///
 /// # Errors
-/// When it can't be locked.
+///
+/// Fails if the file cannot be opened or locked.
 pub fn lock(path: &Path) -> io::Result<File> {
     let held = OpenOptions::new().write(true).create(true).truncate(false).mode(OWNERS).open(path)?;
     held.lock()?;
     Ok(held)
 }
 
-/// What tells a file from its successor.
+/// File metadata used to detect modification or replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
     inode: u64,
@@ -59,20 +61,22 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// That of the file that is there now. Blocks.
+    /// Reads the current metadata of `path`. Blocking.
     ///
     /// # Errors
-    /// When there is none, or it can't be looked at.
+    ///
+    /// Fails if the file is missing or inaccessible.
     pub fn of(path: &Path) -> io::Result<Self> {
         let found = fs::metadata(path)?;
         Ok(Self { inode: found.ino(), changed: (found.mtime(), found.mtime_nsec()), len: found.len() })
     }
 }
 
-/// Whether others can read or change it. Blocks.
+/// Returns whether `path` grants any permission to group or others. Blocking.
 ///
 /// # Errors
-/// When it can't be looked at.
+///
+/// Fails if its metadata cannot be read.
 pub fn is_exposed(path: &Path) -> io::Result<bool> {
     Ok(fs::metadata(path)?.permissions().mode() & OTHERS != 0)
 }

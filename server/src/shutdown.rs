@@ -1,4 +1,4 @@
-//! Ending in order: every task is on one tracker and hears one token; shutdown waits for them, up to a limit.
+//! Graceful shutdown: tracks tasks, cancels them through a token and waits for them with a timeout.
 
 use std::future::Future;
 use std::io;
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-/// Where long-lived tasks are started. Clones share the tracker; [`Tasks::child`] has a token of its own.
+/// A group of long-lived tasks. Clones share the tracker and the cancellation token.
 #[derive(Debug, Clone, Default)]
 pub struct Tasks {
     tracker: TaskTracker,
@@ -19,7 +19,7 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// A group of tasks that can be stopped without the others, and stops with them.
+    /// Creates a subgroup that is cancelled with this group, and can also be cancelled alone.
     #[must_use]
     pub fn child(&self) -> Self {
         Self { tracker: self.tracker.clone(), token: self.token.child_token() }
@@ -30,7 +30,7 @@ impl Tasks {
         self.tracker.spawn(task)
     }
 
-    /// The same on the threads of another runtime.
+    /// Like [`Tasks::spawn`], on another runtime.
     pub fn spawn_on<T: Send + 'static>(
         &self,
         runtime: &Handle,
@@ -39,40 +39,41 @@ impl Tasks {
         self.tracker.spawn_on(task, runtime)
     }
 
-    /// Cancelled when this group shall stop.
+    /// Returns the token that is cancelled when this group must stop.
     pub fn token(&self) -> &CancellationToken {
         &self.token
     }
 
-    /// Tells every task of this group to stop, without waiting.
+    /// Cancels the group's tasks without waiting for them.
     pub fn cancel(&self) {
         self.token.cancel();
     }
 
-    /// Stops everything and waits until it has ended, at most `limit`.
+    /// Cancels the group and waits up to `limit` for all tracked tasks to finish.
     pub async fn shut_down(&self, limit: Duration) {
         self.token.cancel();
         self.tracker.close();
         if tokio::time::timeout(limit, self.tracker.wait()).await.is_err() {
-            warn!(tasks = self.tracker.len(), "tasks didn't stop within {limit:?}");
+            warn!(tasks = self.tracker.len(), "tasks did not stop within {limit:?}");
         }
     }
 }
 
-/// The signals that ask the process to stop. From the moment that this is made they no longer kill it.
+/// Handlers for shutdown signals. Once installed, these signals no longer kill the process.
 #[derive(Debug)]
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// A server's terminal may be closed under it; there is nothing to be read anew.
+    /// SIGHUP is ignored so that a server survives its terminal closing. It triggers no reload.
     _ignored: Option<Signal>,
 }
 
 impl StopSignals {
-    /// Takes SIGINT (Ctrl+C) and SIGTERM, and SIGHUP, too, to pass it over where the process `outlives_its_terminal`.
+    /// Installs handlers for SIGINT and SIGTERM, and optionally ignores SIGHUP.
     ///
     /// # Errors
-    /// When the system doesn't let us.
+    ///
+    /// Fails if a handler cannot be installed.
     pub fn take(outlives_its_terminal: bool) -> io::Result<Self> {
         let hang_up = outlives_its_terminal.then(|| signal(SignalKind::hangup())).transpose()?;
         Ok(Self {
@@ -82,7 +83,7 @@ impl StopSignals {
         })
     }
 
-    /// Waits until the process is asked to stop; at once if it was already.
+    /// Waits for SIGINT or SIGTERM. Returns immediately if one is pending.
     pub async fn asked_to_stop(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,5 +1,4 @@
-//! How often something has come from an address lately, such as somebody who fails to show who they are: whoever guesses, or only
-//! means to keep this machine busy, isn't listened to for a while.
+//! Per-address rate limiting for events such as failed authentication, to slow down guessing and denial of service.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -10,30 +9,30 @@ use tokio::time::Instant;
 
 use crate::dial::network;
 
-/// Of how many addresses it is remembered; when there are more, all is forgotten.
+/// Maximum number of tracked addresses. Reaching it resets all counts.
 const ADDRESSES: usize = 4096;
 
-/// What is counted of each address.
+/// A fixed-window rate limiter keyed by IP address.
 #[derive(Debug)]
 pub struct Tally {
     most: u32,
     within: Duration,
-    /// How many there were, and since when they are counted. A lock is enough: it is held to look at one.
+    /// Event count and window start for each address.
     counts: Mutex<HashMap<IpAddr, (u32, Instant)>>,
 }
 
 impl Tally {
-    /// Of each address there may be so many within that time.
+    /// Creates a limiter that allows each address the given number of events per window.
     pub fn new(most: u32, within: Duration) -> Self {
         Self { most, within, counts: Mutex::default() }
     }
 
-    /// Counts those of `address` from now on, beginning with one.
+    /// Starts a new window for `address` with a count of one.
     pub fn begin(&self, address: IpAddr) {
         self.lock().insert(network(address), (1, Instant::now()));
     }
 
-    /// Counts one more of `address`. Returns whether there are more now than there may be.
+    /// Records an event for `address` and returns whether the limit is now exceeded.
     pub fn count(&self, address: IpAddr) -> bool {
         let mut counts = self.lock();
         if counts.len() >= ADDRESSES {
@@ -47,7 +46,7 @@ impl Tally {
         *count > self.most
     }
 
-    /// Whether there are as many of `address` as there may be.
+    /// Returns whether `address` has reached the limit.
     pub fn is_full(&self, address: IpAddr) -> bool {
         let is_full = |(count, since): &(u32, Instant)| *count >= self.most && since.elapsed() < self.within;
         self.lock().get(&network(address)).is_some_and(is_full)
@@ -63,7 +62,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_fails_too_often_has_to_wait_and_nobody_else() {
+    async fn limit_applies_per_network_and_window() {
         let (tally, [one, other, neighbour]) = (
             Tally::new(3, Duration::from_secs(1)),
             ["2001:db8::1", "2001:db8:1::1", "2001:db8::2"].map(|address| address.parse().unwrap()),
@@ -77,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_addresses_are_remembered() {
+    fn tracked_addresses_are_bounded() {
         let tally = Tally::new(0, Duration::from_mins(1));
         for address in 0..20_000_u32 {
             assert!(tally.count(IpAddr::V4(address.into())));

@@ -1,6 +1,5 @@
-//! Encryption as everybody has it, not only members of a cluster: whom this process trusts where it dials, what it shows who calls
-//! its API, and a stream that is encrypted or isn't. One provider of cryptography (aws-lc-rs), named where it is used, so that none
-//! has to be installed for the process.
+//! TLS outside the cluster PKI: trust roots for outbound connections, the HTTPS certificate and an optionally encrypted
+//! stream. The crypto provider (aws-lc-rs) is passed explicitly, so no process-wide default is needed.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -21,50 +20,37 @@ use crate::private_file::Mark;
 
 pub mod self_signed;
 
-/// Why nobody can be trusted, so that nothing can be encrypted.
+/// An error setting up TLS certificates or trust roots.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
-    /// The file of certificates can't be read.
-    #[error("can't read what is in {path}")]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: pem::Error,
-    },
-    /// The file has no certificate of an authority.
-    #[error("there is no certificate of an authority in {0}")]
+    #[error("failed to read PEM file {path}")]
+    File { path: PathBuf, source: pem::Error },
+    #[error("no CA certificate found in {0}")]
     Empty(PathBuf),
-    /// The system knows no authorities.
-    #[error(
-        "this system has no certificates of authorities (Debian's are in the package ca-certificates); name a file with --ca-file"
-    )]
+    #[error("no system CA certificates found; install them (on Debian, the ca-certificates package) or pass --ca-file")]
     NoAuthorities,
-    /// They don't belong together.
-    #[error("the key in {0} isn't that of the certificate")]
+    #[error("the key in {0} does not match the certificate")]
     Mismatch(PathBuf),
-    /// A certificate of the server's own can't be made.
-    #[error("a certificate can't be made")]
+    #[error("failed to generate a self-signed certificate")]
     Make(#[from] rcgen::Error),
-    /// Or not be written.
-    #[error("a certificate can't be written to {0}")]
+    #[error("failed to write the certificate to {0}")]
     Write(PathBuf, #[source] io::Error),
-    /// The library doesn't accept its own numbers.
-    #[error("encryption can't be set up")]
+    #[error("failed to configure TLS")]
     Setup(#[from] rustls::Error),
 }
 
-/// The authorities whose certificates are believed; clones are the same ones.
+/// The CAs trusted for outbound TLS connections. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Trust {
     config: Arc<ClientConfig>,
 }
 
 impl Trust {
-    /// Believes the authorities in `ca_file` (PEM) and no others; without, those that the system believes.
+    /// Trusts only the CAs in `ca_file` (PEM), or the system's CAs if no file is given.
     ///
     /// # Errors
-    /// When there are none.
+    ///
+    /// Fails if no CA certificate can be loaded.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, TrustError> {
         let mut roots = RootCertStore::empty();
         if let Some(path) = ca_file {
@@ -85,15 +71,16 @@ impl Trust {
         Ok(Self { config: Arc::new(config) })
     }
 
-    /// For a library that encrypts by itself.
+    /// Returns the client configuration, for libraries that perform their own handshake.
     pub fn config(&self) -> Arc<ClientConfig> {
         self.config.clone()
     }
 
-    /// Encrypts what is said on `stream`, if the other end can show that it is `host`.
+    /// Performs a TLS handshake on `stream`, verifying the server's certificate for `host`.
     ///
     /// # Errors
-    /// When it can't, or doesn't encrypt; then nothing was said.
+    ///
+    /// Fails if the server is untrusted or does not use TLS. No application data has been sent then.
     pub async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
         let name = ServerName::try_from(bare(host).to_owned());
         let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
@@ -102,27 +89,26 @@ impl Trust {
     }
 }
 
-/// A host as certificates name it: an IPv6 address without its brackets.
+/// Strips the brackets from an IPv6 host, as certificates omit them.
 pub fn bare(host: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-/// Why there is no encrypted connection with `host`, and what may help.
+/// Adds the host and a suggested remedy to a TLS handshake error.
 pub fn refused(host: &str, error: &io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     let hint = match cause {
         Some(rustls::Error::InvalidCertificate(why)) if format!("{why:?}").contains("CaUsedAsEndEntity") => {
-            "; it is an authority's own certificate: make it with -addext basicConstraints=critical,CA:FALSE"
+            "; the server presented a CA certificate: recreate it with -addext basicConstraints=critical,CA:FALSE"
         }
-        Some(rustls::Error::InvalidCertificate(_)) => "; --ca-file names an authority of one's own",
-        Some(rustls::Error::InvalidMessage(_)) => "; does it encrypt on this port?",
+        Some(rustls::Error::InvalidCertificate(_)) => "; use --ca-file to trust a private CA",
+        Some(rustls::Error::InvalidMessage(_)) => "; check that this port uses TLS",
         Some(_) | None => "",
     };
-    io::Error::new(error.kind(), format!("no encrypted connection with {host}: {error}{hint}"))
+    io::Error::new(error.kind(), format!("TLS handshake with {host} failed: {error}{hint}"))
 }
 
-/// What a server shows who calls it encrypted: a certificate and its key, which are read again when they change. Clones are the
-/// same.
+/// A server's TLS certificate and key, reloaded when their files change. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Presented(Arc<Files>);
 
@@ -130,24 +116,26 @@ pub struct Presented(Arc<Files>);
 struct Files {
     certificate: PathBuf,
     key: PathBuf,
-    /// A lock is enough: it is held to look whether the files are others, and to read them then.
+    /// The files' last seen metadata and the active configuration.
     read: Mutex<(Option<[Mark; 2]>, Arc<ServerConfig>)>,
 }
 
 impl Presented {
-    /// The certificate in one file (PEM), with those between it and its authority, and its key in the other. Blocks.
+    /// Loads a certificate chain and its private key from PEM files. Blocking.
     ///
     /// # Errors
-    /// When they can't be used.
+    ///
+    /// Fails if a file is unreadable or the key does not match the certificate.
     pub fn new(certificate: &Path, key: &Path) -> Result<Self, TrustError> {
         let read = Mutex::new((marks(certificate, key), read_presented(certificate, key)?));
         Ok(Self(Arc::new(Files { certificate: certificate.to_owned(), key: key.to_owned(), read })))
     }
 
-    /// Encrypts what is said on `stream`, which somebody else has opened.
+    /// Performs the server side of a TLS handshake on `stream`.
     ///
     /// # Errors
-    /// When the other end doesn't.
+    ///
+    /// Fails if the client does not complete the handshake.
     pub async fn encrypt(&self, stream: TcpStream) -> io::Result<Stream> {
         let shaken = TlsAcceptor::from(self.config()).accept(stream).await?;
         Ok(Stream::Encrypted(Box::new(shaken.into())))
@@ -161,10 +149,13 @@ impl Presented {
             read.0 = marks;
             match read_presented(certificate, key) {
                 Ok(config) => {
-                    info!("the new certificate in {} is used from now on", certificate.display());
+                    info!("loaded the new certificate from {}", certificate.display());
                     read.1 = config;
                 }
-                Err(error) => warn!(error = &error as &dyn std::error::Error, "the old certificate is used on"),
+                Err(error) => warn!(
+                    error = &error as &dyn std::error::Error,
+                    "failed to reload the certificate; still using the previous one"
+                ),
             }
         }
         Arc::clone(&read.1)
@@ -195,12 +186,10 @@ fn read_presented(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, T
     Ok(Arc::new(config))
 }
 
-/// A connection, encrypted or not.
+/// A TCP stream with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
-    /// Anybody on the way can read it.
     Plain(TcpStream),
-    /// Nobody can.
     Encrypted(Box<TlsStream<TcpStream>>),
 }
 

@@ -1,23 +1,23 @@
-//! Wall time, read in one place.
+//! Reading and formatting wall-clock time.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 
-/// Milliseconds since 1970; 0 on a machine whose clock is before that.
+/// Returns Unix time in milliseconds, or 0 if the clock is set before 1970.
 pub fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// `ms` milliseconds since 1970 as RFC 3339 in UTC, always with three digits for them, so that times sort as texts; the
-/// last time that can be written where it is beyond that.
+/// Formats Unix milliseconds as RFC 3339 in UTC, with three fractional digits so that the strings sort by time. Clamps
+/// out-of-range values.
 pub fn rfc3339(ms: u64) -> String {
     let ms = i64::try_from(ms).unwrap_or(i64::MAX);
     format!("{:.3}", Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX))
 }
 
-/// `ms` milliseconds since 1970 as HTTP writes dates (RFC 9110, section 5.6.7); the epoch where that can't be written.
+/// Formats Unix milliseconds as an HTTP date (RFC 9110, section 5.6.7). Out-of-range values yield the epoch.
 pub fn http_date(ms: u64) -> String {
     let at = Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX)).unwrap_or(Timestamp::UNIX_EPOCH);
     let written = jiff::fmt::rfc2822::DateTimePrinter::new().timestamp_to_rfc9110_string(&at);

@@ -1,4 +1,4 @@
-//! What the machine with the authority is asked to do: to invite machines, to tell whom it has let in, and to revoke them.
+//! CA administration: inviting, listing and revoking machines.
 
 use std::fs::File;
 use std::io;
@@ -13,13 +13,14 @@ use crate::cluster::roll::Known;
 use crate::cluster::{ClusterError, DIR, status, succession};
 use crate::dial::HostPort;
 
-/// So much of a machine's id has to be named to revoke it: two characters are typed by mistake.
+/// Shortest ID prefix accepted for revocation, to guard against typos.
 const LEAST_OF_ID: usize = 6;
 
-/// Invites machines to the cluster of `dir`, which has its authority; they ask at `place`. Blocks.
+/// Creates an invitation to enrol through the given peer address. Blocking.
 ///
 /// # Errors
-/// When it hasn't, or that can't be remembered.
+///
+/// Fails if `dir` has no current CA key or the invitation cannot be stored.
 pub fn invite(
     dir: &Path,
     place: &HostPort,
@@ -37,19 +38,21 @@ pub fn invite(
     })
 }
 
-/// The machines that were let into the cluster of `dir`, which has its authority. Blocks.
+/// Lists the machines enrolled by the CA in `dir`. Blocking.
 ///
 /// # Errors
-/// When it hasn't.
+///
+/// Fails if `dir` has no CA key.
 pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
     let (authority, folder, _alone) = authority_of(dir)?;
     members_of(&authority).map_err(|error| ClusterError::File(folder, error))
 }
 
-/// Those that an authority has let in. Blocks.
+/// Lists the machines enrolled by `authority`. Blocking.
 ///
 /// # Errors
-/// When that can't be read.
+///
+/// Fails if the registry or revocation list cannot be read.
 pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {
     let (members, list) = (authority.roll().all()?, authority.revoked()?.machines);
     let member = |(machine, Known { role, since, host, renewed, revoked, .. }): (PeerId, Known)| {
@@ -59,28 +62,28 @@ pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {
     Ok(members.into_iter().map(member).collect())
 }
 
-/// A machine that was revoked.
+/// The result of revoking a machine.
 #[derive(Debug)]
 pub struct Revoked {
-    /// Which.
     pub machine: PeerId,
-    /// Whether it was let in here.
+    /// Whether the machine was in the local member registry.
     pub is_known: bool,
-    /// The others that came with the same invitation.
+    /// Unrevoked machines that enrolled with the same invitation.
     pub companions: Vec<PeerId>,
 }
 
-/// Has the machine whose id begins with `id` belong to the cluster of `dir` no more. Returns which one it is. Blocks.
+/// Revokes the machine whose ID starts with `id`. Blocking.
 ///
 /// # Errors
-/// When there isn't exactly one, or `dir` hasn't the authority.
+///
+/// Fails if the prefix does not match exactly one machine, or `dir` has no current CA key.
 pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
     let (authority, folder, _alone) = valid_authority_of(dir)?;
     let known = authority.roll().all().map_err(|error| ClusterError::File(folder, error))?;
     let id = id.to_ascii_lowercase();
     let is_meant = |machine: &&PeerId| id.len() >= LEAST_OF_ID && machine.to_string().starts_with(&id);
     let found: Vec<_> = known.keys().filter(is_meant).copied().collect();
-    // Where the authority's key has come from another machine, the members aren't known.
+    // Accept an unknown full ID: another CA machine may have enrolled it.
     let machine = match (&found[..], id.parse()) {
         ([machine], _) => *machine,
         ([], Ok(machine)) => machine,
@@ -97,7 +100,7 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
     Ok(Revoked { machine, is_known: !found.is_empty(), companions })
 }
 
-/// The authority in the data directory `dir`, its folder, and what keeps others from using it until it is dropped.
+/// Loads and locks the CA in `dir`. Returns the CA, its directory and the lock guard.
 pub(super) fn authority_of(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
     let (Status { cluster, .. }, folder) = (status(dir)?, dir.join(DIR));
     let alone = authority::lock(&folder).map_err(|error| ClusterError::File(folder.clone(), error))?;
@@ -105,7 +108,7 @@ pub(super) fn authority_of(dir: &Path) -> Result<(Authority, PathBuf, File), Clu
     Ok((authority.ok_or(ClusterError::NoAuthority(cluster))?, folder, alone))
 }
 
-/// The same for what others are to believe.
+/// Like [`authority_of`], but fails if the CA key has been superseded.
 pub(super) fn valid_authority_of(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
     let (authority, folder, alone) = authority_of(dir)?;
     if succession::superseded_file(&folder).exists() {

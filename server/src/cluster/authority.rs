@@ -1,5 +1,5 @@
-//! The authority of a cluster: whoever has its key lets machines in. It is where the cluster was begun, and on
-//! whichever machine has taken it up since.
+//! The cluster's certificate authority (CA), which enrols, renews and revokes machines. Its key is on the machine that
+//! created the cluster and on any that restored a CA backup.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,49 +23,47 @@ use crate::cluster::roll::{Known, Roll};
 use crate::cluster::succession;
 use crate::{private_file, wall};
 
-/// What its key's file is called.
+/// File name of the CA's private key.
 pub(super) const KEY: &str = "authority.key";
-/// And that of one that counts no more.
+/// File name of a retired CA key.
 pub(super) const FORMER_KEY: &str = "authority.key.former";
-/// As many characters of a machine's name are remembered: RFC 1123, section 2.1.
+/// Maximum length of a stored host name (RFC 1123, section 2.1).
 const HOST_CHARS: usize = 255;
 
-/// What is locked, in a member's folder, by whoever uses the authority.
+/// Lock file that serialises CA operations across processes.
 const LOCK: &str = "authority.lock";
 
-/// Waits until nobody else uses the authority in a member's `folder`, until what is returned is dropped. Blocks.
+/// Locks the CA in `folder` until the returned file is dropped. Blocking.
 ///
 /// # Errors
-/// When it can't be locked.
+///
+/// Fails if the lock cannot be acquired.
 pub(super) fn lock(folder: &Path) -> io::Result<File> {
     private_file::lock(&folder.join(LOCK))
 }
 
-/// Why a machine isn't let in; whoever asks hears it.
+/// The reason an enrolment or renewal was refused. The message is sent to the requester.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
-    /// There is no such invitation, or none any more. Which of them is nobody's business.
-    #[error("there is no such invitation: it was used, has expired, or never was")]
+    /// Deliberately does not reveal whether the invitation ever existed.
+    #[error("no such invitation: it is invalid, used up or expired")]
     Uninvited,
-    /// Whoever has the key isn't on the list of members.
-    #[error("this machine isn't known as a member; it has to be invited")]
+    #[error("this machine is not a known member; join with a new invitation")]
     Unknown,
-    /// What would be signed with the key that was read counts no more.
-    #[error("the authority is getting another key; try again")]
+    /// The CA key on disk changed after it was loaded.
+    #[error("the CA key is being rotated; try again")]
     Replaced,
-    /// What is signed here counts for nobody.
     #[error(
-        "the cluster's authority got another key on another machine, which lets machines in now: ask there (`grapevine cluster renew`)"
+        "the cluster's CA key was rotated on another machine; join or renew through that machine (`grapevine \
+         cluster renew`)"
     )]
     Superseded,
-    /// It was a member once.
     #[error(
-        "this machine was revoked; to come back it needs another key: remove its identity.key (`grapevine cluster leave` does so), and join \
-         with a new invitation"
+        "this machine was revoked and needs a new key: run `grapevine cluster leave` or remove its \
+         identity.key, then join with a new invitation"
     )]
     Revoked,
-    /// Something is wrong here.
-    #[error("the authority can't let anybody in now")]
+    #[error("the CA failed to process the request")]
     Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
@@ -73,7 +71,7 @@ fn broken(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Admissi
     AdmissionError::Broken(error.into())
 }
 
-/// The authority; clones are the same.
+/// The cluster's certificate authority. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Authority(Arc<Kept>);
 
@@ -81,38 +79,39 @@ pub struct Authority(Arc<Kept>);
 struct Kept {
     cluster: ClusterName,
     key: Key,
-    /// How this key came in the place of those before it: [`succession`].
+    /// Cross-certificates that link earlier CA keys to this one, newest first.
     successors: Vec<CertificateDer<'static>>,
-    /// The folder of its files.
+    /// The cluster directory.
     dir: PathBuf,
-    /// Who may be let in,
     invitations: Invitations,
-    /// and who was.
     roll: Roll,
 }
 
-/// What a member says that needs a new certificate, on a connection that has `binding` to itself.
+/// Builds a renewal request, signed over the TLS channel `binding`.
 ///
 /// # Errors
-/// When the library can't sign.
+///
+/// Fails if the request cannot be signed.
 pub(super) fn renewal(key: &Key, admission: &Admission, binding: &[u8]) -> Result<Renewal, rcgen::Error> {
     let (role, standing) = (admission.role, admission.standing.clone());
     Ok(Renewal { key: key.public(), signature: key.sign_for(binding, &[])?, role, standing })
 }
 
 impl Authority {
-    /// The one whose files are in `dir`; `None` where there is none. Blocks.
+    /// Loads the CA from `dir`, or returns `None` if there is no CA key. Blocking.
     ///
     /// # Errors
-    /// When its key can't be used.
+    ///
+    /// Fails if the key is unreadable, invalid or accessible to other users.
     pub(super) fn of(dir: &Path, cluster: &ClusterName) -> Result<Option<Self>, KeyError> {
         Self::in_file(dir, KEY, cluster)
     }
 
-    /// The same where its key is in another file there. Blocks.
+    /// Loads the CA from the key file `name` in `dir`, if it exists. Blocking.
     ///
     /// # Errors
-    /// When its key can't be used.
+    ///
+    /// Fails if the key is unreadable, invalid or accessible to other users.
     pub(super) fn in_file(dir: &Path, name: &str, cluster: &ClusterName) -> Result<Option<Self>, KeyError> {
         let path = dir.join(name);
         if !path.exists() {
@@ -123,65 +122,66 @@ impl Authority {
         authority.map(Some).map_err(|source| KeyError::File { path, source })
     }
 
-    /// The one with this key, whose `file` has that in it.
+    /// Builds the CA from its `key` and the contents of the key `file`.
     ///
     /// # Errors
-    /// When what follows the key there is damaged.
+    ///
+    /// Fails if the cross-certificates in the file are malformed.
     pub(super) fn with(dir: &Path, cluster: &ClusterName, key: Key, file: &[u8]) -> io::Result<Self> {
         let successors = succession::of(file)?;
-        // What was noted while it had a former key counts no more.
+        // Each rotated key has its own directory, so records made under earlier keys no longer apply.
         let notes = if successors.is_empty() { dir.to_owned() } else { dir.join(key.peer().short()) };
         let (invitations, roll, cluster) = (Invitations::of(&notes), Roll::of(&notes), cluster.clone());
         Ok(Self(Arc::new(Kept { cluster, key, successors, dir: dir.to_owned(), invitations, roll })))
     }
 
-    /// Who may be let in.
     pub(super) fn invitations(&self) -> &Invitations {
         &self.0.invitations
     }
 
-    /// Its cluster.
     pub(super) fn cluster(&self) -> &ClusterName {
         &self.0.cluster
     }
 
-    /// Remembers that a machine was let in. Blocks.
+    /// Records an enrolment in the member registry. Blocking.
     ///
     /// # Errors
-    /// When it can't be written down.
+    ///
+    /// Fails if the record cannot be written.
     pub(super) fn remember(&self, machine: PeerId, role: Role, host: &str, invitation: String) -> io::Result<()> {
-        // It is shown where somebody decides whom to revoke: it mustn't look like anything else.
+        // Operators choose machines to revoke by this name, so strip characters that could disguise it.
         let is_plain = |char: &char| char.is_ascii_alphanumeric() || "-._".contains(*char);
         let host: String = host.chars().filter(is_plain).take(HOST_CHARS).collect();
-        // One without a name is one that was let in elsewhere.
+        // An empty name is reserved for machines enrolled elsewhere.
         let host = if host.is_empty() { "-".to_owned() } else { host };
         let now = wall::rfc3339(wall::now_ms());
         self.0.roll.note(machine, &Known { role, since: now.clone(), host, renewed: now, revoked: false, invitation })
     }
 
-    /// The machines that were let in.
     pub(super) fn roll(&self) -> &Roll {
         &self.0.roll
     }
 
-    /// The list of machines that don't belong to the cluster any more. Blocks.
+    /// Reads the revocation list. Blocking.
     ///
     /// # Errors
-    /// When it can't be read.
+    ///
+    /// Fails if the file cannot be read.
     pub(super) fn revoked(&self) -> io::Result<RevocationList> {
         revocations::read(&self.0.dir, &self.0.cluster, &self.public())
     }
 
-    /// Whether a machine doesn't belong to the cluster any more.
+    /// Checks both the member registry and the revocation list.
     fn has_revoked(&self, machine: PeerId) -> io::Result<bool> {
         let is_noted = self.0.roll.find(machine)?.is_some_and(|known| known.revoked);
         Ok(is_noted || self.revoked()?.machines.contains(&machine))
     }
 
-    /// Has a machine belong to the cluster no more. Blocks.
+    /// Revokes `machine` and cancels the remaining uses of its invitation. Blocking.
     ///
     /// # Errors
-    /// When it can't be put on the list.
+    ///
+    /// Fails if the revocation list is full or cannot be written.
     pub(super) fn revoke(&self, machine: PeerId) -> Result<(), RevocationError> {
         self.0.invitations.take_back_of(machine)?;
         let known = self.0.roll.find(machine)?.unwrap_or_else(|| Known::elsewhere(Role::Peer));
@@ -189,25 +189,24 @@ impl Authority {
         revocations::revoke(&self.0.dir, &self.0.cluster, &self.0.key, machine)
     }
 
-    /// Its public key.
     pub(super) fn public(&self) -> [u8; 32] {
         self.0.key.public()
     }
 
-    /// And all of it.
     pub(super) fn key(&self) -> &Key {
         &self.0.key
     }
 
-    /// What it shows to those who know only a key that it had before.
+    /// Returns the cross-certificates presented to clients that trust an earlier CA key.
     pub(super) fn successors(&self) -> &[CertificateDer<'static>] {
         &self.0.successors
     }
 
-    /// Lets a machine in that was invited. One that asks again, since the answer was lost, gets it again. Blocks.
+    /// Enrols an invited machine. The machine can safely retry after a lost response. Blocking.
     ///
     /// # Errors
-    /// When it wasn't, or can't be let in.
+    ///
+    /// Fails if the invitation is invalid, the machine is revoked or no certificate can be issued.
     pub(super) fn admit(&self, application: &Application, binding: &[u8]) -> Result<Admission, AdmissionError> {
         let id = owner(&application.key);
         let _alone = self.check(id)?;
@@ -215,7 +214,7 @@ impl Authority {
             return Err(AdmissionError::Uninvited);
         }
         let role = self.0.invitations.use_up(application, binding).map_err(broken)?.ok_or(AdmissionError::Uninvited)?;
-        // Another machine with the authority may have revoked who came with the same invitation: this could be them, with another key.
+        // Another CA machine may have revoked a user of this invitation, who could be returning with a new key.
         for machine in self.0.invitations.users_of(application.invitation).map_err(broken)? {
             if self.has_revoked(machine).map_err(broken)? {
                 self.0.invitations.take_back_of(machine).map_err(broken)?;
@@ -227,10 +226,11 @@ impl Authority {
         self.sign(role, application.key).map_err(broken)
     }
 
-    /// Gives a member a new certificate. Blocks.
+    /// Issues a new certificate to a member. Blocking.
     ///
     /// # Errors
-    /// When it is none, or can't get one.
+    ///
+    /// Fails if the machine is unknown or revoked, or no certificate can be issued.
     pub(super) fn renew(&self, renewal: &Renewal, binding: &[u8]) -> Result<Admission, AdmissionError> {
         let machine = owner(&renewal.key);
         let _alone = self.check(machine)?;
@@ -245,17 +245,18 @@ impl Authority {
         self.sign(role, renewal.key).map_err(broken)
     }
 
-    /// What a machine hears that is let in, on a connection that has `binding` to itself.
+    /// Builds the success response, signed over the TLS channel `binding`.
     ///
     /// # Errors
-    /// When it can't be written or signed.
+    ///
+    /// Fails if the response cannot be encoded or signed.
     pub(super) fn answer(&self, admission: &Admission, binding: &[u8]) -> Result<Answer, AdmissionError> {
         let admission = joining::write(admission).map_err(broken)?;
         let signature = self.key().sign_for(binding, &admission).map_err(broken)?;
         Ok(Answer::Admitted { admission, signature })
     }
 
-    /// Refuses machines that can't get a certificate here. Nothing changes that until what is returned is dropped.
+    /// Checks that the CA key is current and `machine` is not revoked. The returned lock keeps this true until dropped.
     fn check(&self, machine: PeerId) -> Result<File, AdmissionError> {
         let alone = lock(&self.0.dir).map_err(broken)?;
         if Key::read_private(&self.0.dir.join(KEY)).map_err(broken)?.public() != self.public() {
@@ -268,27 +269,29 @@ impl Authority {
         if is_revoked { Err(AdmissionError::Revoked) } else { Ok(alone) }
     }
 
-    /// Whether a machine was let in, maybe by another one that has the same key.
+    /// Verifies the request's proof of enrolment, which another machine with the same CA key may have signed.
     fn has_admitted(&self, renewal: &Renewal) -> bool {
         let standing = joining::standing(&self.0.cluster, &renewal.key, renewal.role);
         let key = UnparsedPublicKey::new(&ED25519, self.public());
         standing.is_ok_and(|standing| key.verify(&standing, &renewal.standing).is_ok())
     }
 
-    /// All that it is, for the machine `by` that has it. Blocks.
+    /// Collects the CA key, members and revocations for a backup made by the machine `by`. Blocking.
     ///
     /// # Errors
-    /// When it can't be read.
+    ///
+    /// Fails if the CA's files cannot be read.
     pub(super) fn back_up(&self, by: PeerId) -> io::Result<Backup> {
         let members = self.0.roll.all()?.into_iter().map(|(machine, known)| (machine, known.to_string())).collect();
         let (cluster, key) = (self.0.cluster.clone(), fs::read_to_string(self.0.dir.join(KEY))?);
         Ok(Backup { by, cluster, key, members, revoked: self.revoked()? })
     }
 
-    /// Puts one into `dir` that was backed up, and has this `key`; these machines, too, don't belong to its cluster. Blocks.
+    /// Writes the CA from `backup` into `dir`, and adds the `revoked` records to its registry. Blocking.
     ///
     /// # Errors
-    /// When it can't be written.
+    ///
+    /// Fails if the CA's files cannot be written.
     pub(super) fn restore(dir: &Path, backup: &Backup, key: Key, revoked: &BTreeMap<PeerId, Known>) -> io::Result<()> {
         let authority = Self::with(dir, &backup.cluster, key, backup.key.as_bytes())?;
         for (machine, known) in &backup.members {
@@ -296,14 +299,15 @@ impl Authority {
         }
         revoked.iter().try_for_each(|(machine, known)| authority.0.roll.note(*machine, known))?;
         revocations::take_up(dir, &backup.cluster, &authority.public(), &backup.revoked)?;
-        // Last: with it, it is one.
+        // Write the key last: its presence activates the CA.
         succession::install(dir, backup.key.as_bytes())
     }
 
-    /// What a machine with this public key gets.
+    /// Issues a machine certificate and a proof of enrolment for the key `public`.
     ///
     /// # Errors
-    /// When the library refuses.
+    ///
+    /// Fails if either cannot be signed.
     pub(super) fn sign(&self, role: Role, public: [u8; 32]) -> Result<Admission, rcgen::Error> {
         let Kept { cluster, key, .. } = &*self.0;
         let until = SystemTime::now() + VALID;
@@ -315,7 +319,7 @@ impl Authority {
             peers: Vec::new(),
             certificate: certificates::machine(cluster, role, public, (until, key))?.pem(),
             authority: certificates::authority(cluster, key)?.pem(),
-            // All in it is short enough to be written.
+            // Encoding cannot fail: every field is short.
             standing: key.pair().sign(&joining::standing(cluster, &public, role).unwrap_or_default())?,
         })
     }
@@ -339,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_lets_in_as_many_machines_as_it_says_and_each_as_often_as_it_asks() {
+    fn invitation_limits_machines_but_allows_retries() {
         let (_dir, authority) = authority();
         let secret = authority.invitations().open(Role::Peer, 2, HOUR).unwrap();
         let [one, two, three] = [(); 3].map(|()| Key::generate().unwrap());
@@ -351,13 +355,16 @@ mod tests {
     }
 
     #[test]
-    fn nobody_but_the_authority_says_that_a_machine_is_a_member() {
+    fn admission_must_be_signed_by_ca() {
         let ((_dir, authority), machine) = (authority(), Key::generate().unwrap());
         let admission = authority.sign(Role::Peer, machine.public()).unwrap();
         let answer = authority.answer(&admission, b"here").unwrap();
         assert_eq!(admitted(answer.clone(), authority.public(), b"here").unwrap(), admission);
-        assert!(admitted(answer.clone(), authority.public(), b"there").is_err(), "it was said to somebody else");
-        assert!(admitted(answer.clone(), machine.public(), b"here").is_err(), "another authority said it");
+        assert!(
+            admitted(answer.clone(), authority.public(), b"there").is_err(),
+            "response is bound to another connection"
+        );
+        assert!(admitted(answer.clone(), machine.public(), b"here").is_err(), "response is signed by another CA");
         let Answer::Admitted { signature, .. } = answer else { panic!("{answer:?}") };
         let others = joining::write(&Admission { role: Role::Bridge, ..admission }).unwrap();
         let changed = Answer::Admitted { admission: others, signature };
@@ -365,14 +372,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_proven_elsewhere_for_another_key_or_too_late_is_worth_nothing() {
+    fn replayed_stolen_or_expired_proofs_are_rejected() {
         let (_dir, authority) = authority();
         let secret = authority.invitations().open(Role::Api, 1, HOUR).unwrap();
         let [own, others] = [(); 2].map(|()| Key::generate().unwrap());
         let application = |secret, key| application(secret, key, b"here").unwrap();
         let right = application(secret, &own);
         let stolen = Application { proof: right.proof, ..application([7; 16], &others) };
-        // It has the invitation, and names somebody else's key.
+        // A valid invitation, but for a key that the requester does not hold.
         let borrowed = Application { signature: right.signature.clone(), ..application(secret, &others) };
         let guessed = application([7; 16], &own);
         for (wrong, binding) in [(&right, &b"there"[..]), (&stolen, b"here"), (&borrowed, b"here"), (&guessed, b"here")]
@@ -381,11 +388,11 @@ mod tests {
         }
         let late = authority.invitations().open(Role::Api, 1, Duration::ZERO).unwrap();
         assert!(authority.admit(&application(late, &own), b"here").is_err());
-        assert!(authority.admit(&right, b"here").is_ok(), "nothing of that has used it up");
+        assert!(authority.admit(&right, b"here").is_ok(), "failed attempts must not consume the invitation");
     }
 
     #[test]
-    fn what_is_left_of_the_invitation_of_a_machine_that_was_revoked_elsewhere_lets_nobody_in() {
+    fn remote_revocation_cancels_remaining_invitation_uses() {
         let (dir, authority) = authority();
         let secret = authority.invitations().open(Role::Peer, 3, HOUR).unwrap();
         let [own, another] = [(); 2].map(|()| Key::generate().unwrap());

@@ -1,5 +1,5 @@
-//! What an authority is, in a file that can be kept anywhere: it is encrypted, and what opens it is told once. With it another machine
-//! lets others in: beside the first one, or after that is lost.
+//! Encrypted backups of the CA. Restoring one lets another machine enrol members, alongside the original CA machine or
+//! as its replacement.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,47 +23,37 @@ use crate::cluster::{
 };
 use crate::private_file;
 
-/// What such a file begins with: the format's first version.
+/// Header of a backup file, including the format version.
 const BEGIN: &[u8] = b"grapevine authority 1\n";
-/// What a recovery key begins with, so that people know what it is.
+/// Prefix that makes an encoded recovery key recognisable.
 const KEY_BEGIN: &str = "gvk1.";
 
-/// Why a backup is of no use.
+/// An error creating or restoring a CA backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It can't be read or written.
-    #[error("can't use {0}")]
+    #[error("failed to access {0}")]
     File(PathBuf, #[source] io::Error),
-    /// It has something else in it.
-    #[error("{0} isn't a backup of an authority")]
+    #[error("{0} is not a CA backup")]
     Other(PathBuf),
-    /// Or it was changed.
-    #[error("this recovery key doesn't open {0}, or the file isn't whole")]
+    #[error("failed to decrypt {0}: the recovery key is wrong or the file is damaged")]
     Locked(PathBuf),
-    /// It says less than this machine knows.
     #[error(
-        "{0} was made before the authority got the key that it has now, or is of another cluster of this name; make a new one where \
-         `grapevine cluster rotate` was run last"
+        "{0} predates the current CA key or belongs to another cluster of the same name; create a new backup \
+         on the machine that last ran `grapevine cluster rotate`"
     )]
     Outdated(PathBuf),
-    /// Nobody speaks with the machine, whatever it has.
-    #[error(
-        "this machine was revoked, and needs another key: remove its identity.key (`grapevine cluster leave` does so)"
-    )]
+    #[error("this machine was revoked and needs a new key: run `grapevine cluster leave` or remove its identity.key")]
     Revoked,
-    /// Something is there already: maybe a backup whose key somebody has written down.
-    #[error("{0} is there already; choose another name")]
+    /// The target file exists. It may be an earlier backup, so it is never overwritten.
+    #[error("{0} already exists; choose another name")]
     There(PathBuf),
-    /// The library refuses.
-    #[error("the backup can't be encrypted")]
+    #[error("failed to encrypt the backup")]
     Encrypt,
-    /// The system has no random numbers.
-    #[error("no random numbers")]
+    #[error("failed to generate a random recovery key")]
     Random(#[from] getrandom::Error),
 }
 
-/// What opens a backup. It is made by chance for each, and not chosen by anybody: so nobody can guess it, however long the file is in
-/// wrong hands.
+/// The key that decrypts a backup. Each backup has its own random 256-bit key, which resists offline guessing.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RecoveryKey([u8; 32]);
 
@@ -82,27 +72,28 @@ impl fmt::Display for RecoveryKey {
 impl FromStr for RecoveryKey {
     type Err = String;
 
-    /// What is wrong with it is told without it: it is a secret.
+    /// Errors never include the input, which is secret.
     fn from_str(text: &str) -> Result<Self, String> {
         let text =
-            text.trim().strip_prefix(KEY_BEGIN).ok_or_else(|| format!("a recovery key begins with {KEY_BEGIN}"))?;
+            text.trim().strip_prefix(KEY_BEGIN).ok_or_else(|| format!("a recovery key must start with {KEY_BEGIN}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or_else(|| "the recovery key isn't whole: was all of it copied?".to_owned())
+        bytes.map(Self).ok_or_else(|| "invalid recovery key: check that it was copied in full".to_owned())
     }
 }
 
 impl RecoveryKey {
-    /// It encrypts one thing only, so there is nothing that the nonce has to tell from others.
+    /// A fixed nonce is safe because each key encrypts only one message.
     fn cipher(&self) -> Option<(LessSafeKey, Nonce)> {
         let key = UnboundKey::new(&AES_256_GCM, &self.0).ok()?;
         Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN])))
     }
 }
 
-/// Puts all that the authority in the data directory `dir` is into a file. Returns what opens that. Blocks.
+/// Writes an encrypted backup of the CA in `dir` to `file` and returns the recovery key. Blocking.
 ///
 /// # Errors
-/// When there is no authority, or nothing can be written.
+///
+/// Fails if `dir` has no current CA key, or `file` exists or cannot be written.
 pub fn save(dir: &Path, file: &Path) -> Result<RecoveryKey, ClusterError> {
     let (authority, folder, _alone) = valid_authority_of(dir)?;
     if file.exists() {
@@ -112,11 +103,11 @@ pub fn save(dir: &Path, file: &Path) -> Result<RecoveryKey, ClusterError> {
     Ok(write(file, &backup)?)
 }
 
-/// Has the machine with the data directory `dir` take up the authority that was saved in a file: from then on it lets others in, too.
-/// Where it is no member yet, it becomes one. Returns what it is then. Blocks.
+/// Restores a CA backup into `dir`, enrolling the machine if necessary. Returns the new status. Blocking.
 ///
 /// # Errors
-/// When the key doesn't open the file, or `dir` belongs to another cluster.
+///
+/// Fails if `key` does not decrypt the file or `dir` belongs to another cluster.
 pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, ClusterError> {
     let (backup, folder) = (read(file, key)?, dir.join(DIR));
     let authority = Key::from_pem(&backup.key).ok_or_else(|| BackupError::Other(file.to_owned()))?;
@@ -124,7 +115,7 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
     let before = admission(dir)?;
     let mut is_revoked = false;
     if let Some(before) = &before {
-        // It may have another key since this machine was let in.
+        // The CA key may have been rotated since this machine enrolled.
         let successors = succession::of(backup.key.as_bytes()).map_err(failed)?;
         let known = credentials::authority_of(before)?;
         if before.cluster != backup.cluster {
@@ -147,7 +138,7 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
     for before in [former, there].into_iter().flatten() {
         revoked_here.extend(before.roll().all().map_err(failed)?.into_iter().filter(|(_machine, known)| known.revoked));
     }
-    // Its key counts here from now on, whatever this machine thought of it.
+    // Restoring implies trust in the machine that made the backup, even if it was revoked here.
     revoked_here.remove(&backup.by);
     private_file::make_folder(dir).map_err(failed)?;
     if is_revoked || has_revoked(&backup, Key::of(dir, false)?.peer()) {
@@ -158,9 +149,9 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
         forget_notes(&folder).map_err(failed)?;
     }
     Authority::restore(&folder, &backup, authority, &revoked_here).map_err(failed)?;
-    // Whoever lets others in could be let in as anything.
+    // A CA machine could grant itself any role anyway.
     become_first(dir, &backup.cluster, Role::Api, before.map_or_else(Vec::new, |before| before.peers))?;
-    // The other machine may not have heard of it before the authority got another key.
+    // The other machine may have missed these revocations before the rotation.
     let (authority, _folder, _alone) = authority_of(dir)?;
     for machine in revoked_here.into_keys() {
         authority.revoke(machine)?;
@@ -168,7 +159,8 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
     status(dir)
 }
 
-/// Whether an authority had revoked a machine when it was backed up. With another key it begins a new list, but remembers them.
+/// Returns whether `backup` records `machine` as revoked. Also checks the member registry, because a key rotation
+/// empties the revocation list.
 pub(super) fn has_revoked(backup: &Backup, machine: PeerId) -> bool {
     let is_noted = |(member, known): &(PeerId, String)| {
         *member == machine && Known::read(known).is_some_and(|known| known.revoked)
@@ -204,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_its_own_recovery_key_opens_a_backup_that_nobody_has_changed() {
+    fn decryption_needs_right_key_and_intact_file() {
         let (dir, cluster) = (tempfile::tempdir().unwrap(), ClusterName::default());
         let (path, other) = (dir.path().join("a"), dir.path().join("b"));
         let backup = Backup {

@@ -1,11 +1,11 @@
-//! The certificates of a cluster (X.509). The authority signs one for each machine, which signs those of who speaks there, and
-//! no others: what a machine may do is in its certificate as name constraints (RFC 5280, section 4.2.1.10), which every
-//! library that checks certificates minds.
+//! The cluster's X.509 certificates. The CA issues an intermediate certificate to each machine, which issues leaf
+//! certificates to its peers and bridge. The machine's role is encoded as name constraints (RFC 5280, section
+//! 4.2.1.10), so standard path validation enforces it.
 //!
 //! ```text
-//! authority          machine                        who speaks there: a peer, the bridge
-//! authority.key ──▶  identity.key, a year,     ──▶  the key of a peer's directory, or one for as long as a bridge
-//!                    may sign peer.grapevine        runs; named peer.grapevine, bridge.grapevine
+//! root CA            machine (intermediate)        leaf (peer or bridge)
+//! authority.key ──▶  identity.key, one year,  ──▶  a peer's key or a bridge's ephemeral key,
+//!                    name-constrained              named peer.grapevine or bridge.grapevine
 //! ```
 
 use std::time::{Duration, SystemTime};
@@ -26,28 +26,29 @@ use shared::wire::revocations::SIGNATURE_BYTES;
 
 use crate::cluster::key::{Key, owner};
 
-/// How long a machine's certificate is valid.
+/// Validity period of a machine certificate.
 pub(super) const VALID: Duration = Duration::from_hours(365 * 24);
-/// How many former keys of its authority a machine may have missed. TLS libraries follow no long ways: rustls's passes 6 certificates.
+/// How many CA key rotations a machine may miss. Bounded because rustls accepts at most 6 intermediate certificates.
 pub(super) const MISSED: u8 = 4;
-/// What stands before an Ed25519 key where a certificate tells it: RFC 8410, sections 3 and 4.
+/// DER prefix of an Ed25519 `SubjectPublicKeyInfo` (RFC 8410, sections 3 and 4).
 const ED25519: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
-/// What stands between what a certificate says and its signature by such a key: RFC 8410, section 3, and how long the signature is.
+/// DER bytes between a certificate's signed part and its Ed25519 signature: the algorithm (RFC 8410, section 3) and the
+/// signature length.
 const BY_ED25519: [u8; 10] = [0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x41, 0x00];
-/// How far the clocks of two machines may differ without harm.
+/// Certificates are backdated by this much to tolerate clock skew.
 const CLOCKS_DIFFER: Duration = Duration::from_hours(24);
 
-/// Who speaks for a machine.
+/// The kind of component a leaf certificate identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Speaker {
-    /// A peer: it can be dialled, and has and fetches contents.
+    /// A peer, which accepts connections and stores and fetches blobs.
     Peer,
-    /// Whoever hands changes to peers.
+    /// A bridge, which submits changes to peers.
     Bridge,
 }
 
 impl Speaker {
-    /// What its certificate names.
+    /// Returns the DNS name used in the leaf certificate.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Peer => "peer.grapevine",
@@ -55,34 +56,36 @@ impl Speaker {
         }
     }
 
-    /// Those that machines of a role may have.
+    /// Returns the kinds of leaf certificate that a machine with `role` may issue.
     fn of(role: Role) -> impl Iterator<Item = Self> {
         let may = [(Self::Peer, role.has_peers()), (Self::Bridge, role.has_bridge())];
         may.into_iter().filter_map(|(speaker, may)| may.then_some(speaker))
     }
 }
 
-/// The certificate of the authority of `cluster`, whose key this is.
+/// Creates the cluster's self-signed root certificate.
 ///
 /// # Errors
-/// When the library refuses.
+///
+/// Fails if `rcgen` cannot sign it.
 pub(super) fn authority(cluster: &ClusterName, key: &Key) -> Result<Certificate, rcgen::Error> {
     authority_params(cluster).self_signed(key.pair())
 }
 
-/// A certificate of an authority's new key, signed with the `former` one.
+/// Cross-signs a new CA key with the `former` one.
 ///
 /// # Errors
-/// When the library refuses.
+///
+/// Fails if `rcgen` cannot sign the certificate.
 pub(super) fn successor(cluster: &ClusterName, key: &Key, former: &Key) -> Result<Certificate, rcgen::Error> {
-    // Below the first of several are the others, and a machine's.
+    // The path length must allow for later cross-certificates and a machine certificate.
     let params = signing_params(cluster.as_str(), MISSED);
     params.signed_by(key.pair(), &Issuer::from_params(&params, former.pair()))
 }
 
 fn is_signed(certificate: &CertificateDer<'_>, by: [u8; 32]) -> Option<()> {
-    // RFC 5280, section 4.1: a sequence of what is signed, the algorithm, and the signature. How long its own length is, its second
-    // byte says (X.690, section 8.1.3).
+    // A certificate is a sequence of signed part, algorithm and signature (RFC 5280, section 4.1). The second byte
+    // gives the size of the length field (X.690, section 8.1.3).
     let (signed, signature) = certificate.split_last_chunk::<SIGNATURE_BYTES>()?;
     let begin = match signed.get(1)? {
         0x82 => 4,
@@ -93,19 +96,20 @@ fn is_signed(certificate: &CertificateDer<'_>, by: [u8; 32]) -> Option<()> {
     UnparsedPublicKey::new(&aws_lc_rs::signature::ED25519, by).verify(signed, signature).ok()
 }
 
-/// The public key of the authority that a certificate is of, if it is signed with the key whose public half is `by`.
+/// Returns the new CA public key from a cross-certificate, if the key `by` signed it.
 pub(super) fn successor_of(certificate: &CertificateDer<'_>, by: [u8; 32]) -> Option<[u8; 32]> {
     is_signed(certificate, by)?;
     let mut read = RootCertStore::empty();
     read.add(certificate.clone()).ok()?;
-    // Machines' certificates are signed by the authority, too; what they may sign is constrained.
+    // The CA also signs machine certificates, but those have name constraints.
     read.roots.first()?.name_constraints.is_none().then(|| public_key(certificate).ok()).flatten()
 }
 
-/// The certificate of a machine with this public key, valid until then and signed by the authority.
+/// Issues a machine certificate for the key `public` that expires at `until`.
 ///
 /// # Errors
-/// When the library refuses.
+///
+/// Fails if `rcgen` cannot sign it.
 pub(super) fn machine(
     cluster: &ClusterName,
     role: Role,
@@ -122,10 +126,11 @@ pub(super) fn machine(
     params.signed_by(&PublicKey(public), &Issuer::from_params(&of_authority, authority.pair()))
 }
 
-/// The certificate of who speaks for a machine with `key`, signed by the machine. It is valid for as long as the machine's.
+/// Issues a leaf certificate for `key`. Only the machine certificate's expiry limits its validity.
 ///
 /// # Errors
-/// When the library refuses.
+///
+/// Fails if `rcgen` cannot sign it.
 pub(super) fn speaker(speaker: Speaker, key: &Key, machine: &Key) -> Result<Certificate, rcgen::Error> {
     let mut params = CertificateParams::new([speaker.name().to_owned()])?;
     params.distinguished_name = named(speaker.name());
@@ -142,7 +147,7 @@ fn authority_params(cluster: &ClusterName) -> CertificateParams {
     signing_params(cluster.as_str(), 1)
 }
 
-/// What a certificate has that may sign others, `below` of which may sign in their turn.
+/// Returns the parameters of a CA certificate with the given path length constraint.
 fn signing_params(name: &str, below: u8) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = named(name);
@@ -157,7 +162,7 @@ fn named(name: &str) -> DistinguishedName {
     whole
 }
 
-/// The public half of somebody else's key.
+/// A raw Ed25519 public key to issue a certificate for.
 struct PublicKey([u8; 32]);
 
 impl PublicKeyData for PublicKey {
@@ -170,25 +175,25 @@ impl PublicKeyData for PublicKey {
     }
 }
 
-/// Who is at the other end of a connection, as its certificates say.
+/// The identity of a connection's remote end, taken from its certificate chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
-    /// Who speaks.
+    /// ID derived from the leaf certificate's key.
     pub peer: PeerId,
-    /// For which machine: that one's own id.
+    /// ID derived from the machine certificate's key.
     pub machine: PeerId,
-    /// As what.
     pub speaker: Speaker,
 }
 
 impl Member {
-    /// Who has shown these, which were verified: first its own, then its machine's.
+    /// Extracts the identity from an already verified chain: the leaf, then the machine certificate.
     ///
     /// # Errors
-    /// When they are others than members have.
+    ///
+    /// Fails if the chain has another length, name or key type.
     pub(crate) fn of(certificates: &[CertificateDer<'_>]) -> Result<Self, rustls::Error> {
         let [own, machine] = certificates else {
-            return Err(rustls::Error::General("a member shows two certificates".to_owned()));
+            return Err(rustls::Error::General("expected a chain of two certificates".to_owned()));
         };
         let (own, machine) = (ParsedCertificate::try_from(own)?, ParsedCertificate::try_from(machine)?);
         let names = |speaker: &Speaker| {
@@ -196,35 +201,36 @@ impl Member {
             name.is_ok_and(|name| verify_server_name(&own, &name).is_ok())
         };
         let speaker = [Speaker::Peer, Speaker::Bridge].into_iter().find(names);
-        let speaker = speaker.ok_or_else(|| rustls::Error::General("nobody is named so".to_owned()))?;
+        let speaker = speaker
+            .ok_or_else(|| rustls::Error::General("certificate names neither a peer nor a bridge".to_owned()))?;
         Ok(Self { peer: owner(&public_of(&own)?), machine: owner(&public_of(&machine)?), speaker })
     }
 
-    /// Why somebody who says that it is `peer`, and speaks as `speaker`, can't be who it has shown to be; `None` where it can.
+    /// Compares a claimed peer ID and kind with the certificate. Returns a description of any mismatch.
     pub fn disagrees(&self, peer: PeerId, speaker: Speaker) -> Option<&'static str> {
         if self.speaker != speaker {
-            return Some("its machine has another role in the cluster");
+            return Some("certificate does not permit this role in the cluster");
         }
-        (self.peer != peer).then_some("its certificate is somebody else's")
+        (self.peer != peer).then_some("certificate does not match the claimed peer ID")
     }
 
-    /// The same of who says hello on a link.
+    /// Like [`Self::disagrees`], for the identity claimed in `hello`.
     pub fn disagrees_with(&self, hello: &Hello) -> Option<&'static str> {
         self.disagrees(hello.peer, if hello.listen.is_some() { Speaker::Peer } else { Speaker::Bridge })
     }
 }
 
-/// The public key in a certificate that nobody has looked at yet.
+/// Extracts the public key without verifying the certificate.
 ///
 /// # Errors
-/// When there is none of ours.
+///
+/// Fails if the certificate is malformed or its key is not Ed25519.
 pub(super) fn public_key(certificate: &CertificateDer<'_>) -> Result<[u8; 32], rustls::Error> {
     public_of(&ParsedCertificate::try_from(certificate)?)
 }
 
-/// The public key in a certificate.
 fn public_of(certificate: &ParsedCertificate<'_>) -> Result<[u8; 32], rustls::Error> {
     let info = certificate.subject_public_key_info();
     let found = info.as_ref().strip_prefix(&ED25519).and_then(|public| public.try_into().ok());
-    found.ok_or_else(|| rustls::Error::General("its key isn't one of Ed25519".to_owned()))
+    found.ok_or_else(|| rustls::Error::General("certificate key is not Ed25519".to_owned()))
 }

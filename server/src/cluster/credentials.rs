@@ -1,5 +1,4 @@
-//! What somebody shows who speaks with peers, and what it asks them to show: TLS 1.3 in both directions, checked by the
-//! library's own means against the cluster's authority.
+//! Mutual TLS 1.3 configuration for peer connections. rustls verifies both ends against the cluster's CA.
 
 use std::fmt;
 use std::future::pending;
@@ -29,135 +28,129 @@ use crate::cluster::receipts;
 use crate::cluster::revocations::{Revocations, Signer};
 use crate::dial::HostPort;
 
-/// What members speak with each other, for TLS (RFC 7301): the peers' protocol, and its major version.
+/// ALPN identifier (RFC 7301) of the peer protocol, with its major version.
 const MEMBERS: &[u8] = b"grapevine/2";
-/// What is said of somebody who tells a list of revoked machines that the authority hasn't signed.
-pub(crate) const FORGED: &str = "its list of revoked machines isn't signed by the authority";
-/// So many places are remembered at which somebody can't show that it belongs here. A guess: among as many is one that says why.
+/// Reason for disconnecting a peer that sent a forged revocation list.
+pub(crate) const FORGED: &str = "revocation list is not signed by the cluster's CA";
+/// Maximum number of remembered addresses that presented an untrusted certificate. An estimate of how many it takes to
+/// include a CA machine.
 const MOST_DOUBTED: usize = 64;
-/// What somebody speaks who isn't one yet.
+/// ALPN identifier of the enrolment and renewal protocol.
 pub(crate) const APPLICANTS: &[u8] = b"grapevine-join/1";
 
-/// Why nobody can be shown who this is.
+/// An error loading or issuing TLS credentials.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
-    /// There is no key.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// A certificate can't be made.
-    #[error("a certificate can't be made")]
+    #[error("failed to create a certificate")]
     Certificate(#[from] rcgen::Error),
-    /// One that is kept can't be read.
-    #[error("a certificate can't be read")]
+    #[error("failed to parse a certificate")]
     Pem(#[from] pem::Error),
-    /// The library doesn't take them.
-    #[error("encryption can't be set up")]
+    #[error("failed to configure TLS")]
     Setup(#[from] rustls::Error),
-    /// It was made for somebody else.
-    #[error(
-        "this machine's certificate is for another key than it has now: remove cluster/member.json, and join again"
-    )]
+    #[error("this machine's certificate does not match its key: remove cluster/member.json and join again")]
     OtherKey,
-    /// Who was revoked isn't known.
-    #[error("the list of revoked machines can't be read")]
+    #[error("failed to read the revocation list")]
     Revocations(#[from] io::Error),
-    /// Nor the authority's.
-    #[error("the authority's certificate is of no use")]
+    #[error("invalid CA certificate")]
     Authority(#[from] VerifierBuilderError),
 }
 
-/// The public key of the authority that has let a machine in.
+/// Returns the public key of the CA that issued `admission`.
 ///
 /// # Errors
-/// When its certificate can't be read.
+///
+/// Fails if the CA certificate is malformed.
 pub(super) fn authority_of(admission: &Admission) -> Result<[u8; 32], CredentialsError> {
     Ok(certificates::public_key(&CertificateDer::from_pem_slice(admission.authority.as_bytes())?)?)
 }
 
-/// The certificate that a machine got when it was let in.
+/// Returns the machine certificate in `admission`.
 ///
 /// # Errors
-/// When it can't be read.
+///
+/// Fails if its PEM encoding is malformed.
 pub(super) fn certificate_of(admission: &Admission) -> Result<CertificateDer<'static>, CredentialsError> {
     Ok(CertificateDer::from_pem_slice(admission.certificate.as_bytes())?)
 }
 
-/// What checks certificates of members against that of the authority.
+/// Builds a verifier for member certificates issued by `authority`.
 ///
 /// # Errors
-/// When it is of no use.
+///
+/// Fails if the root store is unusable.
 pub(super) fn members_of(authority: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     Ok(WebPkiClientVerifier::builder_with_provider(authority, provider).build()?)
 }
 
-/// The authority's certificate (PEM), as what is believed.
+/// Builds a root store from the CA's PEM certificate.
 ///
 /// # Errors
-/// When it can't be read.
+///
+/// Fails if the certificate is malformed.
 pub(super) fn believed(authority: &str) -> Result<Arc<RootCertStore>, CredentialsError> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.as_bytes())?)?;
     Ok(Arc::new(roots))
 }
 
-/// What a machine has that belongs to a cluster.
+/// The key, certificates and revocation state of an enrolled machine.
 pub(super) struct Machine {
     cluster: ClusterName,
     key: Key,
-    /// A lock is enough: it is held to take them, or to put others in their place.
+    /// Replaced on each certificate renewal.
     papers: Mutex<Arc<Papers>>,
-    /// Who doesn't belong there any more.
     revocations: Arc<Revocations>,
-    /// Where somebody was dialled lately whom the authority hasn't let in, as far as this machine knows.
+    /// Recently dialled addresses that presented a certificate from an unknown CA.
     doubt: watch::Sender<Vec<HostPort>>,
 }
 
-/// What it got when it was let in, or since then.
+/// A machine's current certificate and the TLS configuration shared by its peers.
 struct Papers {
     certificate: CertificateDer<'static>,
-    /// The public key of the authority, which has signed it.
+    /// Public key of the issuing CA.
     authority: [u8; 32],
-    /// How it dials, but for what is shown.
+    /// Configuration for outbound connections, lacking only the leaf certificate.
     client: ConfigBuilder<ClientConfig, WantsClientCert>,
-    /// How members dial it.
+    /// Configuration for inbound connections from members.
     server: ConfigBuilder<ServerConfig, WantsServerCert>,
-    /// How others dial it who want to become members, and who admits them, where this machine has the authority.
+    /// On a CA machine, the configuration for enrolment connections and the CA that serves them.
     applicants: Option<(ConfigBuilder<ServerConfig, WantsServerCert>, Authority)>,
 }
 
-/// Who somebody is to peers, and what shows it; clones are the same. Outside of a cluster nothing does, and nothing is
-/// encrypted.
+/// The ID and TLS certificates of a peer or bridge. Without cluster membership there are no certificates and
+/// connections are unencrypted. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Credentials {
     peer: PeerId,
     voice: Option<Arc<Voice>>,
 }
 
-/// Somebody who speaks for a machine.
+/// The identity of one peer or bridge on an enrolled machine.
 #[derive(Debug)]
 struct Voice {
     key: Key,
     speaker: Speaker,
     machine: Arc<Machine>,
-    /// What it shows, and of which papers that was made. A lock is enough: it is held to take it, or to make it anew.
+    /// Cached TLS configuration, with the machine certificate it was built from.
     shown: Mutex<(Arc<Papers>, Arc<Shown>)>,
 }
 
-/// What a member shows.
+/// The complete TLS configuration of a peer or bridge.
 #[derive(Debug)]
 pub(crate) struct Shown {
-    /// To whom it dials.
+    /// For outbound connections.
     pub(crate) client: Arc<ClientConfig>,
-    /// To members who dial it.
+    /// For inbound connections from members.
     pub(crate) server: Arc<ServerConfig>,
-    /// To whoever wants to be one, where that can be had here.
+    /// For inbound enrolment connections, on a CA machine.
     pub(crate) applicants: Option<(Arc<ServerConfig>, Authority)>,
-    /// To whoever wants it signed that it holds something.
+    /// Signs storage receipts.
     pub(crate) signer: receipts::Signer,
-    /// To whom it doesn't speak any more.
     pub(crate) revocations: Arc<Revocations>,
-    /// The public key of the authority that all of this is by.
+    /// Public key of the issuing CA.
     pub(crate) authority: [u8; 32],
 }
 
@@ -169,12 +162,11 @@ impl fmt::Debug for Machine {
 
 impl fmt::Debug for Papers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Papers")
+        f.write_str("MachineTls")
     }
 }
 
 impl Papers {
-    /// Those of the machine that has this `key`, and was let in like this.
     fn new(key: &Key, admission: &Admission, authority: Option<Authority>) -> Result<Self, CredentialsError> {
         let certificate = certificate_of(admission)?;
         if certificates::public_key(&certificate)? != key.public() {
@@ -201,10 +193,11 @@ impl Papers {
 }
 
 impl Machine {
-    /// The machine that has this `key`, and was let in like this; what it knows as a member is kept in `folder`. Blocks.
+    /// Sets up an enrolled machine and loads its revocation list from `folder`. Blocking.
     ///
     /// # Errors
-    /// When they are of no use.
+    ///
+    /// Fails if the certificates are invalid or the list is unreadable.
     pub(super) fn new(
         key: Key,
         admission: &Admission,
@@ -217,29 +210,29 @@ impl Machine {
         Ok(Self { cluster, key, papers, revocations, doubt: watch::Sender::default() })
     }
 
-    /// Who doesn't belong to the cluster any more.
     pub(super) fn revocations(&self) -> &Arc<Revocations> {
         &self.revocations
     }
 
-    /// Whoever speaks for it shows from now on what it has got since. Connections under another authority end with their next byte.
-    /// Blocks.
+    /// Switches to renewed certificates. Connections under a previous CA key close on their next read or write.
+    /// Blocking.
     ///
     /// # Errors
-    /// When that is of no use; then all stays as it was.
+    ///
+    /// Fails if the new certificates are unusable. The previous ones then stay in effect.
     pub(super) fn replace(&self, admission: &Admission, authority: Option<Authority>) -> Result<(), CredentialsError> {
         let papers = Arc::new(Papers::new(&self.key, admission, authority)?);
         self.revocations.obey(papers.signer())?;
         *self.papers.lock().unwrap_or_else(PoisonError::into_inner) = papers;
-        // Who was doubted may be believed now.
+        // Previously untrusted peers may verify now.
         self.doubt.send_replace(Vec::new());
         Ok(())
     }
 
-    /// Waits until somebody was dialled whom the authority hasn't let in, as far as this machine knows: maybe that has another key.
-    /// Returns where.
+    /// Waits until a dialled peer presents a certificate from an unknown CA, which may indicate a key rotation. Returns
+    /// the addresses of such peers.
     pub(super) async fn doubted(&self) -> Vec<HostPort> {
-        // The sender is here.
+        // Cannot fail: `self` owns the sender.
         drop(self.doubt.subscribe().wait_for(|places| !places.is_empty()).await);
         self.doubt.send_replace(Vec::new())
     }
@@ -253,7 +246,7 @@ impl Machine {
         let certificates = [own.der().clone(), papers.certificate.clone()];
         let mut client = papers.client.clone().with_client_auth_cert(certificates.to_vec(), key.der())?;
         client.alpn_protocols = vec![MEMBERS.to_vec()];
-        // A session that is taken up again isn't checked again: whoever was expelled meanwhile would come back.
+        // Resumed sessions skip certificate verification, which would readmit removed members.
         client.resumption = Resumption::disabled();
         let server = |builder: &ConfigBuilder<ServerConfig, WantsServerCert>, protocol: &[u8], successors: &[_]| {
             let mut server = builder.clone().with_single_cert([&certificates, successors].concat(), key.der())?;
@@ -281,7 +274,7 @@ impl Voice {
         Ok(Self { key: key.clone(), speaker, machine, shown: Mutex::new((papers, shown)) })
     }
 
-    /// What it shows now.
+    /// Returns the TLS configuration, rebuilding it if the machine certificate has changed.
     fn shown(&self) -> Arc<Shown> {
         let papers = self.machine.papers();
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
@@ -289,7 +282,10 @@ impl Voice {
             match self.machine.show(&papers, self.speaker, &self.key) {
                 Ok(anew) => shown.1 = Arc::new(anew),
                 Err(error) => {
-                    warn!(error = &error as &dyn std::error::Error, "[Cluster] the old certificate is shown on");
+                    warn!(
+                        error = &error as &dyn std::error::Error,
+                        "[Cluster] failed to reload the certificate; still using the previous one"
+                    );
                 }
             }
             shown.0 = papers;
@@ -299,27 +295,27 @@ impl Voice {
 }
 
 impl Credentials {
-    /// Those of `key`, which speaks for a machine, if that belongs to a cluster.
+    /// Creates credentials for `key`, with a leaf certificate if `machine` is given.
     ///
     /// # Errors
-    /// When there can't be any.
+    ///
+    /// Fails if the certificate cannot be issued.
     pub(super) fn new(key: &Key, speaker: Speaker, machine: Option<Arc<Machine>>) -> Result<Self, CredentialsError> {
         let voice = machine.map(|machine| Voice::new(key, speaker, machine)).transpose()?;
         Ok(Self { peer: key.peer(), voice: voice.map(Arc::new) })
     }
 
-    /// Of whoever isn't in a cluster.
+    /// Creates credentials without certificates, for an unauthenticated cluster.
     pub fn of_nobody(peer: PeerId) -> Self {
         Self { peer, voice: None }
     }
 
-    /// Who it is.
     pub fn peer(&self) -> PeerId {
         self.peer
     }
 
-    /// Takes a list of revoked machines that somebody has told. Returns whether it is the authority's; outside of a cluster nobody's
-    /// counts.
+    /// Applies a revocation list received from a peer. Returns `false` if it is forged. An unauthenticated cluster
+    /// ignores all lists.
     pub async fn take(&self, list: Arc<RevocationList>) -> bool {
         match &self.voice {
             Some(voice) => voice.machine.revocations.take(list).await,
@@ -327,7 +323,7 @@ impl Credentials {
         }
     }
 
-    /// Waits until nothing is to be said to somebody; for ever outside of a cluster.
+    /// Waits until `member`'s machine or this machine is revoked. Never completes in an unauthenticated cluster.
     pub async fn parted(&self, member: Option<Member>) {
         match self.voice.as_ref().zip(member) {
             Some((voice, member)) => voice.machine.revocations.parted(&member.machine).await,
@@ -335,8 +331,8 @@ impl Credentials {
         }
     }
 
-    /// Says that somebody was dialled at `place` whom the authority hasn't let in.
-    pub(crate) fn doubt(&self, place: &HostPort) {
+    /// Records that a dialled address presented a certificate from an unknown CA.
+    pub(crate) fn report_untrusted(&self, place: &HostPort) {
         if let Some(voice) = &self.voice {
             voice.machine.doubt.send_if_modified(|places| {
                 let is_news = places.len() < MOST_DOUBTED && !places.contains(place);
@@ -348,12 +344,13 @@ impl Credentials {
         }
     }
 
-    /// Its signature that it holds a content now; `None` outside of a cluster, where it would prove nothing.
+    /// Signs a receipt stating that this peer holds a blob. Returns `None` in an unauthenticated cluster, where it
+    /// would prove nothing.
     pub fn receipt(&self, content: ContentHash, size_bytes: u64) -> Option<Receipt> {
         self.shown()?.signer.sign(content, size_bytes)
     }
 
-    /// What shows it now; `None` outside of a cluster.
+    /// Returns the current TLS configuration, or `None` in an unauthenticated cluster.
     pub(crate) fn shown(&self) -> Option<Arc<Shown>> {
         self.voice.as_ref().map(|voice| voice.shown())
     }

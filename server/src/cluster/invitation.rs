@@ -1,4 +1,4 @@
-//! Invitations as people hand them on: one word, which is a secret.
+//! Text encoding of invitations, for copying between machines. The text is a secret.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,10 +7,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use shared::wire::joining::{self, Invitation};
 
-/// What such a word begins with: the format's first version.
+/// Prefix of an encoded invitation, including the format version.
 const BEGIN: &str = "gv1.";
 
-/// An invitation that is written and read as a word.
+/// An invitation that displays and parses as a single base64url token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Word(pub Invitation);
 
@@ -30,12 +30,12 @@ impl fmt::Display for Word {
 impl FromStr for Word {
     type Err = String;
 
-    /// What is wrong with it is told without it: it is a secret.
+    /// Errors never include the input, which is secret.
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.trim().strip_prefix(BEGIN).ok_or_else(|| format!("an invitation begins with {BEGIN}"))?;
+        let text = text.trim().strip_prefix(BEGIN).ok_or_else(|| format!("an invitation must start with {BEGIN}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text);
         let invitation = bytes.ok().and_then(|bytes| joining::read(&bytes).ok());
-        invitation.map(Self).ok_or_else(|| "the invitation isn't whole: was all of it copied?".to_owned())
+        invitation.map(Self).ok_or_else(|| "invalid invitation: check that it was copied in full".to_owned())
     }
 }
 
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invitation_is_one_word_which_nothing_else_tells() {
+    fn invitation_round_trips_without_leaking_secret() {
         let invitation = Invitation {
             place: "10.0.0.1:9001".to_owned(),
             cluster: ClusterName::default(),
@@ -57,7 +57,7 @@ mod tests {
         let text = word.to_string();
         assert!(text.len() < 130 && !text.contains(char::is_whitespace), "{text}");
         assert_eq!(text.parse(), Ok(word.clone()));
-        assert!(!format!("{word:?}").contains("115"), "its secret is told");
+        assert!(!format!("{word:?}").contains("115"), "Debug output leaks the secret");
         for wrong in ["", "gv2.AAAA", "gv1.", &text[..text.len() - 9], "gv1.!"] {
             assert!(wrong.parse::<Word>().is_err_and(|reason| !reason.contains("AAAA")), "{wrong}");
         }

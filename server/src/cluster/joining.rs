@@ -1,12 +1,12 @@
-//! How a machine becomes a member, once: it dials a peer of the machine that has the authority, which shows a certificate of
-//! that, and proves to have an invitation.
+//! The enrolment protocol. A new machine dials a peer on a CA machine, verifies its certificate and proves that it
+//! holds an invitation.
 //!
 //! ```text
-//! applicant                                    the authority's machine
-//!    ─── TLS, without a certificate ──────────▶
-//!    ◀── certificate, signed by the authority that the invitation names
-//!    ─── Application: which invitation, proof, public key ──▶
-//!    ◀── Answer: certificates, or why not ────
+//! new machine                                          CA machine
+//!    ─── TLS, without a client certificate ──────────────▶
+//!    ◀── certificate from the CA named in the invitation ─
+//!    ─── Application: invitation ID, proof, public key ──▶
+//!    ◀── Answer: certificates or a refusal ───────────────
 //! ```
 
 use std::io;
@@ -39,61 +39,56 @@ use crate::cluster::open_invitations::application;
 use crate::cluster::succession;
 use crate::dial::{self, HostPort, Resolver};
 
-/// How long all of it may take, for either side.
+/// Timeout for the whole exchange, on either side.
 const LIMIT: Duration = Duration::from_secs(10);
-/// What both sides derive from the connection that nobody else can: RFC 8446, section 7.5.
+/// TLS exporter label for the channel binding (RFC 8446, section 7.5).
 const BINDING: &[u8] = b"EXPORTER-grapevine-join";
 
-/// Why a machine isn't a member.
+/// An error enrolling or renewing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// What is in the invitation can't be dialled.
-    #[error("the invitation leads nowhere: {0}")]
+    #[error("invalid address in the invitation: {0}")]
     Nowhere(String),
-    /// Nobody is there, or somebody else.
-    #[error("no peer of this cluster's authority answers at {place}")]
-    Unreachable {
-        /// Where.
-        place: HostPort,
-        /// Why.
-        source: io::Error,
-    },
-    /// It said no.
+    #[error("failed to reach the cluster's CA at {place}")]
+    Unreachable { place: HostPort, source: io::Error },
+    /// The CA refused the request for the given reason.
     #[error("{0}")]
     Refused(String),
-    /// Any member can answer there, and one did.
-    #[error("who answered there isn't the cluster's authority")]
+    /// Any member can complete the TLS handshake, so the response is verified separately.
+    #[error("the response did not come from the cluster's CA")]
     NotTheAuthority,
-    /// There are no certificates.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
 }
 
-/// Joins the cluster that a machine with `key` was invited to.
+/// Requests a machine certificate for `key` with an invitation.
 ///
 /// # Errors
-/// When it isn't let in.
+///
+/// Fails if the CA is unreachable or refuses.
 pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission, JoinError> {
     let apply =
         |binding: &[u8]| application(invitation.secret, key, binding).map(Request::Join).map_err(io::Error::other);
     ask(&invitation.place, (&invitation.cluster, invitation.authority), key, apply).await
 }
 
-/// Gets a new certificate for the member with `key`, which was let in like this, from the first of the peers that it knows.
+/// Requests a new certificate from the first peer listed in `admission`.
 ///
 /// # Errors
-/// When it doesn't get one.
+///
+/// Fails if the CA is unreachable or refuses.
 pub(super) async fn renew(admission: &Admission, key: &Key) -> Result<Admission, JoinError> {
     let known = (&admission.cluster, authority_of(admission)?);
-    let place = admission.peers.first().ok_or_else(|| JoinError::Nowhere("it names no peer".to_owned()))?;
+    let place = admission.peers.first().ok_or_else(|| JoinError::Nowhere("no peer address is recorded".to_owned()))?;
     let request = |binding: &[u8]| renewal(key, admission, binding).map(Request::Renew).map_err(io::Error::other);
     ask(place, known, key, request).await
 }
 
-/// The public key that the authority of `cluster` has now, which had the `known` one, as a peer of its machine shows at `place`.
+/// Fetches a CA machine's current public key, following cross-certificates from the `known` key.
 ///
 /// # Errors
-/// When nobody there shows that.
+///
+/// Fails if no CA machine of this cluster responds at the address.
 pub(super) async fn authority_at(
     place: &HostPort,
     cluster: &ClusterName,
@@ -104,9 +99,9 @@ pub(super) async fn authority_at(
     reached.map(|(_stream, newest)| newest).map_err(|source| JoinError::Unreachable { place: place.clone(), source })
 }
 
-/// Believes whoever shows a certificate of the authority with this key.
+/// Builds a TLS client configuration that trusts only the CA public key `authority`.
 fn config(cluster: &ClusterName, authority: &[u8; 32]) -> Result<Arc<ClientConfig>, CredentialsError> {
-    // All of the authority's certificate can be told but its key.
+    // Only the key of the root certificate varies, so generate a template and substitute the key.
     let like_it = certificates::authority(cluster, &Key::generate()?)?;
     let mut roots = RootCertStore::empty();
     roots.add(like_it.der().clone())?;
@@ -125,7 +120,7 @@ fn config(cluster: &ClusterName, authority: &[u8; 32]) -> Result<Arc<ClientConfi
     Ok(config.into())
 }
 
-/// Connects to a peer of the machine whose authority had the public key `known`. Returns the one that it has now, too.
+/// Connects to a CA machine. Also returns its current public key, following cross-certificates from `known`.
 async fn reach(
     place: &HostPort,
     config: Arc<ClientConfig>,
@@ -135,7 +130,7 @@ async fn reach(
     let name = ServerName::try_from(Speaker::Peer.name()).map_err(io::Error::other)?;
     let stream = TlsConnector::from(config).connect(name, stream).await.map_err(told_plainly)?;
     let shown = stream.get_ref().1.peer_certificates();
-    // Behind its own and its machine's.
+    // Cross-certificates follow the leaf and machine certificates.
     let newest = succession::newest(known, shown.and_then(|shown| shown.get(2..)).unwrap_or_default());
     Ok((stream, newest))
 }
@@ -143,21 +138,21 @@ async fn reach(
 fn told_plainly(error: io::Error) -> io::Error {
     let why = match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
-            "the machine there doesn't have the authority"
+            "that machine does not hold the CA key"
         }
         Some(rustls::Error::InvalidCertificate(_)) => {
-            "who is there belongs to another cluster, unless the invitation was changed on its way"
+            "that peer belongs to another cluster, or the invitation was altered"
         }
         Some(rustls::Error::InvalidMessage(_)) => {
-            "no peer with a cluster listens there; the page and the API have another port"
+            "that is not the peer port of a cluster member; the dashboard and API use a different port"
         }
         _ => return error,
     };
     io::Error::other(why)
 }
 
-/// Asks a peer of the authority's machine for what `request` makes of the connection's binding, for the machine that has this `key`. The
-/// authority of the cluster had the public key `known`; it may have another one since.
+/// Sends the CA a request built from the channel binding, and checks that the returned certificate is for `key`.
+/// `known` is the trusted CA public key, which may since have been rotated.
 async fn ask(
     place: &str,
     (cluster, known): (&ClusterName, [u8; 32]),
@@ -182,10 +177,11 @@ async fn ask(
     if is_as_asked { Ok(admission) } else { Err(JoinError::NotTheAuthority) }
 }
 
-/// What an answer says on a connection that has `binding` to itself, if it is that of the `authority` with this public key.
+/// Verifies a response against the CA public key and the channel `binding`, then decodes it.
 ///
 /// # Errors
-/// When it isn't, or says no.
+///
+/// Fails if the response is a refusal or is not signed by the CA.
 pub(super) fn admitted(answer: Answer, authority: [u8; 32], binding: &[u8]) -> Result<Admission, JoinError> {
     match answer {
         Answer::Refused(reason) => Err(JoinError::Refused(reason)),
@@ -196,7 +192,7 @@ pub(super) fn admitted(answer: Answer, authority: [u8; 32], binding: &[u8]) -> R
     }
 }
 
-/// Somebody who has dialled the machine with the authority, and wants to become a member.
+/// An inbound connection that requests enrolment or renewal.
 #[derive(Debug)]
 pub struct Applicant {
     stream: Box<TlsStream<TcpStream>>,
@@ -204,15 +200,15 @@ pub struct Applicant {
 }
 
 impl Applicant {
-    /// Somebody on `stream`, whom `authority` may let in.
     pub(crate) fn new(stream: TlsStream<TcpStream>, authority: Authority) -> Self {
         Self { stream: Box::new(stream), authority }
     }
 
-    /// Lets it in if it was invited, or is a member. Returns which machine it is, and whether it is one only now, or why it isn't.
+    /// Serves one request. Returns the machine ID and the outcome: `true` for an enrolment, `false` for a renewal.
     ///
     /// # Errors
-    /// When it says nothing that can be answered.
+    ///
+    /// Fails if the request is malformed, or the connection breaks or times out.
     pub(crate) async fn admit(self) -> io::Result<(PeerId, Result<bool, AdmissionError>)> {
         let Self { stream, authority } = self;
         let binding = binding(stream.get_ref().1)?;
@@ -234,7 +230,7 @@ impl Applicant {
                 Err(error) => (Answer::Refused(error.to_string()), Err(error)),
             };
             say(&mut stream, &answer).await?;
-            // Until the other side has it.
+            // Flush the response before dropping the connection.
             SinkExt::<Bytes>::close(&mut stream).await?;
             Ok((machine, done))
         };

@@ -1,4 +1,4 @@
-//! Keys: whoever has one is known by it. Each data directory has its own, in a file that only its owner can read.
+//! Ed25519 identity keys. Each data directory has one, in a file that only its owner can read.
 
 use std::fmt;
 use std::fs;
@@ -15,35 +15,26 @@ use tracing::warn;
 use crate::db::aside::free_name;
 use crate::private_file;
 
-/// What the file of a data directory's key is called.
+/// Name of the key file in a data directory.
 pub const FILE: &str = "identity.key";
 
-/// What a machine signs that asks for a certificate, before what belongs to the connection: so that it is good for nothing else.
+/// Domain separation prefix for signatures made during enrolment and renewal.
 const APPLICANT: &[u8] = b"grapevine renewal";
 
-/// Why there is no key.
+/// An error generating, reading or writing a key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The system has no random numbers.
-    #[error("no key can be made")]
+    #[error("failed to generate a key")]
     Make(#[source] rcgen::Error),
-    /// Its file can't be read, made or moved.
-    #[error("can't use {path}")]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// Its file has something else in it.
-    #[error("{0} isn't a key")]
+    #[error("failed to access {path}")]
+    File { path: PathBuf, source: io::Error },
+    #[error("{0} is not a valid Ed25519 private key")]
     Damaged(PathBuf),
-    /// Others can use it, too.
-    #[error("others can read {0}: type chmod 600 {0}")]
+    #[error("{0} is accessible to other users: run chmod 600 {0}")]
     Exposed(PathBuf),
 }
 
-/// An Ed25519 key pair (RFC 8032); clones are the same one.
+/// An Ed25519 key pair (RFC 8032). Cheap to clone.
 #[derive(Clone)]
 pub struct Key {
     pair: Arc<KeyPair>,
@@ -58,26 +49,28 @@ impl fmt::Debug for Key {
 }
 
 impl Key {
-    /// A new one, for as long as the process keeps it.
+    /// Generates a key in memory.
     ///
     /// # Errors
-    /// When the system has no random numbers.
+    ///
+    /// Fails if the system's random number generator is unavailable.
     pub fn generate() -> Result<Self, KeyError> {
         let pair = KeyPair::generate_for(&PKCS_ED25519).map_err(KeyError::Make)?;
         Self::with(pair).ok_or(KeyError::Make(rcgen::Error::KeyGenerationUnavailable))
     }
 
-    /// `None` where it is of another kind.
+    /// Returns `None` unless `pair` is an Ed25519 key.
     fn with(pair: KeyPair) -> Option<Self> {
         let public = pair.public_key_raw().try_into().ok().filter(|_| pair.is_compatible(&PKCS_ED25519))?;
         Some(Self { pair: Arc::new(pair), public, peer: owner(&public) })
     }
 
-    /// The one of the data directory `dir`, which is made the first time, or if it `is_new`. One that is of no use is moved
-    /// away, and its owner is somebody else from then on. Blocks.
+    /// Loads the key of the data directory `dir`, generating one if it is missing or `is_new` is set. A corrupt key
+    /// file is quarantined and replaced, which changes the peer ID. Blocking.
     ///
     /// # Errors
-    /// When it can't be read or written.
+    ///
+    /// Fails if the key file cannot be read or written.
     pub fn of(dir: &Path, is_new: bool) -> Result<Self, KeyError> {
         let path = dir.join(FILE);
         if !is_new {
@@ -86,7 +79,11 @@ impl Key {
                 Err(KeyError::Damaged(_)) => {
                     let aside = free_name(&path);
                     fs::rename(&path, &aside).map_err(|source| KeyError::File { path: path.clone(), source })?;
-                    warn!("{} wasn't a key and is {} now: its owner gets a new id", path.display(), aside.display());
+                    warn!(
+                        "{} was not a valid key and was moved to {}; generating a new peer ID",
+                        path.display(),
+                        aside.display()
+                    );
                 }
                 read => return read,
             }
@@ -96,10 +93,11 @@ impl Key {
         Ok(key)
     }
 
-    /// The one in a file. Blocks.
+    /// Reads a key from a PEM file. Blocking.
     ///
     /// # Errors
-    /// When there is none.
+    ///
+    /// Fails if the file is unreadable or holds no Ed25519 key.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         let damaged = || KeyError::Damaged(path.to_owned());
         if path.is_dir() {
@@ -109,15 +107,15 @@ impl Key {
         String::from_utf8(bytes).ok().and_then(|text| Self::from_pem(&text)).ok_or_else(damaged)
     }
 
-    /// The one in a text; `None` where there is none.
     pub(super) fn from_pem(text: &str) -> Option<Self> {
         KeyPair::from_pem(text).ok().and_then(Self::with)
     }
 
-    /// As [`Key::read`], if only the owner of the file can. Blocks.
+    /// Like [`Key::read`], but requires owner-only file permissions. Blocking.
     ///
     /// # Errors
-    /// When there is none, or others can use it.
+    ///
+    /// Fails if the key is unreadable or other users can access the file.
     pub fn read_private(path: &Path) -> Result<Self, KeyError> {
         let is_exposed = private_file::is_exposed(path);
         if is_exposed.map_err(|source| KeyError::File { path: path.to_owned(), source })? {
@@ -126,50 +124,50 @@ impl Key {
         Self::read(path)
     }
 
-    /// Puts it in a file that only its owner can read. Blocks.
+    /// Writes the key to a file that only its owner can read. Blocking.
     ///
     /// # Errors
-    /// When it can't be written.
+    ///
+    /// Fails if the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), KeyError> {
         let written = private_file::write(path, self.pair.serialize_pem().as_bytes());
         written.map_err(|source| KeyError::File { path: path.to_owned(), source })
     }
 
-    /// Who has it: the BLAKE3 hash of its public half.
+    /// Returns the peer ID: the BLAKE3 hash of the public key.
     pub fn peer(&self) -> PeerId {
         self.peer
     }
 
-    /// Its public half.
     pub fn public(&self) -> [u8; 32] {
         self.public
     }
 
-    /// Its signature that whoever has it says this on a connection that has `binding` to itself.
+    /// Signs a message together with the TLS channel binding, so that it cannot be replayed on another connection.
     ///
     /// # Errors
-    /// When the library can't sign.
+    ///
+    /// Fails if the signing operation fails.
     pub(super) fn sign_for(&self, binding: &[u8], said: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         self.pair.sign(&[APPLICANT, binding, said].concat())
     }
 
-    /// What signs with it.
     pub(super) fn pair(&self) -> &KeyPair {
         &self.pair
     }
 
-    /// For a library that signs by itself.
+    /// Returns the private key as PKCS #8 DER, for rustls.
     pub(super) fn der(&self) -> PrivateKeyDer<'static> {
         PrivatePkcs8KeyDer::from(self.pair.serialize_der()).into()
     }
 }
 
-/// Whether who has this `public` key has signed that they say this, on a connection that has `binding` to itself.
+/// Verifies a signature made by [`Key::sign_for`].
 pub(super) fn says(public: &[u8; 32], binding: &[u8], said: &[u8], signature: &[u8]) -> bool {
     UnparsedPublicKey::new(&ED25519, public).verify(&[APPLICANT, binding, said].concat(), signature).is_ok()
 }
 
-/// Who has the key of which this is the public half.
+/// Derives the peer ID from a public key.
 pub(super) fn owner(public: &[u8; 32]) -> PeerId {
     PeerId(*blake3::hash(public).as_bytes())
 }
@@ -181,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_keeps_its_key_and_nobody_else_can_read_it() {
+    fn key_persists_with_owner_only_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let key = Key::of(dir.path(), false).unwrap();
         assert_eq!(Key::of(dir.path(), false).unwrap().peer(), key.peer());
@@ -195,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_moved_away() {
+    fn corrupt_key_is_quarantined() {
         for harm in [|path: &Path| fs::write(path, "nonsense").unwrap(), |path: &Path| fs::create_dir(path).unwrap()] {
             let dir = tempfile::tempdir().unwrap();
             harm(&dir.path().join(FILE));

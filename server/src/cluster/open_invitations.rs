@@ -1,4 +1,4 @@
-//! Invitations that can still be used, as the authority keeps them, and how somebody proves to have one.
+//! The CA's store of open invitations, and the proof that a machine holds one.
 
 use std::fs;
 use std::io;
@@ -12,14 +12,14 @@ use shared::wire::joining::{self, Application, OpenInvitation, Role};
 use crate::cluster::key::{Key, owner};
 use crate::{private_file, wall};
 
-/// Where they are, below the authority's notes: a file for each use that is left, so that a use is taken by renaming one.
+/// Directory of open invitations. Each remaining use is a file, claimed atomically by renaming it.
 pub(super) const FOLDER: &str = "invitations";
-/// How many machines one invitation may let in at most.
+/// Maximum number of machines that one invitation can enrol.
 pub const MOST_USES: u32 = 100;
-/// What the key is derived for by which somebody proves to have an invitation: BLAKE3's "context", which is used for nothing else.
+/// BLAKE3 key derivation context for invitation proofs. Must not be reused.
 const PROOF: &str = "grapevine 2026-12 proof of an invitation";
 
-/// What a secret of an invitation is good for, and what it is called where it is kept.
+/// The MAC key and invitation ID derived from an invitation's secret.
 struct Proof {
     key: [u8; 32],
     invitation: [u8; 16],
@@ -34,17 +34,18 @@ impl Proof {
     }
 }
 
-/// What a machine with this `key` says that has the `secret` of an invitation, on a connection that has `binding` to itself.
+/// Builds an enrolment request that proves knowledge of `secret`, tied to the TLS channel `binding`.
 ///
 /// # Errors
-/// When the library can't sign.
+///
+/// Fails if the request cannot be signed.
 pub(super) fn application(secret: [u8; 16], key: &Key, binding: &[u8]) -> Result<Application, rcgen::Error> {
     let (proof, signature, key) = (Proof::of(secret), key.sign_for(binding, &[])?, key.public());
     let (invitation, proof) = (proof.invitation, prove(&proof.key, key, binding));
     Ok(Application { invitation, proof, key, signature, host: host() })
 }
 
-/// How this machine is called.
+/// Returns this machine's host name.
 pub(super) fn host() -> String {
     uname().nodename().to_string_lossy().into_owned()
 }
@@ -53,20 +54,20 @@ fn prove(proof_key: &[u8; 32], key: [u8; 32], binding: &[u8]) -> [u8; 32] {
     *blake3::keyed_hash(proof_key, &[&key, binding].concat()).as_bytes()
 }
 
-/// All of them.
+/// The on-disk store of open invitations.
 #[derive(Debug)]
 pub(super) struct Invitations(PathBuf);
 
 impl Invitations {
-    /// Those in the folder of an authority's notes.
     pub(super) fn of(notes: &Path) -> Self {
         Self(notes.join(FOLDER))
     }
 
-    /// Has machines let in that know the secret that is returned: so many, for so long. Blocks.
+    /// Creates an invitation for up to `uses` machines and returns its secret. Blocking.
     ///
     /// # Errors
-    /// When that can't be kept.
+    ///
+    /// Fails if the invitation cannot be stored.
     pub(super) fn open(&self, role: Role, uses: u32, valid: Duration) -> io::Result<[u8; 16]> {
         let mut secret = [0; 16];
         getrandom::fill(&mut secret)?;
@@ -82,21 +83,22 @@ impl Invitations {
         Ok(secret)
     }
 
-    /// Takes a use for a machine that has proven, on a connection that has `binding` to itself, to have an invitation. One that asks again,
-    /// since the answer was lost, has it already. Returns what the machine may do; `None` where there is no such use. Blocks.
+    /// Verifies the request's proof and claims one use of its invitation; a retry reuses the machine's earlier claim.
+    /// Returns the granted role, or `None` if the invitation is invalid, expired or used up. Blocking.
     ///
     /// # Errors
-    /// When it can't be taken.
+    ///
+    /// Fails if the claim cannot be stored.
     pub(super) fn use_up(&self, application: &Application, binding: &[u8]) -> io::Result<Option<Role>> {
         let machine = owner(&application.key).to_string();
         for (path, open) in self.uses(application.invitation, &machine) {
             let expected = blake3::Hash::from_bytes(prove(&open.proof_key, application.key, binding));
-            // The library compares them in constant time.
+            // `blake3::Hash` compares in constant time.
             if expected != blake3::Hash::from_bytes(application.proof) || open.until_ms <= wall::now_ms() {
                 return Ok(None);
             }
             match fs::rename(&path, path.with_file_name(file_name(application.invitation, &machine))) {
-                // Another machine was quicker.
+                // Another machine claimed this use first.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 taken => return taken.map(|()| Some(open.role)),
             }
@@ -104,10 +106,11 @@ impl Invitations {
         Ok(None)
     }
 
-    /// The machines that have used an invitation. Blocks.
+    /// Returns the machines that have used an invitation. Blocking.
     ///
     /// # Errors
-    /// When that can't be read.
+    ///
+    /// Fails if the directory cannot be read.
     pub(super) fn users_of(&self, invitation: [u8; 16]) -> io::Result<Vec<PeerId>> {
         let its = file_name(invitation, "");
         let machine = |name: String| name.strip_prefix(&its)?.parse().ok();
@@ -115,10 +118,11 @@ impl Invitations {
         Ok(names.collect::<io::Result<Vec<_>>>()?.into_iter().filter_map(machine).collect())
     }
 
-    /// Has the invitation of a machine let nobody else in: with what is left of it that one would come again, with another key. Blocks.
+    /// Cancels the invitation that `machine` used, so that it cannot rejoin with a new key. Blocking.
     ///
     /// # Errors
-    /// When a use can't be removed.
+    ///
+    /// Fails if a file cannot be removed.
     pub(super) fn take_back_of(&self, machine: PeerId) -> io::Result<()> {
         let Ok(entries) = fs::read_dir(&self.0) else { return Ok(()) };
         let paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
@@ -127,13 +131,13 @@ impl Invitations {
         let used: Vec<_> = paths.iter().filter(is_its).filter_map(invitation).collect();
         let mut left = paths.iter().filter(|path| invitation(path).is_some_and(|name| used.contains(&name)));
         left.try_for_each(|path| match fs::remove_file(path) {
-            // Somebody has used it meanwhile.
+            // Claimed concurrently.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         })
     }
 
-    /// The uses of an invitation that are left for a machine: the one that it has taken already, or those that nobody has.
+    /// Returns the uses available to `machine`: its earlier claim, if any, then the unclaimed ones.
     fn uses(&self, invitation: [u8; 16], machine: &str) -> Vec<(PathBuf, OpenInvitation)> {
         let taken = self.0.join(file_name(invitation, machine));
         let open = (0..MOST_USES).map(|number| self.0.join(file_name(invitation, &number.to_string())));
@@ -142,7 +146,7 @@ impl Invitations {
     }
 }
 
-/// What the file of one use is called: by a number, or by the machine that has taken it.
+/// Returns the file name for one use. The suffix is an index or, once claimed, a machine ID.
 fn file_name(invitation: [u8; 16], of: &str) -> String {
     format!("{:032x}-{of}", u128::from_be_bytes(invitation))
 }

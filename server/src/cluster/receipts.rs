@@ -1,5 +1,5 @@
-//! Receipts: a peer signs that it holds a content, and whoever is in the cluster, or was, can check that without asking anybody. Its
-//! certificates must have been valid when it signed.
+//! Storage receipts: a peer's signed statement that it holds a blob. Any current or former member can verify one
+//! offline. The peer's certificates must have been valid at signing time.
 
 use std::fs;
 use std::path::Path;
@@ -22,10 +22,10 @@ use crate::cluster::key::Key;
 use crate::cluster::{self, ClusterError, revocations};
 use crate::wall;
 
-/// What a receipt begins with where it is written as a word: the format's first version.
+/// Prefix of an encoded receipt, including the format version.
 const BEGIN: &str = "gvr1.";
 
-/// What a peer signs with.
+/// Signs receipts with a peer's key.
 #[derive(Debug)]
 pub(crate) struct Signer {
     cluster: ClusterName,
@@ -34,12 +34,12 @@ pub(crate) struct Signer {
 }
 
 impl Signer {
-    /// That of a peer with this key, and these certificates of its own and of its machine.
+    /// `certificates` holds the peer's leaf certificate, then the machine certificate.
     pub(super) fn new(cluster: ClusterName, key: Key, certificates: [&CertificateDer<'_>; 2]) -> Self {
         Self { cluster, key, certificates: certificates.map(|certificate| certificate.to_vec()) }
     }
 
-    /// That the peer holds a content now; `None` where the library refuses.
+    /// Signs a receipt for a blob at the current time. Returns `None` if signing fails.
     pub(super) fn sign(&self, content: ContentHash, size_bytes: u64) -> Option<Receipt> {
         let (at_ms, certificates) = (wall::now_ms(), self.certificates.clone());
         let mut receipt = Receipt { content, size_bytes, at_ms, certificates, signature: Vec::new() };
@@ -48,41 +48,35 @@ impl Signer {
     }
 }
 
-/// A receipt as people hand it on; `None` where it can't be written.
+/// Encodes a receipt as text. Returns `None` if serialisation fails.
 pub fn word(receipt: &Receipt) -> Option<String> {
     Some(format!("{BEGIN}{}", BASE64_URL_SAFE_NO_PAD.encode(joining::write(receipt).ok()?)))
 }
 
-/// Why a receipt proves nothing.
+/// An error verifying a receipt.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiptError {
-    /// It isn't one.
-    #[error("it isn't a receipt, or not a whole one")]
+    #[error("the receipt is malformed or incomplete")]
     Damaged,
-    /// No member has signed it.
-    #[error(
-        "whoever has signed it belongs to another cluster, or had a certificate of a key that the authority has no more"
-    )]
+    #[error("the receipt was signed in another cluster or under a CA key that has since been rotated")]
     Stranger(#[from] rustls::Error),
-    /// It was changed since.
-    #[error("its signature is wrong")]
+    #[error("the receipt's signature is invalid")]
     Forged,
 }
 
-/// A receipt that is right.
+/// A verified receipt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proof {
-    /// What was signed.
     pub receipt: Receipt,
-    /// By whom.
+    /// The peer that signed the receipt.
     pub peer: PeerId,
-    /// On which machine.
+    /// The signing peer's machine.
     pub machine: PeerId,
-    /// Whether that doesn't belong to the cluster any more, as far as is known.
+    /// Whether that machine is on the local revocation list.
     pub is_revoked: bool,
 }
 
-/// What checks receipts of one cluster.
+/// Verifies receipts against a cluster's CA.
 #[derive(Debug)]
 pub struct Checker {
     cluster: ClusterName,
@@ -91,10 +85,11 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// For the cluster that the machine with the data directory `dir` is a member of. Blocks.
+    /// Loads the CA certificate and revocation list from the data directory `dir`. Blocking.
     ///
     /// # Errors
-    /// When it is none.
+    ///
+    /// Fails if `dir` belongs to no cluster.
     pub fn of(dir: &Path) -> Result<Self, ClusterError> {
         let (_key, admission, _authority) =
             cluster::papers(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
@@ -104,10 +99,11 @@ impl Checker {
         Ok(Self { members: members_of(believed(&admission.authority)?)?, cluster: admission.cluster, revoked })
     }
 
-    /// What a receipt proves.
+    /// Decodes and verifies a receipt.
     ///
     /// # Errors
-    /// When it proves nothing.
+    ///
+    /// Fails if it is malformed, or its certificate chain or signature is invalid.
     pub fn check(&self, word: &str) -> Result<Proof, ReceiptError> {
         let bytes = word.trim().strip_prefix(BEGIN).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
         let receipt: Receipt = bytes.and_then(|bytes| joining::read(&bytes).ok()).ok_or(ReceiptError::Damaged)?;
@@ -126,10 +122,11 @@ impl Checker {
     }
 }
 
-/// What a file's bytes have as their hash. Blocks.
+/// Computes the BLAKE3 hash of a file. Blocking.
 ///
 /// # Errors
-/// When it can't be read.
+///
+/// Fails if the file cannot be read.
 pub fn hash_of(file: &Path) -> std::io::Result<ContentHash> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(fs::File::open(file)?)?;

@@ -1,5 +1,5 @@
-//! How a machine stays a member: it asks for a new certificate every day, so that it has one of the authority's newest key, and goes on
-//! for a year where nobody can give it one.
+//! Certificate renewal. Members renew daily, so they pick up a rotated CA key and can keep running for a year without
+//! the CA.
 
 use std::fs;
 use std::path::Path;
@@ -14,50 +14,53 @@ use crate::cluster::{ClusterError, DIR, admission, authority_key, credentials, j
 use crate::dial::HostPort;
 use crate::wall;
 
-/// So long before its end a certificate needs to be replaced.
+/// How long before expiry a certificate counts as expiring soon.
 const NEEDED_BEFORE: Duration = Duration::from_hours(60 * 24);
 
-/// Whether the certificate of the machine with the data directory `dir` ends soon, or has ended. Blocks.
+/// Returns whether the machine's certificate has expired or expires soon. Blocking.
 ///
 /// # Errors
-/// When it can't be read.
+///
+/// Fails if `member.json` cannot be read.
 pub fn is_needed(dir: &Path) -> Result<bool, ClusterError> {
     let soon_ms = u64::try_from(NEEDED_BEFORE.as_millis()).unwrap_or(u64::MAX);
     let ends = |admission: Admission| admission.until_ms <= wall::now_ms().saturating_add(soon_ms);
     Ok(admission(dir)?.is_some_and(ends) && !authority_key(dir).exists())
 }
 
-/// What a machine has got that has asked for a new certificate.
+/// The outcome of a certificate renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewed {
-    /// Nothing from anybody else: it belongs to no cluster, or has the authority.
+    /// No certificate was fetched: the machine belongs to no cluster or is itself the CA.
     Nothing,
-    /// A certificate.
+    /// A new certificate from the same CA key.
     Certificate,
-    /// One of another key of the authority.
+    /// A new certificate from a rotated CA key.
     OtherAuthority,
 }
 
-/// Gets the machine with the data directory `dir` a new certificate; where it has the authority, by itself. Returns what it has got, which
-/// counts from the next [`Cluster::of`](super::Cluster::of) or [`Cluster::refresh`](super::Cluster::refresh) on.
+/// Renews the machine's certificate; a CA machine signs its own. Takes effect at the next
+/// [`Cluster::of`](super::Cluster::of) or [`Cluster::refresh`](super::Cluster::refresh).
 ///
 /// # Errors
-/// When it doesn't get one.
+///
+/// Fails if the CA is unreachable or refuses.
 pub async fn renew(dir: &Path) -> Result<Renewed, ClusterError> {
     let Some(old) = admission(dir)?.filter(|_| !authority_key(dir).exists()) else {
         sign_own(dir)?;
         return Ok(Renewed::Nothing);
     };
     let renewed = joining::renew(&old, &Key::read_private(&dir.join(FILE))?).await?;
-    // Meanwhile a command may have got one elsewhere.
+    // A concurrent command may have renewed through another machine.
     if admission(dir)?.as_ref() == Some(&old) { take(dir, &old, renewed) } else { Ok(Renewed::Nothing) }
 }
 
-/// Gets the machine with the data directory `dir` a new certificate from a peer at `place`, whose machine has the authority; it is
-/// asked there from then on. Where this machine has a former key of the authority, it lets nobody in any more. Blocks.
+/// Renews through the CA machine at the given address, and uses that address for later renewals. Retires the local CA
+/// key if it has been superseded. Blocking.
 ///
 /// # Errors
-/// When `dir` belongs to no cluster, or gets none.
+///
+/// Fails if `dir` belongs to no cluster, or the CA is unreachable or refuses.
 pub async fn renew_through(dir: &Path, place: &HostPort) -> Result<Renewed, ClusterError> {
     let (key, old, authority) = papers(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
     let old = Admission { peers: vec![place.to_string()], ..old };
@@ -66,19 +69,20 @@ pub async fn renew_through(dir: &Path, place: &HostPort) -> Result<Renewed, Clus
     if let Some(former) = authority.filter(|former| former.public() != newest) {
         let ((now, folder, _alone), key) = (authority_of(dir)?, authority_key(dir));
         if now.public() != former.public() {
-            return Ok(Renewed::Nothing); // it got another one here meanwhile
+            return Ok(Renewed::Nothing); // the key was rotated locally in the meantime
         }
-        // With a key that counts no more it would only let others into nothing.
+        // Certificates issued with the superseded key would be useless.
         let moved = fs::rename(&key, key.with_file_name(FORMER_KEY)).and_then(|()| succession::forget(&folder));
         moved.map_err(|error| ClusterError::File(key, error))?;
     }
     take(dir, &old, renewed)
 }
 
-/// Where the machine with the data directory `dir` has the authority: keeps a certificate of that, by which it is a member without it, too.
+/// On a CA machine, stores a fresh certificate, so that the machine stays a member even without the CA key.
 ///
 /// # Errors
-/// When it can't be written.
+///
+/// Fails if the certificate cannot be written.
 pub(super) fn sign_own(dir: &Path) -> Result<(), ClusterError> {
     match papers(dir)? {
         Some((_key, own, Some(_authority))) => keep(dir, &own),

@@ -1,5 +1,5 @@
-//! Machines that don't belong to the cluster any more. The authority signs a list of them; peers tell each other the newest one,
-//! and a connection with a machine on it ends with the next byte.
+//! The CA-signed list of revoked machines. Peers gossip the newest list, and a connection to a listed machine closes on
+//! its next read or write.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -21,51 +21,48 @@ use crate::cluster::key::Key;
 use crate::follow::follow;
 use crate::private_file;
 
-/// Where the list is kept, below a member's folder.
+/// Name of the revocation list file in the cluster directory.
 const FILE: &str = "revoked";
-/// What is locked by whoever replaces it.
+/// Lock file held while replacing the list.
 const LOCK: &str = "revoked.lock";
 
-/// Why a machine can't be revoked.
+/// An error revoking a machine.
 #[derive(Debug, thiserror::Error)]
 pub enum RevocationError {
-    /// The list is full.
-    #[error("{MAX_REVOKED} machines are revoked already: `grapevine cluster rotate` begins a new list")]
+    #[error("the revocation list is full ({MAX_REVOKED} machines): run `grapevine cluster rotate` to start a new one")]
     Full,
-    /// It can't be read or written.
-    #[error("can't use the list of revoked machines")]
+    #[error("failed to read or write the revocation list")]
     File(#[from] io::Error),
 }
 
-/// Whose signature counts.
+/// The CA key that revocation lists must be signed with.
 #[derive(Debug, Clone)]
 pub(super) struct Signer {
-    /// The authority's public key.
     pub(super) public: [u8; 32],
-    /// And all of it, on a machine that has it.
+    /// The private key, on a CA machine.
     pub(super) key: Option<Key>,
 }
 
-/// The newest list that a member knows.
+/// Tracks the newest revocation list known to this machine.
 #[derive(Debug)]
 pub struct Revocations {
     cluster: ClusterName,
-    /// A lock is enough: it is held to look at it, or to put another one in its place.
     authority: RwLock<Signer>,
-    /// Held by whoever changes the list, or whose it is: files are written meanwhile.
+    /// Serialises updates to the list and the CA key. Held during file I/O.
     changing: Mutex<()>,
-    /// This machine.
+    /// This machine's ID.
     own: PeerId,
-    /// The member's folder.
+    /// The cluster directory.
     folder: PathBuf,
     newest: watch::Sender<Option<Arc<RevocationList>>>,
 }
 
 impl Revocations {
-    /// What is kept in the `folder` of a member, whose machine is `own`. Blocks.
+    /// Loads the revocation list stored in `folder`. `own` is this machine's ID. Blocking.
     ///
     /// # Errors
-    /// When it can't be read.
+    ///
+    /// Fails if the list cannot be read.
     pub(super) fn of(folder: &Path, cluster: &ClusterName, authority: Signer, own: PeerId) -> io::Result<Self> {
         let (folder, newest, authority) = (folder.to_owned(), watch::Sender::new(None), RwLock::new(authority));
         let revocations = Self { cluster: cluster.clone(), authority, changing: Mutex::new(()), own, folder, newest };
@@ -73,17 +70,18 @@ impl Revocations {
         Ok(revocations)
     }
 
-    /// From now on lists count that are signed with this key, and no others. Blocks.
+    /// Switches to accepting only lists signed by `authority`. Blocking.
     ///
     /// # Errors
-    /// When the one that is kept can't be read.
+    ///
+    /// Fails if the stored list cannot be read.
     pub(super) fn obey(&self, authority: Signer) -> io::Result<()> {
         let _alone = self.changing();
         let list = Arc::new(read(&self.folder, &self.cluster, &authority.public)?);
         let is_other = !self.obeys(&authority.public);
         *self.authority.write().unwrap_or_else(PoisonError::into_inner) = authority;
         if is_other {
-            info!("[Cluster] the authority has another key: links under the former one end, and are made anew");
+            info!("[Cluster] the CA key was rotated; reopening connections that used the previous key");
             self.newest.send_replace(Some(list).filter(|list| list.serial > 0));
         } else {
             self.count(list);
@@ -91,7 +89,7 @@ impl Revocations {
         Ok(())
     }
 
-    /// Whether that is the authority's public key.
+    /// Returns whether `authority` is the currently trusted CA public key.
     pub(crate) fn obeys(&self, authority: &[u8; 32]) -> bool {
         self.authority().public == *authority
     }
@@ -104,12 +102,12 @@ impl Revocations {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether nothing is to be said to a machine, or by this one.
+    /// Returns whether `machine` or this machine is revoked.
     pub fn part(&self, machine: &PeerId) -> bool {
         self.has(machine) || self.has_own()
     }
 
-    /// Whether this machine doesn't belong to the cluster any more.
+    /// Returns whether this machine is revoked.
     pub fn has_own(&self) -> bool {
         self.has(&self.own)
     }
@@ -118,32 +116,33 @@ impl Revocations {
         names(self.newest.borrow().as_ref(), machine)
     }
 
-    /// Waits until nothing is to be said to a machine, or by this one.
+    /// Waits until `machine` or this machine is revoked.
     pub async fn parted(&self, machine: &PeerId) {
-        // The sender is here. What it has is locked while it is looked at: it mustn't be borrowed again.
+        // Cannot fail: `self` owns the sender. The predicate runs under the channel's lock and must not borrow it
+        // again.
         let is_over = |newest: &Option<_>| names(newest.as_ref(), machine) || names(newest.as_ref(), &self.own);
         drop(self.watch().wait_for(is_over).await);
     }
 
-    /// The newest list.
     pub fn newest(&self) -> Option<Arc<RevocationList>> {
         self.newest.borrow().clone()
     }
 
-    /// The newest list, and each that replaces it.
+    /// Subscribes to updates of the revocation list.
     pub fn watch(&self) -> watch::Receiver<Option<Arc<RevocationList>>> {
         self.newest.subscribe()
     }
 
-    /// Takes a list that somebody else had, if it is newer. Returns whether it is the authority's.
+    /// Adopts a list received from a peer if it is newer. Returns `false` if its signature is invalid; stale lists are
+    /// ignored unverified.
     pub async fn take(self: &Arc<Self>, list: Arc<RevocationList>) -> bool {
-        // Another machine that has the authority, too, may have revoked somebody without knowing of what was done here.
+        // Another CA machine may have revoked members concurrently, in which case the lists are merged.
         let is_other = self.authority().key.is_some() && list.machines.iter().any(|machine| !self.has(machine));
         if !is_other && self.newest().is_some_and(|known| !list.replaces(&known)) {
             return true;
         }
         let known = Arc::clone(self);
-        // A panic has been reported by the runtime.
+        // The runtime has already reported any panic.
         spawn_blocking(move || known.replace(list)).await.unwrap_or(false)
     }
 
@@ -163,21 +162,21 @@ impl Revocations {
             Ok(Arc::new(newest))
         });
         self.count(replaced.unwrap_or_else(|error| {
-            warn!(%error, "who was revoked from the cluster can't be kept; it counts until this process ends");
+            warn!(%error, "failed to save the revocation list; it applies only until this process exits");
             list
         }));
         true
     }
 
-    /// From now on a list counts, if it is the newest.
+    /// Puts `list` into effect if it is newer than the current one.
     fn count(&self, list: Arc<RevocationList>) {
         self.newest.send_if_modified(|newest| {
             let is_news = newest.as_ref().map_or(list.serial > 0, |known| list.replaces(known));
             if is_news {
                 if list.machines.contains(&self.own) {
-                    warn!("[Cluster] this machine was revoked: nobody speaks with it any more");
+                    warn!("[Cluster] this machine was revoked; other members now refuse its connections");
                 } else {
-                    info!("[Cluster] machines that were revoked: {}", list.machines.len());
+                    info!("[Cluster] revoked machines: {}", list.machines.len());
                 }
                 *newest = Some(list);
             }
@@ -185,7 +184,7 @@ impl Revocations {
         });
     }
 
-    /// Takes what a command has put on the disk.
+    /// Reloads the list from disk, where a CLI command may have changed it.
     fn look(&self) -> io::Result<()> {
         let _alone = self.changing();
         let authority = self.authority().public;
@@ -193,7 +192,7 @@ impl Revocations {
         Ok(())
     }
 
-    /// Looks for that until it is dropped.
+    /// Reloads the list whenever its file changes. Runs until dropped.
     pub async fn look_for_others(self: Arc<Self>) -> Infallible {
         let path = self.folder.join(FILE);
         follow(&path, move || self.look()).await
@@ -209,7 +208,7 @@ fn is_signed(list: &RevocationList, cluster: &ClusterName, authority: &[u8; 32])
     list.signed_part(cluster).is_ok_and(|part| key.verify(&part, &list.signature).is_ok())
 }
 
-/// A list with the machines of both, signed anew; `None` where the newer one has them all, or there would be too many.
+/// Signs the union of two lists. Returns `None` if the newer list is already complete or the union is too large.
 fn merged(
     kept: &RevocationList,
     other: &RevocationList,
@@ -224,10 +223,11 @@ fn merged(
     sign(newest.serial.saturating_add(1), all.into_iter().collect(), cluster, authority).map(Some)
 }
 
-/// The list of these machines, in the order of their ids, signed.
+/// Signs a revocation list. `machines` must be sorted.
 ///
 /// # Errors
-/// When the library refuses.
+///
+/// Fails if the list cannot be encoded or signed.
 pub(super) fn sign(
     serial: u64,
     machines: Vec<PeerId>,
@@ -240,10 +240,11 @@ pub(super) fn sign(
     Ok(RevocationList { signature, ..list })
 }
 
-/// Takes up the list of whoever had the authority before, where this machine knows none that is newer. Blocks.
+/// Stores a list from a CA backup, unless the local one is newer. Blocking.
 ///
 /// # Errors
-/// When it can't be written.
+///
+/// Fails if the list cannot be written.
 pub(super) fn take_up(
     folder: &Path,
     cluster: &ClusterName,
@@ -254,14 +255,15 @@ pub(super) fn take_up(
     if list.replaces(&read(folder, cluster, authority)?) { write(folder, list) } else { Ok(()) }
 }
 
-/// The list in a member's folder; an empty one where there is none that the authority with this public key has signed. Blocks.
+/// Reads the stored list. Returns an empty list if the file is missing or not signed by `authority`. Blocking.
 ///
 /// # Errors
-/// When it can't be read.
+///
+/// Fails if the file cannot be read.
 pub(super) fn read(folder: &Path, cluster: &ClusterName, authority: &[u8; 32]) -> io::Result<RevocationList> {
     let list: RevocationList = match fs::read(folder.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(RevocationList::default()),
-        // Where it is damaged, other peers tell it again.
+        // If the file is corrupt, peers will send the list again.
         read => joining::read(&read?).unwrap_or_default(),
     };
     Ok(if is_signed(&list, cluster, authority) { list } else { RevocationList::default() })
@@ -271,10 +273,11 @@ fn write(folder: &Path, list: &RevocationList) -> io::Result<()> {
     private_file::write(&folder.join(FILE), &joining::write(list).map_err(io::Error::other)?)
 }
 
-/// Puts a machine on the list in the `folder` of the member that has the authority. Blocks.
+/// Adds `machine` to the stored revocation list and signs it. Blocking.
 ///
 /// # Errors
-/// When the list is full, or can't be written.
+///
+/// Fails if the list is full or cannot be written.
 pub(super) fn revoke(
     folder: &Path,
     cluster: &ClusterName,
@@ -297,7 +300,7 @@ mod tests {
 
     use super::*;
 
-    /// Lists that follow each other, and one that somebody else has signed.
+    /// Returns four successive lists, followed by a forged one.
     fn lists(authority: &Key) -> Vec<Arc<RevocationList>> {
         let (dir, cluster) = (tempfile::tempdir().unwrap(), ClusterName::default());
         let mut lists = Vec::new();
@@ -314,7 +317,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn in_whatever_order_and_however_often_lists_come_the_newest_that_is_signed_counts(
+        fn newest_signed_list_wins_in_any_order(
             order in proptest::collection::vec(0..5_usize, 0..12)
         ) {
             let (dir, authority) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
@@ -337,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_two_machines_with_the_authority_revoke_at_the_same_time_is_revoked_by_both() {
+    async fn concurrent_revocations_on_two_ca_machines_merge() {
         let (authority, cluster) = (Key::generate().unwrap(), ClusterName::default());
         let (dirs, machines) =
             ([1, 2].map(|_| tempfile::tempdir().unwrap()), [1, 2].map(|machine| PeerId([machine; 32])));

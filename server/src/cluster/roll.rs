@@ -1,4 +1,4 @@
-//! The machines that an authority has let in, and what it knows of them.
+//! The CA's registry of enrolled machines.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,27 +12,27 @@ use shared::wire::joining::Role;
 use crate::private_file;
 use crate::wall;
 
-/// Where they are, below the authority's notes: a file for each, named by its id.
+/// Registry directory, with one file per machine ID.
 pub(super) const FOLDER: &str = "members";
-/// What is locked there by whoever writes.
+/// Lock file held while writing a record.
 const LOCK: &str = "lock";
-/// How it is noted that a machine was revoked.
+/// Field value that marks a record as revoked.
 const REVOKED: &str = "revoked";
 
-/// What is known of a machine that was let in.
+/// The registry record of an enrolled machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
-    /// What it may do.
     pub role: Role,
-    /// When it was let in (RFC 3339).
+    /// Enrolment time (RFC 3339).
     pub since: String,
-    /// How it says that it is called.
+    /// Host name, as reported by the machine.
     pub host: String,
-    /// When it last got a certificate (RFC 3339).
+    /// Time of the last certificate renewal (RFC 3339).
     pub renewed: String,
-    /// Whether it was revoked here. From the list that peers pass on it may vanish again: whoever has the authority's key can sign one.
+    /// Whether the machine was revoked here. Stored separately from the gossiped list, which anyone holding the CA key
+    /// can replace.
     pub revoked: bool,
-    /// By which invitation it came; empty where it needed none, or was let in elsewhere.
+    /// ID of the invitation used. Empty if none was needed or another CA machine did the enrolment.
     pub invitation: String,
 }
 
@@ -45,7 +45,7 @@ impl fmt::Display for Known {
 }
 
 impl Known {
-    /// A machine that was let in somewhere else, of which nothing more is known.
+    /// Creates a placeholder record for a machine enrolled by another CA machine.
     pub(super) fn elsewhere(role: Role) -> Self {
         let since = wall::rfc3339(wall::now_ms());
         Self { role, since, host: String::new(), renewed: String::new(), revoked: false, invitation: String::new() }
@@ -54,27 +54,27 @@ impl Known {
     pub(super) fn read(text: &str) -> Option<Self> {
         let mut fields = text.split('\t').map(str::to_owned);
         let (role, since, host) = (fields.next()?.parse().ok()?, fields.next()?, fields.next()?);
-        // Where it was noted before that was, it is as old as the membership.
+        // Older records lack this field.
         let renewed = fields.next().unwrap_or_else(|| since.clone());
         let (revoked, invitation) = (fields.next().as_deref() == Some(REVOKED), fields.next().unwrap_or_default());
         Some(Self { role, since, host, renewed, revoked, invitation })
     }
 }
 
-/// All of them.
+/// The on-disk registry of enrolled machines.
 #[derive(Debug)]
 pub struct Roll(PathBuf);
 
 impl Roll {
-    /// The one in the folder of an authority's notes.
     pub(super) fn of(notes: &Path) -> Self {
         Self(notes.join(FOLDER))
     }
 
-    /// Puts a machine on it, or what is known of it since. One that was revoked stays so. Blocks.
+    /// Inserts or updates a machine's record. A revoked machine stays revoked. Blocking.
     ///
     /// # Errors
-    /// When that can't be written.
+    ///
+    /// Fails if the record cannot be written.
     pub(super) fn note(&self, machine: PeerId, known: &Known) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         let _alone = private_file::lock(&self.0.join(LOCK))?;
@@ -83,10 +83,11 @@ impl Roll {
         private_file::write(&self.0.join(machine.to_string()), known.to_string().as_bytes())
     }
 
-    /// What is known of a machine; `None` where it isn't on it. Blocks.
+    /// Returns the record of `machine`, if any. Blocking.
     ///
     /// # Errors
-    /// When that can't be read.
+    ///
+    /// Fails if the record cannot be read.
     pub(super) fn find(&self, machine: PeerId) -> io::Result<Option<Known>> {
         match fs::read_to_string(self.0.join(machine.to_string())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -94,19 +95,20 @@ impl Roll {
         }
     }
 
-    /// All machines on it. Blocks.
+    /// Returns all records. Blocking.
     ///
     /// # Errors
-    /// When it can't be read.
+    ///
+    /// Fails if the registry cannot be read.
     pub(super) fn all(&self) -> io::Result<BTreeMap<PeerId, Known>> {
         let mut machines = BTreeMap::new();
         let entries = match fs::read_dir(&self.0) {
-            // The authority's key has come from another machine.
+            // The CA key was copied from another machine.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(machines),
             entries => entries?,
         };
         for entry in entries {
-            // Others are there while somebody writes.
+            // Skip the lock file and temporary files.
             let Ok(machine) = entry?.file_name().to_string_lossy().parse() else { continue };
             machines.extend(self.find(machine)?.map(|known| (machine, known)));
         }

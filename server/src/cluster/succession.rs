@@ -1,7 +1,8 @@
-//! Another key for an authority. The former one signs a certificate of it: by that members follow by themselves, and whoever was
-//! away then does later. From then on nothing else counts that the former key has signed, or will.
+//! CA key rotation. The old key cross-signs the new one, so members switch automatically, even if they were offline.
+//! They then trust nothing else signed by the old key.
 //!
-//! Another machine that has the authority, too, doesn't follow: whoever has stolen the key could have it do so. It notices, and says so.
+//! Other CA machines do not switch, because an attacker with the old key could trigger that. They detect and report the
+//! rotation.
 
 use std::fs;
 use std::io;
@@ -23,24 +24,25 @@ use crate::cluster::{ClusterError, authority, authority_key, certificates, joini
 use crate::dial::HostPort;
 use crate::private_file;
 
-/// What is there, in a member's folder, while the authority has another key than this machine knows.
+/// Marker file that exists once the CA key was rotated on another machine.
 const SUPERSEDED: &str = "superseded";
-/// What begins a certificate in a text: RFC 7468, section 5.1.
+/// PEM header of a certificate (RFC 7468, section 5.1).
 const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
 
-/// What has become of the members.
+/// The effect of a CA key rotation on the members.
 #[derive(Debug)]
 pub struct Rotated {
-    /// Whoever runs on the machine with the authority has these follow.
+    /// Members that switch to the new key when they next renew through this machine.
     pub follow: Vec<MemberOut>,
-    /// These don't belong to the cluster any more: they were revoked, or let in by somebody who has the same key.
+    /// Members dropped from the cluster: revoked, or enrolled by another holder of the old key.
     pub left: Vec<MemberOut>,
 }
 
-/// Gives the authority in the data directory `dir` another key. Blocks.
+/// Replaces the CA key in the data directory `dir`. Blocking.
 ///
 /// # Errors
-/// When there is no authority, or something can't be written; then all is as before.
+///
+/// Fails if `dir` has no CA key or a write fails. The old key stays in effect until the new one is completely written.
 pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
     let (former, folder, _alone) = authority_of(dir)?;
     let key = Key::generate()?;
@@ -50,10 +52,10 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
         let earlier = text.find(CERTIFICATE).and_then(|at| text.get(at..)).unwrap_or_default();
         let text = [&key.pair().serialize_pem(), &certificate.pem(), earlier].concat();
         let authority = Authority::with(&folder, former.cluster(), key, text.as_bytes())?;
-        // Whoever had the former key may have let in others, and revoked this machine.
+        // An attacker with the old key may have enrolled machines and revoked this one.
         let follows = |member: &MemberOut| member.machine == own || !(member.revoked || member.host.is_empty());
         let (follow, left): (Vec<_>, _) = members_of(&former)?.into_iter().partition(follows);
-        // Who was revoked can't come back with the same key, not even by another invitation; nor whom another machine has revoked.
+        // Carry over local and remote revocations, so that a revoked key cannot rejoin even with a new invitation.
         let elsewhere = former.revoked()?.machines.into_iter().filter(|machine| *machine != own);
         let revoked = left.iter().filter(|member: &&MemberOut| member.revoked).map(|member| member.machine);
         for machine in elsewhere.chain(revoked) {
@@ -64,29 +66,31 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
             let known = former.roll().find(machine)?.unwrap_or_else(|| Known::elsewhere(Role::Api));
             authority.roll().note(machine, &Known { revoked: false, ..known })?;
         }
-        // Last: with it the new one counts.
+        // Write the key last: this commits the rotation.
         install(&folder, text.as_bytes())?;
         Ok(Rotated { follow: follow.into_iter().filter(|member| member.machine != own).collect(), left })
     });
     let rotated = rotated.map_err(|error| ClusterError::File(folder, error))?;
-    // Whoever runs there looks for it.
+    // Running processes watch `member.json` and reload.
     sign_own(dir)?;
     Ok(rotated)
 }
 
-/// Has the machine whose folder as a member this is let others in with what the file of an authority's key has to have in it. Blocks.
+/// Writes the CA key file and clears the superseded marker. Blocking.
 ///
 /// # Errors
-/// When it can't be written.
+///
+/// Fails if `folder` is not writable.
 pub(super) fn install(folder: &Path, key: &[u8]) -> io::Result<()> {
     forget(folder)?;
     private_file::write(&folder.join(authority::KEY), key)
 }
 
-/// The authority's key there is its newest, as far as anybody knows. Blocks.
+/// Removes the marker that flags the local CA key as superseded. Blocking.
 ///
 /// # Errors
-/// When that can't be noted.
+///
+/// Fails if the marker exists and cannot be removed.
 pub(super) fn forget(folder: &Path) -> io::Result<()> {
     match fs::remove_file(superseded_file(folder)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -94,26 +98,27 @@ pub(super) fn forget(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// The file that is there, in a member's folder, while the authority has another key than the one there.
+/// Returns the path of the marker that flags the local CA key as superseded.
 pub(super) fn superseded_file(folder: &Path) -> PathBuf {
     folder.join(SUPERSEDED)
 }
 
-/// Where the machine with the data directory `dir` has the authority: asks whether that has another key since, at the peer that this
-/// machine was invited by, and at `others`. Returns who shows so, if that is news; it is kept.
+/// On a CA machine, checks the inviting peer and `others` for a newer CA key. On first detection, writes the superseded
+/// marker and returns the address that has the key.
 ///
 /// # Errors
-/// When it can't be kept, or this machine's own key can't be read.
+///
+/// Fails if the marker cannot be written or the local key cannot be read.
 pub async fn look_for_newer(dir: &Path, others: Vec<HostPort>) -> Result<Option<HostPort>, ClusterError> {
     let Some((_key, admission, Some(authority))) = papers(dir)? else { return Ok(None) };
     let places = admission.peers.iter().filter_map(|peer| peer.parse().ok()).chain(others);
     let (cluster, known) = (authority.cluster(), authority.public());
     let ask = async |place: HostPort| (joining::authority_at(&place, cluster, known).await.ok(), place);
     let answers = join_all(places.map(ask)).await;
-    // Most members haven't the authority, and can't say.
+    // Failures are expected: most members are not CA machines.
     let newer = answers.into_iter().find(|(now, _place)| now.is_some_and(|now| now != known));
     let Some((_newer, place)) = newer else { return Ok(None) };
-    // Meanwhile somebody may have given it another key here.
+    // The key may have been rotated locally in the meantime.
     let (authority, folder, _alone) = authority_of(dir)?;
     let note = superseded_file(&folder);
     if authority.public() != known || note.exists() {
@@ -123,15 +128,16 @@ pub async fn look_for_newer(dir: &Path, others: Vec<HostPort>) -> Result<Option<
     Ok(Some(place))
 }
 
-/// The certificates that follow an authority's key in what its file has (PEM): that of the newest key comes first.
+/// Parses the cross-certificates from a CA key file (PEM), newest first.
 ///
 /// # Errors
-/// When they are damaged.
+///
+/// Fails if they are malformed.
 pub(super) fn of(file: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(file).take(MISSED.into()).collect::<Result<_, _>>().map_err(io::Error::other)
 }
 
-/// The public key that an authority has now which had the `known` one, as these certificates show.
+/// Follows cross-certificates from the `known` CA public key to the newest one.
 pub(super) fn newest(known: [u8; 32], certificates: &[CertificateDer<'_>]) -> [u8; 32] {
     let follow = |known, certificate| certificates::successor_of(certificate, known).unwrap_or(known);
     certificates.iter().rev().fold(known, follow)
@@ -153,7 +159,7 @@ mod tests {
     use crate::cluster::{begin, revocations};
 
     #[test]
-    fn who_was_revoked_here_gets_no_certificate_though_somebody_with_the_key_has_the_list_forget_it() {
+    fn local_revocation_survives_replaced_list() {
         let (dir, thief) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
         begin(dir.path(), &ClusterName::default()).unwrap();
         let (authority, folder, alone) = authority_of(dir.path()).unwrap();
@@ -174,7 +180,7 @@ mod tests {
         assert_eq!(left, [thief.peer()]);
         let (authority, _folder, alone) = authority_of(dir.path()).unwrap();
         drop(alone);
-        assert!(authority.roll().find(elsewhere).unwrap().unwrap().revoked, "another machine has revoked it");
+        assert!(authority.roll().find(elsewhere).unwrap().unwrap().revoked, "remote revocations must survive rotation");
         let backup = authority.back_up(thief.peer()).unwrap();
         assert!(has_revoked(&backup, thief.peer()) && !has_revoked(&backup, authority.key().peer()));
         let secret = authority.invitations().open(Role::Peer, 1, Duration::from_hours(1)).unwrap();
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_key_that_each_before_it_has_signed_takes_its_place() {
+    fn rotation_requires_unbroken_signature_chain() {
         let [first, second, third, thief] = [(); 4].map(|()| Key::generate().unwrap());
         let signed =
             |key: &Key, by: &Key| certificates::successor(&ClusterName::default(), key, by).unwrap().der().clone();

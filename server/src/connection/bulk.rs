@@ -1,5 +1,5 @@
-//! A connection for contents, whose bytes go from files and into buffers of their own. It belongs to the runtime that reads
-//! and writes it, which needs not be the one that accepted it.
+//! Connections for blob transfers, which send from files and read into the caller's buffers. They can move from the
+//! accepting runtime to another one.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -17,16 +17,16 @@ use crate::cluster::certificates::Member;
 use crate::connection::session::Session;
 use crate::connection::{Connection, WRITE_LIMIT, sealed, write_all};
 
-/// Encrypted bytes that are read at once.
+/// Size of the ciphertext read buffer.
 const SEALED_BYTES: usize = 256 * 1024;
-/// As much of a file is encrypted at once. A guess: the processor's cache holds it.
+/// Bytes of a file encrypted at a time. Estimated to fit in the CPU cache.
 const PIECE_BYTES: u64 = 128 * 1024;
 
-/// A connection between two runtimes.
+/// A connection being moved from one Tokio runtime to another.
 #[derive(Debug)]
 pub struct Detached(std::net::TcpStream, Option<Arc<Session>>);
 
-/// A connection for contents. Both ways can be used at once.
+/// A blob transfer connection. Supports concurrent reading and writing.
 #[derive(Debug)]
 pub struct Bulk {
     stream: TcpStream,
@@ -34,39 +34,42 @@ pub struct Bulk {
 }
 
 impl Connection {
-    /// Takes it from this runtime. What has come on it is lost if it was read.
+    /// Deregisters the socket from the current runtime. Data already read is not carried over.
     ///
     /// # Errors
-    /// When the system doesn't let it go.
+    ///
+    /// Fails if the socket cannot be deregistered.
     pub fn detach(self) -> io::Result<Detached> {
         Ok(Detached(self.stream.into_std()?, self.session))
     }
 }
 
 impl Detached {
-    /// Gives it to this runtime.
+    /// Registers the socket with the current runtime.
     ///
     /// # Errors
-    /// When the system doesn't take it.
+    ///
+    /// Fails if the socket cannot be registered.
     pub fn attach(self) -> io::Result<Bulk> {
         Ok(Bulk { stream: TcpStream::from_std(self.0)?, session: self.1 })
     }
 }
 
 impl Bulk {
-    /// Who is at the other end; `None` where nobody has shown it.
+    /// Returns the authenticated remote identity, or `None` without TLS.
     pub fn member(&self) -> Option<Member> {
         self.session.as_ref().map(|session| session.member)
     }
 
-    /// Reads what has come, as much as fits. Returns how much that was: nothing at the end. May be cancelled.
+    /// Reads into `buffer`. Returns the byte count, or 0 at end of stream. Cancel safe.
     ///
     /// # Errors
-    /// When the connection is broken.
+    ///
+    /// Fails if the connection is broken.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(session) = &self.session else { return self.read_sealed(|stream| stream.try_read(buffer)).await };
         loop {
-            // What an earlier read has brought comes first.
+            // Drain buffered plaintext first.
             match session.open(&[], buffer)? {
                 Some(0) => {}
                 early => return Ok(early.unwrap_or_default()),
@@ -79,14 +82,14 @@ impl Bulk {
                 })
             };
             match self.read_sealed(read).await? {
-                // A part of what was encrypted together says nothing yet.
+                // A partial TLS record yields no plaintext.
                 Some(0) => {}
                 came => return Ok(came.unwrap_or_default()),
             }
         }
     }
 
-    /// Reads by `read`, as soon as something has come.
+    /// Calls `read` once the socket is readable, retrying on `WouldBlock`.
     async fn read_sealed<T>(&self, mut read: impl FnMut(&TcpStream) -> io::Result<T>) -> io::Result<T> {
         loop {
             self.stream.readable().await?;
@@ -97,19 +100,21 @@ impl Bulk {
         }
     }
 
-    /// Writes `bytes`. Not to be used again when the future was dropped.
+    /// Writes all of `bytes`. Not cancel safe: discard the connection if the future is dropped.
     ///
     /// # Errors
-    /// When the other end takes nothing for [`WRITE_LIMIT`], or the connection is broken.
+    ///
+    /// Fails if the write stalls for [`WRITE_LIMIT`] or the connection is broken.
     pub async fn write_all(&self, bytes: &[u8]) -> io::Result<()> {
         write_all(&self.stream, &sealed(self.session.as_deref(), bytes)?).await
     }
 
-    /// Writes a part of a file, which doesn't pass through this process unless it is encrypted here. Not to be used again when the
-    /// future was dropped.
+    /// Sends a byte range of `file`, with `sendfile` if the connection is unencrypted. Not cancel safe: discard the
+    /// connection if the future is dropped.
     ///
     /// # Errors
-    /// As [`Bulk::write_all`]; or the file can't be read, or ends before.
+    ///
+    /// Fails if the file is unreadable or too short, or for the same reasons as [`Bulk::write_all`].
     pub async fn send_file(&self, file: &File, part: Range<u64>) -> io::Result<()> {
         if self.session.is_some() {
             return self.encrypt_file(file, part).await;
@@ -143,6 +148,6 @@ impl Bulk {
 }
 
 thread_local! {
-    /// Where encrypted bytes are read into: one buffer for all connections, since none needs it for longer than a read.
+    /// Ciphertext buffer shared by the thread's connections, each of which needs it for one read only.
     static SEALED: RefCell<Vec<u8>> = RefCell::new(vec![0; SEALED_BYTES]);
 }

@@ -1,37 +1,34 @@
-//! What comes on a connection: frames, or the original's JSON lines. The first byte tells.
+//! Decodes binary frames or legacy JSON lines, depending on a connection's first byte.
 
 use shared::gossip::io::{Input, LinkId};
 use shared::wire::frame;
 use shared::wire::lines::{self, Line, LineError};
 use shared::wire::peer::PeerMessage;
 
-/// How the other side speaks.
+/// The decoder for a connection's wire format.
 #[derive(Debug)]
 pub enum Codec {
-    /// It hasn't spoken yet; `original`: it may speak lines.
+    /// No data has arrived yet.
     Unknown {
-        /// Whether the original's peers may take part.
+        /// Whether legacy JSON-lines peers are accepted.
         original: bool,
     },
-    /// [`frame`]s.
+    /// Binary [`frame`]s.
     Frames(frame::Decoder),
-    /// [`lines`].
+    /// Legacy JSON [`lines`].
     Lines(lines::Decoder),
-    /// Something else; the decoder of frames says what is wrong with it.
+    /// An unrecognised protocol. The frame decoder supplies the error message.
     Neither(frame::Decoder),
 }
 
-/// What was decoded.
+/// A batch of decoded messages.
 #[derive(Debug)]
 pub enum Decoded {
-    /// In frames.
     Messages(Vec<PeerMessage>),
-    /// In lines.
     Lines(Vec<Line>),
 }
 
 impl Decoded {
-    /// How much there is to do.
     pub fn count(&self) -> usize {
         match self {
             Self::Messages(messages) => messages.len(),
@@ -39,7 +36,7 @@ impl Decoded {
         }
     }
 
-    /// For the node.
+    /// Converts the batch into an input for the gossip state machine.
     pub fn on(self, link: LinkId) -> Input {
         match self {
             Self::Messages(messages) => Input::Messages { link, messages },
@@ -49,13 +46,13 @@ impl Decoded {
 }
 
 impl Codec {
-    /// Takes bytes as they came from the socket.
+    /// Buffers bytes received from the connection.
     pub fn push(&mut self, bytes: &[u8]) {
         match self {
             Self::Unknown { original } => {
                 let Some(first) = bytes.first() else { return };
                 *self = match *first {
-                    // Of the length of a frame within the limit.
+                    // The high byte of any valid frame length.
                     0 => Self::Frames(frame::Decoder::default()),
                     first if *original && (first == lines::OPENING || first.is_ascii_whitespace()) => {
                         Self::Lines(lines::Decoder::default())
@@ -69,7 +66,7 @@ impl Codec {
         }
     }
 
-    /// Returns what was decoded of the bytes pushed, and what is wrong with the rest.
+    /// Returns all complete messages, and the error if decoding stopped at invalid data.
     pub fn take(&mut self) -> (Decoded, Option<String>) {
         match self {
             Self::Unknown { .. } => (Decoded::Messages(Vec::new()), None),
@@ -84,7 +81,7 @@ impl Codec {
         }
     }
 
-    /// The same at the end of the stream, which ends the last line, too.
+    /// Like [`Self::take`] at end of stream: also decodes an unterminated last line.
     pub fn end(&mut self) -> (Decoded, Option<String>) {
         match (self.take(), self) {
             ((Decoded::Lines(mut lines), None), Self::Lines(decoder)) => match decoder.last_line() {

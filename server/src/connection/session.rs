@@ -1,5 +1,4 @@
-//! What is done to the bytes of an encrypted connection, once both ends have shown who they are. Reading and writing are done by
-//! others; here is what both need at once.
+//! TLS state shared by the read and write halves of an established connection. Performs no I/O.
 
 use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,68 +11,74 @@ use crate::cluster::certificates::Member;
 use crate::cluster::credentials::Shown;
 use crate::cluster::revocations::Revocations;
 
-/// The most bytes that are encrypted together: RFC 8446, section 5.1.
+/// Maximum plaintext size of a TLS record (RFC 8446, section 5.1).
 const RECORD_BYTES: usize = 16 * 1024;
-/// What that adds to them: a header, a type and a tag (sections 5.2 and 5.3).
+/// Overhead per TLS record: header, content type and tag (RFC 8446, sections 5.2 and 5.3).
 const OVERHEAD_BYTES: usize = 22;
-/// What is said where two have been let in by different authorities.
+/// Error message for certificates issued by different CAs.
 const DIFFERENT: &str =
-    "its certificate and this machine's are of different clusters, or one is of a former key of the authority";
+    "the remote and local certificates are from different clusters, or one predates a CA key rotation";
 
-/// An encrypted connection without its socket.
+/// An established TLS session, without its socket.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// A lock is enough: it is held to encrypt or decrypt what is there, never across an await or a read.
+    /// Locked only to encrypt or decrypt, never across I/O or an await.
     tls: Mutex<Tls>,
-    /// Who is at the other end.
+    /// The authenticated remote identity.
     pub(super) member: Member,
-    /// Whether it still belongs there.
     revocations: Arc<Revocations>,
-    /// The public key of the authority that has let both in.
+    /// Public key of the CA that was trusted during the handshake.
     authority: [u8; 32],
 }
 
 impl Session {
-    /// The rest of a connection after its handshake.
+    /// Wraps a TLS connection whose handshake is complete.
     ///
     /// # Errors
-    /// When the other end has shown nothing that members show.
+    ///
+    /// Fails if the remote end did not present a member's certificate chain.
     pub(super) fn new(mut tls: Tls, shown: &Shown) -> Result<Self, Error> {
         let member = Member::of(tls.peer_certificates().unwrap_or_default())?;
-        // What is encrypted here is taken away at once.
+        // No limit is needed: ciphertext is drained immediately.
         tls.set_buffer_limit(None);
         let (revocations, authority) = (Arc::clone(&shown.revocations), shown.authority);
         Ok(Self { tls: Mutex::new(tls), member, revocations, authority })
     }
 
-    /// Nothing more is said to, or taken from, a machine that was revoked, or has shown what counts no more.
+    /// Checks that the session may still carry data.
     ///
     /// # Errors
-    /// When the other end's has, or was.
+    ///
+    /// Fails if either machine was revoked or the CA key was rotated.
     pub(super) fn check(&self) -> io::Result<()> {
         if !self.revocations.obeys(&self.authority) {
-            return Err(io::Error::other("the cluster's authority has another key since"));
+            return Err(io::Error::other("the cluster's CA key was rotated"));
         }
         if self.revocations.has_own() {
             return Err(io::Error::other("this machine was revoked from the cluster"));
         }
-        if self.is_revoked() { Err(io::Error::other("its machine was revoked from the cluster")) } else { Ok(()) }
+        if self.is_revoked() {
+            Err(io::Error::other("the remote machine was revoked from the cluster"))
+        } else {
+            Ok(())
+        }
     }
 
-    /// Whether one of both ends doesn't belong to the cluster any more.
+    /// Returns whether either end's machine is revoked.
     pub(super) fn is_revoked(&self) -> bool {
         self.revocations.part(&self.member.machine)
     }
 
-    /// The machines that don't belong to the cluster any more, if there are any.
+    /// Returns the current revocation list, if any.
     pub(super) fn revoked(&self) -> Option<Arc<RevocationList>> {
         self.revocations.newest()
     }
 
-    /// Returns `bytes` as they are to be written, in this order and whole: the next ones follow from them.
+    /// Encrypts `bytes` into TLS records, which must be written in full and in order.
     ///
     /// # Errors
-    /// When the other end has ended the session.
+    ///
+    /// Fails if the remote end has closed the session.
     pub(super) fn seal(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut tls = self.lock();
         tls.writer().write_all(bytes)?;
@@ -84,11 +89,12 @@ impl Session {
         Ok(sealed)
     }
 
-    /// Takes what was read, `sealed`, and puts what it says into `bytes`, behind what earlier reads said and had no room
-    /// there. Returns how much that is; `None` where nothing more will come. There has to be room for as much as was read.
+    /// Decrypts incoming records into `bytes`, after any plaintext buffered by earlier calls. Returns the byte count,
+    /// or `None` at end of stream. `bytes` must be at least as long as the ciphertext.
     ///
     /// # Errors
-    /// When somebody has changed it on its way, or the other end has ended the session with an error.
+    ///
+    /// Fails if a record was tampered with or the remote end sent a fatal alert.
     pub(super) fn open(&self, mut sealed: &[u8], bytes: &mut [u8]) -> io::Result<Option<usize>> {
         self.check()?;
         let (mut tls, mut count) = (self.lock(), 0);
@@ -96,13 +102,13 @@ impl Session {
             let room = bytes.get_mut(count..).unwrap_or_default();
             let has_room = !room.is_empty();
             match tls.reader().read(room) {
-                // The other end has said so.
+                // The remote end sent `close_notify`.
                 Ok(0) if has_room && count == 0 => return Ok(None),
                 Ok(more) => count += more,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
-            // What comes behind the end is nothing.
+            // Data after `close_notify` is ignored.
             if sealed.is_empty() || tls.read_tls(&mut sealed)? == 0 {
                 return Ok(Some(count));
             }
@@ -110,7 +116,7 @@ impl Session {
         }
     }
 
-    /// The first byte that was read and not given; `None` where there is none. It stays where it is.
+    /// Peeks at the first byte of buffered plaintext.
     pub(super) fn first(&self) -> Option<u8> {
         self.lock().reader().fill_buf().ok()?.first().copied()
     }
@@ -120,27 +126,27 @@ impl Session {
     }
 }
 
-/// Whether somebody was let in by another authority, or by one that has another key since.
+/// Returns whether the remote certificate was issued by an untrusted CA key.
 pub(super) fn is_foreign(error: &Error) -> bool {
     matches!(error, Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature))
 }
 
-/// Why there is no encrypted connection with a member, for people.
+/// Describes a TLS error for operators.
 pub(super) fn explain(error: &Error) -> String {
     let known = match error {
         error if is_foreign(error) => DIFFERENT,
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => DIFFERENT,
         Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
-            "its certificate has expired"
+            "the remote certificate has expired"
         }
         Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
-            "its certificate isn't valid yet: are both clocks right?"
+            "the remote certificate is not valid yet: check the clocks of both machines"
         }
-        Error::InvalidCertificate(CertificateError::Other(_)) => "its certificate allows nothing of that kind",
-        Error::NoCertificatesPresented => "it shows no certificate",
-        Error::InvalidMessage(_) => "it doesn't encrypt, as members of a cluster do",
-        Error::PeerIncompatible(_) => "it speaks another version of TLS",
-        Error::AlertReceived(AlertDescription::CertificateRequired) => "it is asked for a certificate",
+        Error::InvalidCertificate(CertificateError::Other(_)) => "the remote certificate does not permit this use",
+        Error::NoCertificatesPresented => "the remote end presented no certificate",
+        Error::InvalidMessage(_) => "the remote end does not use TLS, which this cluster requires",
+        Error::PeerIncompatible(_) => "the remote end uses an incompatible TLS version",
+        Error::AlertReceived(AlertDescription::CertificateRequired) => "the remote end requires a client certificate",
         Error::AlertReceived(AlertDescription::CertificateExpired) => "this machine's certificate has expired",
         other => return other.to_string(),
     };

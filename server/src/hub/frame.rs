@@ -1,4 +1,4 @@
-//! One message to the readers of the event stream, written once for all of them.
+//! A frame of the event stream, encoded once for all subscribers.
 
 use std::io::{self, Write as _};
 use std::sync::OnceLock;
@@ -10,7 +10,7 @@ use flate2::write::DeflateEncoder;
 use shared::wire::event::Entry;
 use shared::wire::stream::StreamFrame;
 
-/// A frame, and what it is on the wire, which is made when it is first needed.
+/// A stream frame with lazily cached wire encodings.
 #[derive(Debug)]
 pub struct Frame {
     content: StreamFrame,
@@ -19,17 +19,15 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Nobody has needed it yet.
     pub fn new(content: StreamFrame) -> Self {
         Self { content, json: OnceLock::new(), compressed: OnceLock::new() }
     }
 
-    /// Returns what it says.
     pub fn content(&self) -> &StreamFrame {
         &self.content
     }
 
-    /// Returns the entries in it; none where it tells of something else.
+    /// Returns the events of a batch, or an empty slice for other frames.
     pub fn entries(&self) -> &[Entry] {
         match &self.content {
             StreamFrame::Batch { entries } => entries,
@@ -37,18 +35,20 @@ impl Frame {
         }
     }
 
-    /// Returns it as JSON.
+    /// Returns the frame as JSON.
     ///
     /// # Errors
-    /// When it can't be written.
+    ///
+    /// Fails if serialisation fails.
     pub fn json(&self) -> io::Result<Utf8Bytes> {
         once(&self.json, || Ok(serde_json::to_string(&self.content)?.into()))
     }
 
-    /// Returns its JSON compressed (raw deflate, RFC 1951).
+    /// Returns the frame's JSON compressed with raw deflate (RFC 1951).
     ///
     /// # Errors
-    /// When it can't be written.
+    ///
+    /// Fails if serialisation or compression fails.
     pub fn compressed(&self) -> io::Result<Bytes> {
         once(&self.compressed, || {
             let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
@@ -58,7 +58,7 @@ impl Frame {
     }
 }
 
-/// Returns what is there, or else what `write` gives; two who need it at the same moment may both write it.
+/// Returns the cached value or computes it with `write`. Concurrent callers may each compute it.
 fn once<T: Clone>(place: &OnceLock<T>, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if let Some(written) = place.get() {
         return Ok(written.clone());

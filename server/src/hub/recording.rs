@@ -1,4 +1,4 @@
-//! What happened lately, in the frames of the stream: for readers that are behind, and to be watched again.
+//! Recent event history, stored as stream frames for lagging subscribers and for playback.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,21 +12,21 @@ use tokio::time::Instant;
 
 use crate::hub::frame::Frame;
 
-/// How much is recorded: so many entries, and what peers kept from earlier lives, where a version counts as much as an
-/// entry. A guess: some minutes of a busy overlay, days of a calm one; about 12 MB.
+/// Maximum number of recorded events and restored file versions. About 12 MB: an estimated few minutes of a busy
+/// overlay, or days of a quiet one.
 const LIMIT: usize = 20_000;
-/// Entries are put together for this long: at most 20 batches a second (from the design; a page can't show more).
+/// How long events are collected into one batch. The dashboard cannot show more than 20 batches a second.
 const BATCH_TIME: Duration = Duration::from_millis(50);
-/// The most entries in one batch: what a page folds in within one frame.
+/// Maximum events per batch: as many as the dashboard can apply in one animation frame.
 const BATCH_LIMIT: usize = 1000;
 
-/// What happened lately. A clone costs a pointer for each batch.
+/// A bounded history of recent events. Cloning copies one pointer per batch.
 #[derive(Debug, Clone)]
 pub(super) struct Recording {
     /// The state before the first frame.
     before: Arc<Overview>,
     frames: VecDeque<Recorded>,
-    /// What came since the last batch was put together, and when the next one is.
+    /// Events of the batch that is still being collected.
     open: Vec<Entry>,
     due: Option<Instant>,
     size: usize,
@@ -35,19 +35,19 @@ pub(super) struct Recording {
 #[derive(Debug, Clone)]
 struct Recorded {
     frame: Arc<Frame>,
-    /// The number of the last entry in it, or before it.
+    /// Sequence number of the last event in or before this frame.
     last: u64,
     size: usize,
 }
 
 impl Recording {
-    /// Nothing has happened since this was the state.
+    /// Starts an empty recording with `overview` as its initial state.
     pub(super) fn after_state(overview: &Overview) -> Self {
         let before = Arc::new(Overview { file_limit: SNAPSHOT_FILES, ..overview.clone() });
         Self { before, frames: VecDeque::new(), open: Vec::new(), due: None, size: 0 }
     }
 
-    /// Something happened. Returns whether a new batch has begun with it.
+    /// Appends an event and returns whether it started a new batch.
     pub(super) fn note(&mut self, entry: Entry) -> bool {
         let begins = self.open.is_empty();
         if begins {
@@ -60,19 +60,19 @@ impl Recording {
         begins
     }
 
-    /// A peer is about to start with what it kept, after the entry of that number; see [`newest_of`].
+    /// Records a peer's restored file versions after the event numbered `last`. See [`newest_of`].
     pub(super) fn keep(&mut self, kept: Kept, last: u64) {
         self.close_batch();
         let size = 1 + kept.versions.len();
         self.push(StreamFrame::Kept(kept), last, size);
     }
 
-    /// Returns when the next batch is due, if anything has happened since the last one.
+    /// Returns when the open batch should be closed, or `None` if it is empty.
     pub(super) fn due(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Puts together what has come since the last batch.
+    /// Turns the pending events into a batch frame.
     pub(super) fn close_batch(&mut self) {
         self.due = None;
         let entries = std::mem::take(&mut self.open);
@@ -82,19 +82,19 @@ impl Recording {
         }
     }
 
-    /// Returns the first batch that has more than the entries up to `seen`; `None` where there is none yet.
+    /// Returns the first batch with events after `seen`, and its last sequence number.
     pub(super) fn after(&self, seen: u64) -> Option<(Arc<Frame>, u64)> {
         let first = self.frames.partition_point(|recorded| recorded.last <= seen);
         let batch = self.frames.range(first..).find(|recorded| !recorded.frame.entries().is_empty())?;
         Some((Arc::clone(&batch.frame), batch.last))
     }
 
-    /// Returns what the batches have, the newest entry first.
+    /// Iterates over the events of all closed batches, newest first.
     pub(super) fn newest_first(&self) -> impl Iterator<Item = &Entry> {
         self.frames.iter().rev().flat_map(|recorded| recorded.frame.entries().iter().rev())
     }
 
-    /// Returns whether it has all that came after the entry of that number.
+    /// Returns whether every event after sequence number `seen` is still recorded.
     pub(super) fn goes_back_to(&self, seen: u64) -> bool {
         seen >= self.before.seq
     }
@@ -114,13 +114,14 @@ impl Recording {
         }
     }
 
-    /// Returns the frames as JSON, in an array: the state before it, and then what happened.
+    /// Encodes the recording as a JSON array: the initial snapshot, then the frames.
     ///
     /// # Errors
-    /// When it can't be written.
+    ///
+    /// Fails if serialisation fails.
     pub(super) fn json(&self) -> io::Result<Vec<u8>> {
         let mut json = serde_json::to_vec(&[StreamFrame::snapshot(Overview::clone(&self.before))])?;
-        json.pop(); // its bracket
+        json.pop(); // the closing bracket
         for recorded in &self.frames {
             json.push(b',');
             json.extend_from_slice(recorded.frame.json()?.as_bytes());
@@ -130,8 +131,8 @@ impl Recording {
     }
 }
 
-/// Returns what is recorded of what a peer kept: as many versions as an overview has files, those with the greatest ids, which
-/// are the newest files.
+/// Truncates a peer's restored versions to the file limit of a snapshot, keeping the highest IDs, which are the newest
+/// files.
 pub(super) fn newest_of(kept: &Kept) -> Kept {
     let mut versions: Vec<_> = kept.versions.iter().collect();
     versions.sort_unstable();
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_entries_become_a_part_of_the_state_before() {
+    fn evicted_entries_fold_into_initial_state() {
         let mut recording = Recording::after_state(&Overview::new(10, true));
         recording.keep(kept(2), 0);
         for seq in 1..=LIMIT + 5 {
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_behind_gets_one_batch_after_the_other() {
+    fn lagging_reader_gets_batches_in_order() {
         let mut recording = Recording::after_state(&Overview::new(10, true));
         for last in [2, 5, 9] {
             let first = recording.frames.back().map_or(0, |recorded| recorded.last) + 1;
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_peers_kept_stands_between_the_entries_and_is_bounded() {
+    fn restored_versions_are_ordered_and_bounded() {
         let mut recording = Recording::after_state(&Overview::new(10, true));
         recording.note(started(1));
         let mut many = kept(SNAPSHOT_FILES + 7);

@@ -1,4 +1,4 @@
-//! One reader's place in the event stream: what it gets next, and when.
+//! Tracks a subscriber's position in the event stream and schedules its next frame.
 
 use std::sync::Arc;
 
@@ -11,21 +11,21 @@ use crate::hub::frame::Frame;
 use crate::hub::{Hub, Past};
 use crate::wall;
 
-/// So many entries behind, a reader gets the state instead: what is old isn't to be shown for long as if it were now. A second of a
-/// busy overlay.
+/// A subscriber that lags by more events gets a snapshot, so that it does not show stale state as live. About one
+/// second of a busy overlay.
 const MOST_BEHIND: u64 = 4096;
 
-/// Gets frame after frame. Nothing is kept for it: one that falls too far behind gets the state of everything, and is
-/// told how much it missed.
+/// A cursor into the event stream, with no queue of its own. A subscriber that lags too far gets a snapshot and the
+/// number of missed events.
 #[derive(Debug)]
 pub struct Subscription {
     hub: Hub,
     news: watch::Receiver<()>,
-    /// The number of the last entry that it got.
+    /// Sequence number of the last event delivered.
     seen: u64,
-    /// How often the overview had been loaded when it got its snapshot; `None` before that.
+    /// The hub's bulk load count at the last snapshot, or `None` before the first snapshot.
     loaded: Option<u64>,
-    /// What it was told of the outbox.
+    /// The outbox counts last delivered.
     outbox: Option<OutboxView>,
     /// When the next heartbeat is due.
     beat_at: Instant,
@@ -37,7 +37,7 @@ enum Due {
 }
 
 impl Past {
-    /// Whether a reader that has seen so much gets what came after it, entry by entry.
+    /// Returns whether a subscriber at sequence number `seen` can catch up without a snapshot.
     fn leads_on_from(&self, seen: u64) -> bool {
         let behind = self.overview.seq.checked_sub(seen);
         behind.is_some_and(|behind| behind <= MOST_BEHIND) && self.recording.goes_back_to(seen)
@@ -45,11 +45,11 @@ impl Past {
 }
 
 impl Subscription {
-    /// One that goes on at `place`, if all is known that came after it.
+    /// Creates a subscription, resuming at the given position if all later events are available.
     pub(super) fn new(hub: Hub, place: Option<Place>) -> Self {
         let resumed = place.filter(|place| place.began_ms == hub.inner.began_ms).and_then(|place| {
             let past = hub.lock();
-            // Who had an entry that came after it was loaded, had the snapshot between them.
+            // A subscriber that saw an event after the last bulk load also received the snapshot for that load.
             let has_loaded = past.loads == 0 || past.loaded_after < place.seq;
             (has_loaded && past.leads_on_from(place.seq)).then_some((place.seq, past.loads))
         });
@@ -58,8 +58,8 @@ impl Subscription {
         Self { hub, news, seen: seen.unwrap_or(0), loaded, outbox: None, beat_at: Instant::now() }
     }
 
-    /// The next frame: a snapshot first and after falling behind, else what happened since the last frame, and between
-    /// these a heartbeat when it is due. Dropping the future loses nothing.
+    /// Returns the next frame: a snapshot at the start or after lagging, otherwise a batch of events or a heartbeat.
+    /// Cancel safe.
     pub async fn next_frame(&mut self) -> Arc<Frame> {
         loop {
             self.news.mark_unchanged();
@@ -67,13 +67,13 @@ impl Subscription {
                 Due::Now(frame) => return frame,
                 Due::At(moment) => tokio::select! {
                     () = sleep_until(moment) => {}
-                    changed = self.news.changed() => drop(changed), // the hub has its other end
+                    changed = self.news.changed() => drop(changed), // the hub keeps the sender alive
                 },
             }
         }
     }
 
-    /// The next frame is a snapshot again.
+    /// Forces the next frame to be a snapshot.
     pub fn begin_anew(&mut self) {
         self.loaded = None;
     }
@@ -104,7 +104,7 @@ impl Subscription {
     }
 
     fn snapshot(&mut self, past: &mut Past, missed: u64) -> Due {
-        // What is in the overview comes no more: the next batch begins after it.
+        // Close the batch so that events covered by the snapshot are not sent again.
         past.recording.close_batch();
         let overview = past.overview.recent(SNAPSHOT_FILES);
         (self.seen, self.loaded, self.beat_at) = (overview.seq, Some(past.loads), Instant::now());
@@ -139,9 +139,9 @@ mod tests {
         }
     }
 
-    /// The numbers of the entries in the next batch.
+    /// Returns the sequence numbers in the next batch.
     async fn numbers(reader: &mut Subscription) -> Vec<u64> {
-        let StreamFrame::Batch { entries } = next(reader).await else { panic!("a batch is due") };
+        let StreamFrame::Batch { entries } = next(reader).await else { panic!("expected a batch") };
         entries.iter().map(|entry| entry.seq).collect()
     }
 
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_gets_a_snapshot_and_then_every_entry_once() {
+    async fn snapshot_is_followed_by_each_entry_once() {
         let hub = Hub::new(10, true);
         hub.emit(learned(1));
         let mut reader = hub.subscribe();
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_batch_is_written_once_for_all() {
+    async fn subscribers_share_one_batch() {
         let hub = Hub::new(10, true);
         let mut readers = [hub.subscribe(), hub.subscribe()];
         for reader in &mut readers {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_reader_misses_nothing_until_it_is_too_far_behind() {
+    async fn slow_reader_misses_nothing_within_lag_limit() {
         let hub = Hub::new(10, true);
         let mut reader = hub.subscribe();
         next(&mut reader).await;
@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_snapshot_of_the_servers_own_making_is_no_loss() {
+    async fn snapshot_after_load_reports_no_missed_events() {
         let hub = Hub::new(10, true);
         let mut reader = hub.subscribe();
         next(&mut reader).await;
         hub.emit(learned(1));
         hub.load(kept());
         hub.emit(learned(2));
-        assert_eq!(numbers(&mut reader).await, [1], "what came before is told first");
+        assert_eq!(numbers(&mut reader).await, [1], "earlier events must arrive first");
         let StreamFrame::Snapshot { missed, overview, .. } = next(&mut reader).await else { panic!("no snapshot") };
         assert_eq!((missed, overview.seq, overview.files.len()), (0, 2, 1));
         hub.emit(learned(3));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_comes_back_goes_on_where_it_was() {
+    async fn resume_continues_from_position() {
         let hub = Hub::new(10, true);
         let StreamFrame::Snapshot { began_ms, .. } = next(&mut hub.subscribe()).await else { panic!("no snapshot") };
         (1..=5).for_each(|port| hub.emit(learned(port)));
@@ -226,10 +226,10 @@ mod tests {
         hub.emit(learned(6));
         assert_eq!(numbers(&mut hub.resume(at(5))).await, [6]);
         let begins_anew = async |place| matches!(next(&mut hub.resume(place)).await, StreamFrame::Snapshot { .. });
-        assert!(begins_anew(Place { began_ms: began_ms - 1, seq: 5 }).await, "the server has started anew");
-        assert!(begins_anew(at(7)).await, "that hasn't happened yet");
+        assert!(begins_anew(Place { began_ms: began_ms - 1, seq: 5 }).await, "the server restarted");
+        assert!(begins_anew(at(7)).await, "the position is in the future");
         hub.load(kept());
-        assert!(begins_anew(at(6)).await, "it doesn't know what no entry tells");
+        assert!(begins_anew(at(6)).await, "the subscriber missed a bulk load");
         hub.emit(learned(7));
         next(&mut hub.subscribe()).await;
         hub.emit(learned(8));
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_quiet_server_says_that_it_is_there() {
+    async fn idle_hub_sends_heartbeats() {
         let hub = Hub::new(10, true);
         hub.emit(learned(1));
         let mut reader = hub.subscribe();
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_server_says_so_too() {
+    async fn busy_hub_sends_heartbeats() {
         let hub = Hub::new(10, true);
         let mut reader = hub.subscribe();
         next(&mut reader).await;
@@ -262,11 +262,11 @@ mod tests {
             hub.emit(learned(1));
             beats += u32::from(matches!(reader.next_frame().await.content(), StreamFrame::Heartbeat { .. }));
         }
-        assert_eq!(beats, 4, "at the beginning, and then at each's end");
+        assert_eq!(beats, 4, "expected one at the start and one per interval");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_waits_in_the_outbox_is_told_at_once() {
+    async fn outbox_changes_are_sent_immediately() {
         let hub = Hub::new(10, true);
         let mut reader = hub.subscribe();
         next(&mut reader).await;
@@ -279,6 +279,6 @@ mod tests {
         assert!(matches!(frame.content(), StreamFrame::Heartbeat { outbox, .. } if *outbox == Some(counted)));
         assert_eq!(began.elapsed(), Duration::ZERO);
         reader.next_frame().await;
-        assert_eq!(began.elapsed(), HEARTBEAT, "the same again isn't told at once");
+        assert_eq!(began.elapsed(), HEARTBEAT, "unchanged counts must wait for the next heartbeat");
     }
 }

@@ -1,4 +1,4 @@
-//! A certificate of the server's own making: it encrypts, and says who it is only to those who were told to believe it.
+//! Generates a self-signed HTTPS certificate. Clients must be configured to trust it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,26 +16,27 @@ use rustls::server::ParsedCertificate;
 use crate::private_file;
 use crate::tls::TrustError;
 
-/// What its files are called in the data directory.
+/// File name of the certificate in the data directory.
 pub const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
-/// How long it is valid: longer ones aren't taken by some systems (Apple's support article 103214).
+/// Validity period. Some systems reject longer ones (Apple support article 103214).
 const VALID: Duration = Duration::from_hours(825 * 24);
-/// How far the clocks of two machines may differ without harm.
+/// The certificate is backdated by this much to tolerate clock skew.
 const CLOCKS_DIFFER: Duration = Duration::from_hours(24);
-/// At a start one that is older is made anew, and has to be told again.
+/// An older certificate is replaced at startup, and clients must then trust the new one.
 const OLD: Duration = Duration::from_hours(400 * 24);
 
-/// The certificate and the key in `dir`, which are made where there are none, for a server that listens at `host` and has other `names`,
-/// too. Blocks.
+/// Returns the paths of the certificate and key in `dir`. Generates both if they are missing, old, or do not cover
+/// `host` and `names`. Blocking.
 ///
 /// # Errors
-/// When they can't be made or written.
+///
+/// Fails if they cannot be generated or written.
 pub fn files(dir: &Path, host: IpAddr, names: impl Iterator<Item = String>) -> Result<(PathBuf, PathBuf), TrustError> {
     let (certificate, key) = (dir.join(CERTIFICATE), dir.join(KEY));
     let own = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter();
     let listens = (!host.is_unspecified()).then(|| host.to_string());
-    // The system may have a name that is none in a certificate.
+    // The system's host name may not be valid in a certificate.
     let all = own.chain(listens).chain(names).filter(|name| ServerName::try_from(name.as_str()).is_ok());
     let all: BTreeSet<String> = all.collect();
     if key.exists() && is_young(&certificate) && covers(&certificate, &all) {
@@ -51,12 +52,12 @@ pub fn files(dir: &Path, host: IpAddr, names: impl Iterator<Item = String>) -> R
     let failed = |error: io::Error| TrustError::Write(dir.to_owned(), error);
     private_file::make_folder(dir).map_err(failed)?;
     private_file::write(&key, pair.serialize_pem().as_bytes()).map_err(failed)?;
-    // Everybody may read it. Half of one would be made anew.
+    // The certificate is public, and a partly written one is regenerated.
     fs::write(&certificate, made).map_err(failed)?;
     Ok((certificate, key))
 }
 
-/// Whether it is for all of these names.
+/// Returns whether the certificate is valid for all `names`.
 fn covers(certificate: &Path, names: &BTreeSet<String>) -> bool {
     let Ok(certificate) = CertificateDer::from_pem_file(certificate) else { return false };
     let Ok(certificate) = ParsedCertificate::try_from(&certificate) else { return false };
