@@ -317,7 +317,7 @@ impl Authority {
             cluster: cluster.clone(),
             role,
             peers: Vec::new(),
-            certificate: certificates::machine(cluster, role, public, (until, key))?.pem(),
+            certificate: certificates::machine(cluster, role, public, until, key)?.pem(),
             authority: certificates::authority(cluster, key)?.pem(),
             // Encoding cannot fail: every field is short.
             standing: key.pair().sign(&joining::standing(cluster, &public, role).unwrap_or_default())?,

@@ -114,7 +114,8 @@ pub(super) fn machine(
     cluster: &ClusterName,
     role: Role,
     public: [u8; 32],
-    (until, authority): (SystemTime, &Key),
+    until: SystemTime,
+    authority: &Key,
 ) -> Result<Certificate, rcgen::Error> {
     let mut params = signing_params(&owner(&public).to_string(), 0);
     let permitted_subtrees = Speaker::of(role).map(|speaker| GeneralSubtree::DnsName(speaker.name().to_owned()));

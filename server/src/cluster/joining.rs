@@ -69,7 +69,7 @@ pub enum JoinError {
 pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission, JoinError> {
     let apply =
         |binding: &[u8]| application(invitation.secret, key, binding).map(Request::Join).map_err(io::Error::other);
-    ask(&invitation.place, (&invitation.cluster, invitation.authority), key, apply).await
+    ask(&invitation.place, &invitation.cluster, invitation.authority, key, apply).await
 }
 
 /// Requests a new certificate from the first peer listed in `admission`.
@@ -78,10 +78,10 @@ pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission
 ///
 /// Fails if the CA is unreachable or refuses.
 pub(super) async fn renew(admission: &Admission, key: &Key) -> Result<Admission, JoinError> {
-    let known = (&admission.cluster, authority_of(admission)?);
+    let known = authority_of(admission)?;
     let place = admission.peers.first().ok_or_else(|| JoinError::Nowhere("no peer address is recorded".to_owned()))?;
     let request = |binding: &[u8]| renewal(key, admission, binding).map(Request::Renew).map_err(io::Error::other);
-    ask(place, known, key, request).await
+    ask(place, &admission.cluster, known, key, request).await
 }
 
 /// Fetches a CA machine's current public key, following cross-certificates from the `known` key.
@@ -155,7 +155,8 @@ fn told_plainly(error: io::Error) -> io::Error {
 /// `known` is the trusted CA public key, which may since have been rotated.
 async fn ask(
     place: &str,
-    (cluster, known): (&ClusterName, [u8; 32]),
+    cluster: &ClusterName,
+    known: [u8; 32],
     key: &Key,
     request: impl FnOnce(&[u8]) -> io::Result<Request>,
 ) -> Result<Admission, JoinError> {
