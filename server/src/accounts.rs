@@ -1,5 +1,7 @@
-//! Who may use the API: users, and tokens by which they are known. Both are in a file of the data directory. Commands change
-//! it while the server runs, which looks at each call whether there is another one; so what is revoked is so at once.
+//! API users and tokens, stored in a file in the data directory.
+//!
+//! CLI commands edit the file while the server runs. The server checks it for changes on every request, so revocation
+//! takes effect immediately.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,71 +20,59 @@ use tracing::warn;
 use crate::private_file::{self, Mark};
 use crate::wall;
 
-/// What the file is called.
+/// Name of the accounts file in the data directory.
 pub const FILE: &str = "users.json";
-/// What is locked by whoever changes it.
+/// Lock file that serialises updates to the accounts file.
 const LOCK: &str = "users.lock";
-/// What a token begins with, so that people and programs that look for secrets know what it is.
+/// Token prefix, which lets people and secret scanners recognise a token.
 const BEGIN: &str = "gvt";
-/// How many random bytes a token has for its secret part.
 const SECRET_BYTES: usize = 32;
-/// That a token is used is noted so often.
+/// Minimum interval between updates of a token's last-used time.
 const NOTED_EVERY: Duration = Duration::from_mins(1);
 
-/// Why accounts can't be read or changed.
+/// An error from reading or updating accounts.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountsError {
-    /// The file can't be read or written.
-    #[error("can't use {0}")]
+    #[error("failed to access {0}")]
     File(PathBuf, #[source] io::Error),
-    /// It has something else in it.
-    #[error("{0} is damaged")]
+    #[error("accounts file {0} is corrupt")]
     Damaged(PathBuf, #[source] serde_json::Error),
-    /// Others could put themselves into it.
-    #[error("others can use {0}: type chmod 600 {0}")]
+    /// Other local users could add an account for themselves.
+    #[error("{0} is accessible to other users; run `chmod 600 {0}`")]
     Exposed(PathBuf),
-    /// There is no such user.
-    #[error("there is no user {0}")]
+    #[error("user {0} does not exist")]
     NoUser(UserId),
-    /// There is one already.
-    #[error("there is a user {0} already; `grapevine user change` changes what they may do")]
+    #[error("user {0} already exists; use `grapevine user change` to change the role")]
     Taken(UserId),
-    /// Nobody could do everything.
-    #[error("the first user has to be an admin: --role admin")]
+    #[error("the first user must be an admin; pass --role admin")]
     FirstAdmin,
-    /// There is no such token.
-    #[error("there is no token {0}")]
+    #[error("token {0} does not exist")]
     NoToken(String),
-    /// Without an admin nobody could do everything.
-    #[error("{0} is the last admin; make somebody else one first (`grapevine user change`)")]
+    #[error("{0} is the last admin; first promote another user with `grapevine user change`")]
     LastAdmin(UserId),
-    /// The system has no random numbers.
-    #[error("no random numbers")]
+    #[error("failed to generate random bytes for the token")]
     Random(#[from] getrandom::Error),
 }
 
-/// Who makes a call.
+/// The authenticated identity behind a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedIn {
-    /// The user.
     pub user: UserId,
-    /// What they may do.
     pub role: UserRole,
-    /// Whether nothing can be changed with this token.
     pub reads_only: bool,
-    /// The token's public part; absent where a proxy says who it is.
+    /// The token's public ID, or `None` if a trusted proxy authenticated the user.
     pub token: Option<String>,
 }
 
-/// The accounts of a running server; clones are the same.
+/// Cached view of the accounts file, reloaded when the file changes. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Register(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The data directory; absent where there are never any accounts.
+    /// The data directory, or `None` if accounts are disabled.
     dir: Option<PathBuf>,
-    /// A lock is enough: it is held to look whether the file is another one, and to read it then.
+    /// Locked only to check the file for changes and reload it.
     known: Mutex<Known>,
 }
 
@@ -90,32 +80,33 @@ struct Inner {
 struct Known {
     file: Option<Mark>,
     accounts: Option<Arc<Accounts>>,
-    /// When the use of a token was last noted, in milliseconds since 1970.
+    /// Last recorded use of each token, in Unix milliseconds.
     noted: BTreeMap<String, u64>,
 }
 
 impl Register {
-    /// The accounts in the data directory `dir`.
+    /// Uses the accounts file in the data directory `dir`.
     pub fn at(dir: &Path) -> Self {
         Self(Arc::new(Inner { dir: Some(dir.to_owned()), known: Mutex::default() }))
     }
 
-    /// None, ever: whoever calls may do everything.
+    /// Creates a registry with accounts disabled, which grants every client full access.
     pub fn none() -> Self {
         Self(Arc::new(Inner { dir: None, known: Mutex::default() }))
     }
 
-    /// The accounts as they are now; `None` where there have never been any: then whoever calls may do everything.
+    /// Returns the current accounts, or `None` if none were ever created and authentication is off.
     ///
     /// # Errors
-    /// When they can't be read; then nobody may do anything.
+    ///
+    /// Fails if the accounts file is unreadable. The caller must then deny access.
     pub fn now(&self) -> Result<Option<Arc<Accounts>>, AccountsError> {
         let Some(dir) = &self.0.dir else { return Ok(None) };
         let path = dir.join(FILE);
         let mut known = self.0.known.lock().unwrap_or_else(PoisonError::into_inner);
         let file = match Mark::of(&path) {
             Ok(mark) => Some(mark),
-            // Once there were some, their file can't open the door by being gone.
+            // Once accounts have been loaded, deleting the file must not disable authentication.
             Err(error) if error.kind() == io::ErrorKind::NotFound && known.accounts.is_none() => return Ok(None),
             Err(error) => return Err(AccountsError::File(path, error)),
         };
@@ -126,10 +117,11 @@ impl Register {
         Ok(known.accounts.clone())
     }
 
-    /// Who has this token; `None` where nobody has, any more.
+    /// Authenticates `token`. Returns `None` if it is unknown, revoked or expired.
     ///
     /// # Errors
-    /// When accounts can't be read.
+    ///
+    /// Fails if the accounts file is unreadable.
     pub fn signed_in(&self, token: &str) -> Result<Option<SignedIn>, AccountsError> {
         let Some(accounts) = self.now()? else { return Ok(None) };
         let Some((id, found)) = find(&accounts, token) else { return Ok(None) };
@@ -143,10 +135,11 @@ impl Register {
         }))
     }
 
-    /// Somebody for whom a proxy vouches. Where there are no accounts, everybody may have files; where there are, only who has one gets in.
+    /// Looks up the role of a user authenticated by a trusted proxy. On a server without accounts, the role is `user`.
     ///
     /// # Errors
-    /// When they have none, or accounts can't be read.
+    ///
+    /// Fails if accounts exist and `user` has none, or the accounts file is unreadable.
     pub fn vouched_for(&self, user: UserId) -> Result<SignedIn, AccountsError> {
         let role = match self.now()? {
             None => UserRole::User,
@@ -155,7 +148,8 @@ impl Register {
         Ok(SignedIn { user, role, reads_only: false, token: None })
     }
 
-    /// Whether who came in, `None` for somebody where there were no accounts, would still be let in.
+    /// Returns whether a connected client is still authorised. Pass `None` for a client that connected while the server
+    /// had no accounts.
     pub fn lets_stay(&self, who: Option<&SignedIn>) -> bool {
         if let Some(SignedIn { user, role, token: None, .. }) = who {
             return self.vouched_for(user.clone()).is_ok_and(|now| now.role == *role);
@@ -171,7 +165,7 @@ impl Register {
         }
     }
 
-    /// The data directory, where there can be accounts.
+    /// Returns the data directory, or `None` if accounts are disabled.
     pub fn dir(&self) -> Option<&Path> {
         self.0.dir.as_deref()
     }
@@ -191,18 +185,18 @@ impl Register {
                 Ok(())
             });
             if let Err(error) = noted {
-                warn!(error = &error as &dyn std::error::Error, "that a token was used can't be noted");
+                warn!(error = &error as &dyn std::error::Error, "failed to record the token's last-used time");
             }
         }));
     }
 }
 
-/// The token that this is, with its public part.
+/// Verifies the token `text` and returns its ID and record.
 fn find<'a>(accounts: &'a Accounts, text: &str) -> Option<(&'a str, &'a Token)> {
     let (id, secret) = text.strip_prefix(BEGIN)?.strip_prefix('_')?.split_once('_')?;
     let (id, token) = accounts.tokens.get_key_value(id)?;
     let expected = blake3::Hash::from_hex(&token.secret_hash).ok()?;
-    // The library compares them in constant time.
+    // `blake3::Hash` compares in constant time.
     (blake3::hash(secret.as_bytes()) == expected && is_valid(token)).then_some((id, token))
 }
 
@@ -210,10 +204,11 @@ fn is_valid(token: &Token) -> bool {
     token.expires_ms.is_none_or(|expires_ms| wall::now_ms() < expires_ms)
 }
 
-/// The accounts in a data directory; `None` where there are none. Blocks.
+/// Reads the accounts file in `dir`, if it exists. Performs blocking I/O.
 ///
 /// # Errors
-/// When they can't be read.
+///
+/// Fails if the file is unreadable, corrupt or accessible to other users.
 pub fn load(dir: &Path) -> Result<Option<Accounts>, AccountsError> {
     read(&dir.join(FILE))
 }
@@ -230,10 +225,11 @@ fn read(path: &Path) -> Result<Option<Accounts>, AccountsError> {
     serde_json::from_slice(&text).map(Some).map_err(|error| AccountsError::Damaged(path.to_owned(), error))
 }
 
-/// Adds a user. Returns whether it is the first one. Blocks.
+/// Adds a user and returns whether it is the first. Performs blocking I/O.
 ///
 /// # Errors
-/// When there is one of that name, or the file can't be changed.
+///
+/// Fails if the name is taken, the first user is not an admin, or the file cannot be updated.
 pub fn add_user(dir: &Path, user: &UserId, role: UserRole) -> Result<bool, AccountsError> {
     change(dir, |accounts| {
         let is_first = accounts.users.is_empty();
@@ -248,10 +244,11 @@ pub fn add_user(dir: &Path, user: &UserId, role: UserRole) -> Result<bool, Accou
     })
 }
 
-/// Changes what a user may do. Blocks.
+/// Changes a user's role. Performs blocking I/O.
 ///
 /// # Errors
-/// When there is none, or nobody could do everything then, or the file can't be changed.
+///
+/// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
 pub fn change_role(dir: &Path, user: &UserId, role: UserRole) -> Result<(), AccountsError> {
     change(dir, |accounts| {
         *accounts.users.get_mut(user).ok_or_else(|| AccountsError::NoUser(user.clone()))? = role;
@@ -259,16 +256,17 @@ pub fn change_role(dir: &Path, user: &UserId, role: UserRole) -> Result<(), Acco
     })
 }
 
-/// Refuses a change of `user` after which nobody could do everything.
+/// Rejects a change to `user` that leaves no admin.
 fn keep_an_admin(accounts: &Accounts, user: &UserId) -> Result<(), AccountsError> {
     let has_admin = accounts.users.values().any(|role| *role == UserRole::Admin);
     if has_admin { Ok(()) } else { Err(AccountsError::LastAdmin(user.clone())) }
 }
 
-/// Removes a user, and all their tokens; their files stay. Blocks.
+/// Removes a user and their tokens, but keeps their files. Performs blocking I/O.
 ///
 /// # Errors
-/// When there is none, or nobody could do everything then, or the file can't be changed.
+///
+/// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
 pub fn remove_user(dir: &Path, user: &UserId) -> Result<(), AccountsError> {
     change(dir, |accounts| {
         accounts.users.remove(user).ok_or_else(|| AccountsError::NoUser(user.clone()))?;
@@ -278,10 +276,11 @@ pub fn remove_user(dir: &Path, user: &UserId) -> Result<(), AccountsError> {
     })
 }
 
-/// Makes a token for a user, valid for so long. Returns it: it can't be had again. Blocks.
+/// Creates and returns a token with an optional lifetime. Only its hash is stored. Performs blocking I/O.
 ///
 /// # Errors
-/// When there is no such user, or the file can't be changed.
+///
+/// Fails if the user does not exist or the file cannot be updated.
 pub fn create_token(
     dir: &Path,
     user: &UserId,
@@ -290,7 +289,7 @@ pub fn create_token(
 ) -> Result<String, AccountsError> {
     let mut secret = [0; SECRET_BYTES];
     getrandom::fill(&mut secret)?;
-    // Its public part is short enough to be typed.
+    // Keep the public ID short enough to type.
     let (secret, id) = (BASE64_URL_SAFE_NO_PAD.encode(secret), format!("{:012x}", getrandom::u64()? >> 16));
     let created_ms = wall::now_ms();
     let until = |valid: Duration| created_ms.saturating_add(u64::try_from(valid.as_millis()).unwrap_or(u64::MAX));
@@ -312,16 +311,17 @@ pub fn create_token(
     Ok(format!("{BEGIN}_{id}_{secret}"))
 }
 
-/// Has a token be of no use from now on, named by its public part. Blocks.
+/// Revokes the token with the public ID `id`. Performs blocking I/O.
 ///
 /// # Errors
-/// When there is none, or the file can't be changed.
+///
+/// Fails if the token does not exist or the file cannot be updated.
 pub fn revoke_token(dir: &Path, id: &str) -> Result<(), AccountsError> {
     let removed = |accounts: &mut Accounts| accounts.tokens.remove(id).map(drop);
     change(dir, |accounts| removed(accounts).ok_or_else(|| AccountsError::NoToken(id.to_owned())))
 }
 
-/// Changes the accounts; of two who do so at once one waits for the other.
+/// Reads, modifies and writes the accounts file under an exclusive lock.
 fn change<T>(dir: &Path, change: impl FnOnce(&mut Accounts) -> Result<T, AccountsError>) -> Result<T, AccountsError> {
     let (path, lock) = (dir.join(FILE), dir.join(LOCK));
     let failed = |path: &Path| {
@@ -346,10 +346,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_is_its_users_until_it_is_revoked_or_expires_or_the_user_goes() {
+    async fn token_is_valid_until_revocation_expiry_or_user_removal() {
         let dir = tempfile::tempdir().unwrap();
         let register = Register::at(dir.path());
-        assert!(register.now().unwrap().is_none(), "whoever calls may do everything");
+        assert!(register.now().unwrap().is_none(), "a new data directory must have no accounts");
         assert!(add_user(dir.path(), &user("ann"), UserRole::Admin).unwrap());
         assert!(!add_user(dir.path(), &user("bob"), UserRole::User).unwrap());
         let create = |name, valid| create_token(dir.path(), &user(name), false, valid).unwrap();
@@ -363,7 +363,7 @@ mod tests {
             assert_eq!(name(wrong), None, "{wrong}");
         }
         let text = fs::read_to_string(dir.path().join(FILE)).unwrap();
-        assert!(!text.contains(&anns[17..]), "the secret is kept");
+        assert!(!text.contains(&anns[17..]), "the secret must not be stored");
 
         revoke_token(dir.path(), &anns[4..16]).unwrap();
         assert_eq!(name(&anns), None);
@@ -376,6 +376,6 @@ mod tests {
         change_role(dir.path(), &user("ann"), UserRole::User).unwrap();
         assert_eq!(register.vouched_for(user("ann")).unwrap().role, UserRole::User);
         fs::remove_file(dir.path().join(FILE)).unwrap();
-        assert!(register.now().is_err(), "the door is open");
+        assert!(register.now().is_err(), "deleting the file must not disable authentication");
     }
 }

@@ -1,5 +1,6 @@
-//! How the server is known to browsers: the names that it goes by, and the path that a proxy puts it under. Both are said
-//! by flags. What a request says of them itself (`X-Forwarded-Host` and the like) is read nowhere: anybody can send that.
+//! The server's public host names and its base path behind a reverse proxy.
+//!
+//! Both come from flags. Headers such as `X-Forwarded-Host` are ignored because any client can forge them.
 
 use std::net::Ipv6Addr;
 use std::str::FromStr;
@@ -7,32 +8,32 @@ use std::sync::Arc;
 
 use rustix::system::uname;
 
-/// A name under which browsers reach the server: on every port, or on the one that it names.
+/// A host name that browsers may use to reach the server, optionally restricted to one port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AllowedHost {
-    /// As in a `Host` header: an IPv6 address stands in brackets.
+    /// In `Host` header form: IPv6 addresses are bracketed.
     name: String,
     port: Option<u16>,
 }
 
-/// Why a text is no [`AllowedHost`].
+/// An error from parsing an [`AllowedHost`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected HOST or HOST:PORT, without http:// and without a path")]
 pub struct AllowedHostError;
 
 impl AllowedHost {
-    /// What this machine calls itself, with the server's port; `None` where that is no name for a browser.
+    /// Returns this machine's host name with `port`, or `None` if the name is not valid in a URL.
     pub fn own(port: u16) -> Option<Self> {
         let name = uname().nodename().to_str().ok()?.parse().ok();
         name.map(|name: Self| Self { port: Some(port), ..name })
     }
 
-    /// Its name, as certificates have it: an IPv6 address without brackets.
+    /// Returns the name as it appears in certificates, with IPv6 addresses unbracketed.
     pub fn name(&self) -> &str {
         self.name.trim_matches(['[', ']'])
     }
 
-    /// Whether it is reached as `host` (an IPv6 address in brackets); `ports` are those that it may be on.
+    /// Returns whether this entry matches `host` on any of `ports`. IPv6 addresses must be bracketed.
     pub fn covers(&self, host: &str, ports: &[u16]) -> bool {
         self.name.eq_ignore_ascii_case(host) && self.port.is_none_or(|port| ports.contains(&port))
     }
@@ -64,36 +65,35 @@ fn is_of_a_name(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')
 }
 
-/// The path that a proxy puts the server under: `/grapevine`, or nothing.
+/// The server's URL prefix behind a reverse proxy, such as `/grapevine`. Empty by default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BasePath(
-    /// Empty, or one segment or more with a slash before each.
+    /// Zero or more segments, each preceded by a slash.
     Arc<str>,
 );
 
-/// Why a text is no [`BasePath`].
+/// An error from parsing a [`BasePath`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("expected a path like /grapevine, of letters, digits and - . _ ~")]
+#[error("expected a path such as /grapevine, containing only letters, digits and - . _ ~")]
 pub struct BasePathError;
 
 impl BasePath {
-    /// Whether the server is at the root.
     pub fn is_root(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether one of the server's own paths begins like it: then that would mean two things.
+    /// Returns whether the route `path` has the same first segment as the base path, which would make URLs ambiguous.
     pub fn is_taken_by(&self, path: &str) -> bool {
         let first = |path: &str| path.split('/').nth(1).map(str::to_owned);
         !self.is_root() && first(&self.0) == first(path)
     }
 
-    /// Where one of the server's paths is for browsers.
+    /// Prefixes `path` with the base path.
     pub fn join(&self, path: &str) -> String {
         format!("{}{path}", self.0)
     }
 
-    /// The server's path (with its query) that `path` stands for; `None` where it isn't below the base path.
+    /// Removes the base path from a path and query. Returns `None` if `path` is outside the base path.
     pub fn strip(&self, path: &str) -> Option<String> {
         let rest = path.strip_prefix(&*self.0)?;
         match rest.bytes().next() {
@@ -129,7 +129,7 @@ impl FromStr for BasePath {
     }
 }
 
-/// Whether a segment means the same to everybody: no escapes, no way up.
+/// Returns whether `segment` is non-empty, needs no escaping and is not `.` or `..`.
 fn is_plain(segment: &str) -> bool {
     !matches!(segment, "" | "." | "..") && segment.bytes().all(|byte| is_of_a_name(byte) || byte == b'~')
 }
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_allowed_host_covers_every_port_unless_it_names_one() {
+    fn host_without_port_matches_every_port() {
         let covers =
             |allowed: &str, host: &str, ports: &[u16]| allowed.parse::<AllowedHost>().unwrap().covers(host, ports);
         assert!(covers("grape.example", "GRAPE.example", &[8443]));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_host_is_refused() {
+    fn invalid_hosts_are_rejected() {
         for text in
             ["", "https://grape.example", "grape.example/x", "*.example", "a@b", "grape.example:", "a:70000", "[x]"]
         {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_base_path_is_plain() {
+    fn base_path_accepts_only_plain_segments() {
         let written = |text: &str| text.parse::<BasePath>().map(|base| base.to_string());
         assert_eq!(written("/grapevine"), Ok("/grapevine".to_owned()));
         assert_eq!(written("/tools/grapevine/"), Ok("/tools/grapevine".to_owned()));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_below_the_base_path_is_stripped() {
+    fn strip_requires_the_base_path_prefix() {
         let base: BasePath = "/grapevine".parse().unwrap();
         let strip = |path| base.strip(path);
         assert_eq!(strip("/grapevine/files?limit=1").as_deref(), Some("/files?limit=1"));

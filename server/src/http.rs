@@ -1,4 +1,4 @@
-//! The REST API and the event stream: every route on one page, and what the handlers share.
+//! The HTTP API: route table, middleware stack and shared handler state.
 
 pub mod accounts;
 pub mod audit;
@@ -74,31 +74,26 @@ use crate::shutdown::Tasks;
 use crate::store::Store;
 use crate::swarm::Swarm;
 
-/// JSON is compressed from this size on, in bytes: less fits into one packet anyway.
+/// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const COMPRESSED_BYTES: u64 = 1024;
 
-/// How the API is reached, and what it takes.
+/// Settings of the HTTP API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpConfig {
-    /// The largest file that is accepted, in bytes.
     max_upload_bytes: u64,
-    /// Whether only names of this machine are accepted as `Host`: so when the server listens on loopback, where a page
-    /// from elsewhere could otherwise reach it under a name of its own (DNS rebinding).
+    /// Accept only loopback names and `allowed_hosts` in `Host`. Set for loopback listeners to prevent DNS rebinding.
     local_only: bool,
-    /// Further accepted hosts, and origins of pages that may change things.
+    /// Additional hosts accepted in the `Host` and `Origin` headers.
     allowed_hosts: Arc<[AllowedHost]>,
-    /// Where a proxy puts it.
     base_path: BasePath,
-    /// What callers may use.
     limits: Limits,
-    /// Whether what they say is encrypted on its way to this server.
+    /// Whether the listener uses TLS.
     encrypts: bool,
-    /// Who is believed that says who makes a call.
     proxies: Proxies,
 }
 
 impl HttpConfig {
-    /// Takes files of at most `max_upload_bytes`, listens on `host`, and is also known as `allowed_hosts`.
+    /// Creates the configuration for a server that listens on `host`, with default limits and no TLS or proxy.
     pub fn new(max_upload_bytes: u64, host: IpAddr, allowed_hosts: Vec<AllowedHost>) -> Self {
         Self {
             max_upload_bytes,
@@ -111,66 +106,58 @@ impl HttpConfig {
         }
     }
 
-    /// The same for a server that encrypts, if it does.
+    /// Sets whether the listener uses TLS.
     #[must_use]
     pub fn encrypting(self, encrypts: bool) -> Self {
         Self { encrypts, ..self }
     }
 
-    /// The same, where these proxies are believed.
+    /// Sets the trusted reverse proxies.
     #[must_use]
     pub fn behind(self, proxies: Proxies) -> Self {
         Self { proxies, ..self }
     }
 
-    /// The same, where a proxy puts it under a path.
+    /// Sets the URL prefix used by a reverse proxy.
     #[must_use]
     pub fn under(self, base_path: BasePath) -> Self {
         Self { base_path, ..self }
     }
 
-    /// The same with other limits.
     #[must_use]
     pub fn with_limits(self, limits: Limits) -> Self {
         Self { limits, ..self }
     }
 }
 
-/// What the handlers use.
+/// State shared by all request handlers.
 #[derive(Debug, Clone)]
 pub struct AppState {
-    /// Files, versions, shares.
     pub store: Store,
-    /// What happens.
     pub hub: Hub,
-    /// The local peers.
+    /// Supervisor of the local peers.
     pub swarm: Swarm,
-    /// RabbitMQ; absent with the embedded broker.
+    /// The RabbitMQ client, or `None` with the embedded broker.
     pub rabbit: Option<Amqp>,
-    /// What lies in its queues, where that is known; absent likewise.
+    /// The latest RabbitMQ queue depths, or `None` with the embedded broker.
     pub depths: Option<watch::Receiver<Option<Depths>>>,
-    /// The concurrency lab.
     pub lab: Lab,
-    /// The keys of uploads that are at work.
+    /// Idempotency keys of uploads in progress.
     pub keys: KeysAtWork,
-    /// Where tasks that outlive their request run.
+    /// Runs tasks that outlive their request.
     pub tasks: Tasks,
-    /// Who may use it.
     pub accounts: Register,
-    /// How the API is reached.
     pub config: HttpConfig,
 }
 
-/// What handlers use that only show what happens.
+/// State for the read-only event and topology routes, which standalone peers also serve.
 #[derive(Debug, Clone)]
 pub struct Shown {
-    /// What happens.
     hub: Hub,
-    /// Whose files are whose; absent where nobody is kept from seeing any.
+    /// Used to check which files a user may see. `None` disables filtering.
     store: Option<Store>,
-    /// Who may see anything.
     accounts: Register,
-    /// Where tasks that outlive their request run.
+    /// Runs tasks that outlive their request.
     tasks: Tasks,
 }
 
@@ -181,7 +168,7 @@ impl FromRef<AppState> for Shown {
     }
 }
 
-/// Everything that is served on the API's port.
+/// Builds the server's router: API, API docs, sign-in page and dashboard.
 pub fn router(state: AppState) -> Router {
     let (routes, description) = api().split_for_parts();
     let config = state.config.clone();
@@ -190,7 +177,7 @@ pub fn router(state: AppState) -> Router {
     served(routes.merge(signin::pages(entrance.clone())), state, config, entrance)
 }
 
-/// The page, these routes, and what is around them all.
+/// Adds the dashboard, fallbacks and middleware to `routes`.
 fn served<S: Clone + Send + Sync + 'static>(
     routes: Router<S>,
     state: S,
@@ -213,19 +200,19 @@ fn served<S: Clone + Send + Sync + 'static>(
     base::serve_under(base_path, routes)
 }
 
-/// The path of ours that a base path can't be told from, if there is one.
+/// Returns a route that conflicts with `base_path`, if any.
 pub fn path_like(base_path: &BasePath) -> Option<String> {
     let api = api().into_openapi();
     let others = ["/ui", "/docs", "/openapi.json"].map(str::to_owned);
     api.paths.paths.into_keys().chain(others).find(|path| base_path.is_taken_by(path))
 }
 
-/// Contents go as they are: their tag and their ranges are those of the bytes that were uploaded.
+/// Restricts compression to JSON, because entity tags and ranges of file content refer to the uploaded bytes.
 fn is_json(_status: StatusCode, _version: Version, headers: &HeaderMap, _extensions: &Extensions) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes() == b"application/json")
 }
 
-/// The calls that the API's description lists.
+/// Returns the routes listed in the OpenAPI document.
 fn api() -> OpenApiRouter<AppState> {
     OpenApiRouter::with_openapi(openapi::preface())
         .routes(routes!(files::upload, files::list))
@@ -257,7 +244,7 @@ fn api() -> OpenApiRouter<AppState> {
         .merge(shows())
 }
 
-/// The calls that only show what happens.
+/// Returns the read-only event and topology routes.
 fn shows<S: Clone + Send + Sync + 'static>() -> OpenApiRouter<S>
 where
     Shown: FromRef<S>,
@@ -269,7 +256,7 @@ where
         .routes(routes!(events::list))
 }
 
-/// The file that a path names. The API's ids are UUIDs; what isn't one names no file.
+/// Parses a file ID from a path segment. Anything other than a UUID yields 404.
 fn file_id(text: &str) -> Result<FileId, ApiError> {
     let id = Uuid::parse_str(text).map_err(|_not_an_id| ApiError::NotFound)?;
     id.to_string().parse().map_err(|_too_long| ApiError::NotFound)

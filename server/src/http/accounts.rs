@@ -1,5 +1,7 @@
-//! Users and tokens over the API, for those who may do everything. The first user is added where the server runs: until then
-//! whoever calls may do everything, and could lock out all others.
+//! Admin routes for users and tokens.
+//!
+//! The first user must be added with the CLI. Until then the API is unauthenticated, so any client could lock out the
+//! others.
 
 use std::path::{Path as Directory, PathBuf};
 use std::sync::Arc;
@@ -19,15 +21,13 @@ use crate::http::json::JsonBody;
 use crate::http::path::Path;
 use crate::wall;
 
-/// Why nothing can be done without accounts.
-const NO_ACCOUNTS: &str =
-    "this server has no accounts; add the first user where it runs: grapevine user add NAME --role admin";
+const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add NAME --role admin` on its machine";
 
-/// The users
+/// List users
 #[utoipa::path(get, path = "/users", tag = "accounts",
     responses(
-        (status = 200, description = "Who may use the API, and what each may do", body = Vec<UserOut>),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
+        (status = 200, description = "The users and their roles", body = Vec<UserOut>),
+        (status = 304, description = "Not modified (If-None-Match)"),
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(super) async fn users(State(state): State<AppState>) -> Result<Json<Vec<UserOut>>, ApiError> {
@@ -38,13 +38,13 @@ pub(super) async fn users(State(state): State<AppState>) -> Result<Json<Vec<User
 /// Add a user
 #[utoipa::path(post, path = "/users", tag = "accounts", request_body = UserIn,
     responses(
-        (status = 201, description = "They may use the API, once they have a token", body = UserOut),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 408, description = "The body came too slowly"),
-        (status = 409, description = "There is one of that name, or this server has no accounts"),
+        (status = 201, description = "User created; create a token to let them sign in", body = UserOut),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The user already exists, or the server has no accounts"),
         (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body isn't application/json, or it is compressed"),
-        (status = 422, description = "The name or the role isn't one, or there is an unknown member"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Invalid name or role, or unknown field"),
     ))]
 pub(super) async fn add(
     State(state): State<AppState>,
@@ -58,13 +58,13 @@ pub(super) async fn add(
 
 /// Remove a user
 ///
-/// With all their tokens; their files stay.
-#[utoipa::path(delete, path = "/users/{name}", tag = "accounts", params(("name" = String, Path, description = "The user")),
+/// Revokes the user's tokens and keeps their files.
+#[utoipa::path(delete, path = "/users/{name}", tag = "accounts", params(("name" = String, Path, description = "User name")),
     responses(
-        (status = 204, description = "They may not use the API any more"),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 404, description = "There is no such user"),
-        (status = 409, description = "They are the last admin, or this server has no accounts"),
+        (status = 204, description = "User removed"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "User not found"),
+        (status = 409, description = "The user is the last admin, or the server has no accounts"),
     ))]
 pub(super) async fn remove(State(state): State<AppState>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
     let user: UserId = name.parse().map_err(|_not_a_name| ApiError::NotFound)?;
@@ -72,13 +72,13 @@ pub(super) async fn remove(State(state): State<AppState>, Path(name): Path<Strin
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The tokens
+/// List tokens
 ///
-/// Without what makes them tokens: nobody can have that again.
+/// Returns metadata only. Token secrets are not stored.
 #[utoipa::path(get, path = "/tokens", tag = "accounts",
     responses(
-        (status = 200, description = "Whose they are, and for how long", body = Vec<TokenOut>),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
+        (status = 200, description = "The tokens with their owners and expiry times", body = Vec<TokenOut>),
+        (status = 304, description = "Not modified (If-None-Match)"),
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(super) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<TokenOut>>, ApiError> {
@@ -94,19 +94,19 @@ pub(super) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<Tok
     Ok(Json(tokens.collect()))
 }
 
-/// Make a token for a user
+/// Create a token
 ///
-/// It is told once, and can't be had again.
+/// The token is returned once and cannot be retrieved later.
 #[utoipa::path(post, path = "/tokens", tag = "accounts", request_body = TokenIn,
     responses(
         (status = 201, description = "The token", body = NewTokenOut),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 404, description = "There is no such user"),
-        (status = 408, description = "The body came too slowly"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "User not found"),
+        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "This server has no accounts"),
         (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body isn't application/json, or it is compressed"),
-        (status = 422, description = "There is an unknown member, or one is of another type"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Unknown field or wrong field type"),
     ))]
 pub(super) async fn create(
     State(state): State<AppState>,
@@ -122,11 +122,11 @@ pub(super) async fn create(
 
 /// Revoke a token
 #[utoipa::path(delete, path = "/tokens/{id}", tag = "accounts",
-    params(("id" = String, Path, description = "The token's public part")),
+    params(("id" = String, Path, description = "Token ID")),
     responses(
-        (status = 204, description = "It is of no use any more"),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 404, description = "There is no such token"),
+        (status = 204, description = "Token revoked"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "Token not found"),
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(super) async fn revoke(State(state): State<AppState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
@@ -134,7 +134,7 @@ pub(super) async fn revoke(State(state): State<AppState>, Path(id): Path<String>
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The accounts, and where they are.
+/// Returns the data directory and the current accounts, or 409 if the server has none.
 fn accounts(state: &AppState) -> Result<(PathBuf, Arc<Accounts>), ApiError> {
     let there = state.accounts.dir().map(Directory::to_owned).zip(state.accounts.now()?);
     there.ok_or_else(|| ApiError::Conflict(NO_ACCOUNTS.to_owned()))

@@ -1,5 +1,6 @@
-//! Who changed what, and who was refused: a line of JSON for each such call, in a file of the data directory. Where there are no
-//! accounts nobody is known, and nothing is written.
+//! The audit log: one JSON line in the data directory per mutating or denied request.
+//!
+//! API requests are not logged while authentication is off.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -18,38 +19,33 @@ use crate::accounts::SignedIn;
 use crate::tally::Tally;
 use crate::wall;
 
-/// What the file is called.
+/// Name of the audit log in the data directory.
 pub const FILE: &str = "audit.log";
-/// And the one before it.
 const FORMER: &str = "audit.log.1";
-/// When it is so large, another one is begun, in bytes. A guess: some 50,000 calls.
+/// Size at which the log is rotated: roughly 50,000 entries.
 const BYTES_MAX: u64 = 10 << 20;
 
-/// So much of a method and of a path is written down, in bytes: those of the API are shorter.
+/// Methods and paths are truncated to this many bytes. Valid ones are shorter.
 const TEXT_MAX: usize = 200;
-/// So many calls of strangers are written down of each address within a minute: else they could have the others forgotten.
+/// Maximum unauthenticated requests logged per address per minute, so that a flood cannot rotate other entries out.
 const STRANGERS: u32 = 60;
 
-/// A call that is to be remembered.
+/// A request to record in the audit log.
 #[derive(Debug)]
 pub(super) struct Call {
-    /// Who made it, where that is known.
+    /// `None` if authentication failed.
     pub(super) who: Option<SignedIn>,
-    /// From where.
     pub(super) from: Option<IpAddr>,
-    /// What it asked for.
     pub(super) method: Method,
-    /// Of what.
     pub(super) path: String,
-    /// What became of it.
     pub(super) status: StatusCode,
 }
 
 impl Call {
-    /// Whether it changed something, or was to, or was made by nobody who may.
+    /// Returns whether the request attempted a change or was denied.
     pub(super) fn matters(&self) -> bool {
         let is_refused = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::TOO_MANY_REQUESTS];
-        // Who says that they are somebody else gets a 400.
+        // A forged proxy user header yields 400.
         let is_forged = self.who.is_none() && self.status == StatusCode::BAD_REQUEST;
         let changes = !matches!(self.method, Method::GET | Method::HEAD | Method::OPTIONS);
         changes || is_forged || is_refused.contains(&self.status)
@@ -74,23 +70,22 @@ fn shortened(text: &str) -> &str {
     text.get(..text.floor_char_boundary(TEXT_MAX)).unwrap_or_default()
 }
 
-/// The file; clones are the same.
+/// Writer for the audit log. Clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Audit {
-    /// Where it is. Held so that lines don't get mixed up, nor files.
+    /// The data directory. The lock serialises appends and rotation.
     dir: Arc<Mutex<PathBuf>>,
-    /// Calls of nobody who is known.
+    /// Rate limiter for unauthenticated requests.
     strangers: Arc<Tally>,
 }
 
 impl Audit {
-    /// That of a data directory.
     pub(super) fn of(dir: &Path) -> Self {
         let strangers = Tally::new(STRANGERS, Duration::from_mins(1));
         Self { dir: Arc::new(Mutex::new(dir.to_owned())), strangers: strangers.into() }
     }
 
-    /// Writes a call down. Returns when that is done.
+    /// Appends an entry and waits for the write to finish.
     pub(super) async fn note(&self, call: Call) {
         if call.who.is_none() && call.from.is_some_and(|from| self.strangers.count(from)) {
             return;
@@ -101,7 +96,7 @@ impl Audit {
             write(&dir, &call.line())
         });
         if let Ok(Err(error)) = written.await {
-            warn!(%error, "who has changed something can't be written to {FILE}");
+            warn!(%error, "failed to write to {FILE}");
         }
     }
 }

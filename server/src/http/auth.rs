@@ -1,6 +1,7 @@
-//! Who is asking, and what they may do. Where a server has accounts, everybody shows a token: in the header `Authorization`, or
-//! in a cookie that a browser got for one ([`signin`](super::signin)). Where it has none, whoever calls may do everything, and
-//! says who they are in the header `X-User-Id`; such a server listens on loopback.
+//! Authentication and role-based authorisation.
+//!
+//! With accounts, clients send a token in the `Authorization` header or in the cookie set by [`signin`](super::signin).
+//! Without accounts, the server trusts `X-User-Id` and grants full access, so it should listen only on loopback.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,29 +24,27 @@ use crate::http::forwarded::{Proxies, text};
 use crate::http::single::single;
 use crate::tally::Tally;
 
-/// Wrong tokens that one address may try within [`PERIOD`], before it is told to wait. Who has a right one isn't kept out.
+/// Invalid tokens allowed per address within [`PERIOD`] before the server responds with 429. Valid tokens still work.
 const ATTEMPTS: u32 = 10;
-/// How long they are remembered.
 const PERIOD: Duration = Duration::from_mins(1);
 
-/// What a caller has to be allowed.
+/// The permission that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Needs {
-    /// Nothing.
     Nothing,
-    /// To ask whether the server is well.
+    /// Check server readiness.
     Health,
-    /// To see what happens, and files of one's own or that are shared.
+    /// Read server state, and files that the user owns or that are shared with them.
     See,
-    /// To see what happens to everybody's files.
+    /// Read events about all users' files.
     SeeAll,
-    /// To have files.
+    /// Upload, change and share the user's own files.
     Files,
-    /// Everything.
+    /// Full administrative access.
     Rule,
 }
 
-/// What each of the API's paths needs to be read, and to have something changed. One that isn't here needs [`Needs::Rule`].
+/// Each route with its read and write permissions. Unlisted routes require [`Needs::Rule`].
 const PATHS: [(&str, Needs, Needs); 30] = [
     ("/events", Needs::See, Needs::Rule),
     ("/faults", Needs::See, Needs::Rule),
@@ -79,11 +78,11 @@ const PATHS: [(&str, Needs, Needs); 30] = [
     ("/ws", Needs::See, Needs::Rule),
 ];
 
-/// Of what is on the same port and no part of the API: the page and the API's description have nothing that is secret.
+/// Path prefixes served without authentication. These pages contain no secrets.
 const OPEN: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json", "/signin", "/signout"];
-/// The page that is of no use to who isn't signed in.
+/// Unauthenticated requests for this path are redirected to the sign-in page.
 const DASHBOARD: &str = "/ui/";
-/// The cookie in which browsers have a token.
+/// Name of the cookie that holds a browser's token.
 pub(super) const COOKIE: &str = "grapevine";
 
 impl Needs {
@@ -109,36 +108,35 @@ fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// Who may come in; clones are the same.
+/// Authenticates requests by token or trusted proxy header. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Entrance {
     register: Register,
-    /// Wrong tokens that came from each address.
+    /// Counts invalid tokens per client address.
     failures: Arc<Tally>,
-    /// Whether this server encrypts what callers say.
+    /// Whether the listener uses TLS.
     pub(super) encrypts: bool,
-    /// Who is believed that says who makes a call.
     proxies: Proxies,
     audit: Option<Audit>,
 }
 
 impl Entrance {
-    /// For those who are in `register`; for everybody where there are no accounts.
     pub fn new(register: Register, encrypts: bool, proxies: Proxies) -> Self {
         let audit = register.dir().map(Audit::of);
         let failures = Arc::new(Tally::new(ATTEMPTS, PERIOD));
         Self { register, failures, encrypts, proxies, audit }
     }
 
-    /// The address that a call comes from.
+    /// Returns the client's address, taking trusted proxies into account.
     pub(super) fn address(&self, parts: &Parts) -> Option<IpAddr> {
         self.proxies.address(parts)
     }
 
-    /// Who has this token.
+    /// Verifies a token sent from the address `from`.
     ///
     /// # Errors
-    /// When nobody has, or too many wrong ones came from this address.
+    ///
+    /// An invalid token yields 401, or 429 after too many failures from that address.
     pub(super) fn admit(&self, token: &str, from: Option<IpAddr>) -> Result<SignedIn, ApiError> {
         let signed_in = self.register.signed_in(token)?;
         signed_in.ok_or_else(|| {
@@ -147,9 +145,9 @@ impl Entrance {
         })
     }
 
-    /// Who makes a call; `None` where there are no accounts, and no proxy signs anybody in.
+    /// Authenticates a request. Returns `None` if neither accounts nor proxy authentication are configured.
     fn identify(&self, parts: &Parts) -> Result<Option<SignedIn>, ApiError> {
-        // A token may be for less than its user may do.
+        // A bearer token takes precedence over the proxy header because it may be read-only.
         if let Some(user) = self.proxies.user(parts)?
             && bearer(&parts.headers)?.is_none()
         {
@@ -164,7 +162,7 @@ impl Entrance {
         }
         let token = token(&parts.headers)?.ok_or(ApiError::NoToken)?;
         let mut signed_in = self.admit(&token, self.address(parts))?;
-        // Who may do everything may do it in anybody's name.
+        // Admins may act as any user.
         if let Some(user) = named(&parts.headers)?
             && user != signed_in.user
         {
@@ -176,7 +174,7 @@ impl Entrance {
         Ok(Some(signed_in))
     }
 
-    /// Remembers a call, if it is of those that somebody may ask about.
+    /// Writes a mutating or denied request to the audit log.
     pub(super) async fn note(self, call: Call) {
         if let Some(audit) = self.audit.filter(|_| call.matters()) {
             audit.note(call).await;
@@ -184,14 +182,14 @@ impl Entrance {
     }
 }
 
-/// Lets a call pass whose caller may make it, and tells the handlers who it is.
+/// Middleware that authorises and audits a request, and passes [`SignedIn`] to handlers as an extension.
 pub(super) async fn check(State(entrance): State<Entrance>, request: Request, next: Next) -> Response<Body> {
     let (mut parts, body) = request.into_parts();
     let path = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
     if path.as_deref() == Some(DASHBOARD) && matches!(entrance.identify(&parts), Err(error) if error.asks_for_token()) {
         return Redirect::to("../signin").into_response();
     }
-    // Where nothing is, there is nothing to protect.
+    // Unmatched paths yield 404 and need no permission.
     let needs = path.map_or(Needs::Nothing, |path| Needs::of(&path, &parts.method));
     if needs == Needs::Nothing {
         return next.run(Request::from_parts(parts, body)).await;
@@ -213,12 +211,12 @@ pub(super) async fn check(State(entrance): State<Entrance>, request: Request, ne
     response
 }
 
-/// The token that a call shows (RFC 6750, section 2.1), or a browser for it.
+/// Returns the bearer token (RFC 6750, section 2.1), falling back to the sign-in cookie.
 fn token(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     Ok(bearer(headers)?.or_else(|| cookie(headers)))
 }
 
-/// The token in the header for it; `None` where that is missing, or says something else, as to a proxy.
+/// Returns the bearer token in `Authorization`. Other schemes are ignored because they may be meant for a proxy.
 fn bearer(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     let value = single(headers, &header::AUTHORIZATION)?.and_then(|value| value.to_str().ok()?.split_once(' '));
     let token = value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
@@ -231,12 +229,12 @@ fn cookie(headers: &HeaderMap) -> Option<String> {
     cookies.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
 }
 
-/// In whose name a call is made, if it says so.
+/// Parses the `X-User-Id` header, if present.
 fn named(headers: &HeaderMap) -> Result<Option<UserId>, ApiError> {
     Ok(text(headers, &HeaderName::from_static(USER_HEADER))?.map(str::parse).transpose()?)
 }
 
-/// The user who makes the call.
+/// Extractor for the user on whose behalf the request runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller(pub UserId);
 
@@ -273,7 +271,7 @@ mod tests {
     use crate::http::api;
 
     #[test]
-    fn each_path_of_the_api_has_a_line() {
+    fn every_route_has_permissions() {
         let paths: Vec<String> = api().into_openapi().paths.paths.into_keys().collect();
         assert_eq!(paths, PATHS.map(|(path, ..)| path));
     }

@@ -1,6 +1,7 @@
-//! The path that a proxy puts the server under. The routes don't know it: requests lose it on their way in, and headers
-//! that name an address of ours get it on their way out. So it serves proxies that pass the path on and proxies that cut
-//! it off alike.
+//! Middleware for serving under a base path behind a reverse proxy.
+//!
+//! It strips the prefix from requests and adds it to URLs in response headers, so it works whether or not the proxy
+//! strips the prefix itself.
 
 use axum::Router;
 use axum::body::Body;
@@ -11,12 +12,12 @@ use axum::middleware::{self, Next};
 
 use crate::front::BasePath;
 
-/// The same routes, with and without the base path before them.
+/// Serves `routes` both with and without the `base` prefix.
 pub fn serve_under(base: BasePath, routes: Router) -> Router {
     if base.is_root() {
         return routes;
     }
-    // A layer of a router sees requests after they were routed; this router has nothing but the other one.
+    // Layers run after routing, so rewriting the URI needs an outer router.
     Router::new().fallback_service(routes).layer(middleware::from_fn_with_state(base, translate))
 }
 
@@ -33,7 +34,7 @@ async fn translate(State(base): State<BasePath>, mut request: Request, next: Nex
     response
 }
 
-/// Where a request for `uri` goes; `None` where the proxy has cut the base path off already.
+/// Returns `uri` without the base path, or `None` if it lacks that prefix.
 fn inside(base: &BasePath, uri: &Uri) -> Option<Uri> {
     let path: PathAndQuery = base.strip(uri.path_and_query()?.as_str())?.parse().ok()?;
     let mut parts = uri.clone().into_parts();

@@ -1,5 +1,6 @@
-//! What caches may do with an answer (RFC 9111), and the tag of JSON, so that who has it already gets 304. Also the
-//! last net for errors that the framework makes: they leave as problems like all others.
+//! Middleware for cache headers (RFC 9111) and conditional JSON responses.
+//!
+//! It also converts the framework's own error responses to problem details.
 
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
@@ -13,12 +14,12 @@ use crate::http::COMPRESSED_BYTES;
 use crate::http::error::{self, ApiError};
 use crate::http::etag::Tags;
 
-/// The largest JSON that gets a tag, in bytes. A guess: the longest page of files with long names.
+/// Largest JSON body that gets an `ETag`. Estimated from a full page of files with long names.
 const TAGGED_BYTES: usize = 2 << 20;
 
-/// Says of an answer for whom and how long it is.
+/// Sets `Cache-Control`, `Vary` and `ETag` on the response.
 pub async fn apply(request: Request, next: Next) -> Response<Body> {
-    // The body of an answer to HEAD is still there: whoever sends it leaves it out.
+    // HEAD responses still have their body here; it is dropped later.
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let audience = Audience::of(request.uri().path());
     let conditions =
@@ -31,7 +32,7 @@ pub async fn apply(request: Request, next: Next) -> Response<Body> {
     if is_error {
         response = error::as_problem(response).await;
     }
-    // Some errors may be kept by default (RFC 9110, section 15.1), and the next moment may know better.
+    // Some error statuses are cacheable by default (RFC 9110, section 15.1), but these errors may be transient.
     let policy = if is_error { Some("no-store") } else { audience.policy() };
     let headers = response.headers_mut();
     if let Some(policy) = policy {
@@ -43,16 +44,16 @@ pub async fn apply(request: Request, next: Next) -> Response<Body> {
     response
 }
 
-/// Whom the answers under a path are for.
+/// Selects the cache policy for a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Audience {
-    /// Who is asking, and nobody else.
+    /// The response depends on the requesting user.
     Caller,
-    /// Everybody who can ask.
+    /// The response may be cached but must be revalidated.
     All,
-    /// Everybody, for this moment.
+    /// The response must never be cached.
     Now,
-    /// The dashboard's and the docs' files say it themselves.
+    /// Dashboard and API docs assets, which set their own cache headers.
     Page,
 }
 
@@ -70,7 +71,7 @@ impl Audience {
         matches!(self, Self::Caller | Self::All)
     }
 
-    /// It may be kept, but is asked for anew each time.
+    /// Returns the `Cache-Control` value.
     fn policy(self) -> Option<&'static str> {
         match self {
             Self::Caller => Some("private, no-cache"),
@@ -89,7 +90,8 @@ fn is_untagged_json(response: &Response<Body>) -> bool {
     is_json && is_small && !headers.contains_key(header::ETAG)
 }
 
-/// With a tag made from its bytes; weak, for the same comes compressed, too.
+/// Adds an `ETag` hashed from the body and evaluates the preconditions. The tag is weak because the body may be
+/// compressed later.
 async fn tagged(response: Response<Body>, (if_match, if_none_match): (Option<Tags>, Option<Tags>)) -> Response<Body> {
     // Strong comparison: no weak tag matches (RFC 9110, section 13.1.1).
     if if_match.is_some_and(|tags| tags != Tags::Any) {
@@ -108,7 +110,7 @@ async fn tagged(response: Response<Body>, (if_match, if_none_match): (Option<Tag
         parts.status = StatusCode::NOT_MODIFIED;
         parts.headers.remove(header::CONTENT_TYPE);
         parts.headers.remove(header::CONTENT_LENGTH);
-        // As with the whole answer, which would be compressed for some.
+        // Send the same `Vary` as the full response, which could be compressed.
         if u64::try_from(bytes.len()).is_ok_and(|length| length >= COMPRESSED_BYTES) {
             parts.headers.append(header::VARY, HeaderValue::from_static(header::ACCEPT_ENCODING.as_str()));
         }

@@ -1,5 +1,6 @@
-//! Conditional requests (RFC 9110, section 13): each header's meaning, and their order of precedence (section 13.2.2).
-//! What a caller may not see or do is answered before any of them is looked at (section 13.2.1).
+//! Conditional requests (RFC 9110, section 13), evaluated in the order of section 13.2.2.
+//!
+//! Handlers check access before evaluating any precondition (section 13.2.1).
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,10 +12,11 @@ use crate::http::etag::{Tag, Tags};
 use crate::store::metadata::FileRecord;
 use crate::store::precondition::{Precondition, Versions};
 
-/// Whether a caller who wants to read has this version already: 304.
+/// Returns whether the client's cached copy is current, so that the response is 304.
 ///
 /// # Errors
-/// When she wants it only if it is another one: 412.
+///
+/// Returns 412 if `If-Match` or `If-Unmodified-Since` fails.
 pub fn is_known(headers: &HeaderMap, file: &FileRecord) -> Result<bool, ApiError> {
     is_wanted(headers, file)?;
     let stored_s = file.stored_ms / 1000;
@@ -24,10 +26,11 @@ pub fn is_known(headers: &HeaderMap, file: &FileRecord) -> Result<bool, ApiError
     })
 }
 
-/// What a change demands of the version that it replaces, now that the file is as `file` says.
+/// Checks a write's preconditions against `file` and returns them for the store to recheck in its transaction.
 ///
 /// # Errors
-/// When that doesn't hold already: 412. When it demands nothing: 428.
+///
+/// Returns 412 if a precondition fails, or 428 if `If-Match` is missing.
 pub fn of_change(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition, ApiError> {
     is_wanted(headers, file)?;
     let others =
@@ -39,13 +42,14 @@ pub fn of_change(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition,
     Ok(Precondition { these, others })
 }
 
-/// What a change demands that may have been made already, so that the file is at its latest version since; `None` where it can't have been.
+/// Returns the preconditions if they match the previous version, in which case the request may be a retry of the latest
+/// write.
 pub fn of_repeated_change(headers: &HeaderMap, file: &FileRecord) -> Option<Precondition> {
     of_change(headers, &FileRecord { version: file.version.previous()?, ..file.clone() }).ok()
 }
 
-/// Whether a range may be served of this version (`If-Range`). A date never matches: two versions may be of the same
-/// second, so it is no strong validator (section 8.8.2.2); the whole content is right then, too.
+/// Evaluates `If-Range`. A date never matches: two versions can share a second, so it is not a strong validator
+/// (section 8.8.2.2). Sending the whole file is always correct.
 pub fn range_is_wanted(headers: &HeaderMap, version: Version) -> bool {
     match headers.get(header::IF_RANGE) {
         None => true,
@@ -53,7 +57,7 @@ pub fn range_is_wanted(headers: &HeaderMap, version: Version) -> bool {
     }
 }
 
-/// `If-Match`, or else `If-Unmodified-Since`.
+/// Evaluates `If-Match` or, if that is absent, `If-Unmodified-Since`.
 fn is_wanted(headers: &HeaderMap, file: &FileRecord) -> Result<(), ApiError> {
     let stored_s = file.stored_ms / 1000;
     let holds = match Tags::read(headers, &header::IF_MATCH) {
@@ -63,8 +67,7 @@ fn is_wanted(headers: &HeaderMap, file: &FileRecord) -> Result<(), ApiError> {
     if holds { Ok(()) } else { Err(ApiError::VersionMismatch(file.version)) }
 }
 
-/// The date of a header, in seconds since 1970, in any of the three formats (section 5.6.7). What isn't one valid date
-/// is ignored.
+/// Parses an HTTP date header (section 5.6.7) into Unix seconds. Ignores invalid or repeated headers.
 fn date(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     let mut lines = headers.get_all(name).iter();
     let (Some(value), None) = (lines.next(), lines.next()) else { return None };
@@ -76,7 +79,7 @@ fn date(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Sun, 06 Nov 1994 08:49:37 GMT, and a part of a second that dates don't tell.
+    /// Sun, 06 Nov 1994 08:49:37 GMT, plus 250 ms that HTTP dates cannot represent.
     const STORED_MS: u64 = 784_111_777_250;
     const AT: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
     const BEFORE: &str = "Sun, 06 Nov 1994 08:49:36 GMT";
@@ -116,7 +119,7 @@ mod tests {
         }
     }
 
-    /// The status of a read and of a change with these headers.
+    /// Returns the status codes of a read and a write with these headers.
     fn check(lines: &[(&'static str, &str)]) -> (u16, u16) {
         let headers = headers(lines);
         let read = match is_known(&headers, &file()) {
@@ -132,16 +135,16 @@ mod tests {
         (read, of_change(&headers, &file()).map_or_else(|error| status(&error), |_allowed| 200))
     }
 
-    /// RFC 9110, sections 13.1 and 13.2.2, line by line.
+    /// Covers RFC 9110, sections 13.1 and 13.2.2.
     #[test]
-    fn conditions_hold_in_their_order_of_precedence() {
+    fn preconditions_follow_rfc_precedence() {
         const MATCH: &str = "if-match";
         const NONE: &str = "if-none-match";
         const MODIFIED: &str = "if-modified-since";
         const UNMODIFIED: &str = "if-unmodified-since";
         let table: &[(Lines, (u16, u16))] = &[
             (&[], (200, 428)),
-            // 13.1.1: strong comparison; the star for whatever there is.
+            // 13.1.1: strong comparison; `*` matches any version.
             (&[(MATCH, "\"2\"")], (200, 200)),
             (&[(MATCH, "\"1\", \"2\"")], (200, 200)),
             (&[(MATCH, "*")], (200, 200)),
@@ -156,7 +159,7 @@ mod tests {
             (&[(NONE, "*")], (304, 412)),
             (&[(NONE, "\"1\"")], (200, 428)),
             (&[(NONE, "\"x,*,y\"")], (200, 428)),
-            // 13.1.3: a date that isn't one is ignored, and so is it on a change.
+            // 13.1.3: ignored for invalid dates and for writes.
             (&[(MODIFIED, AT)], (304, 428)),
             (&[(MODIFIED, AFTER)], (304, 428)),
             (&[(MODIFIED, BEFORE)], (200, 428)),
@@ -169,7 +172,7 @@ mod tests {
             (&[(UNMODIFIED, AFTER)], (200, 428)),
             (&[(UNMODIFIED, BEFORE)], (412, 412)),
             (&[(UNMODIFIED, "yesterday")], (200, 428)),
-            // 13.2.2, step 1 before 2: the date is ignored beside If-Match.
+            // 13.2.2, step 1 before 2: If-Match overrides the date.
             (&[(MATCH, "\"2\""), (UNMODIFIED, BEFORE)], (200, 200)),
             (&[(MATCH, "\"1\""), (UNMODIFIED, AFTER)], (412, 412)),
             // Step 3 after 1 and 2.
@@ -178,10 +181,10 @@ mod tests {
             (&[(MATCH, "*"), (NONE, "*")], (304, 412)),
             (&[(MATCH, "*"), (NONE, "\"1\"")], (200, 200)),
             (&[(UNMODIFIED, BEFORE), (NONE, "\"2\"")], (412, 412)),
-            // Step 4: the date is ignored beside If-None-Match.
+            // Step 4: If-None-Match overrides the date.
             (&[(NONE, "\"1\""), (MODIFIED, AFTER)], (200, 428)),
             (&[(NONE, "\"2\""), (MODIFIED, BEFORE)], (304, 412)),
-            // More than one date is none.
+            // Repeated date headers are ignored.
             (&[(MODIFIED, AFTER), (MODIFIED, AFTER)], (200, 428)),
         ];
         for (lines, expected) in table {
@@ -189,9 +192,9 @@ mod tests {
         }
     }
 
-    /// Section 13.1.5.
+    /// Covers RFC 9110, section 13.1.5.
     #[test]
-    fn a_range_is_served_of_the_version_that_is_named_by_a_strong_tag() {
+    fn if_range_requires_a_matching_strong_etag() {
         let wanted = |value: &str| range_is_wanted(&headers(&[("if-range", value)]), Version(2));
         assert!(range_is_wanted(&HeaderMap::new(), Version(2)));
         assert!(wanted("\"2\""));

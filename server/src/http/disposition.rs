@@ -1,11 +1,10 @@
-//! `Content-Disposition`: how a content is offered to a browser (under its name, and never as something that runs on
-//! this origin), and what a form's field says of itself.
+//! `Content-Disposition` for downloads and multipart fields, and safe media types for downloads.
 
 use std::borrow::Cow;
 
 use axum::http::{HeaderMap, HeaderValue, header};
 
-/// Media types that a browser would run or draw on our origin if it were talked into showing them.
+/// Media types that could run scripts on this origin if a browser rendered them.
 const ACTIVE: [&str; 8] = [
     "text/html",
     "text/javascript",
@@ -17,14 +16,14 @@ const ACTIVE: [&str; 8] = [
     "application/x-shockwave-flash",
 ];
 
-/// The media type under which a content uploaded as `content_type` is sent.
+/// Returns the media type for a download, replacing scriptable types with `application/octet-stream`.
 pub fn safe_type(content_type: &str) -> &str {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let active = ACTIVE.contains(&essence.as_str()) || essence.ends_with("+xml");
     if active { "application/octet-stream" } else { content_type }
 }
 
-/// `Content-Disposition` for a download named `name` (RFC 6266): plain for old clients, exact in `filename*`.
+/// Formats `Content-Disposition` for a download (RFC 6266), with the exact name in `filename*` and an ASCII fallback.
 pub fn attachment(name: &str) -> String {
     let plain: String =
         name.chars().map(|c| if c.is_ascii_graphic() && !"\"\\/%".contains(c) || c == ' ' { c } else { '_' }).collect();
@@ -41,18 +40,16 @@ fn percent_encoded(byte: u8) -> String {
     }
 }
 
-/// What a field of `multipart/form-data` is called, and its file (RFC 7578, section 4.2).
+/// The field name and file name of a `multipart/form-data` part (RFC 7578, section 4.2).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FormField {
-    /// The field's name.
     pub name: Option<String>,
-    /// The file's name.
     pub filename: Option<String>,
 }
 
 impl FormField {
-    /// Reads the head of a field. Names are UTF-8, or else Latin-1, as old clients send them; `filename*` (RFC 8187),
-    /// which forms should not have and some have, is a name too and beats the other.
+    /// Parses a part's headers. Names are decoded as UTF-8, falling back to Latin-1 for old clients. Some clients send
+    /// `filename*` (RFC 8187) although forms should not; it overrides `filename`.
     pub fn read(headers: &HeaderMap) -> Self {
         let mut field = Self::default();
         let mut exact = None;
@@ -71,7 +68,7 @@ impl FormField {
     }
 }
 
-/// The next `key=value` or `key="value"` up to its semicolon.
+/// Consumes the next `key=value` or `key="value"` parameter and its semicolon.
 fn parameter<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], Cow<'a, [u8]>)> {
     let key = skip_past(rest, b'=')?.trim_ascii();
     *rest = rest.trim_ascii_start();
@@ -87,7 +84,8 @@ fn parameter<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], Cow<'a, [u8]>)> {
     Some((key, value))
 }
 
-/// What comes before `end`, which is skipped too; all there is where that doesn't come, `None` where there is nothing.
+/// Consumes input through the delimiter `end`, or all of it, and returns the bytes before the delimiter. Returns `None`
+/// on empty input.
 fn skip_past<'a>(rest: &mut &'a [u8], end: u8) -> Option<&'a [u8]> {
     let mut parts = rest.splitn(2, |byte| *byte == end);
     let before = parts.next().filter(|_| !rest.is_empty());
@@ -95,8 +93,10 @@ fn skip_past<'a>(rest: &mut &'a [u8], end: u8) -> Option<&'a [u8]> {
     before
 }
 
-/// A quoted string whose first quote was taken, up to its last. Browsers write a quote as `%22` (WHATWG HTML, 4.10.21.8),
-/// others as `\"`; any other backslash stands for itself, as in the paths of old browsers.
+/// Consumes a quoted string, starting after its opening quote.
+///
+/// Browsers encode a quote as `%22` (WHATWG HTML, 4.10.21.8), other clients as `\"`. Any other backslash is literal,
+/// because old browsers send Windows paths.
 fn unquoted(rest: &mut &[u8]) -> Vec<u8> {
     let mut value = Vec::new();
     loop {
@@ -126,7 +126,7 @@ fn latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
-/// `charset'language'percent-encoded` (RFC 8187, section 3.2); `None` where it isn't.
+/// Decodes `charset'language'percent-encoded` (RFC 8187, section 3.2).
 fn extended(value: &[u8]) -> Option<String> {
     let mut parts = value.splitn(3, |byte| *byte == b'\'');
     let (charset, _language, encoded) = (parts.next()?, parts.next()?, parts.next()?);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_fields_and_files_are_read_as_clients_write_them() {
+    fn parses_field_and_file_names() {
         let both = |name: &str, file: &str| (Some(name.to_owned()), Some(file.to_owned()));
         let file = |file: &str| both("file", file);
         for (disposition, expected) in [
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn names_survive_and_break_nothing() {
+    fn attachment_names_are_escaped() {
         assert_eq!(attachment("a b.txt"), "attachment; filename=\"a b.txt\"; filename*=UTF-8''a%20b.txt");
         assert_eq!(
             attachment("é\"\r\n../x"),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn active_types_become_plain_bytes() {
+    fn scriptable_types_become_octet_stream() {
         for active in ["text/html; charset=utf-8", "image/svg+xml", "TEXT/HTML", "application/xhtml+xml"] {
             assert_eq!(safe_type(active), "application/octet-stream");
         }

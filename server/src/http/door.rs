@@ -1,6 +1,7 @@
-//! The door: connections come in, are served HTTP/1, and go. Time and number are limited here ([`Limits`]), as they are
-//! at the peers' ports. When there is no more room, who has waited the longest for a request makes room; where nobody
-//! waits, a few more are let in for nothing but the server's health, so that this is answered whatever happens.
+//! The HTTP/1 listener, which enforces the timeouts and connection caps in [`Limits`].
+//!
+//! At capacity, it evicts the connection that has waited longest for a request. If all connections are busy, it accepts
+//! a few more for health checks only.
 
 mod refusal;
 mod serving;
@@ -32,18 +33,18 @@ use crate::http::limits::Limits;
 use crate::shutdown::Tasks;
 use crate::tls::{Presented, Stream};
 
-/// How long who was answered early may go on sending, so that she reads the answer and isn't just cut off.
+/// How long to drain a client's input before closing, so that it can read an early response.
 const LINGER_TIME: Duration = Duration::from_secs(5);
-/// How much of that is read, in bytes. More than most clients send before they look.
+/// Maximum input to drain. More than most clients send before checking for a response.
 const LINGER_BYTES: usize = 256 << 20;
-/// How much is read of it at once.
+/// Buffer size for draining input.
 const LINGER_PIECE: usize = 16 * 1024;
-/// The least that is read ahead of a request, in bytes.
+/// Lower bound for hyper's maximum read buffer size.
 const READ_BYTES: usize = 64 * 1024;
-/// How long nobody is let in after the system gave no socket, or while those who make room are on their way out. A guess.
+/// Backoff after a failed `accept`, and the longest wait for evicted connections to close. Not tuned.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves who comes to `listener` until the tasks are told to stop; each connection is a task of theirs.
+/// Accepts connections until shutdown and serves each in its own task.
 pub async fn serve(listener: TcpListener, router: Router, limits: Limits, presented: Option<Presented>, tasks: Tasks) {
     let door = Door { router, limits, presented, visitors: Visitors::new(limits), token: tasks.token().clone() };
     let mut is_short = false;
@@ -60,11 +61,11 @@ pub async fn serve(listener: TcpListener, router: Router, limits: Limits, presen
                     drop(tasks.spawn(door.clone().visit(tcp, from, visitor)));
                 }
             }
-            // It went away before it was let in.
+            // The client disconnected before it was accepted.
             Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::Interrupted) => {}
             Err(error) => {
                 if !std::mem::replace(&mut is_short, true) {
-                    warn!(%error, "a connection can't be accepted; the one that has waited the longest is closed");
+                    warn!(%error, "failed to accept a connection; closing the longest-idle one");
                 }
                 door.visitors.make_room();
                 let _stopped = door.token.run_until_cancelled(sleep(ACCEPT_PAUSE)).await;
@@ -77,17 +78,17 @@ pub async fn serve(listener: TcpListener, router: Router, limits: Limits, presen
 struct Door {
     router: Router,
     limits: Limits,
-    /// What it shows; absent where it doesn't encrypt.
+    /// The TLS certificate, or `None` for plain HTTP.
     presented: Option<Presented>,
     visitors: Visitors,
     token: CancellationToken,
 }
 
-/// How a visit ended.
+/// How a connection ended.
 enum End {
-    /// The connection is done, or broken.
+    /// The connection completed or failed.
     Done(hyper::Result<()>),
-    /// It waited too long, or made room for another.
+    /// The connection timed out or was evicted.
     Closed,
 }
 
@@ -95,16 +96,16 @@ type Connection = http1::UpgradeableConnection<TokioIo<Socket>, Desk>;
 
 impl Door {
     async fn visit(self, tcp: TcpStream, from: SocketAddr, visitor: Arc<Visitor>) {
-        // Else the end of an answer waits until the client has said that it got the beginning: 40 ms.
+        // Otherwise Nagle's algorithm and delayed ACKs hold back the end of a response for 40 ms.
         if let Err(error) = tcp.set_nodelay(true) {
-            debug!(%from, %error, "a connection was gone at once");
+            debug!(%from, %error, "failed to set TCP_NODELAY; dropping the connection");
             return;
         }
         let tcp = match &self.presented {
             Some(presented) => {
                 let shaken = timeout(self.limits.head_time, presented.encrypt(tcp));
                 let Some(Ok(Ok(tcp))) = visitor.leave.run_until_cancelled(shaken).await else {
-                    return debug!(%from, "a caller doesn't encrypt");
+                    return debug!(%from, "TLS handshake failed or timed out");
                 };
                 tcp
             }
@@ -118,7 +119,7 @@ impl Door {
                 if let Poll::Ready(done) = Pin::new(&mut connection).poll(context) {
                     return Poll::Ready(End::Done(done));
                 }
-                // What has just happened on the connection may have moved its deadline.
+                // Polling the connection may have moved its deadline.
                 let Some(deadline) = visitor.deadline(&self.limits) else { return Poll::Pending };
                 if alarm.deadline() != deadline {
                     alarm.as_mut().reset(deadline);
@@ -136,7 +137,7 @@ impl Door {
             Pin::new(&mut connection).graceful_shutdown();
         };
         if let Some(socket) = remaining(connection, end, from) {
-            // Until then it is one of the connections, and makes room like any other that waits.
+            // A lingering connection still counts towards the limits and can be evicted.
             let _ended = visitor.leave.run_until_cancelled(timeout(LINGER_TIME, linger(socket))).await;
         }
     }
@@ -144,7 +145,7 @@ impl Door {
     fn serve(&self, socket: Socket, visitor: &Arc<Visitor>, from: SocketAddr) -> Connection {
         let desk = Desk::new(self.router.clone(), Arc::clone(visitor), from);
         http1::Builder::new()
-            // Ours tells a kept connection that is idle from a head that doesn't come to its end.
+            // Unlike hyper's timeout, ours distinguishes an idle connection from incomplete headers.
             .header_read_timeout(None)
             .max_header_size(self.limits.head_bytes)
             .max_headers(self.limits.headers)
@@ -155,14 +156,14 @@ impl Door {
     }
 }
 
-/// The socket, where an answer was sent that the client may still have to read.
+/// Returns the socket if the client may still need to read a response.
 fn remaining(connection: Connection, end: End, from: SocketAddr) -> Option<Socket> {
     match end {
         End::Done(Ok(())) => {}
-        // What can't be understood was answered, too.
-        End::Done(Err(error)) if error.is_parse() => debug!(%from, %error, "a request can't be understood"),
+        // hyper also responds to malformed requests.
+        End::Done(Err(error)) if error.is_parse() => debug!(%from, %error, "received a malformed HTTP request"),
         End::Done(Err(error)) => {
-            debug!(%from, error = &error as &dyn std::error::Error, "a connection broke");
+            debug!(%from, error = &error as &dyn std::error::Error, "HTTP connection failed");
             return None;
         }
         End::Closed => return None,
@@ -170,8 +171,7 @@ fn remaining(connection: Connection, end: End, from: SocketAddr) -> Option<Socke
     connection.into_parts().map(|parts| parts.io.into_inner())
 }
 
-/// Lets a client that is still sending go on for a while, so that it hears what it was answered: closed at once, its
-/// bytes would be answered by a reset, which throws the answer away.
+/// Drains the client's input. Closing with unread data would send a TCP reset, which discards the response.
 async fn linger(mut socket: Socket) {
     if socket.shutdown().await.is_err() {
         return;

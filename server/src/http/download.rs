@@ -1,4 +1,4 @@
-//! A file's content: whole, in part, or not at all where the caller has it.
+//! File downloads, including range and conditional requests.
 
 use std::ops::Range;
 
@@ -24,41 +24,41 @@ use crate::http::{AppState, conditions, disposition, etag, file_id, range};
 use crate::store::metadata::FileRecord;
 use crate::wall;
 
-/// Which version.
+/// Query parameters for a download.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct VersionQuery {
-    /// An earlier version; the latest where absent.
+    /// Version to download. Defaults to the latest.
     version: Option<u64>,
 }
 
 /// Download a file
 ///
-/// Answers `HEAD`, one range of bytes, and all conditions of RFC 9110 too. Several ranges at once are answered with the
-/// whole content, and so is any range of an empty one. Each piece is checked before it is sent: if one is damaged, the
-/// connection breaks off before it.
+/// Supports `HEAD`, a single byte range and all RFC 9110 preconditions. A request for multiple ranges, or for a range
+/// of an empty file, returns the whole file. Each chunk is verified before it is sent; a corrupt chunk aborts the
+/// connection.
 #[utoipa::path(get, path = "/files/{id}", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "The file"), VersionQuery,
-        ("range" = Option<String>, Header, description = "One range of bytes, as `bytes=0-99`"),
-        ("if-range" = Option<String>, Header, description = "The `ETag` of which the range is wanted; else all is sent"),
-        ("if-match" = Option<String>, Header, description = "The `ETag` that is wanted, several, or `*`"),
-        ("if-none-match" = Option<String>, Header, description = "The `ETag` that you have, several, or `*`"),
-        ("if-modified-since" = Option<String>, Header, description = "The `Last-Modified` that you have"),
-        ("if-unmodified-since" = Option<String>, Header, description = "The `Last-Modified` that is wanted")),
+    params(("id" = String, Path, description = "File ID"), VersionQuery,
+        ("range" = Option<String>, Header, description = "A single byte range, such as `bytes=0-99`"),
+        ("if-range" = Option<String>, Header, description = "Apply `Range` only if this `ETag` matches"),
+        ("if-match" = Option<String>, Header, description = "Return 412 unless one of these ETags, or `*`, matches"),
+        ("if-none-match" = Option<String>, Header, description = "Return 304 if one of these ETags, or `*`, matches"),
+        ("if-modified-since" = Option<String>, Header, description = "Return 304 unless modified after this date"),
+        ("if-unmodified-since" = Option<String>, Header, description = "Return 412 if modified after this date")),
     responses(
-        (status = 200, description = "The content", body = Vec<u8>, content_type = "application/octet-stream",
+        (status = 200, description = "The file content", body = Vec<u8>, content_type = "application/octet-stream",
             headers(("etag" = String, description = "The version in quotes"),
                 ("last-modified" = String, description = "When this version was uploaded"),
                 ("repr-digest" = String, description = "SHA-256 of the whole content"))),
-        (status = 206, description = "The part asked for with Range"),
-        (status = 304, description = "You have this version already (If-None-Match, If-Modified-Since)"),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 404, description = "There is no such file or version, it was deleted, or it isn't yours to see"),
-        (status = 412, description = "It isn't the version that is wanted (If-Match, If-Unmodified-Since)"),
-        (status = 416, description = "The range lies outside of the content"),
+        (status = 206, description = "The requested byte range"),
+        (status = 304, description = "Not modified (If-None-Match, If-Modified-Since)"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file or version does not exist, or you do not have access"),
+        (status = 412, description = "Precondition failed (If-Match, If-Unmodified-Since)"),
+        (status = 416, description = "The range is outside the file"),
         (status = 422, description = "A parameter is invalid"),
-        (status = 500, description = "The content is missing or damaged on the server's disk"),
+        (status = 500, description = "The file content is missing or corrupt on the server's disk"),
     ))]
 pub(super) async fn download(
     State(state): State<AppState>,
@@ -74,10 +74,12 @@ pub(super) async fn download(
     answer(&request, &file, open, move |error| store.report_content(&asked, error)).await
 }
 
-/// Returns the answer to a request for a content, of which `open` opens the part that is wanted; `report` hears of what is wrong with it.
+/// Builds a download response. `open` opens the requested byte range, and `report` receives errors that occur while
+/// streaming.
 ///
 /// # Errors
-/// When a condition isn't met, the range isn't one, or it can't be opened.
+///
+/// Fails if a precondition fails, the range is unsatisfiable or the blob cannot be opened.
 pub(super) async fn answer(
     request: &Parts,
     file: &FileRecord,
@@ -93,12 +95,8 @@ pub(super) async fn answer(
     let bytes = part.clone().unwrap_or(0..file.size_bytes);
     let content = open(bytes.clone()).await?;
     let length = bytes.end - bytes.start;
-    let body = if request.method == Method::HEAD {
-        // The same head and no body.
-        Body::empty()
-    } else {
-        Body::from_stream(content.into_blocks(report))
-    };
+    let body =
+        if request.method == Method::HEAD { Body::empty() } else { Body::from_stream(content.into_blocks(report)) };
     let mut response = (content_head(file), body).into_response();
     response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     if part.is_some() {
@@ -109,7 +107,7 @@ pub(super) async fn answer(
     Ok(response)
 }
 
-/// What is said of a content whether or not it is sent.
+/// Returns the response headers that describe a file's content.
 pub(super) fn content_head(file: &FileRecord) -> HeaderMap {
     let mut head = HeaderMap::new();
     insert(&mut head, header::ETAG, etag::of(file.version));

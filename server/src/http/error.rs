@@ -1,4 +1,4 @@
-//! Errors as the caller sees them: RFC 9457 problem details. One complete match gives each its status and type.
+//! API errors and their mapping to RFC 9457 problem details.
 
 use std::any::Any;
 use std::error::Error;
@@ -22,146 +22,120 @@ use crate::store::error::StoreError;
 use crate::swarm::SwarmError;
 use crate::transfer::direct::DirectError;
 
-/// The media type of errors.
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
-/// After how many seconds it may be tried again whether there is room on the disk. A guess: nobody makes room faster.
+/// `Retry-After` for a full disk. An operator is unlikely to free space sooner.
 const RETRY_FULL_AFTER_S: u32 = 30;
-/// After how many seconds wrong tokens are forgotten.
+/// `Retry-After` for too many invalid tokens, equal to the rate limit window.
 const RETRY_SIGN_IN_AFTER_S: u32 = 60;
 
-/// Why a call did nothing.
+/// An error returned to an API client.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// Nobody said who is asking.
-    #[error("the header X-User-Id is missing or empty")]
+    #[error("the X-User-Id header is missing or empty")]
     MissingUser,
-    /// The server has accounts, and the call shows no token.
     #[error(
-        "show a token: in the header Authorization (Bearer TOKEN), from a browser at /signin, for commands in GRAPEVINE_TOKEN"
+        "a token is required: send `Authorization: Bearer TOKEN`, sign in at /signin, or set GRAPEVINE_TOKEN \
+         for the CLI"
     )]
     NoToken,
-    /// It shows one that nobody has.
-    #[error("this token isn't valid, or isn't any more")]
+    #[error("the token is invalid, expired or revoked")]
     WrongToken,
-    /// Too many such came from its address.
-    #[error("too many wrong tokens came from this address; wait a minute")]
+    #[error("too many invalid tokens from this address; retry in a minute")]
     TooManyAttempts,
-    /// The token's user isn't who the call is made for.
-    #[error("this token is {0}'s; only an admin may act for others")]
+    /// A non-admin named another user in `X-User-Id`.
+    #[error("this token belongs to {0}; only an admin may act as another user")]
     SomebodyElse(UserId),
-    /// A proxy vouches for somebody who isn't among the users.
+    /// A trusted proxy authenticated a user who has no account.
     #[error("{0} has no account on this server")]
     NoAccount(UserId),
-    /// The token's user may do other things.
-    #[error("this token may not do this: its user has the role {0}, or it is for reading only")]
+    #[error("the role {0} does not permit this request, or the token is read-only")]
     NotAllowed(UserRole),
-    /// The call comes under a name or from a page that isn't this server's.
+    /// The `Host` or `Origin` header is not allowed.
     #[error("{0}")]
     ForeignCaller(String),
-    /// The file is somebody else's, who shared it.
     #[error("only the file's owner may do this")]
     NotOwner,
-    /// There is no such thing, or it isn't the caller's to see.
-    #[error("there is none, or it isn't yours to see")]
+    #[error("the resource does not exist, or you do not have access to it")]
     NotFound,
-    /// There is no such path.
-    #[error("there is nothing under this path; see /docs")]
+    #[error("no route matches this path; see /docs")]
     NoSuchPage,
-    /// The path has no such method.
-    #[error("this path doesn't know the method; see the header Allow")]
+    #[error("this route does not support the method; see the Allow header")]
     MethodNotAllowed,
-    /// A change needs to say what it changes.
-    #[error("say which version you change: If-Match with the ETag you have, or * for any")]
+    #[error("send If-Match with the ETag of the version to change, or * for any version")]
     PreconditionRequired,
-    /// The file is at another version than the change was meant for.
-    #[error("the file is at version {0}; with its quotes, its tag is \"{0}\"")]
+    #[error("the file is at version {0} (ETag \"{0}\", including the quotes)")]
     VersionMismatch(Version),
-    /// The caller wants it only if it has a tag that it doesn't have.
-    #[error("what there is has another ETag")]
+    #[error("If-Match does not match the resource's ETag")]
     PreconditionFailed,
-    /// The request can't be understood.
     #[error("{0}")]
     BadRequest(String),
-    /// The body is beyond the limit.
-    #[error("at most {0} bytes are allowed")]
+    #[error("the request exceeds the size limit of {0} bytes")]
     TooLarge(u64),
-    /// The body isn't of the type that the call takes.
     #[error("{0}")]
     UnsupportedMediaType(String),
-    /// The body says that it is compressed.
-    #[error("send the body as it is, without Content-Encoding")]
+    #[error("send the body uncompressed, without Content-Encoding")]
     EncodedBody,
-    /// The body ended early or isn't what its type says.
-    #[error("the body is broken: {0}")]
+    /// The body is truncated or does not match its media type.
+    #[error("malformed request body: {0}")]
     BrokenBody(String),
-    /// The body came too slowly.
-    #[error("nothing of the body came for a while")]
+    #[error("timed out reading the request body")]
     TooSlow,
-    /// Another upload is at work under the same key.
-    #[error("an upload with this Idempotency-Key is at work; ask again when it is over")]
+    #[error("an upload with this Idempotency-Key is in progress; retry when it has finished")]
     KeyAtWork,
-    /// The key named another upload.
     #[error("this Idempotency-Key was used for another upload; use a new one")]
     KeyReused,
-    /// What an upload made under this key is no more.
-    #[error(
-        "the file that was made under this Idempotency-Key has been deleted since; use a new key to upload it again"
-    )]
+    #[error("the file created with this Idempotency-Key has been deleted; use a new key to upload it again")]
     KeySpent,
-    /// There are too many connections for other things than asking after the server's health.
-    #[error("too many connections are open; only /health and /ready are answered on this one")]
+    #[error("too many open connections; only /health and /ready are available, so retry later")]
     Crowded,
-    /// The framework refused it before any of our code.
+    /// hyper or axum rejected the request before it reached a handler.
     #[error("{1}")]
     Rejected(StatusCode, String),
-    /// The range lies outside of the content.
-    #[error("the content has {0} bytes")]
+    #[error("the requested range is outside the file, which has {0} bytes")]
     RangeNotSatisfiable(u64),
-    /// A field, a parameter or a name is missing or wrong.
+    /// A field, parameter or name is missing or invalid.
     #[error("{0}")]
     Invalid(String),
-    /// It can't be done in this state.
+    /// The request conflicts with the resource's current state.
     #[error("{0}")]
     Conflict(String),
-    /// The call isn't a WebSocket's handshake.
-    #[error("open this path as a WebSocket")]
+    #[error("this route requires a WebSocket handshake")]
     NotAWebSocket,
-    /// There is no room on the disk.
-    #[error("there is no room on the server's disk; nothing was changed")]
+    #[error("the server's disk is full; nothing was changed")]
     DiskFull,
-    /// Another peer was to answer.
+    /// A request to a peer failed or timed out.
     #[error("{0}")]
     PeerSilent(String),
-    /// RabbitMQ was to do something.
-    #[error("RabbitMQ didn't do it: {0}")]
+    #[error("RabbitMQ request failed: {0}")]
     BrokerAway(String),
-    /// The content is missing or damaged.
-    #[error("{0}; the server's log says which it is, and so does `grapevine fsck`")]
+    /// The file's blob is missing or corrupt.
+    #[error("{0}; see the server log or run `grapevine fsck` for details")]
     BadContent(String),
-    /// The catalogue isn't where it was any more.
-    #[error("the catalogue was moved, replaced or removed under the running server; nothing was changed: see /ready")]
+    #[error(
+        "the catalogue was moved, replaced or removed while the server was running; nothing was changed (see /ready)"
+    )]
     Displaced,
-    /// Something is broken here; the log says what.
-    #[error("something is broken on the server; its log says what")]
+    /// The cause is logged but not sent to the client.
+    #[error("internal server error; see the server log")]
     Internal(#[source] Box<dyn Error + Send + Sync>),
 }
 
 impl ApiError {
-    /// The status, the stable name and the title.
+    /// Returns the HTTP status, stable problem type and title.
     fn kind(&self) -> (StatusCode, &'static str, &'static str) {
         match self {
-            Self::MissingUser => (StatusCode::UNAUTHORIZED, "missing-user", "Who is asking?"),
-            Self::NoToken => (StatusCode::UNAUTHORIZED, "no-token", "Who is asking?"),
-            Self::WrongToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Who is asking?"),
+            Self::MissingUser => (StatusCode::UNAUTHORIZED, "missing-user", "User ID required"),
+            Self::NoToken => (StatusCode::UNAUTHORIZED, "no-token", "Authentication required"),
+            Self::WrongToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Invalid token"),
             Self::TooManyAttempts => (StatusCode::TOO_MANY_REQUESTS, "too-many-attempts", "Too many attempts"),
-            Self::SomebodyElse(_) => (StatusCode::FORBIDDEN, "somebody-else", "Not in this name"),
-            Self::NoAccount(_) => (StatusCode::FORBIDDEN, "no-account", "Not among the users"),
-            Self::NotAllowed(_) => (StatusCode::FORBIDDEN, "not-allowed", "Not allowed"),
-            Self::ForeignCaller(_) => (StatusCode::FORBIDDEN, "foreign-caller", "Calls from elsewhere aren't served"),
+            Self::SomebodyElse(_) => (StatusCode::FORBIDDEN, "somebody-else", "Cannot act as another user"),
+            Self::NoAccount(_) => (StatusCode::FORBIDDEN, "no-account", "Unknown user"),
+            Self::NotAllowed(_) => (StatusCode::FORBIDDEN, "not-allowed", "Permission denied"),
+            Self::ForeignCaller(_) => (StatusCode::FORBIDDEN, "foreign-caller", "Host or origin not allowed"),
             Self::NotOwner => (StatusCode::FORBIDDEN, "not-owner", "Not the owner"),
             Self::NotFound => (StatusCode::NOT_FOUND, "not-found", "Not found"),
-            Self::NoSuchPage => (StatusCode::NOT_FOUND, "no-such-page", "No such page"),
+            Self::NoSuchPage => (StatusCode::NOT_FOUND, "no-such-page", "Route not found"),
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed"),
             Self::PreconditionRequired => {
                 (StatusCode::PRECONDITION_REQUIRED, "precondition-required", "If-Match is required")
@@ -169,39 +143,41 @@ impl ApiError {
             Self::VersionMismatch(_) => (StatusCode::PRECONDITION_FAILED, "version-mismatch", "Version mismatch"),
             Self::PreconditionFailed => (StatusCode::PRECONDITION_FAILED, "precondition-failed", "Precondition failed"),
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad-request", "Bad request"),
-            Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
+            Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large"),
             Self::UnsupportedMediaType(_) => {
                 (StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "Unsupported media type")
             }
-            Self::EncodedBody => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "encoded-body", "Compressed bodies aren't taken"),
-            Self::BrokenBody(_) => (StatusCode::BAD_REQUEST, "broken-body", "Broken body"),
-            Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Too slow"),
-            Self::KeyAtWork => (StatusCode::CONFLICT, "key-at-work", "The first upload is at work"),
-            Self::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key-reused", "The key was used before"),
-            Self::KeySpent => (StatusCode::GONE, "key-spent", "What the key stands for was deleted"),
+            Self::EncodedBody => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "encoded-body", "Unsupported content encoding"),
+            Self::BrokenBody(_) => (StatusCode::BAD_REQUEST, "broken-body", "Malformed request body"),
+            Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Request timeout"),
+            Self::KeyAtWork => (StatusCode::CONFLICT, "key-at-work", "Upload in progress"),
+            Self::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key-reused", "Idempotency key already used"),
+            Self::KeySpent => (StatusCode::GONE, "key-spent", "Uploaded file was deleted"),
             Self::Crowded => (StatusCode::SERVICE_UNAVAILABLE, "crowded", "Too many connections"),
             Self::Rejected(status, _) => (*status, "rejected", status.canonical_reason().unwrap_or("Rejected")),
             Self::RangeNotSatisfiable(_) => {
                 (StatusCode::RANGE_NOT_SATISFIABLE, "range-not-satisfiable", "Range not satisfiable")
             }
             Self::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid input"),
-            Self::Conflict(_) => (StatusCode::CONFLICT, "conflict", "Not possible now"),
-            Self::NotAWebSocket => (StatusCode::UPGRADE_REQUIRED, "not-a-websocket", "A WebSocket is needed"),
+            Self::Conflict(_) => (StatusCode::CONFLICT, "conflict", "Conflict"),
+            Self::NotAWebSocket => (StatusCode::UPGRADE_REQUIRED, "not-a-websocket", "WebSocket required"),
             Self::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk-full", "Disk full"),
-            Self::PeerSilent(_) => (StatusCode::BAD_GATEWAY, "peer-silent", "The peer doesn't answer"),
-            Self::BrokerAway(_) => (StatusCode::SERVICE_UNAVAILABLE, "broker-away", "The broker doesn't do it"),
-            Self::BadContent(_) => (StatusCode::INTERNAL_SERVER_ERROR, "bad-content", "The content can't be served"),
-            Self::Displaced => (StatusCode::SERVICE_UNAVAILABLE, "catalogue-displaced", "The catalogue is elsewhere"),
+            Self::PeerSilent(_) => (StatusCode::BAD_GATEWAY, "peer-silent", "Peer unavailable"),
+            Self::BrokerAway(_) => (StatusCode::SERVICE_UNAVAILABLE, "broker-away", "Broker unavailable"),
+            Self::BadContent(_) => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "bad-content", "File content missing or corrupt")
+            }
+            Self::Displaced => (StatusCode::SERVICE_UNAVAILABLE, "catalogue-displaced", "Catalogue unavailable"),
             Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "Internal error"),
         }
     }
 
-    /// Whether the caller has to show a token, or another one.
+    /// Returns whether the error is caused by a missing or invalid token.
     pub(super) fn asks_for_token(&self) -> bool {
         matches!(self, Self::NoToken | Self::WrongToken | Self::TooManyAttempts)
     }
 
-    /// What the caller is told.
+    /// Returns the problem details to send to the client.
     pub fn problem(&self) -> Problem {
         let (status, kind, title) = self.kind();
         Problem {
@@ -212,10 +188,10 @@ impl ApiError {
         }
     }
 
-    /// Headers that help the caller to go on.
+    /// Returns the response headers specific to this error, such as `Retry-After`.
     fn hints(&self) -> Vec<(header::HeaderName, String)> {
         let hint = match self {
-            // RFC 9110, sections 15.5.2 and 15.5.22: these say what is missing.
+            // RFC 9110 requires these headers for 401 and 426 (sections 15.5.2 and 15.5.22).
             Self::MissingUser => (header::WWW_AUTHENTICATE, format!("Grapevine header=\"{USER_HEADER}\"")),
             // RFC 6750, section 3.
             Self::NoToken => (header::WWW_AUTHENTICATE, "Bearer".to_owned()),
@@ -228,7 +204,7 @@ impl ApiError {
             Self::VersionMismatch(current) => (header::ETAG, etag::of(*current)),
             Self::RangeNotSatisfiable(size_bytes) => (header::CONTENT_RANGE, format!("bytes */{size_bytes}")),
             Self::DiskFull => (header::RETRY_AFTER, RETRY_FULL_AFTER_S.to_string()),
-            // RFC 9110, section 12.5.3: which codings are taken instead.
+            // RFC 9110, section 12.5.3: list the supported codings.
             Self::EncodedBody => (header::ACCEPT_ENCODING, "identity".to_owned()),
             Self::KeyAtWork | Self::Crowded => (header::RETRY_AFTER, "1".to_owned()),
             _ => return Vec::new(),
@@ -240,7 +216,7 @@ impl ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response<Body> {
         if let Self::Internal(source) = &self {
-            error!(error = &**source as &dyn Error, "a call failed");
+            error!(error = &**source as &dyn Error, "request failed with an internal error");
         }
         let problem = self.problem();
         let status = self.kind().0;
@@ -255,10 +231,10 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// How much of a framework's own message is kept, in bytes.
+/// Largest framework error message that is copied into a problem's `detail`.
 const MESSAGE_BYTES: usize = 1024;
 
-/// An error that isn't told as JSON yet, as a problem with its words.
+/// Converts a non-JSON error response to problem details, keeping its message.
 pub(super) async fn as_problem(response: Response<Body>) -> Response<Body> {
     let content_type = response.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
     if content_type.is_some_and(|value| value == PROBLEM_JSON.as_bytes() || value == b"application/json") {
@@ -278,7 +254,7 @@ pub(super) async fn as_problem(response: Response<Body>) -> Response<Body> {
     Response::from_parts(parts, problem.into_body())
 }
 
-/// The answer when a handler panicked.
+/// Returns the 500 response for a handler that panicked.
 pub(super) fn panicked(_panic: Box<dyn Any + Send + 'static>) -> Response<Body> {
     ApiError::Internal("a handler panicked".into()).into_response()
 }

@@ -1,40 +1,40 @@
-//! Entity tags (RFC 9110, section 8.8.3), parsed by their grammar. A file's tag is its version in quotes; it is strong.
+//! Entity tag parsing (RFC 9110, section 8.8.3). A file's strong `ETag` is its quoted version number.
 
 use axum::http::{HeaderMap, HeaderName};
 use shared::ids::Version;
 
 use crate::store::precondition::Versions;
 
-/// The tag of a version.
+/// Formats the `ETag` of a file version.
 pub fn of(version: Version) -> String {
     format!("\"{version}\"")
 }
 
-/// What `If-Match` or `If-None-Match` lists.
+/// The value of an `If-Match` or `If-None-Match` header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tags {
-    /// `*`.
+    /// The wildcard `*`.
     Any,
-    /// These; none where the header breaks the grammar, so it matches nothing.
+    /// A list of tags. Empty for a malformed header, which therefore matches nothing.
     Listed(Vec<Tag>),
 }
 
-/// One tag.
+/// A strong or weak entity tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tag {
     is_weak: bool,
-    /// With its quotes.
+    /// The tag value, including its quotes.
     opaque: Vec<u8>,
 }
 
 impl Tags {
-    /// The tags of a header; `None` where there is no such header.
+    /// Parses the header `name`, or returns `None` if it is absent.
     pub fn read(headers: &HeaderMap, name: &HeaderName) -> Option<Self> {
         let lines: Vec<&[u8]> = headers.get_all(name).iter().map(axum::http::HeaderValue::as_bytes).collect();
         if lines.is_empty() {
             return None;
         }
-        // Several lines of a list are one list.
+        // Repeated header lines form one list.
         let all = lines.join(&b',');
         if all.trim_ascii() == b"*" {
             return Some(Self::Any);
@@ -42,12 +42,12 @@ impl Tags {
         Some(Self::Listed(list(&all).unwrap_or_default()))
     }
 
-    /// The versions that match by strong comparison, as `If-Match` needs it: a weak tag never does.
+    /// Returns the versions that match by strong comparison (`If-Match`), which ignores weak tags.
     pub fn strong_versions(&self) -> Versions {
         self.versions(|tag| !tag.is_weak)
     }
 
-    /// The versions that match by weak comparison, as `If-None-Match` wants it.
+    /// Returns the versions that match by weak comparison (`If-None-Match`).
     pub fn weak_versions(&self) -> Versions {
         self.versions(|_tag| true)
     }
@@ -61,7 +61,7 @@ impl Tags {
         }
     }
 
-    /// Whether the tag `opaque`, given with its quotes, is listed by weak comparison.
+    /// Returns whether the quoted tag `opaque` matches by weak comparison.
     pub fn have(&self, opaque: &str) -> bool {
         match self {
             Self::Any => true,
@@ -71,25 +71,25 @@ impl Tags {
 }
 
 impl Tag {
-    /// The one tag that `value` is.
+    /// Parses exactly one entity tag.
     pub fn parse(value: &[u8]) -> Option<Self> {
         let mut rest = value.trim_ascii();
         tag(&mut rest).filter(|_| rest.is_empty())
     }
 
-    /// The version that it names by strong comparison.
+    /// Returns the file version that this tag identifies, unless the tag is weak.
     pub fn strong_version(&self) -> Option<Version> {
         if self.is_weak { None } else { self.version() }
     }
 
     fn version(&self) -> Option<Version> {
         let number = std::str::from_utf8(self.opaque.strip_prefix(b"\"")?.strip_suffix(b"\"")?).ok()?;
-        // `+1` and `01` are other tags than `1`.
+        // Tags are opaque: `+1` and `01` do not match `1`.
         number.parse().ok().filter(|version: &Version| version.to_string() == number)
     }
 }
 
-/// `#entity-tag`: tags with commas between them; empty elements are passed over (section 5.6.1.2).
+/// Parses a comma-separated list of tags, skipping empty elements (section 5.6.1.2).
 fn list(mut rest: &[u8]) -> Option<Vec<Tag>> {
     let mut tags = Vec::new();
     loop {
@@ -110,7 +110,7 @@ fn list(mut rest: &[u8]) -> Option<Vec<Tag>> {
     }
 }
 
-/// `[ "W/" ] DQUOTE *etagc DQUOTE`, at the front of `rest`.
+/// Consumes one tag, `[ "W/" ] DQUOTE *etagc DQUOTE`, from the start of `rest`.
 fn tag(rest: &mut &[u8]) -> Option<Tag> {
     let (is_weak, quoted) = rest.strip_prefix(b"W/").map_or((false, *rest), |quoted| (true, quoted));
     let inner = quoted.strip_prefix(b"\"")?;
@@ -144,22 +144,22 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_read_by_their_grammar() {
+    fn parsing_follows_the_rfc_grammar() {
         assert_eq!(strong(&["\"3\""]), versions(&[3]));
         assert_eq!(strong(&["\"1\", \"2\""]), versions(&[1, 2]));
         assert_eq!(strong(&[" , \"1\"\t,,\"2\" ,"]), versions(&[1, 2]));
         assert_eq!(strong(&["\"1\"", "\"2\""]), versions(&[1, 2]));
         assert_eq!(strong(&["*"]), Versions::Any);
         assert_eq!(strong(&[" * "]), Versions::Any);
-        assert_eq!(strong(&["\"x,*,y\""]), versions(&[]), "a star in a tag is a character of it");
-        assert_eq!(strong(&["\"a,b\", \"4\""]), versions(&[4]), "a comma in a tag is a character of it");
+        assert_eq!(strong(&["\"x,*,y\""]), versions(&[]), "a quoted asterisk is literal");
+        assert_eq!(strong(&["\"a,b\", \"4\""]), versions(&[4]), "a quoted comma is literal");
         for never in
             ["W/\"1\"", "1", "\"01\"", "\"+1\"", "\"x\"", "\"0\"", "", "w/\"1\"", "\"1", "\"1\"\"2\"", "\"1\" \"2\""]
         {
             assert_eq!(strong(&[never]), versions(&[]), "{never}");
         }
         for broken in ["*, \"1\"", "\"1\", x", "\"1\";\"2\"", "\"a b\", \"1\""] {
-            assert_eq!(strong(&[broken]), versions(&[]), "{broken}: what breaks the grammar matches nothing");
+            assert_eq!(strong(&[broken]), versions(&[]), "{broken}: a malformed header must match nothing");
         }
         assert_eq!(tags(&["W/\"1\", \"2\""]).weak_versions(), versions(&[1, 2]));
         assert_eq!(Tags::read(&HeaderMap::new(), &header::IF_MATCH), None);

@@ -1,4 +1,4 @@
-//! What happened lately, of one kind, at one peer or to one file.
+//! Lists recent events, filtered by topic, peer or file.
 
 use axum::Json;
 use axum::body::Body;
@@ -16,30 +16,31 @@ use crate::http::error::ApiError;
 use crate::http::sight::Sight;
 use crate::http::{Shown, page};
 
-/// Which events are wanted.
+/// Query parameters for listing events.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct EventsQuery {
-    /// How many at most, 1 to 500; 100 where absent.
+    /// Page size, from 1 to 500. Defaults to 100.
     limit: Option<u32>,
-    /// Only those with smaller numbers.
+    /// Return only events with a lower sequence number.
     before: Option<u64>,
-    /// Only those about `file`, `gossip`, `content`, `peer`, `link`, `broker`, `condition` or `lab`.
+    /// Filter by topic: `file`, `gossip`, `content`, `peer`, `link`, `broker`, `condition` or `lab`.
     topic: Option<String>,
-    /// Only those that tell of the peer with this id.
+    /// Filter by peer ID.
     peer: Option<String>,
-    /// Only those that tell of the file with this id.
+    /// Filter by file ID.
     file: Option<String>,
 }
 
-/// What happened lately, the newest first
+/// List recent events
 ///
-/// The entries of the event stream, as far back as they are recorded: up to 20,000. The header `Link` names the next page.
+/// Returns event stream entries, newest first. The server retains up to 20,000. The `Link` header points to the next
+/// page.
 #[utoipa::path(get, path = "/events", tag = "stream", params(EventsQuery),
     responses(
         (status = 200, description = "An array of entries, as in a `batch` of `/ws`", content_type = "application/json",
-            headers(("link" = String, description = "The next page, if there is one"))),
+            headers(("link" = String, description = "URL of the next page, if any"))),
         (status = 422, description = "A parameter is invalid"),
     ))]
 pub(super) async fn list(
@@ -58,7 +59,7 @@ pub(super) async fn list(
     Ok((link, Json(sight.part(entries))).into_response())
 }
 
-/// What was asked for, checked.
+/// The validated filters of an [`EventsQuery`].
 struct Wanted {
     topic: Option<&'static str>,
     peer: Option<PeerId>,
@@ -69,13 +70,15 @@ impl Wanted {
     fn of(query: &EventsQuery) -> Result<Self, ApiError> {
         let invalid = |what: &str| ApiError::Invalid(what.to_owned());
         let topic = query.topic.as_ref().map(|topic| TOPICS.into_iter().find(|known| known == topic));
-        let topic = topic.map(|known| known.ok_or_else(|| invalid("topic: there is none of that name"))).transpose()?;
+        let topic = topic
+            .map(|known| known.ok_or_else(|| invalid("unknown event topic; see /docs for the list")))
+            .transpose()?;
         let peer = query.peer.as_ref().map(|peer| peer.parse()).transpose();
         let file = query.file.as_ref().map(|file| file.parse()).transpose();
         Ok(Self {
             topic,
-            peer: peer.map_err(|_not_an_id| invalid("peer must be a peer's id"))?,
-            file: file.map_err(|_not_an_id| invalid("file must be a file's id"))?,
+            peer: peer.map_err(|_not_an_id| invalid("`peer` must be a peer ID"))?,
+            file: file.map_err(|_not_an_id| invalid("`file` must be a file ID"))?,
         })
     }
 

@@ -1,5 +1,5 @@
-//! Files: upload, list, replace, delete. How one is read is in [`download`](super::download) and
-//! [`history`](super::history).
+//! Routes to upload, list, replace and delete files. See [`download`](super::download) and [`history`](super::history)
+//! for reads.
 
 use axum::Json;
 use axum::body::Body;
@@ -24,27 +24,27 @@ use crate::store::metadata::FileRecord;
 use crate::store::{Created, NewContent};
 use crate::wall;
 
-/// What an upload's body looks like.
+/// The multipart body of an upload.
 #[derive(Debug, ToSchema)]
-#[expect(dead_code, reason = "describes the body for the API's description; it is parsed as a stream")]
+#[expect(dead_code, reason = "only describes the OpenAPI schema; uploads are parsed as a stream")]
 pub struct UploadForm {
-    /// The file.
+    /// The file to upload.
     #[schema(value_type = String, format = Binary)]
     uploaded: Vec<u8>,
 }
 
-/// Which part of the list.
+/// Query parameters for listing files.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct ListQuery {
-    /// How many files at most, 1 to 500; 100 where absent.
+    /// Page size, from 1 to 500. Defaults to 100.
     pub(super) limit: Option<u32>,
-    /// Only files that come after the one with this id.
+    /// Start the page after the file with this ID.
     pub(super) after: Option<String>,
-    /// Only files whose names have this in them.
+    /// Return only files whose name contains this text.
     pub(super) name: Option<String>,
-    /// In which order; the newest first where absent.
+    /// Sort order. Defaults to newest first.
     #[serde(default)]
     #[param(inline)]
     pub(super) sort: FileOrder,
@@ -52,29 +52,29 @@ pub struct ListQuery {
 
 /// Upload a new file
 ///
-/// Streams the file to disk. When this is answered, its bytes, its metadata and its event are on stable storage. One
-/// file in each call. With an `Idempotency-Key` it can be repeated without making a second file.
+/// Streams one file to disk. Its content, metadata and event are durable before the server responds. Send an
+/// `Idempotency-Key` to retry without creating a duplicate.
 #[utoipa::path(post, path = "/files", tag = "files", security(("user" = [])),
     params(("idempotency-key" = Option<String>, Header,
-        description = "A string of your own, at most 255 characters: an upload of the same file under the same key \
-            within 24 hours is answered by the first one's answer")),
+        description = "A unique string of up to 255 characters. Uploading the same file with the same key within 24 hours \
+         returns the original response")),
     request_body(content = UploadForm, content_type = "multipart/form-data"),
     responses(
-        (status = 201, description = "Stored", body = FileOut,
+        (status = 201, description = "File stored", body = FileOut,
             headers(("location" = String, description = "The file's path"), ("etag" = String, description = "`\"1\"`"),
-                ("idempotency-replayed" = String, description = "`true` where the file was made by an earlier call"))),
-        (status = 400, description = "The body is broken, or not whole, or the key isn't one"),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 408, description = "The body came too slowly"),
-        (status = 409, description = "Another upload is at work under this key"),
-        (status = 410, description = "The file that was made under this key has been deleted since"),
+                ("idempotency-replayed" = String, description = "`true` if an earlier request created the file"))),
+        (status = 400, description = "Malformed or incomplete body, or invalid idempotency key"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "An upload with this idempotency key is in progress"),
+        (status = 410, description = "The file created with this idempotency key has been deleted"),
         (status = 413, description = "The file is larger than allowed"),
-        (status = 415, description = "The body isn't multipart/form-data, or it is compressed"),
-        (status = 422, description = "There is no file in the body, or several, its name is invalid, or the key was used \
-            for another one"),
-        (status = 503, description = "Somebody has moved or removed the catalogue; nothing can be changed"),
-        (status = 507, description = "There is no room on the disk"),
+        (status = 415, description = "The body must be uncompressed multipart/form-data"),
+        (status = 422, description = "The body does not contain exactly one file, the file name is invalid, or the idempotency key was \
+         used for another file"),
+        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 507, description = "The disk is full"),
     ))]
 pub(super) async fn upload(
     State(state): State<AppState>,
@@ -95,7 +95,7 @@ pub(super) async fn upload(
     Ok((StatusCode::CREATED, head, Json(latest(&state.hub, &file))).into_response())
 }
 
-/// Makes the file, unless it was made under this key already.
+/// Creates the file, or returns the one already created with this idempotency key.
 async fn create(state: &AppState, user: UserId, new: NewContent, key: Option<KeyAtWork>) -> Result<Created, ApiError> {
     let store = state.store.clone();
     settled(state, async move { store.create(user, new, key.as_ref().map(|key| key.key().to_owned())).await }).await
@@ -103,13 +103,13 @@ async fn create(state: &AppState, user: UserId, new: NewContent, key: Option<Key
 
 /// List the files that you own or that were shared with you
 ///
-/// The newest first, unless you want another order. The header `Link` names the next page.
+/// Sorted newest first by default. The `Link` header points to the next page.
 #[utoipa::path(get, path = "/files", tag = "files", security(("user" = [])), params(ListQuery),
     responses(
         (status = 200, description = "A page of files", body = Vec<FileOut>,
-            headers(("link" = String, description = "The next page, if there is one"))),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
-        (status = 401, description = "Nobody says who is asking"),
+            headers(("link" = String, description = "URL of the next page, if any"))),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
         (status = 422, description = "A parameter is invalid"),
     ))]
 pub(super) async fn list(
@@ -120,7 +120,7 @@ pub(super) async fn list(
     let Query(ListQuery { limit, after, name, sort }) = query?;
     let limit = page::limit(limit)?;
     let after = after.map(|id| file_id(&id)).transpose();
-    let after = after.map_err(|_not_an_id| ApiError::Invalid("after must be a file's id".to_owned()))?;
+    let after = after.map_err(|_not_an_id| ApiError::Invalid("`after` must be a file ID".to_owned()))?;
     let mut files = if name.is_none() && sort == FileOrder::Newest {
         state.store.list(user, after, limit + 1).await?
     } else {
@@ -134,28 +134,28 @@ pub(super) async fn list(
 
 /// Replace a file's content
 ///
-/// `If-Match` says which version you change, so that nobody's change is lost. Its name and type become the new file's. Where you didn't get the
-/// answer, repeat it: what has been stored already isn't stored again.
+/// `If-Match` must identify the version to replace, which prevents lost updates. The file takes the name and media type
+/// of the upload. Retrying after a lost response does not create another version.
 #[utoipa::path(put, path = "/files/{id}", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "The file"),
-        ("if-match" = String, Header, description = "The `ETag` that you have, several, or `*`"),
-        ("if-none-match" = Option<String>, Header, description = "An `ETag` that you don't want to replace")),
+    params(("id" = String, Path, description = "File ID"),
+        ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`"),
+        ("if-none-match" = Option<String>, Header, description = "Return 412 if this `ETag` matches")),
     request_body(content = UploadForm, content_type = "multipart/form-data"),
     responses(
-        (status = 200, description = "Stored", body = FileOut,
+        (status = 200, description = "File stored", body = FileOut,
             headers(("etag" = String, description = "The new version in quotes"))),
-        (status = 400, description = "The body is broken or not whole"),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 403, description = "The file was shared with you, and only its owner may change it"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
-        (status = 408, description = "The body came too slowly"),
-        (status = 412, description = "The file is at another version; `ETag` says which"),
+        (status = 400, description = "Malformed or incomplete body"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may replace the file"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 413, description = "The file is larger than allowed"),
-        (status = 415, description = "The body isn't multipart/form-data, or it is compressed"),
-        (status = 422, description = "There is no file in the body, or several, or its name is invalid"),
+        (status = 415, description = "The body must be uncompressed multipart/form-data"),
+        (status = 422, description = "The body does not contain exactly one file, or the file name is invalid"),
         (status = 428, description = "If-Match is missing"),
-        (status = 503, description = "Somebody has moved or removed the catalogue; nothing can be changed"),
-        (status = 507, description = "There is no room on the disk"),
+        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 507, description = "The disk is full"),
     ))]
 pub(super) async fn replace(
     State(state): State<AppState>,
@@ -164,10 +164,10 @@ pub(super) async fn replace(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    // Whatever can be refused before the body has come is.
+    // Reject the request before reading the body if possible.
     let file = owned(&state, &id, &user).await?;
     let precondition = conditions::of_change(&headers, &file).or_else(|refused| {
-        // Unless this is done already, which only the body shows.
+        // This may be a retry of the latest write, which only the body can confirm.
         let may_be_done = upload::may_have(&headers, file.size_bytes);
         conditions::of_repeated_change(&headers, &file).filter(|_| may_be_done).ok_or(refused)
     })?;
@@ -179,19 +179,19 @@ pub(super) async fn replace(
 
 /// Delete a file
 ///
-/// All its versions go; that it is gone spreads like any other version.
+/// Deletes all versions. The deletion propagates to peers like any other update.
 #[utoipa::path(delete, path = "/files/{id}", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "The file"),
-        ("if-match" = String, Header, description = "The `ETag` that you have, several, or `*`")),
+    params(("id" = String, Path, description = "File ID"),
+        ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`")),
     responses(
-        (status = 204, description = "Deleted"),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 403, description = "The file was shared with you, and only its owner may delete it"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
-        (status = 412, description = "The file is at another version; `ETag` says which"),
+        (status = 204, description = "File deleted"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may delete the file"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 428, description = "If-Match is missing"),
-        (status = 503, description = "Somebody has moved or removed the catalogue; nothing can be changed"),
-        (status = 507, description = "There is no room on the disk, not even what is kept of it"),
+        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 507, description = "The disk is full and the reserved space is used up"),
     ))]
 pub(super) async fn delete(
     State(state): State<AppState>,
@@ -206,13 +206,13 @@ pub(super) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The file that `user` may change, as far as can be told now; the transaction of the change decides.
+/// Returns the file if `user` owns it. This is an early check; the write transaction checks again.
 async fn owned(state: &AppState, id: &str, user: &UserId) -> Result<FileRecord, ApiError> {
     let file = state.store.file(file_id(id)?, user.clone(), None).await?;
     if file.owner == *user { Ok(file) } else { Err(ApiError::NotOwner) }
 }
 
-/// Lets a change come to its end and be told of even when the client goes away meanwhile.
+/// Runs a write in its own task, so that it completes and emits its event even if the client disconnects.
 async fn settled<T: Send + 'static>(
     state: &AppState,
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
@@ -221,22 +221,22 @@ async fn settled<T: Send + 'static>(
     Ok(task.await.map_err(|error| ApiError::Internal(error.into()))??)
 }
 
-/// Puts a header into `headers`.
+/// Inserts a header, or logs an error if the value is invalid.
 pub(super) fn insert(headers: &mut HeaderMap, name: HeaderName, value: String) {
     match HeaderValue::try_from(value) {
         Ok(value) => drop(headers.insert(name, value)),
-        Err(error) => tracing::error!(%name, %error, "a header was left out"),
+        Err(error) => tracing::error!(%name, %error, "omitted a response header with an invalid value"),
     }
 }
 
-/// A file's latest version, with how far it has come.
+/// Describes a file's latest version, including its replication progress.
 pub(super) fn latest(hub: &Hub, file: &FileRecord) -> FileOut {
     let read =
         |overview: &Overview| (overview.reached(&file.id, file.version), overview.holding(&file.id, file.version));
     describe(file, hub.read(read))
 }
 
-/// A version, with how far it has come where that is known.
+/// Converts a file version to its API representation.
 pub(super) fn describe(file: &FileRecord, (peers_reached, peers_holding): (Option<u32>, Option<u32>)) -> FileOut {
     FileOut {
         id: file.id.to_string(),

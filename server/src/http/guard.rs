@@ -1,6 +1,7 @@
-//! Keeps pages from elsewhere out: a browser on this machine can be talked into calling us, under a name that its
-//! owner points here (DNS rebinding) or across origins. So the host that is asked for must be ours, and who changes things must not come
-//! from another origin.
+//! Protects against DNS rebinding and cross-site requests.
+//!
+//! A loopback server accepts only known `Host` names. Mutating requests and WebSocket handshakes must not come from a
+//! foreign `Origin`.
 
 use std::net::IpAddr;
 
@@ -15,11 +16,11 @@ use crate::http::HttpConfig;
 use crate::http::error::ApiError;
 use crate::http::single::single;
 
-/// The ports that aren't written.
+/// Default port, implied when a URL has none.
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
 
-/// Lets a request pass, or answers 403; 400 where its headers say nothing clear.
+/// Middleware that responds with 403 to a foreign `Host` or `Origin`, and with 400 to an ambiguous one.
 pub async fn check(State(config): State<HttpConfig>, request: Request, next: Next) -> Response<Body> {
     let mut response = match judge(&config, &request) {
         Ok(()) => next.run(request).await,
@@ -36,11 +37,11 @@ fn judge(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
         return if is_simple_check(request) {
             Ok(())
         } else {
-            Err(ApiError::ForeignCaller("without the header Host only /health and /ready are answered".to_owned()))
+            Err(ApiError::ForeignCaller("the Host header is required except for /health and /ready".to_owned()))
         };
     };
     if config.local_only && !is_local(&host) && !is_allowed(config, &host, &[HTTP, HTTPS]) {
-        return Err(ApiError::ForeignCaller(format!("{host} isn't a name of this server; see serve --allowed-host")));
+        return Err(ApiError::ForeignCaller(format!("host {host} is not allowed; see serve --allowed-host")));
     }
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     if is_safe && request.uri().path() != "/ws" {
@@ -50,18 +51,18 @@ fn judge(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
         None => Ok(()),
         Some(origin) if is_same(config, origin, &host) => Ok(()),
         Some(origin) => {
-            Err(ApiError::ForeignCaller(format!("pages of {origin:?} may not do this; see serve --allowed-host")))
+            Err(ApiError::ForeignCaller(format!("origin {origin:?} is not allowed; see serve --allowed-host")))
         }
     }
 }
 
-/// Health checkers of some balancers speak HTTP/1.0, which has no `Host`; no browser does.
+/// Matches the routes that need no `Host`. Some load balancers check health over HTTP/1.0, which browsers never use.
 fn is_simple_check(request: &Request) -> bool {
     matches!(request.uri().path(), "/health" | "/ready")
 }
 
-/// The host that is asked for: the target's if it names one, else that of the header (RFC 9112, section 3.2). `None` where
-/// nobody names one, as HTTP/1.0 allows.
+/// Returns the authority of the request target, or else the `Host` header (RFC 9112, section 3.2). HTTP/1.0 requests
+/// may have neither.
 fn host(request: &Request) -> Result<Option<Authority>, ApiError> {
     let header = match single(request.headers(), &header::HOST)? {
         Some(host) => Some(host.to_str().ok().and_then(|host| host.parse().ok()).ok_or_else(bad_host)?),
@@ -72,7 +73,7 @@ fn host(request: &Request) -> Result<Option<Authority>, ApiError> {
 }
 
 fn bad_host() -> ApiError {
-    ApiError::BadRequest("the header Host is missing or isn't one".to_owned())
+    ApiError::BadRequest("the Host header is missing or invalid".to_owned())
 }
 
 fn is_local(host: &Authority) -> bool {
@@ -81,7 +82,7 @@ fn is_local(host: &Authority) -> bool {
     name.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Where no port is named, it is one of `usual`.
+/// Returns whether `host` is in the allow list, assuming the given default ports if it has none.
 fn is_allowed(config: &HttpConfig, host: &Authority, usual: &[u16]) -> bool {
     let port = host.port_u16();
     let ports = port.as_ref().map_or(usual, std::slice::from_ref);

@@ -1,4 +1,4 @@
-//! Alive, and ready.
+//! Liveness and readiness checks.
 
 use axum::Json;
 use axum::extract::State;
@@ -12,20 +12,20 @@ use crate::broker::explain;
 use crate::http::AppState;
 use crate::wall;
 
-/// Whether the server answers
+/// Check that the server is running
 #[utoipa::path(get, path = "/health", tag = "health",
-    responses((status = 200, description = "It does", body = HealthOut)))]
+    responses((status = 200, description = "The server is running", body = HealthOut)))]
 pub(super) async fn health() -> Json<HealthOut> {
     Json(HealthOut { status: "ok".to_owned(), time: wall::rfc3339(wall::now_ms()) })
 }
 
-/// Whether uploads are accepted
+/// Check that the server accepts uploads
 ///
-/// They are while broker and bridge are away: their events wait.
+/// The server stays ready while the broker or bridge is unavailable, because events are queued.
 #[utoipa::path(get, path = "/ready", tag = "health",
     responses(
-        (status = 200, description = "They are", body = ReadyOut),
-        (status = 503, description = "They aren't; the body says why", body = ReadyOut),
+        (status = 200, description = "The server is ready", body = ReadyOut),
+        (status = 503, description = "The server is not ready; the body gives the reason", body = ReadyOut),
     ))]
 pub(super) async fn ready(State(state): State<AppState>) -> (StatusCode, Json<ReadyOut>) {
     let checked = match state.store.check().await {
@@ -35,7 +35,7 @@ pub(super) async fn ready(State(state): State<AppState>) -> (StatusCode, Json<Re
     let (store, (outbox, set_aside)) = match checked {
         Ok((outbox, set_aside)) => (PartState::Up, (Some(outbox), Some(set_aside))),
         Err(error) => {
-            warn!(error = &error as &dyn std::error::Error, "the store isn't ready");
+            warn!(error = &error as &dyn std::error::Error, "store readiness check failed");
             (PartState::Down { reason: explain(&error) }, (None, None))
         }
     };

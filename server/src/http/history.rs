@@ -1,4 +1,4 @@
-//! What is known of a file: of its latest version, and of all that are kept.
+//! Routes for a file's metadata, propagation trace and version history.
 
 use axum::Json;
 use axum::body::Body;
@@ -19,28 +19,29 @@ use crate::http::path::Path;
 use crate::http::{AppState, file_id, page};
 use crate::store::metadata::FileRecord;
 
-/// Which part of the history.
+/// Query parameters for listing versions.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryQuery {
-    /// How many versions at most, 1 to 500; 100 where absent.
+    /// Page size, from 1 to 500. Defaults to 100.
     limit: Option<u32>,
-    /// Only versions before this one.
+    /// Return only versions older than this one.
     before: Option<u64>,
 }
 
-/// What is known of a file
+/// Get a file's metadata
 ///
-/// `ETag` is that of this answer, which changes with `peers_reached`, too. For `If-Match` take `version` in quotes.
+/// The `ETag` identifies this response and also changes with `peers_reached`. To replace or delete the file, send the
+/// quoted `version` in `If-Match` instead.
 #[utoipa::path(get, path = "/files/{id}/meta", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "The file")),
+    params(("id" = String, Path, description = "File ID")),
     responses(
-        (status = 200, description = "Its latest version", body = FileOut,
-            headers(("etag" = String, description = "Of this answer, weak"))),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
+        (status = 200, description = "Metadata of the latest version", body = FileOut,
+            headers(("etag" = String, description = "Weak ETag of this response"))),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
     ))]
 pub(super) async fn meta(
     State(state): State<AppState>,
@@ -51,15 +52,16 @@ pub(super) async fn meta(
     Ok(Json(latest(&state.hub, &file)))
 }
 
-/// How a file came to the peers
+/// Trace a file's propagation
 ///
-/// As text for a terminal: how many peers know of its latest version and hold its bytes, and who acted when.
+/// Returns plain text for a terminal: how many peers know of the latest version, how many hold its content, and a
+/// timeline.
 #[utoipa::path(get, path = "/files/{id}/way", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "The file")),
+    params(("id" = String, Path, description = "File ID")),
     responses(
-        (status = 200, description = "A sentence, and curves over time where they are known", body = String),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
+        (status = 200, description = "A summary, with progress charts if timings are available", body = String),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
     ))]
 pub(super) async fn way(
     State(state): State<AppState>,
@@ -70,17 +72,17 @@ pub(super) async fn way(
     Ok(state.hub.read(|overview| terminal::way(overview, &file.id, file.version, &file.name)))
 }
 
-/// The versions of a file
+/// List a file's versions
 ///
-/// The newest first. Each can be downloaded with `?version=`. The header `Link` names the next page.
+/// Sorted newest first. Download a version with `?version=`. The `Link` header points to the next page.
 #[utoipa::path(get, path = "/files/{id}/history", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "The file"), HistoryQuery),
+    params(("id" = String, Path, description = "File ID"), HistoryQuery),
     responses(
-        (status = 200, description = "A page of its versions", body = Vec<FileOut>,
-            headers(("link" = String, description = "The next page, if there is one"))),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
+        (status = 200, description = "A page of versions", body = Vec<FileOut>,
+            headers(("link" = String, description = "URL of the next page, if any"))),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 422, description = "A parameter is invalid"),
     ))]
 pub(super) async fn history(

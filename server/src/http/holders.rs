@@ -1,4 +1,4 @@
-//! Which peers hold a file's bytes, as they say themselves, and the bytes from one of them.
+//! Routes that query peers directly for replicas, signed receipts and file content.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,21 +25,20 @@ use crate::http::{AppState, file_id};
 use crate::store::metadata::FileRecord;
 use crate::transfer::direct::{self, Direct, DirectError};
 
-/// Who hasn't answered by then is silent.
+/// Peers that do not respond within this time are reported as `silent`.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// Peers that are asked at the same time.
 const ASKED_AT_ONCE: usize = 256;
 
-/// Who holds a file
+/// List the peers that hold a file
 ///
-/// Asks every peer of the network that this server knows how much it has of the latest version, and waits for at most a second.
+/// Asks every known peer how many bytes of the latest version it holds. Waits up to one second.
 #[utoipa::path(get, path = "/files/{id}/holders", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "The file")),
+    params(("id" = String, Path, description = "File ID")),
     responses(
-        (status = 200, description = "What the peers said", body = HoldersOut),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
-        (status = 409, description = "The content isn't cut into chunks yet, as after an update of the server"),
+        (status = 200, description = "The peers that hold all or part of the file", body = HoldersOut),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 409, description = "The file has not been chunked yet, for example just after a server upgrade"),
     ))]
 pub(super) async fn holders(
     State(state): State<AppState>,
@@ -61,17 +60,17 @@ pub(super) async fn holders(
     Ok(Json(HoldersOut { version: file.version.0, size_bytes: file.size_bytes, holders, asked, silent }))
 }
 
-/// Signed receipts of a file
+/// Collect signed receipts for a file
 ///
-/// Asks every peer of the cluster that this server knows to sign that it holds the latest version, and waits for at most a second.
-/// `grapevine cluster verify` checks the answer anywhere, without a network.
+/// Asks every known cluster peer for a signed statement that it holds the latest version. Waits up to one second.
+/// Verify the response offline with `grapevine cluster verify`.
 #[utoipa::path(get, path = "/files/{id}/receipts", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "The file")),
+    params(("id" = String, Path, description = "File ID")),
     responses(
-        (status = 200, description = "What the peers have signed", body = ReceiptsOut),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
-        (status = 409, description = "The server isn't in a cluster with an authority, or the content isn't cut into chunks yet"),
+        (status = 200, description = "The signed receipts", body = ReceiptsOut),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 409, description = "The server is not in a cluster with a CA, or the file has not been chunked yet"),
     ))]
 pub(super) async fn receipts(
     State(state): State<AppState>,
@@ -80,7 +79,7 @@ pub(super) async fn receipts(
 ) -> Result<Json<ReceiptsOut>, ApiError> {
     let file = state.store.file(file_id(&id)?, user, None).await?;
     if state.swarm.cluster().role().is_none() {
-        let reason = "only members of a cluster can sign; see `grapevine cluster init`";
+        let reason = "receipts require cluster membership; see `grapevine cluster init`";
         return Err(ApiError::Conflict(reason.to_owned()));
     }
     let name = manifest(&state, &file).await?.name();
@@ -90,17 +89,17 @@ pub(super) async fn receipts(
     Ok(Json(ReceiptsOut { version: file.version.0, receipts, asked, silent }))
 }
 
-/// What peers said who were all asked the same.
+/// The results of sending one query to all peers.
 struct Said<T> {
-    /// Who answered in time, and what; `None` from who doesn't have it.
+    /// Responses received in time. The value is `None` if the peer lacks the blob.
     answers: Vec<(PeerId, SocketAddr, Option<T>)>,
-    /// How many were asked.
+    /// Number of peers queried.
     asked: usize,
-    /// How many of them didn't answer.
+    /// Number of peers that failed or timed out.
     silent: usize,
 }
 
-/// Asks every peer that this server knows.
+/// Queries all reachable peers concurrently.
 async fn ask_all<T, Answer>(state: &AppState, ask: impl Fn(Direct) -> Answer) -> Result<Said<T>, ApiError>
 where
     Answer: Future<Output = Result<T, DirectError>>,
@@ -122,17 +121,17 @@ where
 
 /// Download a file from a peer
 ///
-/// The latest version's bytes from that very peer, wherever it runs. Each chunk is verified before it is passed on; if the peer
-/// goes away meanwhile, the connection breaks off.
+/// Streams the latest version from the given local or remote peer, verifying each chunk. The connection is aborted if
+/// the peer disconnects.
 #[utoipa::path(get, path = "/peers/{id}/files/{file_id}", tag = "peers", security(("user" = [])),
-    params(("id" = String, Path, description = "The peer"), ("file_id" = String, Path, description = "The file")),
+    params(("id" = String, Path, description = "Peer ID"), ("file_id" = String, Path, description = "File ID")),
     responses(
-        (status = 200, description = "The content", body = Vec<u8>, content_type = "application/octet-stream",
+        (status = 200, description = "The file content", body = Vec<u8>, content_type = "application/octet-stream",
             headers(("etag" = String, description = "The version in quotes"))),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 404, description = "There is no such peer or file, it was deleted, or it isn't yours to see"),
-        (status = 409, description = "The peer doesn't hold all of this version"),
-        (status = 502, description = "The peer doesn't answer"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The peer or file does not exist, or you do not have access"),
+        (status = 409, description = "The peer does not have a complete copy of this version"),
+        (status = 502, description = "The peer did not respond"),
     ))]
 pub(super) async fn from_peer(
     State(state): State<AppState>,
@@ -149,10 +148,10 @@ pub(super) async fn from_peer(
         let held_bytes = direct.held_bytes(&manifest).await?;
         Ok::<_, ApiError>((direct, held_bytes))
     };
-    let silent = |_elapsed| ApiError::PeerSilent("the peer doesn't answer".to_owned());
+    let silent = |_elapsed| ApiError::PeerSilent("the peer did not respond in time".to_owned());
     let (direct, held_bytes) = timeout_at(Instant::now() + ANSWER_WITHIN, asked).await.map_err(silent)??;
     if held_bytes < file.size_bytes {
-        let reason = format!("the peer has {held_bytes} of {} bytes", file.size_bytes);
+        let reason = format!("the peer's copy is incomplete: {held_bytes} of {} bytes", file.size_bytes);
         return Err(ApiError::Conflict(reason));
     }
     let mut response = (content_head(&file), Body::from_stream(direct.read(manifest))).into_response();
@@ -163,6 +162,5 @@ pub(super) async fn from_peer(
 
 async fn manifest(state: &AppState, file: &FileRecord) -> Result<Manifest, ApiError> {
     let manifest = state.store.manifest(file).await?;
-    manifest
-        .ok_or_else(|| ApiError::Conflict("the content isn't cut into chunks yet; try again in a minute".to_owned()))
+    manifest.ok_or_else(|| ApiError::Conflict("the file has not been chunked yet; retry in a minute".to_owned()))
 }

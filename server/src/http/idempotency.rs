@@ -1,6 +1,6 @@
-//! The header `Idempotency-Key` (draft-ietf-httpapi-idempotency-key-header): who isn't sure that an upload succeeded
-//! repeats it under the same key and gets the first answer. What was made under a key is the store's to remember; here
-//! are the header and the keys whose first upload is still at work.
+//! The `Idempotency-Key` header (draft-ietf-httpapi-idempotency-key-header), which makes uploads safe to retry.
+//!
+//! This module parses keys and tracks uploads in progress. The store records the keys of completed uploads.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,21 +10,17 @@ use shared::ids::UserId;
 
 use crate::http::error::ApiError;
 
-/// The header's name.
 pub const HEADER: &str = "idempotency-key";
-/// Marks an answer that was given before.
+/// Response header that marks a replayed response.
 pub const REPEATED: &str = "idempotency-replayed";
-/// The longest key, in bytes. A UUID has 36.
+/// Maximum key length. A UUID needs 36 bytes.
 const KEY_BYTES: usize = 255;
 
-/// The keys whose uploads are at work; clones are the same ones. As many as there are connections at most.
+/// Idempotency keys of uploads in progress, at most one per connection. Clones share state.
 #[derive(Debug, Clone, Default)]
-pub struct KeysAtWork(
-    /// A lock is enough: it is held to insert or to remove.
-    Arc<Mutex<HashSet<(UserId, String)>>>,
-);
+pub struct KeysAtWork(Arc<Mutex<HashSet<(UserId, String)>>>);
 
-/// A key while its upload is at work; free again when dropped.
+/// Reserves an idempotency key until dropped.
 #[derive(Debug)]
 pub struct KeyAtWork {
     keys: KeysAtWork,
@@ -32,10 +28,11 @@ pub struct KeyAtWork {
 }
 
 impl KeysAtWork {
-    /// Takes the key that a request of `user`'s names, if it names one.
+    /// Reserves the request's idempotency key for `user`, if it has one.
     ///
     /// # Errors
-    /// When it isn't a key, or another request is at work under it.
+    ///
+    /// Fails if the key is malformed or another upload is using it.
     pub fn take(&self, headers: &HeaderMap, user: &UserId) -> Result<Option<KeyAtWork>, ApiError> {
         let mut lines = headers.get_all(HEADER).iter();
         let Some(value) = lines.next() else { return Ok(None) };
@@ -52,7 +49,6 @@ impl KeysAtWork {
 }
 
 impl KeyAtWork {
-    /// The key itself.
     pub fn key(&self) -> &str {
         &self.entry.1
     }
@@ -64,7 +60,7 @@ impl Drop for KeyAtWork {
     }
 }
 
-/// A string of structured fields (RFC 9651, section 3.3.3), or without quotes, as many clients send it.
+/// Parses a structured field string (RFC 9651, section 3.3.3). Also accepts the unquoted form that many clients send.
 fn parse(value: &str) -> Option<String> {
     let value = value.trim();
     let key = match value.strip_prefix('"') {
@@ -93,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_a_string_with_or_without_quotes() {
+    fn parses_quoted_and_unquoted_keys() {
         let uuid = "8e03978e-40d5-43dd-bc93-6894a57f9324";
         assert_eq!(parse(&format!("\"{uuid}\"")).as_deref(), Some(uuid));
         assert_eq!(parse(uuid).as_deref(), Some(uuid));
@@ -104,13 +100,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_taken_until_its_upload_is_over() {
+    fn key_is_reserved_until_dropped() {
         let keys = KeysAtWork::default();
         let headers = HeaderMap::from_iter([(HEADER.parse().unwrap(), "k".parse().unwrap())]);
         let (alice, bob) = ("alice".parse().unwrap(), "bob".parse().unwrap());
         let first = keys.take(&headers, &alice).unwrap();
         assert!(matches!(keys.take(&headers, &alice), Err(ApiError::KeyAtWork)));
-        assert!(keys.take(&headers, &bob).unwrap().is_some(), "each user has keys of her own");
+        assert!(keys.take(&headers, &bob).unwrap().is_some(), "keys are scoped per user");
         drop(first);
         assert!(keys.take(&headers, &alice).unwrap().is_some());
         assert!(keys.take(&HeaderMap::new(), &alice).unwrap().is_none());

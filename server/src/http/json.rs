@@ -1,4 +1,4 @@
-//! A body of JSON: of one type, of bounded size, within a time.
+//! JSON request bodies, with media type, size and time limits.
 
 use axum::body::Body;
 use axum::extract::{FromRequest, OptionalFromRequest, Request};
@@ -12,15 +12,15 @@ use crate::http::AppState;
 use crate::http::error::ApiError;
 use crate::http::upload::refuse_encoded;
 
-/// The largest body that isn't an upload, in bytes: a few fields.
+/// Maximum size of a JSON request body.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// The body of a call that has nothing to say: empty, or an object without members.
+/// The body of a request that takes no input: empty or `{}`.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Nothing {}
 
-/// The body, read.
+/// Extractor that deserialises a JSON request body.
 #[derive(Debug, Clone)]
 pub struct JsonBody<T>(pub T);
 
@@ -37,7 +37,7 @@ impl<T: DeserializeOwned> FromRequest<AppState> for JsonBody<T> {
     }
 }
 
-/// For calls that can do without: an empty body is none, and its type need not be said.
+/// Extracts an optional body. An empty body yields `None`, and `Content-Type` may be omitted.
 impl<T: DeserializeOwned> OptionalFromRequest<AppState> for JsonBody<T> {
     type Rejection = ApiError;
 
@@ -55,7 +55,7 @@ impl<T: DeserializeOwned> OptionalFromRequest<AppState> for JsonBody<T> {
     }
 }
 
-/// Every body is an object; an array would be taken for its members in their order.
+/// Parses a JSON object. Rejects arrays, which serde would accept as positional struct fields.
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<JsonBody<T>, ApiError> {
     if bytes.trim_ascii().starts_with(b"[") {
         return Err(ApiError::Invalid("send the body as a JSON object".to_owned()));
@@ -63,7 +63,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<JsonBody<T>, ApiError> {
     serde_json::from_slice(bytes).map(JsonBody).map_err(|error| ApiError::Invalid(error.to_string()))
 }
 
-/// `application/json`, or a type that is written in JSON (RFC 6839).
+/// Matches `application/json` and `application/*+json` (RFC 6839).
 fn is_json(headers: &HeaderMap) -> bool {
     let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let essence = value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();

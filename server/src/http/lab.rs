@@ -1,4 +1,4 @@
-//! Runs of the concurrency lab.
+//! Routes to start, inspect and cancel concurrency lab runs.
 
 use axum::Json;
 use axum::body::Body;
@@ -12,19 +12,19 @@ use crate::http::error::ApiError;
 use crate::http::json::JsonBody;
 use crate::http::path::Path;
 
-/// Run the concurrency lab
+/// Start a concurrency lab run
 ///
-/// An empty body runs it as the original did. Its steps are in the event stream.
+/// An empty body uses the default settings. Progress is published on the event stream.
 #[utoipa::path(post, path = "/lab/runs", tag = "lab", request_body(content = Option<LabConfig>),
     responses(
-        (status = 202, description = "It runs", body = LabRunOut,
+        (status = 202, description = "Run started", body = LabRunOut,
             headers(("location" = String, description = "The run's path"))),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 408, description = "The body came too slowly"),
-        (status = 409, description = "Another run is at work"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "Another run is in progress"),
         (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body isn't application/json, or it is compressed"),
-        (status = 422, description = "A number is out of range"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "A setting is out of range"),
     ))]
 pub(super) async fn start(
     State(state): State<AppState>,
@@ -36,24 +36,24 @@ pub(super) async fn start(
     Ok((StatusCode::ACCEPTED, location, Json(run)).into_response())
 }
 
-/// How far a run is and what it showed
-#[utoipa::path(get, path = "/lab/runs/{id}", tag = "lab", params(("id" = String, Path, description = "The run")),
+/// Get a lab run's progress and results
+#[utoipa::path(get, path = "/lab/runs/{id}", tag = "lab", params(("id" = String, Path, description = "Run ID")),
     responses(
-        (status = 200, description = "The run so far", body = LabRunOut),
-        (status = 404, description = "There is no such run, or it is too long ago"),
+        (status = 200, description = "The current state of the run", body = LabRunOut),
+        (status = 404, description = "The run does not exist or is no longer retained"),
     ))]
 pub(super) async fn get(State(state): State<AppState>, Path(id): Path<String>) -> Result<Json<LabRunOut>, ApiError> {
     state.lab.get(&id).map(Json).ok_or(ApiError::NotFound)
 }
 
-/// End a run early
+/// Cancel a lab run
 ///
-/// Its threads stop within milliseconds; what it showed until then is kept. One that is over stays as it is.
-#[utoipa::path(delete, path = "/lab/runs/{id}", tag = "lab", params(("id" = String, Path, description = "The run")),
+/// The run stops within milliseconds and keeps its partial results. Cancelling a finished run has no effect.
+#[utoipa::path(delete, path = "/lab/runs/{id}", tag = "lab", params(("id" = String, Path, description = "Run ID")),
     responses(
-        (status = 204, description = "It ends, or has ended"),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 404, description = "There is no such run, or it is too long ago"),
+        (status = 204, description = "The run is stopping or has finished"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "The run does not exist or is no longer retained"),
     ))]
 pub(super) async fn cancel(State(state): State<AppState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     if state.lab.cancel(&id) { Ok(StatusCode::NO_CONTENT) } else { Err(ApiError::NotFound) }

@@ -1,35 +1,34 @@
-//! What callers may use of the server: connections, time, bytes of heads. Each has a flag of `grapevine serve`.
+//! Resource limits for HTTP clients. Each has a `grapevine serve` flag.
 
 use std::time::Duration;
 
 use crate::cli::limits as flags;
 use crate::http::pace::Pace;
 
-/// The limits at the door.
+/// Connection caps, timeouts and header limits of the HTTP listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Connections in all. Beyond that the one that has waited the longest for a request is closed.
+    /// Maximum open connections. Beyond this, the longest-idle one is closed.
     pub connections: usize,
-    /// Connections from one address, or from one IPv6 network of 64 bits.
+    /// Maximum connections per IPv4 address or IPv6 /64.
     pub connections_per_address: usize,
-    /// How long a request's head may take.
+    /// Timeout for reading request headers.
     pub head_time: Duration,
-    /// How long a connection is kept between two requests.
+    /// Keep-alive timeout between requests.
     pub idle_time: Duration,
-    /// How long a body of JSON may take.
+    /// Timeout for reading a JSON body.
     pub body_time: Duration,
-    /// How long is waited for a client that takes nothing of an answer or gives nothing of an upload.
+    /// Timeout for an upload or response that makes no progress.
     pub stall_time: Duration,
-    /// How much a client takes or gives that is waited for without end, in bytes a second.
+    /// Minimum transfer rate. Slower clients eventually time out.
     pub bytes_per_s: u64,
-    /// The largest head of a request, in bytes.
+    /// Maximum size of the request line and headers.
     pub head_bytes: usize,
-    /// The most headers of a request.
+    /// Maximum number of request headers.
     pub headers: usize,
 }
 
 impl Limits {
-    /// What the flags say.
     pub fn of(flags: &flags::Limits) -> Self {
         let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
         let seconds = |number: u32| Duration::from_secs(number.into());
@@ -46,26 +45,26 @@ impl Limits {
         }
     }
 
-    /// The patience with somebody who takes an answer or gives an upload.
+    /// Returns a minimum-rate tracker for an upload or response.
     pub fn pace(&self) -> Pace {
         Pace::new(self.stall_time, self.bytes_per_s)
     }
 }
 
-/// The flags' defaults. Guesses, but for what is said.
+/// The flags' default values. Those without a comment are estimates.
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            // About 40 MB if all have sent the largest head but its last byte.
+            // About 40 MB if every connection buffers headers of the maximum size.
             connections: 1024,
             connections_per_address: 256,
-            // Longer than a lost packet's retries.
+            // Allows for TCP retransmissions.
             head_time: Duration::from_secs(10),
-            // Longer than nginx keeps its connections to a server (60 s), so that it doesn't write to a closed one.
+            // Longer than nginx's upstream keep-alive (60 s), so nginx never reuses a closed connection.
             idle_time: Duration::from_secs(75),
             body_time: Duration::from_secs(10),
             stall_time: Duration::from_secs(30),
-            // A modem of the last century has six times that.
+            // About a sixth of a dial-up modem's rate.
             bytes_per_s: 512,
             head_bytes: 64 * 1024,
             headers: 100,

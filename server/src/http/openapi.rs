@@ -1,4 +1,4 @@
-//! The description of the API: `OpenAPI` 3.1 and a page to try it, which needs nothing from elsewhere.
+//! The OpenAPI 3.1 document and a self-contained Swagger UI.
 
 use axum::Router;
 use shared::wire::rest::Problem;
@@ -11,10 +11,10 @@ use utoipa_swagger_ui::{Config, SwaggerUi};
 use crate::front::BasePath;
 use crate::http::error::PROBLEM_JSON;
 
-/// What is said before the calls.
+/// Returns the document's metadata and shared components, without any paths.
 pub fn preface() -> OpenApi {
     let mut components = Components::new();
-    let user = ApiKey::Header(ApiKeyValue::with_description("X-User-Id", "Who is asking"));
+    let user = ApiKey::Header(ApiKeyValue::with_description("X-User-Id", "ID of the requesting user"));
     components.add_security_scheme("user", SecurityScheme::ApiKey(user));
     components.schemas.insert(Problem::name().into_owned(), Problem::schema());
     let info = InfoBuilder::new()
@@ -24,8 +24,8 @@ pub fn preface() -> OpenApi {
     OpenApiBuilder::new().info(info.build()).components(Some(components)).build()
 }
 
-/// Gives each error that a call lists its body, for they all have the same, and each call a name of its own; says where
-/// the calls are.
+/// Sets the server URL, prefixes operation IDs with their tag to make them unique, and adds the problem schema to error
+/// responses.
 pub fn finish(mut api: OpenApi, base_path: &BasePath) -> OpenApi {
     api.servers = Some(vec![Server::new(base_path.to_string())]);
     for operation in api.paths.paths.values_mut().flat_map(operations) {
@@ -52,8 +52,8 @@ fn add_problem(response: &mut Response) {
     response.content.insert(PROBLEM_JSON.to_owned(), RefOr::T(content));
 }
 
-/// `/openapi.json`, and `/docs` to read and try it.
+/// Serves `/openapi.json` and the Swagger UI at `/docs`.
 pub fn pages<S: Clone + Send + Sync + 'static>(api: OpenApi) -> Router<S> {
-    // From the page's own place, so that it is found wherever a proxy puts both.
+    // A relative URL works under any base path.
     SwaggerUi::new("/docs").url("/openapi.json", api).config(Config::from("../openapi.json")).into()
 }

@@ -1,9 +1,11 @@
-//! Patience with a slow other side: the time that one waits for it is counted, and what it takes or gives pays that
-//! back. So neither silence nor a drip of single bytes holds a connection for ever, and a slow but honest line is served.
+//! Enforces a minimum transfer rate.
+//!
+//! Waiting uses up a time budget and transferred bytes refill it. Stalled or trickling clients time out, while slow but
+//! steady ones do not.
 
 use std::time::Duration;
 
-/// How long is waited for the other side of a connection, and what it has used of that.
+/// The time budget for waiting on a slow client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
     patience: Duration,
@@ -12,22 +14,22 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Waits `patience` for nothing at all, and for ever for `bytes_per_s` bytes a second.
+    /// Creates a budget that expires after the given time without progress, but never at `bytes_per_s` or faster.
     pub const fn new(patience: Duration, bytes_per_s: u64) -> Self {
         Self { patience, bytes_per_s, waited: Duration::ZERO }
     }
 
-    /// How long may still be waited.
+    /// Returns the time left before the client times out.
     pub const fn left(&self) -> Duration {
         self.patience.saturating_sub(self.waited)
     }
 
-    /// So long was waited.
+    /// Deducts time spent waiting from the budget.
     pub const fn count(&mut self, waited: Duration) {
         self.waited = self.waited.saturating_add(waited);
     }
 
-    /// So much came or went.
+    /// Refills the budget in proportion to the bytes transferred.
     pub fn pay_back(&mut self, bytes: usize) {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let paid = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_s).unwrap_or(u64::MAX);
@@ -39,7 +41,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// How many seconds a side holds out that gives `bytes` after each second; `None` where it may go on.
+    /// Returns the seconds until a client that sends `bytes` per second times out, or `None` if it never does.
     fn lasts(bytes: usize) -> Option<u32> {
         let mut pace = Pace::new(Duration::from_secs(30), 512);
         (1..1_000).find(|_second| {
@@ -51,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_and_drips_come_to_an_end_and_a_slow_line_does_not() {
+    fn only_clients_below_the_minimum_rate_time_out() {
         assert_eq!(lasts(0), Some(30));
         assert_eq!(lasts(1), Some(31));
         assert_eq!(lasts(256), Some(59));
@@ -59,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_rate_only_silence_ends_it() {
+    fn any_progress_resets_the_timeout_at_rate_zero() {
         let mut pace = Pace::new(Duration::from_secs(30), 0);
         pace.count(Duration::from_secs(29));
         pace.pay_back(1);

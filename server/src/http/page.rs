@@ -1,19 +1,18 @@
-//! Lists in pages: how long one is, and where the next begins.
+//! Pagination: page sizes and `Link` headers.
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use shared::wire::rest::FileOrder;
 
 use crate::http::error::ApiError;
 
-/// The longest page.
 const MAX: u32 = 500;
-/// The page where the caller doesn't say.
 const DEFAULT: u32 = 100;
 
-/// How many entries the caller wants.
+/// Returns the requested page size, or the default.
 ///
 /// # Errors
-/// When that is none or too many.
+///
+/// Fails if the size is zero or above the maximum.
 pub fn limit(asked: Option<u32>) -> Result<u32, ApiError> {
     let limit = asked.unwrap_or(DEFAULT);
     if (1..=MAX).contains(&limit) {
@@ -23,7 +22,7 @@ pub fn limit(asked: Option<u32>) -> Result<u32, ApiError> {
     }
 }
 
-/// The parameter that has the next page in the same order.
+/// Returns the query string fragment that selects `sort`.
 pub fn order(sort: FileOrder) -> &'static str {
     match sort {
         FileOrder::Newest => "",
@@ -32,14 +31,15 @@ pub fn order(sort: FileOrder) -> &'static str {
     }
 }
 
-/// A parameter of the next page's address, with what leads to it; nothing where it has no value.
+/// Formats `&name=value` with URL encoding, or an empty string if there is no value.
 pub fn parameter(name: &str, value: Option<&str>) -> String {
     let encoded = |value: &str| url::form_urlencoded::byte_serialize(value.as_bytes()).collect::<String>();
     value.map(|value| format!("&{name}={}", encoded(value))).unwrap_or_default()
 }
 
-/// Cuts `entries`, of which one more than `limit` was asked for, and names the next page, whose address `next` makes
-/// from the last entry of this one.
+/// Truncates `entries` to `limit` and returns a `Link` header if more remain.
+///
+/// Callers fetch `limit + 1` entries. `next` builds the next page's URL from the last entry kept.
 pub fn cut<T>(entries: &mut Vec<T>, limit: u32, next: impl FnOnce(&T) -> String) -> HeaderMap {
     let length = usize::try_from(limit).unwrap_or(usize::MAX);
     let has_more = entries.len() > length;

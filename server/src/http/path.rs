@@ -1,4 +1,4 @@
-//! The variable parts of a path, refused as a problem where they can't be decoded.
+//! Extraction of path parameters.
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use crate::http::error::ApiError;
 
-/// The parts, decoded.
+/// Like axum's `Path` extractor, but rejects invalid input with problem details.
 #[derive(Debug, Clone)]
 pub struct Path<T>(pub T);
 

@@ -1,4 +1,4 @@
-//! The local peers and the overlay as they see it.
+//! Routes to manage local peers and read the overlay topology.
 
 use axum::Json;
 use axum::body::Body;
@@ -19,11 +19,11 @@ use crate::http::json::{JsonBody, Nothing};
 use crate::http::path::Path;
 use crate::http::{AppState, Shown};
 
-/// The local peers
+/// List local peers
 #[utoipa::path(get, path = "/peers", tag = "peers",
     responses(
-        (status = 200, description = "The peers that this server runs or has run", body = Vec<PeerOut>),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
+        (status = 200, description = "This server's running and stopped peers", body = Vec<PeerOut>),
+        (status = 304, description = "Not modified (If-None-Match)"),
     ))]
 pub(super) async fn list(State(state): State<AppState>) -> Json<Vec<PeerOut>> {
     Json(state.hub.read(|overview| {
@@ -33,21 +33,21 @@ pub(super) async fn list(State(state): State<AppState>) -> Json<Vec<PeerOut>> {
     }))
 }
 
-/// Start one more peer
+/// Start a local peer
 ///
-/// It joins through one that runs. It runs until it is stopped or the server is: a start of the server starts as many as
-/// `--peers` says. What it kept stays on the disk, and whoever is started in its place goes on with it, under its id.
+/// The peer joins through a running peer. It is temporary: after a restart, the server runs only the number set by
+/// `--peers`. Its data and ID stay on disk and are reused by the next peer started in the same slot.
 #[utoipa::path(post, path = "/peers", tag = "peers",
     responses(
-        (status = 201, description = "Started", body = PeerOut,
+        (status = 201, description = "Peer started", body = PeerOut,
             headers(("location" = String, description = "The peer's path"))),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 408, description = "The body came too slowly"),
-        (status = 409, description = "As many peers as allowed run already"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The maximum number of peers is already running"),
         (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body isn't application/json, or it is compressed"),
-        (status = 422, description = "There is a member in the body, which says nothing"),
-        (status = 507, description = "There is no room on the disk for what it keeps"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Unexpected field in the body"),
+        (status = 507, description = "The disk is full"),
     ))]
 pub(super) async fn start(
     State(state): State<AppState>,
@@ -55,32 +55,32 @@ pub(super) async fn start(
 ) -> Result<Response<Body>, ApiError> {
     let _nothing = body?;
     let swarm = state.swarm.clone();
-    // A task, so that a client that goes away leaves no half-started peer.
+    // Use a task so that a client disconnect cannot leave the peer half started.
     let task = state.tasks.spawn(async move { swarm.start_peer().await });
     let id = task.await.map_err(|error| ApiError::Internal(error.into()))??;
     let location = [(header::LOCATION, format!("/peers/{id}"))];
     Ok((StatusCode::CREATED, location, Json(shown(&state, id)?)).into_response())
 }
 
-/// Whether it is to be forgotten.
+/// Query parameters for removing a peer.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveQuery {
-    /// Forget a peer that is stopped, with all that it kept: it is no member any more and can't come back.
+    /// Permanently delete a stopped peer and its data. The peer cannot rejoin.
     #[serde(default)]
     forget: bool,
 }
 
-/// One peer
+/// Get a peer
 ///
-/// With what it says of itself: its links, with round trips, and what has happened to it.
+/// Includes the links, round-trip times and counters that the peer reports.
 #[utoipa::path(get, path = "/peers/{id}", tag = "peers",
-    params(("id" = String, Path, description = "The peer")),
+    params(("id" = String, Path, description = "Peer ID")),
     responses(
-        (status = 200, description = "What is known of it", body = PeerDetailOut),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
-        (status = 404, description = "There is no such peer"),
+        (status = 200, description = "The peer's details", body = PeerDetailOut),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 404, description = "Peer not found"),
     ))]
 pub(super) async fn detail(
     State(state): State<AppState>,
@@ -90,16 +90,16 @@ pub(super) async fn detail(
     Ok(Json(PeerDetailOut { peer: shown(&state, id)?, says: state.swarm.describe(id).await? }))
 }
 
-/// Make a peer leave, or forget it
+/// Stop or delete a peer
 ///
-/// It says goodbye and stops; it may come back. With `forget=true` one that is stopped is forgotten.
+/// The peer leaves the overlay gracefully and can rejoin later. With `forget=true`, permanently deletes a stopped peer.
 #[utoipa::path(delete, path = "/peers/{id}", tag = "peers",
-    params(("id" = String, Path, description = "The peer"), RemoveQuery),
+    params(("id" = String, Path, description = "Peer ID"), RemoveQuery),
     responses(
-        (status = 204, description = "It left, or is forgotten"),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 404, description = "There is no such local peer"),
-        (status = 409, description = "It is stopped already; or with `forget`: it runs"),
+        (status = 204, description = "Peer stopped or deleted"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "Local peer not found"),
+        (status = 409, description = "The peer is already stopped or, with `forget`, still running"),
         (status = 422, description = "A parameter is invalid"),
     ))]
 pub(super) async fn remove(
@@ -113,18 +113,18 @@ pub(super) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Kill a peer or bring it back
+/// Kill or restart a peer
 #[utoipa::path(post, path = "/peers/{id}/actions", tag = "peers",
-    params(("id" = String, Path, description = "The peer")), request_body = PeerActionIn,
+    params(("id" = String, Path, description = "Peer ID")), request_body = PeerActionIn,
     responses(
-        (status = 200, description = "Done", body = PeerOut),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 404, description = "There is no such local peer"),
-        (status = 408, description = "The body came too slowly"),
-        (status = 409, description = "It isn't in the state that the action needs"),
+        (status = 200, description = "The peer's state after the action", body = PeerOut),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "Local peer not found"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The peer's current state does not allow the action"),
         (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body isn't application/json, or it is compressed"),
-        (status = 422, description = "There is no such action, or there is an unknown member"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Unknown action or field"),
     ))]
 pub(super) async fn act(
     State(state): State<AppState>,
@@ -138,18 +138,18 @@ pub(super) async fn act(
             PeerAction::Rejoin => swarm.rejoin(id).await,
         }
     });
-    // Its id is a new one where what it kept was damaged.
+    // The peer gets a new ID if its stored state was corrupt.
     let id = task.await.map_err(|error| ApiError::Internal(error.into()))??;
     Ok(Json(shown(&state, id)?))
 }
 
-/// The overlay
+/// Get the overlay topology
 ///
-/// This server's peers as they see themselves, its own among them; all others as they told of themselves.
+/// Returns the current state of local peers, including the origin peer, and the last reported state of remote peers.
 #[utoipa::path(get, path = "/topology", tag = "peers",
     responses(
         (status = 200, description = "Peers and links", body = TopologyOut),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
+        (status = 304, description = "Not modified (If-None-Match)"),
     ))]
 pub(super) async fn topology(State(shown): State<Shown>) -> Json<TopologyOut> {
     Json(shown.hub.read(|overview: &Overview| TopologyOut {
@@ -162,14 +162,14 @@ pub(super) fn peer_id(text: &str) -> Result<PeerId, ApiError> {
     text.parse().map_err(|_not_an_id| ApiError::NotFound)
 }
 
-/// A peer as the hub has heard of it.
+/// Returns a peer's last reported state.
 fn shown(state: &AppState, id: PeerId) -> Result<PeerOut, ApiError> {
     let peer = state.hub.read(|overview| overview.peers.get(&id).map(|view| describe(id, view)));
     peer.ok_or(ApiError::NotFound)
 }
 
 fn describe(id: PeerId, view: &PeerView) -> PeerOut {
-    // Who hasn't told how many files it has hasn't told of its neighbours either.
+    // Peers report their file count and neighbours together, so without a count the neighbours are unknown.
     let neighbours = view.files.map(|_told| view.neighbours.iter().map(ToString::to_string).collect());
     PeerOut { id: id.to_string(), addr: view.addr, state: view.state, files: view.files, neighbours }
 }

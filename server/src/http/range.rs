@@ -1,5 +1,6 @@
-//! The header `Range`: one range of bytes (RFC 9110, section 14). Several ranges at once aren't served; the whole
-//! content is, as the RFC allows (section 14.2). Only `GET` has ranges: on `HEAD` the header is ignored.
+//! Parses the `Range` header (RFC 9110, section 14).
+//!
+//! Only a single byte range on `GET` is supported. Multiple ranges yield the whole file, as section 14.2 allows.
 
 use std::ops::Range;
 
@@ -7,14 +8,15 @@ use axum::http::{HeaderMap, header};
 
 use crate::http::error::ApiError;
 
-/// The wanted part of a content of `size_bytes` bytes; `None` for all of it.
+/// Returns the requested range of a file of `size_bytes`, or `None` for the whole file.
 ///
 /// # Errors
-/// When the range lies outside of the content.
+///
+/// Fails if the range is outside the file.
 pub fn wanted(headers: &HeaderMap, size_bytes: u64) -> Result<Option<Range<u64>>, ApiError> {
     let mut lines = headers.get_all(header::RANGE).iter();
     let (Some(value), None) = (lines.next(), lines.next()) else { return Ok(None) };
-    // No range lies in an empty content, and answering 416 has surprised many: it is served whole, as others do.
+    // No range fits an empty file, but clients do not expect 416. Serve it whole, as other servers do.
     let Some(range) = value.to_str().ok().and_then(parse).filter(|_| size_bytes > 0) else { return Ok(None) };
     let part = match range {
         Spec::From(first, last) => first..last.map_or(size_bytes, |last| last.saturating_add(1).min(size_bytes)),
@@ -28,13 +30,13 @@ enum Spec {
     Last(u64),
 }
 
-/// What isn't one valid range is ignored, as the RFC says.
+/// Parses a single byte range. Returns `None` for anything else, so that the header is ignored.
 fn parse(text: &str) -> Option<Spec> {
     let (unit, set) = text.split_once('=')?;
     if !unit.eq_ignore_ascii_case("bytes") {
         return None;
     }
-    // A list of one; empty elements are passed over (section 5.6.1.2).
+    // Expect one list element, skipping empty ones (section 5.6.1.2).
     let mut specs = set.split(',').map(str::trim).filter(|spec| !spec.is_empty());
     let (spec, None) = (specs.next()?, specs.next()) else { return None };
     match spec.split_once('-')? {
@@ -49,7 +51,7 @@ fn parse(text: &str) -> Option<Spec> {
 
 fn number(text: &str) -> Option<u64> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    // Beyond 64 bits it is beyond every content.
+    // Saturate on overflow: such an offset is past the end of any file.
     is_number.then(|| text.parse().unwrap_or(u64::MAX))
 }
 
@@ -68,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn one_range_is_understood_and_others_are_ignored() {
+    fn only_single_byte_ranges_are_honoured() {
         let table: &[(&str, Wanted)] = &[
             ("bytes=0-3", Ok(Some(0..4))),
             ("Bytes=0-3", Ok(Some(0..4))),
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_content_is_served_whole() {
+    fn empty_file_ignores_ranges() {
         for value in ["bytes=0-", "bytes=0-0", "bytes=-1", "bytes=5-"] {
             assert_eq!(check(&[value], 0), Ok(None), "{value}");
         }

@@ -1,4 +1,4 @@
-//! Publishing again: the catalogue, or what was set aside.
+//! Routes to republish the catalogue and requeue dead letters.
 
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
@@ -13,29 +13,29 @@ use crate::http::AppState;
 use crate::http::error::ApiError;
 use crate::http::json::{JsonBody, Nothing};
 
-/// What to publish again.
+/// Query parameters for republishing.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct RepublishQuery {
-    /// Only versions that were stored then or later (RFC 3339); all where absent.
+    /// Republish only versions stored at or after this RFC 3339 time. Defaults to all.
     since: Option<String>,
 }
 
-/// Publish again what the broker may have lost
+/// Republish file events
 ///
-/// The newest version of each file, tombstones too, is published as if it had just been made. Harmless: whoever knows it
-/// already isn't changed by it.
+/// Publishes the latest version of every file again, including tombstones. Use this if the broker may have lost
+/// messages. Peers ignore versions that they already have.
 #[utoipa::path(post, path = "/republish", tag = "files", params(RepublishQuery),
     responses(
-        (status = 202, description = "They wait for the broker", body = RepublishOut),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 408, description = "The body came too slowly"),
-        (status = 409, description = "Files are being published again already"),
+        (status = 202, description = "Events queued for the broker", body = RepublishOut),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "A republish is already in progress"),
         (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body isn't application/json, or it is compressed"),
-        (status = 422, description = "The time isn't one, or there is a member in the body, which says nothing"),
-        (status = 507, description = "There is no room on the disk for their events"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Invalid `since`, or unexpected field in the body"),
+        (status = 507, description = "The disk is full"),
     ))]
 pub(super) async fn republish(
     State(state): State<AppState>,
@@ -44,29 +44,29 @@ pub(super) async fn republish(
 ) -> Result<(StatusCode, Json<RepublishOut>), ApiError> {
     let _nothing = body?;
     let since: Option<Timestamp> = query?.0.since.map(|since| since.parse()).transpose().map_err(|error| {
-        ApiError::Invalid(format!("since must be a time as in RFC 3339, e.g. 2026-11-28T06:00:00Z: {error}"))
+        ApiError::Invalid(format!("`since` must be an RFC 3339 time such as 2026-11-28T06:00:00Z: {error}"))
     })?;
     let since_ms = since.map_or(0, |since| u64::try_from(since.as_millisecond()).unwrap_or_default());
     let store = state.store.clone();
-    // A task, so that a client that goes away leaves nothing half done.
+    // Use a task so that republishing completes even if the client disconnects.
     let task = state.tasks.spawn(async move { store.republish(since_ms).await });
     let versions = task.await.map_err(|error| ApiError::Internal(error.into()))??;
     Ok((StatusCode::ACCEPTED, Json(RepublishOut { versions })))
 }
 
-/// Deliver dead letters again
+/// Requeue dead letters
 ///
-/// What was set aside, because nobody could take it then, goes its way once more: here, and in RabbitMQ, each by the queue that it
-/// came from. What still can't be delivered is set aside anew.
+/// Returns dead-lettered messages in the outbox and in RabbitMQ to their original queues. Messages that fail again are
+/// dead-lettered again.
 #[utoipa::path(post, path = "/requeue", tag = "files",
     responses(
-        (status = 202, description = "They are on their way", body = RequeueOut),
-        (status = 403, description = "The call comes from another origin's page"),
-        (status = 408, description = "The body came too slowly"),
+        (status = 202, description = "Messages requeued", body = RequeueOut),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
         (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body isn't application/json, or it is compressed"),
-        (status = 422, description = "There is a member in the body, which says nothing"),
-        (status = 503, description = "RabbitMQ can't be reached, or doesn't take them: those there stay where they are"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Unexpected field in the body"),
+        (status = 503, description = "RabbitMQ is unreachable or rejected the messages; its dead letters are kept"),
     ))]
 pub(super) async fn requeue(
     State(state): State<AppState>,

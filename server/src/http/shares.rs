@@ -1,4 +1,4 @@
-//! Shares: who else may see a file. Only its owner grants, lists and ends them.
+//! Routes for sharing a file with other users. Only the owner can create, list and revoke shares.
 
 use axum::Json;
 use axum::extract::State;
@@ -17,16 +17,16 @@ use crate::store::metadata::ShareRecord;
 ///
 /// Sharing again with the same user changes nothing and returns the same share.
 #[utoipa::path(post, path = "/shares/{id}", tag = "shares", security(("user" = [])),
-    params(("id" = String, Path, description = "The file")), request_body = ShareIn,
+    params(("id" = String, Path, description = "File ID")), request_body = ShareIn,
     responses(
-        (status = 201, description = "Shared", body = ShareOut),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 403, description = "The file was shared with you, and only its owner may share it"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
-        (status = 408, description = "The body came too slowly"),
+        (status = 201, description = "File shared", body = ShareOut),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may share the file"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 408, description = "Timed out reading the request body"),
         (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body isn't application/json, or it is compressed"),
-        (status = 422, description = "The user's id is missing, invalid or the owner's, or there is an unknown member"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "The user ID is missing, invalid or the owner's, or a field is unknown"),
     ))]
 pub(super) async fn share(
     State(state): State<AppState>,
@@ -36,21 +36,21 @@ pub(super) async fn share(
 ) -> Result<(StatusCode, Json<ShareOut>), ApiError> {
     let (file, target) = (file_id(&id)?, body?.0.target_user_id.trim().parse::<UserId>()?);
     let store = state.store.clone();
-    // A task, so that it is told of even when the client goes away meanwhile.
+    // Use a task so that the event is emitted even if the client disconnects.
     let task = state.tasks.spawn(async move { store.share(file, user, target).await });
     let share = task.await.map_err(|error| ApiError::Internal(error.into()))??;
     Ok((StatusCode::CREATED, Json(describe(&share))))
 }
 
-/// With whom a file is shared
+/// List a file's shares
 #[utoipa::path(get, path = "/shares/{id}", tag = "shares", security(("user" = [])),
-    params(("id" = String, Path, description = "The file")),
+    params(("id" = String, Path, description = "File ID")),
     responses(
-        (status = 200, description = "Its shares", body = Vec<ShareOut>),
-        (status = 304, description = "You have this answer already (If-None-Match)"),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 403, description = "The file was shared with you, and only its owner may ask this"),
-        (status = 404, description = "There is no such file, it was deleted, or it isn't yours to see"),
+        (status = 200, description = "The file's shares", body = Vec<ShareOut>),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may list shares"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
     ))]
 pub(super) async fn list(
     State(state): State<AppState>,
@@ -61,14 +61,14 @@ pub(super) async fn list(
     Ok(Json(shares.iter().map(describe).collect()))
 }
 
-/// End a share
+/// Revoke a share
 #[utoipa::path(delete, path = "/shares/{id}/{user}", tag = "shares", security(("user" = [])),
-    params(("id" = String, Path, description = "The file"), ("user" = String, Path, description = "Who saw it")),
+    params(("id" = String, Path, description = "File ID"), ("user" = String, Path, description = "User ID")),
     responses(
-        (status = 204, description = "The user sees the file no longer"),
-        (status = 401, description = "Nobody says who is asking"),
-        (status = 403, description = "The file was shared with you, and only its owner may do this"),
-        (status = 404, description = "There is no such file or share, or it isn't yours to see"),
+        (status = 204, description = "Share revoked"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may revoke a share"),
+        (status = 404, description = "The file or share does not exist, or you do not have access"),
     ))]
 pub(super) async fn unshare(
     State(state): State<AppState>,

@@ -1,5 +1,6 @@
-//! What a reader may see of what happens: all, or what is told of their own files and of those that others share with them. Who could see a
-//! file until it was deleted also hears how the deletion comes to the peers.
+//! Filters events by the files that a client may see.
+//!
+//! The `user` role sees only its own and shared files. Users who could see a file also see its deletion propagate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,31 +18,30 @@ use crate::hub::frame::Frame;
 use crate::store::Store;
 use crate::store::error::StoreError;
 
-/// How many deleted files a reader still hears of. A guess: more than are on their way at once.
+/// Maximum deleted files tracked per client. Assumed to exceed the number of deletions propagating at once.
 const DELETED_MAX: usize = 1000;
 
-/// How much somebody sees.
+/// Determines which events a client may see.
 #[derive(Debug)]
 pub(super) enum Sight {
-    /// Everything.
     All,
-    /// What is about files that this user may see, and about none.
+    /// Events about files that the user can access, and events unrelated to files.
     Of(UserSight),
 }
 
-/// What a user sees.
+/// State of the event filter for one user.
 #[derive(Debug)]
 pub(super) struct UserSight {
     store: Store,
     user: UserId,
-    /// The files that the user could see until they were deleted.
+    /// Deleted files that the user had access to.
     deleted: BTreeSet<FileId>,
-    /// Whether the user sees other files than before.
+    /// Whether the set of visible files has changed.
     has_changed: bool,
 }
 
 impl Sight {
-    /// That of whoever makes a call.
+    /// Returns the filter for a client's role.
     pub(super) fn of(shown: &Shown, who: Option<&SignedIn>) -> Self {
         match (&shown.store, who) {
             (Some(store), Some(who)) if who.role == UserRole::User => {
@@ -59,10 +59,11 @@ impl Sight {
         }
     }
 
-    /// Returns as much of a frame as is to be seen.
+    /// Removes the data that the client may not see from `frame`.
     ///
     /// # Errors
-    /// When the catalogue can't be asked.
+    ///
+    /// Fails if the catalogue query fails.
     pub(super) async fn frame(&mut self, frame: Arc<Frame>) -> Result<Arc<Frame>, StoreError> {
         let Self::Of(sight) = self else { return Ok(frame) };
         let seen = match frame.content() {
@@ -91,7 +92,7 @@ impl Sight {
         Ok(Arc::new(Frame::new(seen)))
     }
 
-    /// Returns whether other files are to be seen than when this was asked last: what was told of them until then has to be told anew.
+    /// Returns whether the set of visible files changed since the last call. If so, the client needs a new snapshot.
     pub(super) fn has_changed(&mut self) -> bool {
         match self {
             Self::All => false,
@@ -99,10 +100,11 @@ impl Sight {
         }
     }
 
-    /// The same, of what is recorded now.
+    /// Returns a filter for the events recorded so far.
     ///
     /// # Errors
-    /// When the catalogue can't be asked.
+    ///
+    /// Fails if the catalogue query fails.
     pub(super) async fn of_recorded(&self, hub: &Hub) -> Result<RecordedSight, StoreError> {
         let Self::Of(sight) = self else { return Ok(RecordedSight::All) };
         let about_files = hub.recorded(u64::MAX, u32::MAX, |event| event.file().is_some());
@@ -121,7 +123,7 @@ impl UserSight {
         }
     }
 
-    /// Those of `files` that the user sees.
+    /// Returns the subset of `files` that the user may see.
     async fn visible<'a>(&self, files: impl Iterator<Item = &'a FileId>) -> Result<BTreeSet<FileId>, StoreError> {
         let (deleted, others): (BTreeSet<_>, BTreeSet<_>) =
             files.cloned().partition(|file| self.deleted.contains(file));
@@ -131,17 +133,16 @@ impl UserSight {
     }
 }
 
-/// How much somebody sees of what is recorded.
+/// A filter for recorded events, with file access already looked up.
 #[derive(Debug)]
 pub(super) enum RecordedSight {
-    /// Everything.
     All,
-    /// What is about these files, and about none, and what this user was told.
+    /// Events about these files, events addressed to this user, and events unrelated to files.
     Of(BTreeSet<FileId>, UserId),
 }
 
 impl RecordedSight {
-    /// Whether there is anything of an event to be seen.
+    /// Returns whether any part of `event` is visible.
     pub(super) fn sees(&self, event: &Event) -> bool {
         match self {
             Self::All => true,
@@ -149,7 +150,7 @@ impl RecordedSight {
         }
     }
 
-    /// Returns as much of entries as is to be seen.
+    /// Removes the data that the client may not see from `entries`.
     pub(super) fn part(&self, entries: Vec<Entry>) -> Vec<Entry> {
         match self {
             Self::All => entries,
@@ -158,7 +159,7 @@ impl RecordedSight {
     }
 }
 
-/// As much of an entry as `user` sees, who may see these files. It is never gone, for whoever reads the stream counts them.
+/// Redacts an entry for `user`, who may see `files`. The entry itself is kept so that sequence numbers have no gaps.
 fn part(entry: &Entry, files: &BTreeSet<FileId>, user: &UserId) -> Entry {
     Entry { event: seen(&entry.event, files, user), ..*entry }
 }

@@ -1,5 +1,4 @@
-//! Signing in with a browser: a page that takes a token, and gives the browser a cookie for it. There is no other way in which a
-//! script's `WebSocket` could show one.
+//! Browser sign-in, which stores a token in a cookie. Browsers cannot set `Authorization` on a WebSocket handshake.
 
 use axum::body::Body;
 use axum::extract::State;
@@ -15,20 +14,18 @@ use crate::http::audit::Call;
 use crate::http::auth::{COOKIE, Entrance};
 use crate::http::error::ApiError;
 
-/// What the page is, and what stands in it for what is wrong.
 const PAGE: &str = include_str!("signin.html");
-const WRONG: &str = "<!--wrong-->";
-/// What takes the browser to the dashboard, which keeps the user's name where this puts it; and what stands in it for that.
+const WRONG: &str = "<!--error-->";
+/// Page that saves the user name in local storage and redirects to the dashboard.
 const WELCOME: &str = include_str!("welcome.html");
 const USER: &str = "\"USER\"";
 
-/// What the page sends.
 #[derive(Debug, Deserialize)]
 struct Shown {
     token: String,
 }
 
-/// Returns what serves the page.
+/// Returns the `/signin` and `/signout` routes.
 pub(super) fn pages<S: Clone + Send + Sync + 'static>(entrance: Entrance) -> Router<S> {
     let routes = Router::new().route("/signin", get(async || page("")).post(sign_in)).route("/signout", get(sign_out));
     routes.with_state(entrance)
@@ -39,11 +36,11 @@ async fn sign_in(
     parts: Parts,
     form: Result<Form<Shown>, FormRejection>,
 ) -> Response<Body> {
-    let Ok(Form(Shown { token })) = form else { return page("There was no token in that.") };
+    let Ok(Form(Shown { token })) = form else { return page("Enter a token.") };
     let token = token.trim();
     match entrance.admit(token, entrance.address(&parts)) {
         Ok(signed_in) => {
-            // A name is no more than a text here; JSON's is JavaScript's, but for what would end the script.
+            // A JSON string is a valid JavaScript literal. Escape `<` so that the name cannot close the script tag.
             let user = serde_json::to_string(signed_in.user.as_str()).unwrap_or_default().replace('<', "\\u003c");
             let origin = parts.headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes);
             let is_secure = entrance.encrypts || origin.starts_with(b"https:");
@@ -64,7 +61,7 @@ async fn sign_out() -> Response<Body> {
     (cookie("; Max-Age=0"), Redirect::to("signin")).into_response()
 }
 
-/// Browsers send it with calls of this host's own pages only, and no script of theirs can read it.
+/// Builds the `Set-Cookie` header. The cookie is hidden from scripts and sent only with same-site requests.
 fn cookie(value: &str) -> [(header::HeaderName, String); 1] {
     [(header::SET_COOKIE, format!("{COOKIE}={value}; HttpOnly; SameSite=Strict; Path=/"))]
 }

@@ -1,5 +1,4 @@
-//! The event stream over a WebSocket. What is in it is the hub's business; here is only the connection: who doesn't
-//! take a frame or doesn't answer in time is dropped, so nothing is buffered for it.
+//! Serves the event stream over a WebSocket. Slow or unresponsive clients are disconnected to avoid buffering.
 
 use std::io;
 use std::sync::Arc;
@@ -31,40 +30,40 @@ use crate::http::{COMPRESSED_BYTES, Shown};
 use crate::hub::frame::Frame;
 use crate::hub::subscription::Subscription;
 
-/// How long a client may take to accept a frame. A guess: a phone's bad moment.
+/// Timeout for sending one frame. Allows for a brief mobile network outage.
 const SEND_TIME: Duration = Duration::from_secs(10);
-/// How often a quiet client is asked whether it is there. A guess: below the minute after which routers forget.
+/// Ping interval, below the typical one-minute idle timeout of routers.
 const PING_EVERY: Duration = Duration::from_secs(20);
-/// How long a client may be silent: two pings unanswered, and a third due.
+/// A client that is silent for this long has missed two pings and is disconnected.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// The largest message from a client, in bytes. It has nothing to say but pongs.
+/// Maximum size of an incoming message. Clients only need to send pongs.
 const MESSAGE_BYTES: usize = 4096;
 
-/// How a reader wants the stream.
+/// Query parameters for the event stream.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct StreamQuery {
-    /// To go on where another connection ended: `began_ms` of its snapshot, with `after`.
+    /// To resume a stream, the `began_ms` of its snapshot. Use together with `after`.
     began_ms: Option<u64>,
-    /// The number of the last entry that came there.
+    /// To resume a stream, the sequence number of the last entry received.
     after: Option<u64>,
-    /// Whether messages from 1 KiB on shall come compressed, as binary ones (raw deflate, RFC 1951).
+    /// Send messages of 1 KiB or more as compressed binary messages (raw deflate, RFC 1951).
     #[serde(default)]
     compressed: bool,
 }
 
-/// The event stream
+/// Stream events over a WebSocket
 ///
-/// A WebSocket. One JSON object in each text message: first `snapshot`, then `batch` after `batch` of numbered entries,
-/// `snapshot` again for a reader that was too slow, and a `heartbeat` with time and number at least every 2 s. Who was
-/// disconnected can go on where it was: then there is no snapshot, unless too much has happened or the server has started anew.
+/// Each text message is a JSON object: first a `snapshot`, then `batch` messages with numbered entries. A `heartbeat`
+/// with the time and sequence number arrives at least every 2 s. A client that falls behind receives a new `snapshot`.
+/// A resumed stream skips the snapshot unless the client missed too many events or the server restarted.
 #[utoipa::path(get, path = "/ws", tag = "stream", params(StreamQuery),
     responses(
-        (status = 101, description = "The stream begins"),
-        (status = 403, description = "The call comes from another origin's page"),
+        (status = 101, description = "WebSocket established"),
+        (status = 403, description = "Cross-origin request rejected"),
         (status = 422, description = "A parameter is invalid"),
-        (status = 426, description = "The call isn't a WebSocket's handshake"),
+        (status = 426, description = "The request is not a WebSocket handshake"),
     ))]
 pub(super) async fn stream(
     State(shown): State<Shown>,
@@ -85,10 +84,10 @@ pub(super) async fn stream(
     }))
 }
 
-/// What happened lately
+/// Download a recording of recent events
 ///
-/// The frames of the event stream that somebody would have got who had been there: the state before it, and up to 20,000
-/// events. The page shows it again, from a file, too.
+/// Returns event stream frames: an initial snapshot and up to 20,000 events. The dashboard can replay a saved
+/// recording.
 #[utoipa::path(get, path = "/recording", tag = "stream",
     responses((status = 200, description = "An array of frames, as in `/ws`", content_type = "application/json")))]
 pub(super) async fn recording(State(shown): State<Shown>) -> Result<Response<Body>, ApiError> {
@@ -98,7 +97,7 @@ pub(super) async fn recording(State(shown): State<Shown>) -> Result<Response<Bod
 
 type Sink = SplitSink<WebSocket, Message>;
 
-/// Whom the stream goes to.
+/// A client subscribed to the event stream.
 struct Reader {
     who: Option<SignedIn>,
     accounts: Register,
@@ -108,13 +107,11 @@ struct Reader {
 
 /// Why a connection ended.
 enum End {
-    /// The client went away.
     Gone,
     /// The client is too slow or silent.
     Stuck,
-    /// The server stops.
     Shutdown,
-    /// The client may not see any more.
+    /// The client is no longer authorised.
     Expelled,
 }
 
@@ -135,7 +132,7 @@ async fn serve(socket: WebSocket, mut subscription: Subscription, mut reader: Re
             }
             frame = subscription.next_frame() => {
                 let sent = reader.send(&mut sink, frame).await;
-                // The state of everything is large, and anybody may share files with anybody as often as they like.
+                // Rate-limit snapshots: they are large, and any user can trigger one by sharing a file.
                 if last_anew.is_none_or(|last| last.elapsed() >= HEARTBEAT) && reader.sight.has_changed() {
                     last_anew = Some(Instant::now());
                     subscription.begin_anew();
@@ -158,7 +155,7 @@ fn message(frame: &Frame, compressed: bool) -> io::Result<Message> {
 
 impl Reader {
     async fn send(&mut self, sink: &mut Sink, frame: Arc<Frame>) -> Result<(), End> {
-        // A frame comes every two seconds at least.
+        // Heartbeats ensure that this check runs at least every two seconds.
         if !self.accounts.lets_stay(self.who.as_ref()) {
             return Err(End::Expelled);
         }
@@ -166,7 +163,7 @@ impl Reader {
         match seen.and_then(|frame| message(&frame, self.compressed)) {
             Ok(message) => send(sink, message).await,
             Err(error) => {
-                warn!(%error, "a frame of the stream can't be written");
+                warn!(%error, "failed to filter or encode an event stream frame");
                 Err(End::Stuck)
             }
         }
@@ -183,15 +180,15 @@ async fn send(sink: &mut Sink, message: Message) -> Result<(), End> {
 
 async fn close(sink: &mut Sink, end: End) {
     match end {
-        End::Gone => debug!("a reader of the stream went away"),
-        End::Stuck => debug!("a reader of the stream was dropped: it took nothing or said nothing for too long"),
-        End::Shutdown => say_why(sink, close_code::AWAY, "the server stops").await,
-        End::Expelled => say_why(sink, close_code::POLICY, "this token isn't valid any more").await,
+        End::Gone => debug!("event stream client disconnected"),
+        End::Stuck => debug!("dropped a slow or unresponsive event stream client"),
+        End::Shutdown => say_why(sink, close_code::AWAY, "the server is shutting down").await,
+        End::Expelled => say_why(sink, close_code::POLICY, "the token is no longer valid").await,
     }
 }
 
 async fn say_why(sink: &mut Sink, code: u16, reason: &'static str) {
     let frame = CloseFrame { code, reason: reason.into() };
-    // It may be gone already.
+    // The client may have disconnected already.
     drop(timeout(Duration::from_secs(1), sink.send(Message::Close(Some(frame)))).await);
 }

@@ -1,4 +1,4 @@
-//! The built dashboard, packed into the binary, under `/ui/`. What can be compressed was when it was built.
+//! Serves the embedded dashboard under `/ui/`. Assets are compressed at build time.
 
 use axum::Router;
 use axum::body::Bytes;
@@ -14,16 +14,15 @@ use axum::routing::get;
 use crate::http::error::ApiError;
 use crate::http::etag::Tags;
 
-/// How many hexadecimal digits of the hash of what is in a file `scripts/web-build.sh` puts into its name.
+/// Number of hex digits in the content hash that `scripts/web-build.sh` adds to file names.
 const HASH_DIGITS: usize = 16;
-/// For a name that will never stand for anything else.
+/// `Cache-Control` for assets with a content hash in their name.
 const FOR_EVER: &str = "public, max-age=31536000, immutable";
-/// For all others: asked for each time, or a browser would keep an old page after an upgrade.
+/// `Cache-Control` for other assets. Revalidation prevents a stale dashboard after an upgrade.
 const ASK: &str = "no-cache";
-/// What is served for the folder itself.
 const INDEX: &str = "index.html";
 
-/// A file of the dashboard: as it is, and compressed; empty where it isn't.
+/// A dashboard asset. `brotli` and `gzip` are empty if that encoding was not built.
 struct File {
     name: &'static str,
     plain: &'static [u8],
@@ -31,10 +30,10 @@ struct File {
     gzip: &'static [u8],
 }
 
-/// What `build.rs` found.
+/// The assets embedded by `build.rs`.
 static FILES: &[File] = include!(concat!(env!("OUT_DIR"), "/dashboard.rs"));
 
-/// Returns what serves the dashboard's files. Another page's path leads to the page, which is only one.
+/// Returns the dashboard routes. Unknown page paths redirect to the single-page app.
 pub fn pages<S: Clone + Send + Sync + 'static>() -> Router<S> {
     let files =
         Router::new().route("/", get(async |headers: HeaderMap, uri: Uri| answer(INDEX, &headers, &uri))).route(
@@ -70,7 +69,7 @@ impl File {
         }
     }
 
-    /// The smallest form that the caller takes, and what it is called.
+    /// Returns the name and bytes of the smallest encoding that the client accepts.
     fn form(&self, headers: &HeaderMap) -> (Option<&'static str>, &'static [u8]) {
         let forms = [("br", self.brotli), ("gzip", self.gzip)];
         let taken = forms.into_iter().find(|(coding, bytes)| !bytes.is_empty() && accepts(headers, coding));
@@ -78,7 +77,7 @@ impl File {
     }
 }
 
-/// Whether a caller names `coding` among those that she takes (RFC 9110, section 12.5.3), and not with the weight 0.
+/// Returns whether `Accept-Encoding` lists `coding` with a non-zero weight (RFC 9110, section 12.5.3).
 fn accepts(headers: &HeaderMap, coding: &str) -> bool {
     let lines = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
     lines.flat_map(|line| line.split(',')).any(|item| {
@@ -106,8 +105,8 @@ fn is_hashed(path: &str) -> bool {
     hash.len() == HASH_DIGITS && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// A path that no file has. One that looks like a file's is an error: a page in its place could be nothing that the
-/// caller understands.
+/// Redirects an unknown path to the dashboard. Paths with a file extension yield 404, because the client does not
+/// expect HTML.
 fn elsewhere(uri: &Uri) -> Response {
     let path = uri.path().trim_start_matches('/');
     if path.rsplit('/').next().is_some_and(|name| name.contains('.')) {
@@ -117,7 +116,7 @@ fn elsewhere(uri: &Uri) -> Response {
     if up == 0 { moved("./") } else { moved(&"../".repeat(up)) }
 }
 
-/// To an address relative to the one that was asked for: a proxy may have put more before it.
+/// Redirects to a relative URL, which works under any proxy prefix.
 fn moved(to: &str) -> Response {
     let location = HeaderValue::from_str(to).unwrap_or(HeaderValue::from_static("/ui/"));
     (StatusCode::TEMPORARY_REDIRECT, [(LOCATION, location), (CACHE_CONTROL, HeaderValue::from_static(ASK))])
@@ -129,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_name_with_a_hash_is_kept() {
+    fn recognises_hashed_file_names() {
         assert!(is_hashed("web_bg-0123456789abcdef.wasm"));
         for path in ["web.js", "web-abc.js", "index.html", "", "a-0123456789abcdeg.js", "0123456789abcdef.js"] {
             assert!(!is_hashed(path), "{path}");
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_that_isnt_taken_isnt_sent() {
+    fn only_accepted_encodings_are_sent() {
         let file = File { name: "a.js", plain: b"plain", brotli: b"br", gzip: b"gzip" };
         let sent = |accepted: &'static str| {
             file.form(&HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(accepted))])).1

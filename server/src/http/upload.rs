@@ -1,5 +1,5 @@
-//! A multipart body becomes a received content, with a bounded buffer and whatever the client does. The body is read to
-//! its end and must be whole before anything is made of it.
+//! Streams a multipart upload to disk with bounded memory. Nothing is committed until the whole body has been read and
+//! validated.
 
 mod epilogue;
 
@@ -26,16 +26,17 @@ use crate::http::upload::epilogue::Epilogue;
 use crate::store::NewContent;
 use crate::store::metadata::UNKNOWN_TYPE;
 
-/// The fields that may hold the file: ours, and the one that many clients use.
+/// Accepted names for the file field: the documented one and a common client default.
 const FIELDS: [&str; 2] = ["uploaded", "file"];
-/// How much of the body may be something else than the file: heads, other fields. A guess: names of [`MAX_NAME_BYTES`]
-/// many times.
+/// Maximum multipart overhead, such as part headers and other fields. Many times [`MAX_NAME_BYTES`].
 const HEAD_BYTES: u64 = 64 * 1024;
 
-/// Takes the file out of the body and onto the disk.
+/// Writes the file in a multipart body to disk.
 ///
 /// # Errors
-/// When there isn't one file in it, it is too large or broken, comes too slowly, or the disk fails; then nothing is left.
+///
+/// Fails if the body does not contain exactly one file, is too large, malformed or too slow, or if a disk write fails.
+/// No partial file remains.
 pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Result<NewContent, ApiError> {
     refuse_encoded(headers)?;
     let (bytes_max, announced) = (state.config.max_upload_bytes, announced(headers));
@@ -47,20 +48,21 @@ pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Resul
     form.receive(state).await
 }
 
-/// How long a body will be, if that is said.
+/// Returns the `Content-Length`, if present.
 fn announced(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok())
 }
 
-/// Whether there may be a file of so many bytes in a body, as far as its length says.
+/// Returns whether `Content-Length` is consistent with an upload of `size_bytes`.
 pub fn may_have(headers: &HeaderMap, size_bytes: u64) -> bool {
     announced(headers).is_none_or(|bytes| (size_bytes..=size_bytes.saturating_add(HEAD_BYTES)).contains(&bytes))
 }
 
-/// A body is taken as it comes: what says that it is compressed isn't unpacked.
+/// Rejects compressed request bodies.
 ///
 /// # Errors
-/// When it says so.
+///
+/// Fails if `Content-Encoding` is anything other than `identity`.
 pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), ApiError> {
     let codings = headers.get_all(header::CONTENT_ENCODING);
     let is_plain = codings.iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(b"identity"));
@@ -70,7 +72,7 @@ pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), ApiError> {
 struct Form {
     multipart: Multipart<'static>,
     body: SharedBody,
-    /// How much may be read ahead before the next piece of the file comes out.
+    /// Bytes that the parser may still read before it must yield file data.
     allowance: Arc<AtomicU64>,
     pace: Pace,
 }
@@ -98,7 +100,7 @@ impl Form {
                 continue;
             }
             if file.is_some() {
-                return Err(ApiError::Invalid("there are several files in the body; send each by itself".to_owned()));
+                return Err(ApiError::Invalid("the body contains several files; upload one per request".to_owned()));
             }
             let name = checked_name(form_field.filename)?;
             let content_type = field.content_type().map_or_else(|| UNKNOWN_TYPE.to_owned(), ToString::to_string);
@@ -112,12 +114,12 @@ impl Form {
         file.ok_or_else(|| ApiError::Invalid(format!("the body has no file in a field named {}", FIELDS.join(" or "))))
     }
 
-    /// Nothing may come after the last boundary, and the body must be as long as it was announced.
+    /// Reads the rest of the body and checks that it is complete and has no data after the closing boundary.
     async fn finish(&mut self) -> Result<(), ApiError> {
         let mut rest = Pieces { body: self.body.clone(), allowance: Arc::clone(&self.allowance), rest: false };
         while timely(&mut self.pace, async { rest.next().await.transpose() }).await?.is_some() {}
         if self.body.lock().epilogue.has_more() {
-            return Err(ApiError::BrokenBody("something comes after its last boundary".to_owned()));
+            return Err(ApiError::BrokenBody("unexpected data after the closing multipart boundary".to_owned()));
         }
         Ok(())
     }
@@ -148,7 +150,7 @@ async fn timely<T, E: Error + 'static>(
     }
 }
 
-/// Why the body is broken: the cause of causes, which the parser's own message hides.
+/// Returns the root cause of `error`, which the multipart parser's own message omits.
 fn reason(error: &(dyn Error + 'static)) -> String {
     let mut reason = error;
     while let Some(source) = reason.source() {
@@ -157,17 +159,17 @@ fn reason(error: &(dyn Error + 'static)) -> String {
     reason.to_string()
 }
 
-/// A file under a name that isn't taken would be dropped without a word.
+/// Rejects a file in an unrecognised field, which would otherwise be dropped silently.
 fn refuse_other_file(field: &FormField) -> Result<(), ApiError> {
     if field.filename.is_none() {
         return Ok(());
     }
     let name = field.name.as_deref().unwrap_or_default();
-    Err(ApiError::Invalid(format!("there is a file in the field {name:?}; send it as {}", FIELDS.join(" or "))))
+    Err(ApiError::Invalid(format!("unexpected file in field {name:?}; name the field {}", FIELDS.join(" or "))))
 }
 
-/// What changes the direction in which the rest is read (Unicode Standard Annex 9, section 2): a name that has it can look like another
-/// one, `.exe` at its end like `exe.png`. Scripts that are read from the right don't need it.
+/// Bidirectional control characters (Unicode Standard Annex 9, section 2), which can disguise a file's extension.
+/// Right-to-left scripts do not need them.
 const TURNS: [char; 9] =
     ['\u{202a}', '\u{202b}', '\u{202c}', '\u{202d}', '\u{202e}', '\u{2066}', '\u{2067}', '\u{2068}', '\u{2069}'];
 
@@ -177,20 +179,17 @@ fn checked_name(name: Option<String>) -> Result<String, ApiError> {
         return Err(ApiError::Invalid("the file has no name".to_owned()));
     }
     if name.len() > MAX_NAME_BYTES {
-        return Err(ApiError::Invalid(format!("the file's name is longer than {MAX_NAME_BYTES} bytes")));
+        return Err(ApiError::Invalid(format!("the file name is longer than {MAX_NAME_BYTES} bytes")));
     }
     if name.chars().any(|c| c.is_control() || TURNS.contains(&c)) {
-        return Err(ApiError::Invalid("the file's name has control characters".to_owned()));
+        return Err(ApiError::Invalid("the file name contains control characters".to_owned()));
     }
     Ok(name)
 }
 
-/// The body, for the parser, which stops at the last boundary, and for what comes after it.
+/// The request body, shared between the multipart parser and the check for trailing data.
 #[derive(Clone)]
-struct SharedBody(
-    /// A lock is enough: it is held for one poll.
-    Arc<Mutex<Passing>>,
-);
+struct SharedBody(Arc<Mutex<Passing>>);
 
 struct Passing {
     body: BodyDataStream,
@@ -212,8 +211,10 @@ impl SharedBody {
     }
 }
 
-/// The body, one piece at a time. The parser reads ahead for as long as pieces are ready, and looks for the end of a
-/// field's head however far that is: the one is met by a pause after each piece, the other by the allowance.
+/// A body stream that bounds the multipart parser's buffering.
+///
+/// The parser reads for as long as data is ready, so this stream yields after each chunk. The parser also buffers part
+/// headers without limit, so `allowance` caps them.
 struct Pieces {
     body: SharedBody,
     allowance: Arc<AtomicU64>,
@@ -222,9 +223,9 @@ struct Pieces {
 
 #[derive(Debug, thiserror::Error)]
 enum PieceError {
-    #[error("more than {HEAD_BYTES} bytes come before or after the file")]
+    #[error("multipart headers and extra fields exceed {HEAD_BYTES} bytes")]
     Head,
-    #[error("the connection ended early")]
+    #[error("the connection closed before the upload was complete")]
     Body(#[source] axum::Error),
 }
 

@@ -1,4 +1,4 @@
-//! The page of a single peer: the overlay as this peer sees it, and the files that it knows and may have. Nothing can be changed there.
+//! The read-only dashboard of a standalone peer, showing its view of the overlay and its files.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -32,16 +32,14 @@ use crate::shutdown::Tasks;
 use crate::store::metadata::FileRecord;
 use crate::wall;
 
-/// What a peer's page is made of.
+/// Handler state for a peer's dashboard.
 #[derive(Debug, Clone)]
 pub struct Window {
-    /// What happens at the peer.
     pub hub: Hub,
-    /// The files that it knows.
     pub known: Arc<KnownFiles>,
-    /// Their contents, where it has them and may give them to whoever sees the page.
+    /// The peer's blobs, or `None` if it stores none or must not serve them without authentication.
     pub contents: Option<Contents>,
-    /// Where connections are served.
+    /// Runs the WebSocket connections.
     pub tasks: Tasks,
 }
 
@@ -51,7 +49,7 @@ impl FromRef<Window> for Shown {
     }
 }
 
-/// Everything that is served on the port of a peer's page.
+/// Builds the router for a peer's dashboard.
 pub fn router(window: Window, config: HttpConfig) -> Router {
     let (routes, _description) = shows::<Window>().split_for_parts();
     let routes = routes
@@ -62,7 +60,7 @@ pub fn router(window: Window, config: HttpConfig) -> Router {
     served(routes, window, config, Entrance::new(Register::none(), false, Proxies::default()))
 }
 
-/// The files that the peer knows, whoever owns them; else as `GET /files` of a server.
+/// Lists files like the server's `GET /files`, but for all owners.
 async fn files(
     State(window): State<Window>,
     query: Result<Query<ListQuery>, QueryRejection>,
@@ -78,7 +76,7 @@ async fn files(
         FileOrder::Largest => found.sort_by_key(|update| Reverse(update.size_bytes)),
     }
     let place = after.map(|after| found.iter().position(|update| update.file.as_str() == after));
-    // After one that is gone nothing can be said to come.
+    // If the `after` file no longer exists, return an empty page.
     let first = place.map_or(0, |place| place.map_or(found.len(), |place| place + 1));
     let length = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1);
     let mut files: Vec<FileOut> = found.iter().skip(first).take(length).map(|update| window.describe(update)).collect();
@@ -87,13 +85,13 @@ async fn files(
     Ok((link, Json(files)).into_response())
 }
 
-/// The latest version, which is all that a peer knows of the versions of a file.
+/// Returns only the latest version, because peers keep no history.
 async fn history(State(window): State<Window>, Path(id): Path<String>) -> Result<Json<[FileOut; 1]>, ApiError> {
     let latest = window.find(&id)?;
     Ok(Json([window.describe(&latest)]))
 }
 
-/// The latest version's content, as `GET /files/{id}` of a server.
+/// Downloads the latest version, like the server's `GET /files/{id}`.
 async fn download(
     State(window): State<Window>,
     Path(id): Path<String>,
@@ -101,19 +99,22 @@ async fn download(
 ) -> Result<Response<Body>, ApiError> {
     let update = window.find(&id)?;
     let file = FileRecord::told(&update, update.stamp.wall_ms()).ok_or(ApiError::NotFound)?;
-    let why = "this peer gives away no contents: it keeps none, or belongs to a cluster, where a server knows who may see them";
+    let why = "this peer does not serve downloads because it stores no content or belongs to a cluster; download from \
+     the server";
     let contents = window.contents.ok_or_else(|| ApiError::Conflict(why.to_owned()))?;
     let hash = file.content.ok_or(ApiError::NotFound)?;
     let open = async |part| {
         let wanted = Wanted { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
         contents.read(wanted).await.map_err(|error| match error {
-            ContentsError::Bad(Fault::Missing) => ApiError::Conflict("this peer doesn't have all of it yet".to_owned()),
+            ContentsError::Bad(Fault::Missing) => {
+                ApiError::Conflict("this peer has not finished fetching the file".to_owned())
+            }
             error => ApiError::Internal(error.into()),
         })
     };
     let name = file.name.clone();
     let report = move |error: &ContentsError| {
-        warn!(error = error as &dyn std::error::Error, name, "a download from this peer's page broke off");
+        warn!(error = error as &dyn std::error::Error, name, "download from the peer dashboard failed");
     };
     download::answer(&request, &file, open, report).await
 }
@@ -131,7 +132,7 @@ impl Window {
         FileOut {
             id: file.to_string(),
             filename: update.name.clone(),
-            // Neither is told from peer to peer.
+            // Gossip carries neither the media type nor the creation time.
             content_type: String::new(),
             created_at: String::new(),
             owner_id: update.owner.as_ref().map(ToString::to_string).unwrap_or_default(),

@@ -1,12 +1,11 @@
-//! The library that speaks HTTP refuses what it can't understand by itself, without a body. Callers get a problem all the
-//! same: its bytes are exchanged for these.
+//! Replaces hyper's empty responses to malformed requests with problem details.
 
 use axum::http::StatusCode;
 use bytes::Bytes;
 
 use crate::http::error::{ApiError, PROBLEM_JSON};
 
-/// What to write instead of `bytes`, where they are such a refusal.
+/// Returns a problem response if `bytes` is one of hyper's empty error responses.
 pub(super) fn instead_of(bytes: &[u8]) -> Option<Bytes> {
     let head = std::str::from_utf8(bytes).ok()?.strip_suffix("\r\n\r\n")?;
     let (first, headers) = head.split_once("\r\n")?;
@@ -18,9 +17,9 @@ pub(super) fn instead_of(bytes: &[u8]) -> Option<Bytes> {
         return None;
     }
     let why = match status {
-        StatusCode::BAD_REQUEST => "this isn't a request of HTTP/1.1",
-        StatusCode::URI_TOO_LONG => "the path is too long",
-        StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => "the head is too large, or has too many headers",
+        StatusCode::BAD_REQUEST => "malformed HTTP/1.1 request",
+        StatusCode::URI_TOO_LONG => "the request URI is too long",
+        StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => "the request headers are too large or too numerous",
         _ => return None,
     };
     let problem = serde_json::to_vec(&ApiError::Rejected(status, why.to_owned()).problem()).ok()?;
@@ -37,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_refusals_of_the_library_are_exchanged() {
+    fn only_hyper_errors_are_replaced() {
         let of = |head: &str| instead_of(head.as_bytes());
         let bare =
             "HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\ncontent-length: 0\r\ndate: x\r\n\r\n";

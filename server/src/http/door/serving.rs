@@ -1,4 +1,4 @@
-//! Requests on their way from a connection to the router, and answers on their way back: the visitor is told of both.
+//! Passes a connection's requests to the router and tracks when the connection is busy.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -22,10 +22,10 @@ use hyper_util::service::TowerToHyperService;
 use crate::http::door::visitors::Visitor;
 use crate::http::error::ApiError;
 
-/// A request's body up to this length comes with its head, and is read whatever the answer is. A guess: less than a socket takes at once.
+/// Request bodies up to this size are assumed to arrive with the headers, so hyper drains them even after an error.
 const SHORT_BYTES: u64 = 4096;
 
-/// Where a connection's requests are handed in.
+/// The hyper service for one connection.
 pub(super) struct Desk {
     router: TowerToHyperService<Router>,
     visitor: Arc<Visitor>,
@@ -33,7 +33,6 @@ pub(super) struct Desk {
 }
 
 impl Desk {
-    /// Serves a visitor, who comes from there, with `router`.
     pub(super) fn new(router: Router, visitor: Arc<Visitor>, from: SocketAddr) -> Self {
         Self { router: TowerToHyperService::new(router), visitor, from }
     }
@@ -56,22 +55,22 @@ impl Service<Request<Incoming>> for Desk {
         Box::pin(async move {
             let mut answer = answer.await?;
             if is_long && (answer.status().is_client_error() || answer.status().is_server_error()) {
-                // What wasn't read of the body ends the connection: nobody is to send the next request on it.
+                // An unread body closes the connection, so the client must not reuse it.
                 answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            // From now on the connection speaks something else, and whoever does so cares for it.
+            // After an upgrade, the WebSocket handler manages the connection's timeouts.
             served.ends = answer.status() != StatusCode::SWITCHING_PROTOCOLS;
             Ok(answer.map(|body| Answer { body, _served: served }))
         })
     }
 }
 
-/// Under whatever path the server is reached.
+/// Matches the health routes under any base path.
 fn is_about_health(path: &str) -> bool {
     path.ends_with("/health") || path.ends_with("/ready")
 }
 
-/// A request from its coming until the last of its answer was handed over.
+/// Marks a connection as busy until the whole response has been passed to hyper.
 struct Served {
     visitor: Arc<Visitor>,
     ends: bool,
@@ -92,7 +91,7 @@ impl Drop for Served {
     }
 }
 
-/// The body of an answer.
+/// A response body that keeps its connection marked as busy until dropped.
 pub(super) struct Answer {
     body: Body,
     _served: Served,

@@ -1,4 +1,4 @@
-//! A connection's socket: tells the visitor what comes and goes, and doesn't wait for ever for who takes nothing.
+//! A client socket that reports I/O activity and times out stalled writes.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
@@ -14,27 +14,25 @@ use crate::http::door::visitors::Visitor;
 use crate::http::pace::Pace;
 use crate::tls::Stream;
 
-/// The socket.
 #[derive(Debug)]
 pub(super) struct Socket {
     tcp: Stream,
     visitor: Arc<Visitor>,
-    /// The patience with who doesn't take what is written.
+    /// Enforces the minimum rate at which the client must read.
     pace: Pace,
     stuck_since: Option<Instant>,
-    /// Made when it is needed first.
+    /// Write timeout, allocated on the first stall.
     alarm: Option<Pin<Box<Sleep>>>,
-    /// What is written instead of the library's own refusal.
+    /// Unsent part of the problem response that replaces hyper's own error.
     refusal: Bytes,
 }
 
 impl Socket {
-    /// The socket of a visitor, who must take what is written at `pace`.
     pub(super) fn new(tcp: Stream, visitor: Arc<Visitor>, pace: Pace) -> Self {
         Self { tcp, visitor, pace, stuck_since: None, alarm: None, refusal: Bytes::new() }
     }
 
-    /// Counts the time for which a write is stuck; an error when that is too long.
+    /// Tracks how long a write has stalled and fails it with `TimedOut` if the client reads too slowly.
     fn patiently(&mut self, written: Poll<io::Result<usize>>, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let Poll::Ready(written) = written else {
             return self.poll_alarm(context).map(|()| Err(ErrorKind::TimedOut.into()));
@@ -46,8 +44,8 @@ impl Socket {
         Poll::Ready(written)
     }
 
-    /// Whether `bytes` are the library's answer to a head that it can't understand: that has no body, and all our errors
-    /// have one. It is written whole, when no request is being served.
+    /// Queues a problem response and returns `true` if `bytes` is hyper's response to a malformed request. Unlike API
+    /// errors, that response has no body and is written in one call while no request is active.
     fn replaces(&mut self, bytes: &[u8]) -> bool {
         let refusal = if self.visitor.waits() { refusal::instead_of(bytes) } else { None };
         refusal.is_some_and(|refusal| {
@@ -120,11 +118,11 @@ impl AsyncWrite for Socket {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_refusal(context))?;
         let mut flushed = Pin::new(&mut self.tcp).poll_flush(context);
-        // What is encrypted is taken at once, and waits here.
+        // TLS buffers writes, so a stall shows up in the flush.
         if matches!(self.tcp, Stream::Encrypted(_)) {
             flushed = self.patiently(flushed.map_ok(|()| 0), context).map_ok(drop);
         }
-        // Whoever writes flushes when nothing is left to be written.
+        // hyper flushes once it has nothing left to write.
         if let Poll::Ready(Ok(())) = flushed {
             self.visitor.on_written();
         }

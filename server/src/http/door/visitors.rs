@@ -1,4 +1,4 @@
-//! Who is at the door: how many, from where, and who has waited the longest for a request.
+//! Counts client connections, in total and per address, and evicts the longest-idle one at capacity.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -11,18 +11,17 @@ use tokio_util::sync::CancellationToken;
 use crate::dial::network;
 use crate::http::limits::Limits;
 
-/// How many are let in beyond the limits, for nothing but the server's health. A guess: more than there are checkers.
+/// Extra connections reserved for health checks. Assumed to exceed the number of health checkers.
 const LOBBY: usize = 16;
-/// How many who make room may still have their sockets when one more is let in. A guess: a task's turn comes soon.
+/// Accepting pauses while more than this many evicted connections are still open. Not tuned.
 const LEAVING: usize = 16;
 
-/// All visitors; clones are the same ones.
+/// Tracks all client connections. Clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Visitors {
     limits: Limits,
-    /// A lock is enough: it is held to count one in or out, or to look for who makes room.
     book: Arc<Mutex<Book>>,
-    /// Told when one who made room is gone.
+    /// Notified when an evicted connection closes.
     gone: Arc<Notify>,
 }
 
@@ -33,7 +32,7 @@ struct Book {
     addresses: HashMap<IpAddr, usize>,
     inside: Room,
     lobby: Room,
-    /// Who made room and still has a socket.
+    /// Number of evicted connections that are still open.
     leaving: usize,
 }
 
@@ -41,7 +40,7 @@ struct Book {
 struct Entry {
     address: IpAddr,
     in_the_lobby: bool,
-    /// Whether it makes room: then it is counted there no more, but among those who leave.
+    /// Whether the connection was evicted and no longer counts towards the limits.
     is_leaving: bool,
     leave: CancellationToken,
 }
@@ -49,29 +48,29 @@ struct Entry {
 #[derive(Debug, Default)]
 struct Room {
     count: usize,
-    /// Who waits for a request, by since when.
+    /// Connections waiting for a request, oldest first.
     waiting: BTreeMap<(Instant, u64), IpAddr>,
 }
 
-/// What a visitor is doing.
+/// A connection's position in the request cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Nothing of the next request has come since then.
+    /// Waiting for the first byte of the next request.
     Idle(Instant),
-    /// A head has begun to come then, or the connection.
+    /// Reading request headers, timed from their first byte or from the accept.
     Head(Instant),
     /// A request is being served.
     Served,
-    /// The rest of an answer is being written.
+    /// The rest of the response is being flushed.
     Leftover,
 }
 
-/// One connection; counted until it is dropped.
+/// A tracked connection, which counts towards the limits until dropped.
 #[derive(Debug)]
 pub(super) struct Visitor {
     id: u64,
     in_the_lobby: bool,
-    /// Cancelled when it makes room for another, or the server stops.
+    /// Cancelled on eviction or server shutdown.
     pub(super) leave: CancellationToken,
     state: Mutex<State>,
     visitors: Visitors,
@@ -80,17 +79,16 @@ pub(super) struct Visitor {
 #[derive(Debug, Clone, Copy)]
 struct State {
     phase: Phase,
-    /// Since when it waits, as the book has it.
+    /// The timestamp of this connection's key in the `waiting` map.
     waits_since: Instant,
 }
 
 impl Visitors {
-    /// Nobody is there; as many as `limits` says may come.
     pub(super) fn new(limits: Limits) -> Self {
         Self { limits, book: Arc::default(), gone: Arc::default() }
     }
 
-    /// Counts in who comes from `address`. `None` where there is no room, not even in the lobby.
+    /// Registers a connection from `address`. Returns `None` if even the health check reserve is full.
     pub(super) fn admit(&self, address: IpAddr, leave: CancellationToken) -> Option<Arc<Visitor>> {
         let (address, now) = (network(address), Instant::now());
         let mut book = self.lock();
@@ -107,12 +105,12 @@ impl Visitors {
         Some(Arc::new(Visitor { id, in_the_lobby, leave, state, visitors: self.clone() }))
     }
 
-    /// Closes the connection that has waited the longest, wherever it comes from.
+    /// Evicts the longest-idle connection from any address.
     pub(super) fn make_room(&self) {
         self.lock().close_longest_waiting(false, |_address| true);
     }
 
-    /// Waits until few of those who make room still have their sockets.
+    /// Waits until at most [`LEAVING`] evicted connections are still open.
     pub(super) async fn settled(&self) {
         while self.lock().leaving > LEAVING {
             self.gone.notified().await;
@@ -125,7 +123,7 @@ impl Visitors {
 }
 
 impl Book {
-    /// Whether there is room for one more from `address`, after closing a connection if need be.
+    /// Returns whether another connection from `address` fits, evicting an idle one if necessary.
     fn make_room_inside(&mut self, address: IpAddr, limits: &Limits) -> bool {
         if self.addresses.get(&address).is_some_and(|count| *count >= limits.connections_per_address) {
             self.close_longest_waiting(false, |other| other == address)
@@ -136,7 +134,7 @@ impl Book {
         }
     }
 
-    /// Closes the connection that has waited the longest of those that `counts`; whether there was one.
+    /// Evicts the longest-idle connection whose address matches the predicate. Returns whether there was one.
     fn close_longest_waiting(&mut self, in_the_lobby: bool, counts: impl Fn(IpAddr) -> bool) -> bool {
         let room = self.room(in_the_lobby);
         let Some(&(since, id)) = room.waiting.iter().find(|(_, address)| counts(**address)).map(|(key, _)| key) else {
@@ -156,7 +154,7 @@ impl Book {
         self.leaving += 1;
     }
 
-    /// Counts who was sent away in again: a request of it came first, and is served.
+    /// Counts an evicted connection again because a request arrived before it closed.
     fn keep(&mut self, id: u64) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.is_leaving) else { return };
         entry.is_leaving = false;
@@ -165,7 +163,7 @@ impl Book {
         self.count_in(address, in_the_lobby);
     }
 
-    /// Forgets one that is gone; whether it had made room.
+    /// Removes a closed connection and returns whether it had been evicted.
     fn forget(&mut self, id: u64) -> bool {
         let Some(Entry { address, in_the_lobby, is_leaving, .. }) = self.entries.remove(&id) else { return false };
         if is_leaving {
@@ -200,17 +198,17 @@ impl Book {
 }
 
 impl Visitor {
-    /// Whether it is only let in to ask for the server's health.
+    /// Returns whether the connection is restricted to health checks.
     pub(super) fn is_in_the_lobby(&self) -> bool {
         self.in_the_lobby
     }
 
-    /// Whether no request of it is being served.
+    /// Returns whether the connection is waiting for a request.
     pub(super) fn waits(&self) -> bool {
         matches!(self.lock().phase, Phase::Idle(_) | Phase::Head(_))
     }
 
-    /// When it is closed if nothing happens.
+    /// Returns when the connection times out, or `None` during a request.
     pub(super) fn deadline(&self, limits: &Limits) -> Option<Instant> {
         match self.lock().phase {
             Phase::Idle(since) => Some(since + limits.idle_time),
@@ -219,7 +217,7 @@ impl Visitor {
         }
     }
 
-    /// Some bytes came.
+    /// Starts the header timeout when data arrives on an idle connection.
     pub(super) fn on_bytes(&self) {
         let mut state = self.lock();
         if let Phase::Idle(_) = state.phase {
@@ -227,7 +225,7 @@ impl Visitor {
         }
     }
 
-    /// A request has come whole as far as its head.
+    /// Marks the connection as busy once the request headers are complete.
     pub(super) fn on_request(&self) {
         let former = std::mem::replace(&mut self.lock().phase, Phase::Served);
         if let Phase::Idle(_) | Phase::Head(_) = former {
@@ -238,12 +236,12 @@ impl Visitor {
         }
     }
 
-    /// The answer has been handed over to the connection, which may still have to write some of it.
+    /// Records that hyper has the whole response, although it may not be flushed yet.
     pub(super) fn on_answered(&self) {
         self.lock().phase = Phase::Leftover;
     }
 
-    /// All that there was to write is written.
+    /// Marks the connection as idle once the response is flushed.
     pub(super) fn on_written(&self) {
         let now = Instant::now();
         let mut state = self.lock();
@@ -288,14 +286,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_has_waited_the_longest_makes_room() {
+    async fn longest_idle_connection_is_evicted() {
         let visitors = visitors(3, 3);
         let (served, first, second) =
             (admit(&visitors, "10.0.0.1"), admit(&visitors, "10.0.0.2"), admit(&visitors, "10.0.0.3"));
         served.on_request();
         let third = admit(&visitors, "10.0.0.4");
         assert!(first.leave.is_cancelled() && !served.leave.is_cancelled() && !second.leave.is_cancelled());
-        // Answered and written, it waits again, but not as long as the others.
+        // After its response, this connection is the most recently idle.
         served.on_answered();
         served.on_written();
         let _fourth = admit(&visitors, "10.0.0.5");
@@ -303,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_has_many_makes_room_for_itself() {
+    async fn per_address_limit_evicts_from_the_same_address() {
         let visitors = visitors(10, 2);
         let other = admit(&visitors, "10.0.0.1");
         let (first, second) = (admit(&visitors, "10.0.0.2"), admit(&visitors, "::ffff:10.0.0.2"));
@@ -311,13 +309,13 @@ mod tests {
         assert!(first.leave.is_cancelled() && !second.leave.is_cancelled() && !other.leave.is_cancelled());
         let (first, second) = (admit(&visitors, "fd00::1"), admit(&visitors, "fd00::2"));
         let _third = admit(&visitors, "fd00::3");
-        assert!(first.leave.is_cancelled() && !second.leave.is_cancelled(), "a network is one address");
+        assert!(first.leave.is_cancelled() && !second.leave.is_cancelled(), "an IPv6 /64 counts as one address");
         assert!(!admit(&visitors, "fd00:0:0:1::1").in_the_lobby);
         assert!(!second.leave.is_cancelled());
     }
 
     #[tokio::test]
-    async fn where_nobody_waits_some_are_let_into_the_lobby_and_no_more() {
+    async fn busy_server_admits_limited_health_connections() {
         let visitors = visitors(2, 2);
         let inside = [admit(&visitors, "10.0.0.1"), admit(&visitors, "10.0.0.2")];
         for visitor in &inside {
@@ -326,23 +324,23 @@ mod tests {
         let lobby: Vec<_> = (0..LOBBY).map(|_| admit(&visitors, "10.0.0.3")).collect();
         assert!(lobby.iter().all(|visitor| visitor.is_in_the_lobby()));
         let newest = admit(&visitors, "10.0.0.3");
-        assert!(lobby[0].leave.is_cancelled() && !lobby[1].leave.is_cancelled(), "there it is the same");
+        assert!(lobby[0].leave.is_cancelled() && !lobby[1].leave.is_cancelled(), "the reserve also evicts the oldest");
         for visitor in &lobby {
             visitor.on_request();
         }
         newest.on_request();
         assert!(visitors.admit("10.0.0.4".parse().unwrap(), CancellationToken::new()).is_none());
         drop(inside);
-        assert!(!admit(&visitors, "10.0.0.4").is_in_the_lobby(), "who leaves is counted out");
+        assert!(!admit(&visitors, "10.0.0.4").is_in_the_lobby(), "closed connections must free capacity");
     }
 
     #[tokio::test]
-    async fn nobody_is_counted_twice_or_for_ever() {
+    async fn counts_stay_consistent_when_eviction_races_a_request() {
         let visitors = visitors(2, 2);
         let evicted = admit(&visitors, "10.0.0.1");
         let others = [admit(&visitors, "10.0.0.1"), admit(&visitors, "10.0.0.1")];
         assert!(evicted.leave.is_cancelled());
-        // It was about to be served when it was told to leave.
+        // A request arrives just after the eviction.
         evicted.on_request();
         evicted.on_answered();
         evicted.on_written();
@@ -350,9 +348,9 @@ mod tests {
             let book = visitors.lock();
             (book.inside.count, book.leaving)
         };
-        assert_eq!(counts(), (3, 0), "it is served after all");
+        assert_eq!(counts(), (3, 0), "the evicted connection must be counted again");
         let other = admit(&visitors, "10.0.0.1");
-        assert_eq!(counts(), (3, 1), "it has its socket still");
+        assert_eq!(counts(), (3, 1), "one evicted connection is still open");
         drop(evicted);
         drop(others);
         drop(other);

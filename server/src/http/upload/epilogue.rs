@@ -1,31 +1,31 @@
-//! What comes after a body's last boundary. It says nothing (RFC 2046, section 5.1.1), so the parser passes it over; but a
-//! client that puts a second file there would lose it without a word.
+//! Detects data after the closing multipart boundary.
+//!
+//! The parser ignores this epilogue (RFC 2046, section 5.1.1), so a second file placed there would be lost silently.
 
 use memchr::memmem;
 
-/// What stands before each boundary but the first.
+/// Precedes every boundary except the first.
 const LINE_BREAK: &[u8] = b"\r\n";
 
-/// Finds the last boundary in a body that comes in pieces.
+/// Scans a streamed body for the closing boundary.
 #[derive(Debug)]
 pub(super) struct Epilogue {
-    /// The last boundary with the line break before it.
+    /// The closing boundary, including the preceding line break.
     end: Vec<u8>,
-    /// The last bytes that came: one less than `end` has.
+    /// The last `end.len() - 1` bytes seen, for matching a boundary that spans chunks.
     before: Vec<u8>,
     is_over: bool,
     has_more: bool,
 }
 
 impl Epilogue {
-    /// For a body with this boundary.
     pub(super) fn new(boundary: &str) -> Self {
         let end = [LINE_BREAK, b"--", boundary.as_bytes(), b"--"].concat();
-        // A body may begin with its last boundary.
+        // A body may start with the closing boundary.
         Self { end, before: LINE_BREAK.to_owned(), is_over: false, has_more: false }
     }
 
-    /// Takes the next piece.
+    /// Scans the next chunk of the body.
     pub(super) fn pass(&mut self, piece: &[u8]) {
         let more = if self.is_over { Some(piece) } else { self.after_end(piece) };
         if let Some(more) = more {
@@ -34,12 +34,12 @@ impl Epilogue {
         }
     }
 
-    /// Whether more than white space came after the last boundary.
+    /// Returns whether anything but whitespace followed the closing boundary.
     pub(super) fn has_more(&self) -> bool {
         self.has_more
     }
 
-    /// What of `piece` comes after the last boundary, if that ends in it.
+    /// Returns the bytes after the closing boundary, if the boundary ends in this chunk.
     fn after_end<'a>(&mut self, piece: &'a [u8]) -> Option<&'a [u8]> {
         let kept = self.end.len() - 1;
         let (head, _) = piece.split_at(kept.min(piece.len()));
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_the_last_boundary_is_seen_however_the_body_is_cut() {
+    fn trailing_data_is_detected_at_any_chunk_size() {
         for (body, expected) in [
             ("--b\r\n\r\nx\r\n--b--", false),
             ("--b\r\n\r\nx\r\n--b--\r\n", false),
