@@ -222,6 +222,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(holders::receipts))
         .routes(routes!(holders::from_peer))
         .routes(routes!(history::history))
+        .routes(routes!(history::trace))
         .routes(routes!(history::way))
         .routes(routes!(recover::recover))
         .routes(routes!(republish::republish))

@@ -45,7 +45,7 @@ enum Needs {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Needs::Rule`].
-const PATHS: [(&str, Needs, Needs); 30] = [
+const PATHS: [(&str, Needs, Needs); 31] = [
     ("/events", Needs::See, Needs::Rule),
     ("/faults", Needs::See, Needs::Rule),
     ("/faults/{number}", Needs::See, Needs::Rule),
@@ -55,6 +55,7 @@ const PATHS: [(&str, Needs, Needs); 30] = [
     ("/files/{id}/holders", Needs::See, Needs::Files),
     ("/files/{id}/meta", Needs::See, Needs::Files),
     ("/files/{id}/receipts", Needs::See, Needs::Files),
+    ("/files/{id}/trace", Needs::See, Needs::Files),
     ("/files/{id}/way", Needs::See, Needs::Files),
     ("/health", Needs::Nothing, Needs::Nothing),
     ("/lab/runs", Needs::See, Needs::Rule),

@@ -56,6 +56,25 @@ pub(super) async fn meta(
 ///
 /// Returns plain text for a terminal: how many peers know of the latest version, how many hold its content, and a
 /// timeline.
+#[utoipa::path(get, path = "/files/{id}/trace", tag = "files", security(("user" = [])),
+    params(("id" = String, Path, description = "File ID")),
+    responses(
+        (status = 200, description = "A summary, with progress charts if timings are available", body = String),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+    ))]
+pub(super) async fn trace(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(id): Path<String>,
+) -> Result<String, ApiError> {
+    let file = state.store.file(file_id(&id)?, user, None).await?;
+    Ok(state.hub.read(|overview| terminal::way(overview, &file.id, file.version, &file.name)))
+}
+
+/// Trace a file's propagation (alias)
+///
+/// Alias of `GET /files/{id}/trace`, kept for compatibility.
 #[utoipa::path(get, path = "/files/{id}/way", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID")),
     responses(
@@ -63,13 +82,8 @@ pub(super) async fn meta(
         (status = 401, description = "Authentication required"),
         (status = 404, description = "The file does not exist, or you do not have access"),
     ))]
-pub(super) async fn way(
-    State(state): State<AppState>,
-    Caller(user): Caller,
-    Path(id): Path<String>,
-) -> Result<String, ApiError> {
-    let file = state.store.file(file_id(&id)?, user, None).await?;
-    Ok(state.hub.read(|overview| terminal::way(overview, &file.id, file.version, &file.name)))
+pub(super) async fn way(state: State<AppState>, caller: Caller, id: Path<String>) -> Result<String, ApiError> {
+    trace(state, caller, id).await
 }
 
 /// List a file's versions
