@@ -262,3 +262,29 @@ fn file_id(text: &str) -> Result<FileId, ApiError> {
     let id = Uuid::parse_str(text).map_err(|_not_an_id| ApiError::NotFound)?;
     id.to_string().parse().map_err(|_too_long| ApiError::NotFound)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+    use std::path::Path;
+
+    use url::Url;
+
+    use super::api;
+
+    #[test]
+    fn trunk_proxies_every_route() {
+        let ancestors = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+        let file = ancestors.map(|dir| dir.join("Trunk.toml")).find(|file| file.is_file()).unwrap();
+        let config: toml::Table = toml::from_str(&fs::read_to_string(file).unwrap()).unwrap();
+        let backends = config["proxy"].as_array().unwrap().iter().map(|proxy| proxy["backend"].as_str().unwrap());
+        let proxied: BTreeSet<_> = backends.map(|backend| Url::parse(backend).unwrap().path().to_owned()).collect();
+
+        // Trunk serves the dashboard (`/ui`) itself.
+        let pages = ["/docs", "/openapi.json", "/signin", "/signout"].map(str::to_owned);
+        let paths = api().into_openapi().paths.paths.into_keys().chain(pages);
+        let routes: BTreeSet<_> = paths.map(|path| format!("/{}", path.split('/').nth(1).unwrap())).collect();
+        assert_eq!(proxied, routes, "Trunk.toml needs one proxy per top-level route");
+    }
+}
