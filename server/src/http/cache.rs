@@ -22,11 +22,11 @@ pub async fn apply(request: Request, next: Next) -> Response<Body> {
     // HEAD responses still have their body here; it is dropped later.
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let audience = Audience::of(request.uri().path());
-    let conditions =
-        (Tags::read(request.headers(), &header::IF_MATCH), Tags::read(request.headers(), &header::IF_NONE_MATCH));
+    let if_match = Tags::read(request.headers(), &header::IF_MATCH);
+    let if_none_match = Tags::read(request.headers(), &header::IF_NONE_MATCH);
     let mut response = next.run(request).await;
     if audience.has_tags() && is_read && response.status() == StatusCode::OK && is_untagged_json(&response) {
-        response = tagged(response, conditions).await;
+        response = tagged(response, if_match, if_none_match).await;
     }
     let is_error = response.status().is_client_error() || response.status().is_server_error();
     if is_error {
@@ -92,7 +92,7 @@ fn is_untagged_json(response: &Response<Body>) -> bool {
 
 /// Adds an `ETag` hashed from the body and evaluates the preconditions. The tag is weak because the body may be
 /// compressed later.
-async fn tagged(response: Response<Body>, (if_match, if_none_match): (Option<Tags>, Option<Tags>)) -> Response<Body> {
+async fn tagged(response: Response<Body>, if_match: Option<Tags>, if_none_match: Option<Tags>) -> Response<Body> {
     // Strong comparison: no weak tag matches (RFC 9110, section 13.1.1).
     if if_match.is_some_and(|tags| tags != Tags::Any) {
         return ApiError::PreconditionFailed.into_response();

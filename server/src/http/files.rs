@@ -233,11 +233,12 @@ pub(super) fn insert(headers: &mut HeaderMap, name: HeaderName, value: String) {
 pub(super) fn latest(hub: &Hub, file: &FileRecord) -> FileOut {
     let read =
         |overview: &Overview| (overview.reached(&file.id, file.version), overview.holding(&file.id, file.version));
-    describe(file, hub.read(read))
+    let (peers_reached, peers_holding) = hub.read(read);
+    describe(file, peers_reached, peers_holding)
 }
 
 /// Converts a file version to its API representation.
-pub(super) fn describe(file: &FileRecord, (peers_reached, peers_holding): (Option<u32>, Option<u32>)) -> FileOut {
+pub(super) fn describe(file: &FileRecord, peers_reached: Option<u32>, peers_holding: Option<u32>) -> FileOut {
     FileOut {
         id: file.id.to_string(),
         filename: file.name.clone(),

@@ -113,7 +113,7 @@ pub(super) async fn history(
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
     let describe = |file: &FileRecord| {
-        if file.version == newest { latest(&state.hub, file) } else { describe(file, (None, None)) }
+        if file.version == newest { latest(&state.hub, file) } else { describe(file, None, None) }
     };
     let versions: Vec<FileOut> = versions.iter().map(describe).collect();
     Ok((link, Json(versions)).into_response())
