@@ -1,8 +1,7 @@
-//! Contents on disk: one file each, named by its BLAKE3 hash. Written aside, synced, then renamed, so that under a
-//! hash there is the whole content or nothing. What a content belongs to, and whether it is used, whoever keeps it knows.
+//! Content-addressed blob storage: one file per blob, named by its BLAKE3 hash. Blobs are written to a temporary file,
+//! synced and renamed, so a partial blob is never visible. The caller tracks references.
 //!
-//! Nothing but temporary files is removed unless it is told to be forgotten. What nobody uses is moved to the folder
-//! `lost`, and comes back when somebody does again.
+//! Blobs are deleted only on request. Unreferenced blobs move to `lost` and are restored if they are referenced again.
 
 pub mod error;
 pub mod fault;
@@ -28,51 +27,48 @@ use crate::contents::incoming::{Incoming, Received};
 use crate::contents::outgoing::{Outgoing, Wanted};
 use crate::contents::space::Space;
 
-/// Where what nobody uses is kept, below the folder of contents.
+/// Subdirectory for unreferenced blobs.
 pub const LOST: &str = "lost";
-/// Where contents are kept that turned out to be damaged, below the folder of contents.
+/// Subdirectory for quarantined damaged blobs.
 pub const DAMAGED: &str = "damaged";
-/// Where temporary files are, below the folder of contents.
+/// Subdirectory for temporary files.
 pub const TEMPORARY: &str = "tmp";
 
-/// The folder of contents.
+/// A directory of content-addressed blobs.
 #[derive(Debug, Clone)]
 pub struct Contents {
     dir: PathBuf,
     temporary: PathBuf,
 }
 
-/// Contents that nobody uses.
+/// Number and total size of the unreferenced blobs in `lost`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// How many.
     pub count: u64,
-    /// How many bytes they have.
     pub bytes: u64,
 }
 
 impl Contents {
-    /// The contents in `dir`, which is made where it doesn't exist. Blocks.
+    /// Opens or creates the blob directory `dir`. Performs blocking I/O.
     ///
     /// # Errors
-    /// When the folder can't be made.
+    /// Fails if the directory cannot be created.
     pub fn open(dir: PathBuf) -> Result<Self, ContentsError> {
         let contents = Self::at(dir);
         contents.make()?;
         Ok(contents)
     }
 
-    /// The contents in `dir`, which may be there or not: to look at them and to move them. They can be added to after
-    /// [`Contents::make`].
+    /// Returns a handle to `dir` without creating it. Call [`Contents::make`] before adding blobs.
     pub fn at(dir: PathBuf) -> Self {
         let temporary = dir.join(TEMPORARY);
         Self { dir, temporary }
     }
 
-    /// Makes the folders where they aren't; what is in their place is moved aside. Blocks.
+    /// Creates the directories, renaming any file that is in the way. Performs blocking I/O.
     ///
     /// # Errors
-    /// When a folder can't be made.
+    /// Fails if a directory cannot be created.
     pub fn make(&self) -> Result<(), ContentsError> {
         fs::create_dir_all(&self.dir).map_err(ContentsError::folder(&self.dir))?;
         for folder in [&self.temporary, &self.dir.join(LOST)] {
@@ -82,84 +78,83 @@ impl Contents {
         sync_dir(&self.dir)
     }
 
-    /// The folder.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Where the content `hash` is, if it is here.
+    /// Returns the path of a blob, whether or not it exists.
     pub fn path(&self, hash: ContentHash) -> PathBuf {
         self.dir.join(hash.to_string())
     }
 
-    /// Begins to take a content of at most `bytes_max` bytes, as long as there is `space`.
+    /// Starts receiving a blob of at most `bytes_max` bytes. Writes are checked against `space`.
     ///
     /// # Errors
-    /// When no temporary file can be made.
+    /// Fails if the temporary file cannot be created.
     pub async fn receive(&self, bytes_max: u64, space: Arc<Space>) -> Result<Incoming, ContentsError> {
         Incoming::begin(self.temporary.clone(), bytes_max, space).await
     }
 
-    /// Opens a content, or a part of it, for reading. Each chunk is checked before it is given (see [`outgoing`]).
+    /// Opens a byte range of a blob. Each chunk is verified before it is returned.
     ///
     /// # Errors
-    /// [`ContentsError::Bad`] when it isn't what it was when it came, or that the disk failed.
+    /// Returns [`ContentsError::Bad`] if the blob is missing or damaged, or an I/O error.
     pub async fn read(&self, wanted: Wanted) -> Result<Outgoing, ContentsError> {
         Outgoing::open(self.dir.clone(), wanted).await
     }
 
-    /// Gives a received content its final name. It takes the place of one that is there already: of what has just come
-    /// the bytes are known to be right, of what has lain there they aren't. What isn't a file at all goes to the folder
-    /// `lost`. Blocks until that is on stable storage.
+    /// Renames a received blob into place and blocks until the rename is durable. Replaces any existing copy, because
+    /// only the new one has just been verified. Anything at that path other than a regular file moves to `lost`.
     ///
     /// # Errors
-    /// When the disk fails; then the content is gone.
+    /// Fails on an I/O error, discarding the received blob.
     pub fn keep(&self, received: Received) -> Result<(), ContentsError> {
         let path = self.path(received.hash);
         if let Some(fault) = self.fault(received.hash, received.size_bytes).filter(|fault| *fault != Fault::Missing) {
-            warn!(content = %received.hash, "a content was damaged: {fault}; it has come anew");
+            warn!(content = %received.hash, "replacing a damaged blob with a fresh copy: {fault}");
             if fault == Fault::NotAFile {
-                self.move_to(received.hash, LOST).map_err(ContentsError::io("move away what has a content's name"))?;
+                self.move_to(received.hash, LOST)
+                    .map_err(ContentsError::io("quarantine the entry occupying a blob's path"))?;
             }
         }
-        // It can be made anew.
+        // Not fatal: the manifest can be rebuilt.
         if let Err(error) = manifests::keep(&self.dir, received.hash, received.size_bytes, &received.manifest) {
-            warn!(%error, content = %received.hash, "a content's manifest can't be kept");
+            warn!(%error, content = %received.hash, "failed to save a blob's manifest");
         }
-        received.temporary.persist(path).map_err(|error| ContentsError::io("name a content")(error.error))?;
+        received.temporary.persist(path).map_err(|error| ContentsError::io("rename a blob into place")(error.error))?;
         sync_dir(&self.dir)
     }
 
-    /// Forgets the content `hash`; it's no error when it isn't here. What isn't a file goes to the folder `lost`. Blocks.
+    /// Deletes a blob if it exists. Anything other than a regular file moves to `lost` instead. Performs blocking I/O.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub fn forget(&self, hash: ContentHash) -> Result<(), ContentsError> {
         let path = self.path(hash);
         manifests::forget(&self.dir, hash);
         let is_file = fs::symlink_metadata(&path).map_or(true, |found| found.is_file());
         let gone = if is_file { fs::remove_file(path) } else { self.move_to(hash, LOST) };
         match gone {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ContentsError::io("remove a content")(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ContentsError::io("delete a blob")(error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    /// Whether any content is here, be it lost. Blocks.
+    /// Returns whether any blob exists, including in `lost`. Performs blocking I/O.
     ///
     /// # Errors
-    /// When the folder can't be read.
+    /// Fails if a directory cannot be read.
     pub fn has_any(&self) -> Result<bool, ContentsError> {
         Ok(hashes_in(&self.dir)?.next().is_some() || entries(&self.dir.join(LOST))?.next().is_some())
     }
 
-    /// When the content `hash` got its name, in milliseconds since 1970, if it is here. Blocks.
+    /// Returns when a blob was renamed into place (its ctime), in Unix milliseconds. Performs blocking I/O.
     pub fn named_ms(&self, hash: ContentHash) -> Option<u64> {
         let found = fs::symlink_metadata(self.path(hash)).ok()?;
         u64::try_from(found.ctime().saturating_mul(1000).saturating_add(found.ctime_nsec() / 1_000_000)).ok()
     }
 
-    /// What can be told from outside to be wrong with a content of `size_bytes` bytes. Blocks.
+    /// Checks a blob's existence, file type and size without reading it. Performs blocking I/O.
     pub fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<Fault> {
         match fs::symlink_metadata(self.path(hash)) {
             Ok(found) if !found.is_file() => Some(Fault::NotAFile),
@@ -169,8 +164,8 @@ impl Contents {
         }
     }
 
-    /// Whether `fault`, which a content of `size_bytes` bytes had when it was read, is still so: it may have come anew
-    /// since. Blocks.
+    /// Returns whether a previously detected `fault` still applies; the blob may have been replaced since. Performs
+    /// blocking I/O.
     pub fn still_has(&self, fault: Fault, hash: ContentHash, size_bytes: u64) -> bool {
         match fault {
             Fault::Missing | Fault::Length { .. } | Fault::NotAFile => self.fault(hash, size_bytes).is_some(),
@@ -180,16 +175,16 @@ impl Contents {
         }
     }
 
-    /// Removes temporary files, moves to `lost` what `is_used` doesn't know, and back what it knows. What can't be removed
-    /// or moved stays where it is. Blocks.
+    /// Deletes temporary files, moves unreferenced blobs to `lost`, and restores referenced ones from it. Entries that
+    /// cannot be moved or deleted are skipped. Performs blocking I/O.
     ///
     /// # Errors
-    /// When the folders can't be read, or `is_used` fails.
+    /// Fails if a directory cannot be read or `is_used` fails.
     pub fn tidy<E: From<ContentsError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
         for entry in entries(&self.temporary)? {
             let path = entry?.path();
             if let Err(error) = fs::remove_file(&path) {
-                warn!(%error, "can't remove {}: it isn't a temporary file of grapevine", path.display());
+                warn!(%error, "failed to remove {} from the temporary directory", path.display());
             }
         }
         let lost = self.dir.join(LOST);
@@ -207,10 +202,10 @@ impl Contents {
             }
         }
         if found > 0 {
-            info!(contents = found, "contents of files were in {}; they are back", lost.display());
+            info!(contents = found, "restored referenced blobs from {}", lost.display());
         }
         if missed > 0 {
-            warn!(contents = missed, "contents that no file has were moved to {}", lost.display());
+            warn!(contents = missed, "moved unreferenced blobs to {}", lost.display());
         }
         if found + missed > 0 {
             sync_dir(&self.dir)?;
@@ -218,19 +213,19 @@ impl Contents {
         Ok(())
     }
 
-    /// Moves a content back that is in `lost`, unless there is one in its place. Whether it did. Blocks.
+    /// Restores a blob from `lost` unless its path is occupied. Returns whether it was moved. Performs blocking I/O.
     pub fn find_again(&self, hash: ContentHash) -> bool {
         let (from, to) = (self.dir.join(LOST).join(hash.to_string()), self.path(hash));
         let can_be = fs::symlink_metadata(&from).is_ok_and(|found| found.is_file()) && is_free(&to);
         can_be && moved(&from, &to)
     }
 
-    /// Moves a content to the folder `below`, under its own name, or one with a number where that is taken. Whether it
-    /// did; else a log line says why not. Blocks.
+    /// Moves a blob to the subdirectory `below`, adding a numeric suffix if the name is taken. On failure, logs the
+    /// error and returns `false`. Performs blocking I/O.
     pub fn set_aside(&self, hash: ContentHash, below: &str) -> bool {
         let done = self.move_to(hash, below);
         if let Err(error) = &done {
-            warn!(%error, "can't move {} to {}", self.path(hash).display(), self.dir.join(below).display());
+            warn!(%error, "failed to move {} to {}", self.path(hash).display(), self.dir.join(below).display());
         }
         done.is_ok()
     }
@@ -242,10 +237,10 @@ impl Contents {
         fs::rename(self.path(hash), free_name(&folder.join(hash.to_string())))
     }
 
-    /// What is in the folder `lost`. Blocks.
+    /// Counts the entries and bytes in `lost`. Performs blocking I/O.
     ///
     /// # Errors
-    /// When it can't be read.
+    /// Fails if the directory cannot be read.
     pub fn lost(&self) -> Result<Lost, ContentsError> {
         let mut lost = Lost::default();
         for entry in entries(&self.dir.join(LOST))? {
@@ -255,45 +250,45 @@ impl Contents {
         Ok(lost)
     }
 
-    /// Whether a file can be made. Blocks.
+    /// Checks that the directory is writable. Performs blocking I/O.
     ///
     /// # Errors
-    /// When it can't.
+    /// Fails if a temporary file cannot be created.
     pub fn check(&self) -> Result<(), ContentsError> {
-        tempfile::tempfile_in(&self.temporary).map(drop).map_err(ContentsError::io("make a temporary file"))
+        tempfile::tempfile_in(&self.temporary).map(drop).map_err(ContentsError::io("create a temporary file"))
     }
 }
 
-/// Opens the file at `path`, which must be one: whatever else is there is neither followed nor waited for. Blocks.
+/// Opens a regular file without following symlinks or hanging on a FIFO. Performs blocking I/O.
 ///
 /// # Errors
-/// [`ContentsError::Bad`] when there is none, or that it can't be opened.
+/// Returns [`ContentsError::Bad`] if `path` is missing or not a regular file, or an I/O error.
 pub fn open_file(path: &Path) -> Result<(File, Metadata), ContentsError> {
     let opened = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());
     let file = File::from(opened.map_err(|error| match error {
         Errno::NOENT => ContentsError::Bad(Fault::Missing),
-        // A link, or a socket.
+        // A symlink or a socket.
         Errno::LOOP | Errno::NXIO => ContentsError::Bad(Fault::NotAFile),
-        _ => ContentsError::io("open a content")(error.into()),
+        _ => ContentsError::io("open a blob")(error.into()),
     })?);
-    let found = file.metadata().map_err(ContentsError::io("read a content"))?;
+    let found = file.metadata().map_err(ContentsError::io("read a blob"))?;
     if found.is_file() { Ok((file, found)) } else { Err(ContentsError::Bad(Fault::NotAFile)) }
 }
 
-/// Moves away what isn't a folder and is where one belongs. Blocks.
+/// Renames the entry at `folder` if it is not a directory, so that one can be created there. Performs blocking I/O.
 ///
 /// # Errors
-/// When it can't be moved.
+/// Fails if the rename fails.
 pub fn clear_way(folder: &Path) -> io::Result<()> {
     if fs::metadata(folder).is_ok_and(|found| !found.is_dir()) {
         let aside = free_name(folder);
         fs::rename(folder, &aside)?;
-        warn!("{} wasn't a folder; it is {} now", folder.display(), aside.display());
+        warn!("{} is not a directory; moved it to {}", folder.display(), aside.display());
     }
     Ok(())
 }
 
-/// What is in a folder; nothing where there is none.
+/// Lists a directory, treating a missing one as empty.
 fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, ContentsError>>, ContentsError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => None,
@@ -303,10 +298,10 @@ fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, Conte
     Ok(entries.into_iter().flatten().map(move |entry| entry.map_err(ContentsError::folder(&dir))))
 }
 
-/// The contents in a folder. What isn't named by a hash isn't one.
+/// Lists the blobs in a directory, skipping names that are not hashes.
 ///
 /// # Errors
-/// When the folder can't be read.
+/// Fails if the directory cannot be read.
 pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, ContentsError>>, ContentsError> {
     let hash = |entry: Result<fs::DirEntry, ContentsError>| match entry {
         Ok(entry) => entry.file_name().to_str().and_then(|name| name.parse().ok()).map(Ok),
@@ -315,7 +310,7 @@ pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, 
     Ok(entries(dir)?.filter_map(hash))
 }
 
-/// `path`, or what it is with the first number that makes it free.
+/// Returns `path` if it is unused, otherwise the first unused `PATH.N`.
 pub fn free_name(path: &Path) -> PathBuf {
     let numbered = (1..).map(|number: u64| PathBuf::from(format!("{}.{number}", path.display())));
     let mut names = std::iter::once(path.to_owned()).chain(numbered);
@@ -329,13 +324,13 @@ fn is_free(path: &Path) -> bool {
 fn moved(from: &Path, to: &Path) -> bool {
     let done = fs::rename(from, to);
     if let Err(error) = &done {
-        warn!(%error, "can't move {} to {}", from.display(), to.display());
+        warn!(%error, "failed to move {} to {}", from.display(), to.display());
     }
     done.is_ok()
 }
 
 fn sync_dir(dir: &Path) -> Result<(), ContentsError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(ContentsError::io("sync the folder of contents"))
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(ContentsError::io("sync the blob directory"))
 }
 
 #[cfg(test)]
@@ -359,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn contents_come_stay_and_go_without_a_catalogue() {
+    async fn blob_lifecycle_needs_no_catalogue() {
         let dir = tempfile::tempdir().unwrap();
         let contents = Contents::open(dir.path().join("contents")).unwrap();
         let (kept, dropped) = (receive(&contents, b"one").await, receive(&contents, b"two").await);
@@ -368,7 +363,7 @@ mod tests {
         drop(dropped);
         assert_eq!(read(&contents, hash).await.unwrap(), b"one");
         assert!(matches!(read(&contents, other).await, Err(ContentsError::Bad(Fault::Missing))));
-        // Who doesn't know it any more finds it again, and who forgets it doesn't.
+        // An unreferenced blob can be restored; a deleted one cannot.
         contents.tidy(|_| Ok::<_, ContentsError>(false)).unwrap();
         assert_eq!(
             (contents.fault(hash, 3), contents.lost().unwrap()),

@@ -1,14 +1,11 @@
-//! One `SQLite` database: a single writer that commits in groups, and a few readers. Knows no table.
+//! A schema-agnostic SQLite wrapper with one group-committing writer and a pool of readers.
 //!
-//! Writing jobs queue up for one thread. It runs those that wait, each in a savepoint of its own, commits once and
-//! only then answers them all: under load one fsync pays for many. A job that fails takes back its own changes and
-//! nobody else's. Readers see the last commit and never wait for the writer. Closing puts everything into the one file,
-//! which can then be copied.
+//! The writer thread runs each queued job in its own savepoint, commits once, and then replies to all of them, so one
+//! fsync covers many jobs under load. A failed job rolls back only its own changes. Readers see the last commit and
+//! never wait for the writer. Closing checkpoints the write-ahead log (WAL), leaving a single file that can be copied.
 //!
-//! Opening changes nothing until the database was found to be usable: a log that belongs to another file stays as it is.
-//! When the files are moved or removed under the open database, nothing more is written.
-//!
-//! Long because writer and readers are opened and closed together, and their order is the point.
+//! Opening modifies nothing until the database is validated, so a mismatched WAL is preserved. Writes are refused if
+//! the files are moved or removed while open.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -31,60 +28,52 @@ pub mod anchor;
 pub mod aside;
 mod succession;
 
-/// How many writing jobs wait at most; a caller beyond that waits for room. A few groups' worth.
+/// Capacity of the write queue, enough for a few group commits. Callers wait when it is full.
 const WRITE_QUEUE: usize = 1024;
-/// The most jobs in one commit, so that the first of them is answered soon.
+/// Maximum jobs per commit, which bounds the latency of the first job.
 const GROUP_LIMIT: usize = 256;
-/// How many may read at once. A guess: a few per core of a small machine.
+/// Maximum concurrent readers. An estimate for a small machine.
 const READERS: u32 = 4;
-/// What a database can fail with. Nothing of the failed job was kept.
+/// A database error. The failed job's changes were rolled back.
 #[derive(Debug, thiserror::Error)]
 pub enum DbError {
-    /// It can't be opened, or its tables can't be made.
-    #[error("can't open the database {path}")]
+    #[error("failed to open database {path}")]
     Open {
-        /// Which.
         path: PathBuf,
-        /// Why.
         #[source]
         source: rusqlite::Error,
     },
-    /// It isn't what it was when it was written.
     #[error("the database is damaged: {0}")]
     Damaged(String),
-    /// Its file, or its log, isn't where it was any more, or is another one.
+    /// The database file or its WAL was moved, replaced or removed.
     #[error("{0} was moved, replaced or removed while it was in use; nothing was changed")]
     Displaced(PathBuf),
-    /// Its writer's thread can't be started.
-    #[error("can't start the database's thread")]
+    #[error("failed to start the database writer thread")]
     Thread(#[source] std::io::Error),
-    /// A statement failed.
-    #[error("a statement failed")]
+    #[error("SQL statement failed")]
     Statement(#[from] rusqlite::Error),
-    /// The statements succeeded, but the group of jobs couldn't be committed.
-    #[error("the changes could not be committed")]
+    /// The job succeeded, but its group commit failed.
+    #[error("failed to commit the transaction")]
     Commit(#[source] Arc<rusqlite::Error>),
     /// The group of jobs was rolled back because of another job's failure, such as a full disk.
-    #[error("the changes were rolled back with another's")]
+    #[error("transaction rolled back because another write in the same batch failed")]
     RolledBack,
-    /// The thread that should do the work has ended.
     #[error("the database is closed")]
     Closed,
 }
 
 impl DbError {
-    /// Whether there is no room on the disk.
     pub fn is_disk_full(&self) -> bool {
         match self {
             Self::Statement(error) => is_full(error),
             Self::Commit(error) => is_full(error),
             Self::Open { source, .. } => is_full(source),
-            // What rolls back others' work is a full disk or a broken one; the owner of the failure is told which.
+            // `RolledBack` may mean a full or a failing disk; only the job that caused it gets the exact error.
             Self::RolledBack | Self::Thread(_) | Self::Closed | Self::Damaged(_) | Self::Displaced(_) => false,
         }
     }
 
-    /// Whether the file isn't a database, or no longer a whole one.
+    /// Returns whether the file is corrupt or not a database.
     pub fn is_damaged(&self) -> bool {
         match self {
             Self::Damaged(_) => true,
@@ -104,12 +93,12 @@ fn is_full(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::DiskFull)
 }
 
-/// A database; clones are the same one. The writer's thread ends when it is closed, or with the last of them.
+/// Handle to a database. Clones share state. The writer thread exits on close or when the last clone is dropped.
 #[derive(Clone)]
 pub struct Db {
     jobs: Sender<Job>,
     readers: Arc<Readers>,
-    /// The writer's thread, until it is joined. A lock is enough: it is held to take it.
+    /// The writer thread, until it is joined.
     writer: Arc<Mutex<Option<Writer>>>,
 }
 
@@ -119,17 +108,17 @@ impl fmt::Debug for Db {
     }
 }
 
-/// Tells the caller what became of a job, once the group's commit has succeeded or failed.
+/// Sends a job's result to the caller once the outcome of the group commit is known.
 type Answer = Box<dyn FnOnce(Result<(), DbError>) + Send>;
-/// Does a job inside the group's transaction, or learns that there is none.
+/// A write job. Receives the connection, or the error that prevented the transaction from starting.
 type Work = Box<dyn FnOnce(Result<&Connection, DbError>) -> Answer + Send>;
 
 enum Job {
-    /// With others in one commit.
+    /// May share a commit with other jobs.
     Grouped(Work),
-    /// In a group of its own.
+    /// Runs in its own transaction.
     Alone(Work),
-    /// No more jobs.
+    /// Stops the writer.
     Close,
 }
 
@@ -139,19 +128,18 @@ struct Writer {
 }
 
 impl Db {
-    /// Opens the database at `path`, makes it where it doesn't exist, and does `prepare` (its schema, checks) in a
-    /// transaction before anybody else can do anything. Before each group of changes the writer calls `before_writing`.
-    /// Blocks.
+    /// Opens or creates the database at `path` and runs `prepare` (schema setup, checks) as the first transaction. The
+    /// writer calls `before_writing` before each group of jobs. Performs blocking I/O.
     ///
     /// # Errors
-    /// What `prepare` says, or when the file can't be opened; then database and log are as they were.
+    /// Fails if the file cannot be opened or `prepare` fails. The database and its WAL are left unchanged.
     pub fn open<T, E: From<DbError>>(
         path: &Path,
         before_writing: impl Fn() + Send + 'static,
         prepare: impl FnOnce(&Connection) -> Result<T, E>,
     ) -> Result<(Self, T), E> {
         let (access, connection) = connect_writer(path)?;
-        // Waits for one who is about to close it.
+        // Waits for a previous writer that is still closing.
         connection.execute_batch("BEGIN IMMEDIATE").map_err(DbError::from)?;
         let (changes, layout) = (connection.total_changes(), layout(&connection).map_err(DbError::from)?);
         let prepared = in_savepoint(&connection, prepare)?;
@@ -177,7 +165,7 @@ impl Db {
         let anchored = anchor.clone();
         let thread = std::thread::Builder::new().name("database".to_owned()).spawn(move || {
             write_all(connection, queue, before_writing, &anchored);
-            // Whoever waits sees it.
+            // Signals that the thread has finished.
             drop(end);
         });
         let writer = Writer { thread: thread.map_err(DbError::Thread)?, ended };
@@ -187,31 +175,31 @@ impl Db {
         Ok(Self { jobs, readers: Arc::new(readers), writer: Arc::new(Mutex::new(Some(writer))) })
     }
 
-    /// Does what was asked before, puts all of it into the one file, closes that, and ends the thread. Who asks later
-    /// hears that it is closed. Doesn't wait longer than `limit`; then the log still holds the rest.
+    /// Finishes queued jobs, checkpoints the WAL and stops the writer. Later jobs fail with [`DbError::Closed`]. Waits
+    /// at most `limit`; on timeout, committed data remains in the WAL.
     pub async fn close(&self, limit: Duration) {
         if timeout(limit, self.close_all()).await.is_err() {
-            warn!(path = %self.readers.path.display(), "a database wasn't closed within {limit:?}");
+            warn!(path = %self.readers.path.display(), "timed out after {limit:?} while closing the database");
         }
     }
 
     async fn close_all(&self) {
         self.readers.close().await;
-        // One that has ended is closed.
+        // Sending fails only if the writer has already exited.
         drop(self.jobs.send(Job::Close).await);
         let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(Writer { thread, ended }) = writer {
-            // Either way the thread has nothing more to do: joining it takes no time.
+            // After this signal the thread is finished, so the join does not block.
             drop(ended.await);
             drop(thread.join());
         }
     }
 
-    /// Does `work` in a transaction; when this returns `Ok`, its changes are on stable storage. When the future is
-    /// dropped, the work may be done all the same, wholly or not at all.
+    /// Runs `work` in a transaction. The changes are durable when this returns `Ok`. If the future is dropped, the job
+    /// may still run, atomically.
     ///
     /// # Errors
-    /// What `work` says, or that the database failed; in both cases nothing was changed.
+    /// Returns the error from `work` or the database. Nothing is changed in either case.
     pub async fn write<T, E>(&self, work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static) -> Result<T, E>
     where
         T: Send + 'static,
@@ -220,11 +208,11 @@ impl Db {
         self.enqueue(work, Job::Grouped).await
     }
 
-    /// The same in a transaction that no other job is part of: `work` sees only what is committed, so it may do what a
-    /// rollback couldn't take back.
+    /// Like [`Db::write`], but in a transaction of its own. `work` sees only committed data, so it may safely have
+    /// irreversible side effects.
     ///
     /// # Errors
-    /// As [`Db::write`].
+    /// See [`Db::write`].
     pub async fn write_alone<T, E>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static,
@@ -250,7 +238,7 @@ impl Db {
             let done = connection.map_err(E::from).and_then(|connection| in_savepoint(connection, work));
             Box::new(move |committed: Result<(), DbError>| {
                 let result = done.and_then(|value| committed.map(|()| value).map_err(E::from));
-                // A caller that went away wants no answer.
+                // The caller may have been cancelled.
                 drop(tell.send(result));
             })
         });
@@ -258,10 +246,10 @@ impl Db {
         told.await.map_err(|_closed| DbError::Closed)?
     }
 
-    /// Does `work` on the state of the last commit.
+    /// Runs `work` on a snapshot of the last commit.
     ///
     /// # Errors
-    /// What `work` says, or that the database failed.
+    /// Returns the error from `work` or the database.
     pub async fn read<T, E>(&self, work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static) -> Result<T, E>
     where
         T: Send + 'static,
@@ -271,15 +259,15 @@ impl Db {
         let permit = Arc::clone(&readers.permits).acquire_owned().await.map_err(|_closed| DbError::Closed)?;
         let read = move || {
             let read = readers.read(work);
-            // Not before, even when nobody waits for the answer any more: who closes waits for those who read.
+            // Hold the permit until here even if the caller was cancelled, so that `close` waits for this read.
             drop(permit);
             read
         };
         task::spawn_blocking(read).await.map_err(|_panicked| DbError::Closed)?
     }
 
-    /// The file of this database that isn't where it was any more, or is another one; while that is so, nothing is
-    /// written. Blocks.
+    /// Returns the path of the database or WAL if it was moved, replaced or removed. Writes fail until it is put back.
+    /// Performs blocking I/O.
     pub fn displaced(&self) -> Option<&Path> {
         self.readers.anchor.displaced()
     }
@@ -289,7 +277,6 @@ struct Readers {
     path: PathBuf,
     anchor: Anchor,
     access: Access,
-    /// A lock is enough: it is held to take or to put back, never across a statement.
     idle: Mutex<Vec<Connection>>,
     permits: Arc<Semaphore>,
 }
@@ -298,7 +285,7 @@ impl Readers {
     fn read<T, E: From<DbError>>(&self, work: impl FnOnce(&Connection) -> Result<T, E>) -> Result<T, E> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let connection = idle.map_or_else(|| self.connect(), Ok)?;
-        // One transaction, so that all its statements see the same commit. It has nothing to keep: rolled back.
+        // One transaction gives all statements the same snapshot. It is rolled back on drop.
         let transaction = connection.unchecked_transaction().map_err(DbError::from)?;
         let result = work(&transaction);
         drop(transaction);
@@ -306,13 +293,13 @@ impl Readers {
         result
     }
 
-    /// One more reader, of the database that the writer has.
+    /// Opens another read connection, provided that the path still refers to the writer's file.
     fn connect(&self) -> Result<Connection, DbError> {
         refuse_displaced(&self.anchor)?;
         connect_reader(&self.path, self.access)
     }
 
-    /// Waits for those who read, and lets nobody read any more.
+    /// Waits for active reads and rejects new ones.
     async fn close(&self) {
         let all = self.permits.acquire_many(READERS).await;
         self.permits.close();
@@ -321,7 +308,7 @@ impl Readers {
     }
 }
 
-/// The writer's life.
+/// Main loop of the writer thread.
 fn write_all(connection: Connection, mut queue: Receiver<Job>, before_writing: impl Fn(), anchor: &Anchor) {
     let mut left_over = None;
     while let Some(job) = left_over.take().or_else(|| queue.blocking_recv()) {
@@ -336,12 +323,12 @@ fn write_all(connection: Connection, mut queue: Receiver<Job>, before_writing: i
             Err(displaced) => first(Err(displaced))(Ok(())),
         }
     }
-    // Whoever waits hears that the database is closed.
+    // Fails the remaining jobs with `DbError::Closed`.
     drop(queue);
     if let Err(error) = put_together(&connection, anchor)
         .and_then(|()| connection.close().map_err(|(_connection, error)| DbError::from(error)))
     {
-        warn!(error = &error as &dyn std::error::Error, "the database's log couldn't be emptied");
+        warn!(error = &error as &dyn std::error::Error, "failed to checkpoint the database's write-ahead log");
     }
 }
 
@@ -349,23 +336,23 @@ fn refuse_displaced(anchor: &Anchor) -> Result<(), DbError> {
     anchor.displaced().map_or(Ok(()), |path| Err(DbError::Displaced(path.to_owned())))
 }
 
-/// Everything into the one file, so that a copy of it is a whole one. What fails here stays in the log, which counts.
+/// Checkpoints the WAL so that the database file alone is complete. On failure, the data remains safe in the WAL.
 fn put_together(connection: &Connection, anchor: &Anchor) -> Result<(), DbError> {
     if refuse_displaced(anchor).is_err() {
-        // Closing removes the log by its name, under which there may be another one now.
+        // SQLite deletes the WAL by path on close, and that path may now be a different file.
         keep_log(connection)?;
     }
     let is_busy: bool = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
     if is_busy {
-        warn!("somebody reads the database still: a part of it is in its log, which must be copied with it");
+        warn!("an active reader prevented a full checkpoint; copy the -wal file together with the database");
     }
     Ok(())
 }
 
-/// Writes a group; returns a job that was taken from the queue and isn't part of it.
+/// Runs and commits one group of jobs. Returns any dequeued job that could not join the group.
 fn write_group(connection: &Connection, (first, alone): (Work, bool), queue: &mut Receiver<Job>) -> Option<Job> {
     if let Err(error) = connection.execute_batch("BEGIN IMMEDIATE") {
-        complain(&error, "the database can't begin a transaction");
+        complain(&error, "failed to begin a database transaction");
         first(Err(error.into()))(Ok(()));
         return None;
     }
@@ -373,7 +360,7 @@ fn write_group(connection: &Connection, (first, alone): (Work, bool), queue: &mu
     let changes = connection.total_changes();
     let mut full = alone;
     let mut answers = vec![first(Ok(connection))];
-    // Some errors (a full disk among them) make SQLite roll back the whole transaction: then the group ends here.
+    // Some errors, such as a full disk, roll back the whole transaction, which ends the group.
     while !full && !connection.is_autocommit() {
         match queue.try_recv() {
             Ok(Job::Grouped(work)) => answers.push(work(Ok(connection))),
@@ -393,46 +380,46 @@ fn write_group(connection: &Connection, (first, alone): (Work, bool), queue: &mu
     left_over
 }
 
-/// Commits what came after so many `changes`.
+/// Commits the transaction. `changes` is the value of `total_changes` when it began.
 fn commit(connection: &Connection, changes: u64) -> Result<(), Arc<rusqlite::Error>> {
     let numbered = number_if_changed(connection, changes);
     numbered.and_then(|()| connection.execute_batch("COMMIT")).map_err(|error| {
-        complain(&error, "the database can't commit");
+        complain(&error, "failed to commit a database transaction");
         if !connection.is_autocommit()
             && let Err(error) = connection.execute_batch("ROLLBACK")
         {
-            complain(&error, "the database can't roll back");
+            complain(&error, "failed to roll back a database transaction");
         }
         Arc::new(error)
     })
 }
 
-/// Which tables there are, and of which version: a change of these alone counts as none.
+/// Returns the schema and user versions, to detect schema changes that `total_changes` does not count.
 fn layout(connection: &Connection) -> rusqlite::Result<(i64, i64)> {
     let number = |pragma| connection.query_row(pragma, [], |row| row.get(0));
     Ok((number("PRAGMA schema_version")?, number("PRAGMA user_version")?))
 }
 
-/// A transaction that changes nothing costs nothing, and needs no room on the disk.
+/// Increments the commit number only if rows changed, so that an empty transaction needs no I/O or disk space.
 fn number_if_changed(connection: &Connection, changes: u64) -> rusqlite::Result<()> {
     if connection.total_changes() == changes { Ok(()) } else { succession::number(connection) }
 }
 
-/// Nothing is said of a full disk: that is told for as long as it lasts, and to whoever wants to change something.
+/// Logs an error, except for a full disk, which is already reported as a condition and to the caller.
 fn complain(error: &rusqlite::Error, what: &str) {
     if !is_full(error) {
         tracing::error!(%error, "{what}");
     }
 }
 
-/// Runs `work` so that its failure undoes what it did and nothing else.
+/// Runs `work` in a savepoint, so that a failure rolls back only its own changes.
 fn in_savepoint<T, E: From<DbError>>(
     connection: &Connection,
     work: impl FnOnce(&Connection) -> Result<T, E>,
 ) -> Result<T, E> {
     connection.execute_batch("SAVEPOINT job").map_err(DbError::from)?;
     let result = work(connection);
-    // After an error that rolled everything back there is no savepoint any more.
+    // The savepoint no longer exists if the error rolled back the whole transaction.
     if !connection.is_autocommit() {
         let end = if result.is_ok() { "RELEASE job" } else { "ROLLBACK TO job; RELEASE job" };
         connection.execute_batch(end).map_err(DbError::from)?;
@@ -462,7 +449,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_job_undoes_its_own_changes_only() {
+    async fn failed_job_rolls_back_only_its_own_changes() {
         let dir = tempfile::tempdir().unwrap();
         let db = open(&dir.path().join("db"), SCHEMA);
         let doomed = db.write(|c| -> Result<(), DbError> {
@@ -477,7 +464,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_answered_is_there_after_opening_again() {
+    async fn acknowledged_writes_survive_reopening() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         let db = open(&path, SCHEMA);
@@ -488,7 +475,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_database_is_one_file_with_everything_in_it() {
+    async fn close_leaves_one_complete_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         let db = open(&path, SCHEMA);
@@ -505,7 +492,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_database_is_usable_without_the_file_that_processes_share() {
+    async fn exclusive_mode_needs_no_shm_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         open(&path, SCHEMA).close(LIMIT).await;
@@ -520,7 +507,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_database_that_is_refused_keeps_its_log() {
+    async fn rejected_database_keeps_its_wal() {
         let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let db = open(&dir.path().join("db"), SCHEMA);
         insert(&db, 1).await.unwrap();
@@ -532,7 +519,7 @@ mod tests {
         let refused = Db::open(&path, || (), |_c| Err::<(), _>(DbError::Closed));
         assert!(matches!(refused, Err(DbError::Closed)));
         assert!(std::fs::read(log_of(&path)).unwrap() == log);
-        // Of a file without a byte SQLite would remove it.
+        // SQLite would delete the WAL of an empty file.
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(&path, "").unwrap();
         assert!(Db::open(&path, || (), |_c| Ok::<_, DbError>(())).unwrap_err().is_damaged());
@@ -542,19 +529,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn closing_waits_for_a_read_that_nobody_waits_for() {
+    async fn close_waits_for_cancelled_read() {
         let dir = tempfile::tempdir().unwrap();
         let db = open(&dir.path().join("db"), SCHEMA);
         let (start, mut started) = mpsc::channel::<()>(1);
         let (end, ended) = std::sync::mpsc::channel::<()>();
         let read = db.read(move |_c| {
             drop(start);
-            // Until the test says so.
+            // Block until the test drops the sender.
             assert!(ended.recv().is_err());
             Ok::<_, DbError>(())
         });
         tokio::select! {
-            _done = read => panic!("it was told to wait"),
+            _done = read => panic!("the read should still be blocked"),
             _ = started.recv() => {}
         }
         assert_eq!(db.readers.permits.available_permits(), READERS as usize - 1);
@@ -564,7 +551,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_written_to_a_file_that_was_moved_or_replaced() {
+    async fn writes_fail_while_files_are_displaced() {
         let dir = tempfile::tempdir().unwrap();
         let (path, away) = (dir.path().join("db"), dir.path().join("away"));
         let db = open(&path, SCHEMA);
@@ -578,17 +565,17 @@ mod tests {
             assert_eq!(db.displaced(), None);
         }
         insert(&db, 2).await.unwrap();
-        // What is there now isn't its own to remove.
+        // Closing must not delete an unrelated file at the WAL's path.
         std::fs::remove_file(log_of(&path)).unwrap();
         std::fs::write(log_of(&path), "another's").unwrap();
         db.close(LIMIT).await;
         assert_eq!(std::fs::read(log_of(&path)).unwrap(), b"another's");
         std::fs::remove_file(log_of(&path)).unwrap();
-        assert_eq!(sum(&open(&path, SCHEMA)).await, 2, "and nothing was lost");
+        assert_eq!(sum(&open(&path, SCHEMA)).await, 2, "committed data should survive");
     }
 
     #[tokio::test]
-    async fn damage_is_found_and_told_apart() {
+    async fn corruption_is_reported_as_damage() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         let db = open(&path, SCHEMA);
@@ -606,7 +593,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_database_is_told_apart_and_harms_nothing() {
+    async fn full_database_is_reported_and_stays_usable() {
         let dir = tempfile::tempdir().unwrap();
         let db = open(&dir.path().join("db"), "CREATE TABLE IF NOT EXISTS blobs (b BLOB) STRICT");
         db.write(|c| Ok::<_, DbError>(c.pragma_update(None, "max_page_count", 20)?)).await.unwrap();

@@ -1,13 +1,10 @@
-//! Files, versions, shares and the events about them. One call is one transaction: contents, metadata and event change
-//! together or not at all.
+//! Stores files, versions, shares and their outbox events. Each change is one transaction: the blob, the metadata and
+//! the event are stored together or not at all.
 //!
-//! Why no content is lost or left: giving a content its name, writing the row that refers to it, and removing a
-//! content that no row refers to all happen in jobs of the database's one writer, so none of them can come between
-//! another's steps. Removing is a job of its own after the commit that made a content unused; it sees only committed
-//! rows. That commit remembers what is to be removed, so that a crash in between is made up for when the store is
-//! opened; what else no row refers to is kept apart, never removed.
-//!
-//! Long because each call is one transaction that reads as a whole; the SQL itself is in [`metadata`].
+//! Renaming a blob into place, inserting the row that references it, and deleting unreferenced blobs all run on the
+//! database's single writer, so these steps never interleave. Blob deletion runs as a separate job after the commit and
+//! sees only committed rows. The commit records the pending deletions, so the next start finishes them after a crash.
+//! Any other unreferenced blob is quarantined, never deleted.
 
 pub mod error;
 pub mod faults;
@@ -63,90 +60,84 @@ use crate::store::overtaken::Overtaken;
 use crate::store::precondition::Precondition;
 use crate::wall;
 
-/// What the file is called that its opener locks, so that there is one server in a directory.
+/// Name of the lock file that restricts a data directory to one server.
 pub const LOCK: &str = "lock";
 
-/// How a store is opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// How much room on the disk is kept from uploads, in bytes; 0 for none.
+    /// Disk space that uploads may not use. 0 disables the reserve.
     pub reserve_bytes: u64,
-    /// Whether a new catalogue may be made beside contents and peers' state that an old one knew.
+    /// Allows creating a catalogue even though blobs or peer state from a previous one exist.
     pub new_catalogue: bool,
-    /// How many versions of a file keep their contents, the newest included; 0 for all.
+    /// Number of most recent versions per file whose blobs are retained. 0 retains all.
     pub keep_versions: u64,
-    /// Whether this host gets a new id, as the origin of changes: in a copy of another's directory.
+    /// Generates a new identity key. Needed when the directory was copied from another host.
     pub new_identity: bool,
 }
 
-/// A received content with what its uploader said of it.
+/// An uploaded blob with the metadata supplied by the client.
 #[derive(Debug)]
 pub struct NewContent {
-    /// The file's name.
     pub name: String,
     /// The media type.
     pub content_type: String,
-    /// The bytes.
     pub received: Received,
 }
 
-/// What an upload came to.
+/// The result of an upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Created {
     /// The file at its first version.
     pub file: FileRecord,
-    /// Whether it was made by an earlier upload with the same key.
+    /// Whether an earlier upload with the same idempotency key had already created the file.
     pub is_repeated: bool,
 }
 
-/// An event that the broker hasn't confirmed.
+/// An outbox event that the broker has not confirmed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxRow {
-    /// Its place in the order of changes.
+    /// Position in the outbox, in commit order.
     pub seq: i64,
-    /// Names the message, so that whoever gets it twice can tell.
+    /// Lets consumers detect duplicate deliveries.
     pub message_id: Uuid,
-    /// What happened.
     pub event: FileEvent,
 }
 
-/// The store; clones are the same one.
+/// Handle to the file catalogue and its blobs. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Store {
     db: Db,
     keeper: Arc<Keeper>,
 }
 
-/// What the jobs of a store share.
+/// State shared by all store handles and their database jobs.
 #[derive(Debug)]
 struct Keeper {
     contents: Contents,
     space: Arc<Space>,
-    /// The times that the disk's room couldn't be seen to. A lock is enough: it is held to count one.
     room_outage: Mutex<Outage>,
     faults: Faults,
     hub: Hub,
-    /// The key of this host.
     key: Key,
-    /// A lock is enough: it is held for one tick.
     clock: Mutex<Clock>,
     outbox: watch::Sender<u64>,
-    /// Who publishes again; one at a time.
+    /// Allows one republish operation at a time.
     republishing: Semaphore,
-    /// How many versions of a file keep their contents; 0 for all.
+    /// Number of most recent versions per file whose blobs are retained. 0 retains all.
     keep_versions: u64,
-    /// What keeps a second server out of the directory.
+    /// Detects when the lock file is moved, replaced or removed.
     lock: Anchor,
-    /// Files that peers know later versions of. A lock is enough: it is held to look at the hub or to take note.
+    /// Files for which peers have newer versions than the catalogue.
     overtaken: Mutex<Overtaken>,
 }
 
 impl Store {
-    /// Opens the store in `dir`, makes it where it doesn't exist, and puts in order what a crash left. What is wrong with
-    /// it for longer, `hub` hears. The caller makes sure that no other process has it open.
+    /// Opens or creates the store in `dir` and runs crash recovery. Health conditions are reported to `hub`. The caller
+    /// must ensure that no other process has the store open.
     ///
     /// # Errors
-    /// When the folder or the database can't be opened, isn't whole, or is missing beside what it knew.
+    /// Fails if the directory or database cannot be opened, or if the catalogue is damaged, or missing while its data
+    /// still exists.
     pub async fn open(dir: &Path, config: StoreConfig, hub: Hub) -> Result<Self, StoreError> {
         let dir = dir.to_owned();
         let (store, forgotten) = task::spawn_blocking(move || Self::open_blocking(&dir, config, hub))
@@ -157,9 +148,9 @@ impl Store {
     }
 
     fn open_blocking(dir: &Path, config: StoreConfig, hub: Hub) -> Result<(Self, Vec<ContentHash>), StoreError> {
-        // First, for it may have to make room for the rest.
+        // Must come first: on a full disk, the later steps need the reserve released.
         let space = Arc::new(Space::open(dir, config.reserve_bytes));
-        // Not made before it is known that the store can be opened.
+        // The directory is created only after the catalogue has been validated.
         let contents = Contents::at(dir.join("contents"));
         let place = Place {
             dir,
@@ -188,59 +179,58 @@ impl Store {
         Ok((Self { db, keeper: Arc::new(keeper) }, forgotten))
     }
 
-    /// The folder of contents.
     pub fn contents_dir(&self) -> &Path {
         self.keeper.contents.dir()
     }
 
-    /// Puts everything on the disk into files that can be copied, and closes the database, within `limit`.
+    /// Checkpoints and closes the database so that its file can be copied. Waits at most `limit`.
     pub async fn close(&self, limit: Duration) {
         self.db.close(limit).await;
     }
 
-    /// This host, as the origin of changes.
+    /// Returns the peer ID recorded as the origin of this host's changes.
     pub fn node(&self) -> PeerId {
         self.keeper.key.peer()
     }
 
-    /// By what others know this host.
+    /// Returns this host's identity key.
     pub fn key(&self) -> &Key {
         &self.keeper.key
     }
 
-    /// Whether catalogue and contents can be written.
+    /// Checks that the catalogue and the blob directory are writable.
     ///
     /// # Errors
-    /// Why not.
+    /// Returns the database or I/O error if they are not.
     pub async fn check(&self) -> Result<(), StoreError> {
         let keeper = Arc::clone(&self.keeper);
         self.db.write(move |_connection| Ok(keeper.contents.check()?)).await
     }
 
-    /// Whether an upload of `bytes` bytes, as far as they are known, may begin.
+    /// Checks that there is space for an upload with a declared size of `bytes`.
     ///
     /// # Errors
-    /// [`ContentsError::NoRoom`], or when the disk fails.
+    /// Returns [`ContentsError::NoRoom`] or an I/O error.
     pub async fn admit(&self, bytes: u64) -> Result<(), StoreError> {
         let space = Arc::clone(&self.keeper.space);
         let admitted = task::spawn_blocking(move || space.admit(bytes)).await;
         Ok(admitted.map_err(|_panicked| StoreError::Interrupted)??)
     }
 
-    /// Begins to take a content of at most `bytes_max` bytes.
+    /// Starts receiving a blob of at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails if the temporary file cannot be created.
     pub async fn receive(&self, bytes_max: u64) -> Result<Incoming, StoreError> {
         Ok(self.keeper.contents.receive(bytes_max, Arc::clone(&self.keeper.space)).await?)
     }
 
-    /// Opens a version's content, or a part of it, for reading. Each chunk is checked before it is given (see
-    /// [`outgoing`](crate::contents::outgoing)). One that was found to be missing or damaged isn't opened again.
+    /// Opens a byte range of a version's blob. Each chunk is verified before it is returned. Fails immediately if the
+    /// blob is already known to be bad.
     ///
     /// # Errors
-    /// [`StoreError::NotFound`] when the file was deleted meanwhile, [`ContentsError::Bad`] when the content isn't
-    /// what was stored, or that the disk failed.
+    /// Returns [`StoreError::NotFound`] if the file was deleted concurrently, [`ContentsError::Bad`] if the blob is
+    /// missing or damaged, or an I/O error.
     pub async fn open_content(&self, file: &FileRecord, part: Range<u64>) -> Result<Outgoing, StoreError> {
         let hash = file.content.ok_or(StoreError::NotFound)?;
         if let Some(fault) = self.keeper.faults.of(hash) {
@@ -257,16 +247,16 @@ impl Store {
         Ok(opened?)
     }
 
-    /// Tells of a content that turned out to be bad while it was read.
+    /// Records an error that occurred during a download, marking the blob as bad if it is missing or damaged.
     pub fn report_content(&self, file: &FileRecord, error: &ContentsError) {
         if let (Some(hash), ContentsError::Bad(fault)) = (file.content, error) {
             self.keeper.found_bad(file, hash, *fault);
         } else {
-            warn!(error = error as &dyn std::error::Error, file.id = %file.id, "a download broke off");
+            warn!(error = error as &dyn std::error::Error, file.id = %file.id, "download aborted");
         }
     }
 
-    /// Tells of a version's content that turned out to be damaged when a peer was given some of it, from the file `read`.
+    /// Records damage found while serving a blob to a peer. `read` identifies the file that was read.
     pub fn report_damage(&self, update: &FileUpdate, read: Inode) {
         let Some(content) = update.content else { return };
         let files = describe(&update.file, update.version, &update.name);
@@ -275,23 +265,23 @@ impl Store {
         self.keeper.faults.found(vec![found], |found| contents.still_has(found.fault, content, update.size_bytes));
     }
 
-    /// The contents that are known to be missing or damaged.
+    /// Returns the blobs known to be missing or damaged.
     pub fn bad_contents(&self) -> Vec<ContentHash> {
         self.keeper.faults.all()
     }
 
-    /// The manifest of a content that a version has; `None` where there is none, or it isn't cut yet.
+    /// Returns a blob's manifest hash, or `None` if the blob is unreferenced or not chunked yet.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn manifest_of(&self, content: ContentHash) -> Result<Option<ManifestHash>, StoreError> {
         self.db.read(move |connection| Ok(metadata::manifest_of(connection, content)?)).await
     }
 
-    /// A content has come again that was missing or damaged; it is kept if a version has it still.
+    /// Replaces a missing or damaged blob with a fresh copy, if a version still references it.
     ///
     /// # Errors
-    /// When the database or the disk fails.
+    /// Fails on a database or I/O error.
     pub async fn bring_back(&self, received: Received) -> Result<(), StoreError> {
         let keeper = Arc::clone(&self.keeper);
         let keep = move |connection: &Connection| -> Result<(), StoreError> {
@@ -304,10 +294,10 @@ impl Store {
         self.db.write(keep).await
     }
 
-    /// Adds a new file of `owner`'s, unless she made it already under `key`.
+    /// Creates a file, or returns the one that `owner` already created with the idempotency key `key`.
     ///
     /// # Errors
-    /// When `key` named another upload, or database or disk fail; then nothing is left.
+    /// Fails if `key` was used for a different upload, or on a database or I/O error. Nothing is stored.
     pub async fn create(&self, owner: UserId, new: NewContent, key: Option<String>) -> Result<Created, StoreError> {
         let hash = new.received.hash;
         let keeper = Arc::clone(&self.keeper);
@@ -319,11 +309,13 @@ impl Store {
         Ok(created)
     }
 
-    /// Makes the next version of a file, unless its latest one is that already, and came after one that `precondition` allows. The contents of
-    /// its oldest ones may go for it.
+    /// Adds a version to a file and prunes blobs beyond the retention limit.
+    ///
+    /// Retries are idempotent: if the latest version equals `new` and only its predecessor satisfies `precondition`,
+    /// the latest version is returned.
     ///
     /// # Errors
-    /// When `user` may not do that, the file is at another version, or database or disk fail; then nothing is left.
+    /// Fails if `user` is not the owner, if the precondition fails, or on a database or I/O error. Nothing is stored.
     pub async fn replace(
         &self,
         file: FileId,
@@ -355,10 +347,10 @@ impl Store {
         Ok(file)
     }
 
-    /// Makes a tombstone of a file and forgets all its contents that no other file uses.
+    /// Replaces a file with a tombstone and deletes its blobs unless other files reference them.
     ///
     /// # Errors
-    /// When `user` may not do that, the file is at another version, or the database fails.
+    /// Fails if `user` is not the owner, if the precondition fails, or on a database error.
     pub async fn delete(
         &self,
         file: FileId,
@@ -377,10 +369,10 @@ impl Store {
         Ok(tombstone)
     }
 
-    /// A version of a file, the latest by default, if `user` may see it.
+    /// Returns the given version of a file, or the latest if `version` is `None`.
     ///
     /// # Errors
-    /// [`StoreError::NotFound`] also when she may not.
+    /// Returns [`StoreError::NotFound`] if it does not exist or `user` has no access.
     pub async fn file(&self, file: FileId, user: UserId, version: Option<Version>) -> Result<FileRecord, StoreError> {
         let find = move |connection: &Connection| {
             let latest = visible(connection, &file, &user)?;
@@ -392,35 +384,35 @@ impl Store {
         self.db.read(find).await
     }
 
-    /// Returns those of `files` that `user` owns, or that were shared with them.
+    /// Filters `files` to those owned by or shared with `user`.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn visible_of(&self, files: BTreeSet<FileId>, user: UserId) -> Result<BTreeSet<FileId>, StoreError> {
         self.db.read(move |connection| Ok(metadata::visible_of(connection, files, &user)?)).await
     }
 
-    /// The manifest of a file's content; `None` where it isn't made yet.
+    /// Returns the manifest of a file's blob, or `None` if it is not available yet.
     ///
     /// # Errors
-    /// [`StoreError::NotFound`] for a tombstone.
+    /// Returns [`StoreError::NotFound`] for a tombstone.
     pub async fn manifest(&self, file: &FileRecord) -> Result<Option<Manifest>, StoreError> {
         let content = file.content.ok_or(StoreError::NotFound)?;
         let Some(name) = file.manifest else { return Ok(None) };
         let (dir, size_bytes) = (self.contents_dir().to_owned(), file.size_bytes);
-        // There may be one of another name, by which another peer announced the same content.
+        // The cached manifest may be a different one, announced by another peer for the same blob.
         let read = move || {
             let kept = manifests::kept(&dir, name, content, size_bytes);
             kept.or_else(|| manifests::anew(&dir, content, size_bytes).ok())
         };
-        // A panic has been reported by the runtime.
+        // The runtime has already reported any panic.
         Ok(task::spawn_blocking(read).await.ok().flatten().filter(|manifest| manifest.name() == name))
     }
 
-    /// The versions of a file, the newest first, at most `limit` of those before `before`; and which is the latest.
+    /// Returns a file's latest version number and up to `limit` versions older than `before`, newest first.
     ///
     /// # Errors
-    /// As [`Store::file`].
+    /// See [`Store::file`].
     pub async fn history(
         &self,
         file: FileId,
@@ -435,20 +427,19 @@ impl Store {
         self.db.read(find).await
     }
 
-    /// The files that `user` owns or that were shared with her, the newest first, at most `limit` of those that are
-    /// older than `after`.
+    /// Lists up to `limit` files owned by or shared with `user` that are older than `after`, newest first.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn list(&self, user: UserId, after: Option<FileId>, limit: u32) -> Result<Vec<FileRecord>, StoreError> {
         self.db.read(move |connection| Ok(metadata::list(connection, &user, after.as_ref(), limit)?)).await
     }
 
-    /// The files that `user` may see and whose names have `name` in them, in that order, at most `limit` of those after `after`.
-    /// Looks at each of them.
+    /// Returns up to `limit` files whose names contain `name`, starting after the cursor `after`. Scans every file
+    /// visible to `user`.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn find(
         &self,
         user: UserId,
@@ -461,10 +452,10 @@ impl Store {
         self.db.read(move |connection| Ok(find(connection)?)).await
     }
 
-    /// Lets `target` see a file. Gives the share, also where there was one already.
+    /// Grants `target` read access to a file and returns the new or existing share.
     ///
     /// # Errors
-    /// When `user` doesn't own the file, `target` does, or the database fails.
+    /// Fails if `user` is not the owner, if `target` is the owner, or on a database error.
     pub async fn share(&self, file: FileId, user: UserId, target: UserId) -> Result<ShareRecord, StoreError> {
         let keeper = Arc::clone(&self.keeper);
         let share = move |connection: &Connection| {
@@ -478,10 +469,10 @@ impl Store {
         Ok(share)
     }
 
-    /// With whom a file is shared.
+    /// Lists a file's shares.
     ///
     /// # Errors
-    /// When `user` doesn't own the file, or the database fails.
+    /// Fails if `user` is not the owner, or on a database error.
     pub async fn shares(&self, file: FileId, user: UserId) -> Result<Vec<ShareRecord>, StoreError> {
         let find = move |connection: &Connection| {
             owned(connection, &file, &user, &Precondition::ANY)?;
@@ -490,14 +481,14 @@ impl Store {
         self.db.read(find).await
     }
 
-    /// Ends a share.
+    /// Revokes `target`'s access to a file.
     ///
     /// # Errors
-    /// When `user` doesn't own the file, it isn't shared with `target`, or the database fails.
+    /// Fails if `user` is not the owner, if the share does not exist, or on a database error.
     pub async fn unshare(&self, file: FileId, user: UserId, target: UserId) -> Result<(), StoreError> {
         let unshare = move |connection: &Connection| {
             let known = owned(connection, &file, &user, &Precondition::ANY)?;
-            // Who sees it no longer is told, too.
+            // Also notify the user who is losing access.
             let told = metadata::targets(connection, &file)?;
             metadata::remove_share(connection, &file, &target)?.then_some((known, told)).ok_or(StoreError::NotFound)
         };
@@ -514,7 +505,7 @@ impl Store {
         &self.keeper.outbox
     }
 
-    /// Tells who watches of a change that is on the disk now, and then the relay of its event: what that does is told later.
+    /// Emits the event for a committed change, then wakes the relay, so that the relay's events follow this one.
     fn tell(&self, change: ChangeKind, file: &FileRecord, shared_with: Vec<UserId>) {
         let audience = Audience { owner: Some(file.owner.clone()), shared_with };
         let (file, version, size_bytes) = (file.id.clone(), file.version, file.size_bytes);
@@ -522,12 +513,11 @@ impl Store {
         self.wake_relay();
     }
 
-    /// There is something new in the outbox.
     fn wake_relay(&self) {
         self.keeper.outbox.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// After a change that failed: removes the contents that came for nothing.
+    /// Passes a result through, first deleting the unreferenced blobs in `contents` if it is an error.
     async fn settle<T>(&self, done: Result<T, StoreError>, contents: &[ContentHash]) -> Result<T, StoreError> {
         if done.is_err() {
             self.forget_unused(contents.to_vec()).await;
@@ -535,7 +525,7 @@ impl Store {
         done
     }
 
-    /// Removes those of `contents` that no version refers to. What fails here is left to the next start.
+    /// Deletes the blobs in `contents` that no version references. Failures are left for the next start.
     async fn forget_unused(&self, contents: Vec<ContentHash>) {
         if contents.is_empty() {
             return;
@@ -552,11 +542,11 @@ impl Store {
             Ok(())
         };
         if let Err(error) = self.db.write_alone(forget).await {
-            warn!(error = &error as &dyn std::error::Error, "contents that nobody uses could not be removed");
+            warn!(error = &error as &dyn std::error::Error, "failed to delete unreferenced blobs");
         }
     }
 
-    /// Contents whose files were seen to when the store was opened needn't be remembered any more.
+    /// Removes the pending-deletion records that were processed at startup.
     async fn clear_forgotten(&self, contents: Vec<ContentHash>) {
         if contents.is_empty() {
             return;
@@ -565,12 +555,15 @@ impl Store {
             contents.iter().try_for_each(|hash| metadata::remove_forgotten(connection, *hash))
         };
         if let Err(error) = self.db.write(clear).await {
-            warn!(error = &error as &dyn std::error::Error, "what was forgotten is remembered until the next start");
+            warn!(
+                error = &error as &dyn std::error::Error,
+                "failed to clear pending blob deletions; will retry at the next start"
+            );
         }
     }
 }
 
-/// The latest version of a file that `user` may see.
+/// Returns the latest version of a file if `user` has read access.
 fn visible(connection: &Connection, file: &FileId, user: &UserId) -> Result<FileRecord, StoreError> {
     let latest = metadata::latest(connection, file)?.ok_or(StoreError::NotFound)?;
     if latest.owner == *user || metadata::share(connection, file, user)?.is_some() {
@@ -580,7 +573,7 @@ fn visible(connection: &Connection, file: &FileId, user: &UserId) -> Result<File
     }
 }
 
-/// The latest version of a file that `user` owns and that is as `precondition` demands.
+/// Returns the latest version of a file if `user` owns it and `precondition` holds.
 fn owned(
     connection: &Connection,
     file: &FileId,
@@ -595,19 +588,20 @@ fn owned(
     Ok(latest)
 }
 
-/// Forgets the contents and the shares of a deleted file. Returns the contents, which others may still use.
+/// Drops a deleted file's shares and blob references, and schedules the blobs for deletion. Returns the blobs, which
+/// other files may still reference.
 fn forget_contents(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
     let contents = metadata::forget_contents(connection, file)?;
     metadata::insert_forgotten(connection, &contents, wall::now_ms())?;
     Ok(contents)
 }
 
-/// The jobs: each runs in the database's writer, inside one transaction.
+/// Methods that take a connection run on the database writer, inside a transaction.
 impl Keeper {
-    /// A content of `file` was found to be bad when it was read.
+    /// Records that a read found the blob of `file` missing or damaged.
     fn found_bad(&self, file: &FileRecord, hash: ContentHash, fault: Fault) {
         let found = Found { content: hash, fault, files: describe(&file.id, file.version, &file.name) };
-        // The reader may have been slow: the content may have come anew since it was opened.
+        // Check again: the blob may have been repaired since the reader opened it.
         self.faults.found(vec![found], |found| self.contents.still_has(found.fault, hash, file.size_bytes));
     }
 
@@ -623,7 +617,7 @@ impl Keeper {
         };
         if let Some(file) = idempotency::first_answer(connection, (&owner, key), &new)? {
             if metadata::is_used(connection, new.received.hash)? {
-                // Of what has lain here since nobody knows whether it is right still.
+                // Prefer the freshly hashed copy; the stored one may have been damaged since.
                 self.keep(new.received)?;
             }
             return Ok(Created { file, is_repeated: true });
@@ -643,7 +637,7 @@ impl Keeper {
         Ok(file)
     }
 
-    /// The new version, and the contents of those that aren't kept any more.
+    /// Adds a version. Returns it together with the blobs of any pruned versions.
     fn replace(
         &self,
         connection: &Connection,
@@ -682,7 +676,8 @@ impl Keeper {
         Ok((file, contents))
     }
 
-    /// Forgets the contents of a file's versions that aren't kept any more, which others may still use.
+    /// Drops the blob references of versions beyond the retention limit. Returns the blobs, which other versions may
+    /// still reference.
     fn forget_older(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
         let older = match self.keep_versions {
             0 => Vec::new(),
@@ -692,7 +687,7 @@ impl Keeper {
         Ok(older)
     }
 
-    /// The share, and the file where it is new.
+    /// Creates or finds a share. The file is returned only if the share is new.
     fn share(
         &self,
         connection: &Connection,
@@ -719,8 +714,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// The version after `former`, which it replaces from now on. Past what peers know already, since one that isn't they
-    /// would never take; but not so far that a newcomer wouldn't.
+    /// Advances the file to its next version number. Skips past versions that peers already have, since they would
+    /// ignore a lower one, unless the number would be too high for a new peer to accept.
     fn next(&self, connection: &Connection, former: FileRecord, deleted: bool) -> Result<FileRecord, StoreError> {
         let known = self.overtaken().there(&former.id).filter(|known| known.0 < VERSION_STEP);
         let latest = known.map_or(former.version, |known| known.max(former.version));

@@ -1,4 +1,4 @@
-//! What can fail with contents.
+//! Blob storage errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,60 +7,50 @@ use shared::wire::manifest::ManifestError;
 
 use crate::contents::fault::Fault;
 
-/// Why a content was neither kept nor given.
+/// An error while storing or reading a blob.
 #[derive(Debug, thiserror::Error)]
 pub enum ContentsError {
-    /// The disk failed.
-    #[error("can't {doing}")]
+    #[error("failed to {doing}")]
     Io {
-        /// What was being done.
+        /// The failed operation, as a verb phrase such as "read a blob".
         doing: &'static str,
-        /// Why it failed.
         #[source]
         source: io::Error,
     },
-    /// A folder can't be made or read.
-    #[error("can't use the folder {}", path.display())]
+    #[error("failed to access directory {}", path.display())]
     Folder {
-        /// Which.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// The content can't be given.
     #[error("the content is missing or damaged: {0}")]
     Bad(Fault),
-    /// There is only the room that is kept for other things.
-    #[error("there is no room on the disk")]
+    /// The write would use space set aside for the disk reserve.
+    #[error("not enough disk space")]
     NoRoom,
-    /// The content is larger than allowed.
     #[error("the content is larger than {bytes_max} bytes")]
-    TooLarge {
-        /// The limit in bytes.
-        bytes_max: u64,
-    },
-    /// It can't be cut into as few chunks as a content may have.
-    #[error("the content can't be cut")]
+    TooLarge { bytes_max: u64 },
+    /// No valid manifest can be built, for example because the blob has too many chunks.
+    #[error("failed to split the content into chunks")]
     Uncut(#[from] ManifestError),
-    /// A step in the middle of it didn't end.
-    #[error("the content was interrupted")]
+    /// A background task panicked or was cancelled.
+    #[error("reading or writing the content was interrupted")]
     Interrupted,
 }
 
 impl ContentsError {
-    /// Returns what was being done when the disk failed.
+    /// Returns a `map_err` adapter that adds the failed operation to an I/O error.
     pub fn io(doing: &'static str) -> impl FnOnce(io::Error) -> Self + Copy {
         move |source| Self::Io { doing, source }
     }
 
-    /// Returns which folder it was.
+    /// Returns a `map_err` adapter that adds the directory path to an I/O error.
     pub(super) fn folder(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Folder { path, source }
     }
 
-    /// Whether there is no room on the disk.
+    /// Returns whether the cause is a full disk or an exceeded quota.
     pub fn is_disk_full(&self) -> bool {
         match self {
             Self::Io { source, .. } | Self::Folder { source, .. } => {

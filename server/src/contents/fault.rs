@@ -1,31 +1,30 @@
-//! What can be wrong with a content.
+//! Kinds of blob damage.
 
 use std::fmt;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 
-/// What is wrong with a content.
+/// The reason a stored blob cannot be served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// It isn't there.
     Missing,
-    /// It has another length than it had.
+    /// The file has the wrong size.
     Length {
-        /// The length it has, in bytes.
+        /// Actual size in bytes.
         found: u64,
-        /// The length it had, in bytes.
+        /// Expected size in bytes.
         expected: u64,
     },
-    /// Something else has its name: a folder, a link, a pipe.
+    /// The path is a directory, symlink or other special file.
     NotAFile,
-    /// Its bytes don't match its hash.
+    /// The data does not match its hash.
     Bytes {
-        /// The file that was read: by now another one may have its name.
+        /// The inode that was read. The path may refer to a different one by now.
         read: Inode,
     },
 }
 
-/// Which file it is, whatever its name.
+/// Identifies a file independently of its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Inode {
     device: u64,
@@ -33,7 +32,6 @@ pub struct Inode {
 }
 
 impl Inode {
-    /// That of a file of which this is known.
     pub fn of(file: &Metadata) -> Self {
         Self { device: file.dev(), number: file.ino() }
     }
@@ -42,10 +40,10 @@ impl Inode {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Missing => f.write_str("it isn't on the disk"),
-            Self::Length { found, expected } => write!(f, "it has {found} bytes instead of {expected}"),
-            Self::NotAFile => f.write_str("it isn't a file"),
-            Self::Bytes { .. } => f.write_str("its bytes don't match its hash"),
+            Self::Missing => f.write_str("blob not found on disk"),
+            Self::Length { found, expected } => write!(f, "blob has {found} bytes instead of {expected}"),
+            Self::NotAFile => f.write_str("blob is not a regular file"),
+            Self::Bytes { .. } => f.write_str("blob does not match its hash"),
         }
     }
 }

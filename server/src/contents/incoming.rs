@@ -1,7 +1,7 @@
-//! A content on its way in: written aside, hashed and cut while it comes, then synced. It has no name yet.
+//! Streams a new blob to a temporary file, hashing and chunking it as it arrives.
 //!
-//! What came is worked on while the next bytes come, on two threads: one after the other the hashes are slower than the
-//! disk.
+//! Each buffer is processed on two threads while the next one fills, because computing the hashes sequentially is
+//! slower than the disk.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -17,14 +17,13 @@ use tokio::task::{self, JoinHandle};
 use crate::contents::error::ContentsError;
 use crate::contents::space::Space;
 
-/// How much of an upload is gathered before it is hashed and written. From a measurement elsewhere: beyond a quarter of
-/// a mebibyte larger writes gain nothing.
+/// Bytes buffered before hashing and writing. Larger writes showed no gain in an external measurement.
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// A content on its way in. Dropping it removes what has come so far.
+/// A blob being received. Dropping it deletes the temporary file.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Absent once something has failed, or was interrupted.
+    /// `None` after an error or cancellation.
     work: Option<Work>,
     gathered: Vec<Bytes>,
     gathered_bytes: usize,
@@ -32,14 +31,14 @@ pub struct Incoming {
     bytes_max: u64,
 }
 
-/// What has come, or what is being done with the last of it.
+/// The file and hashers, either idle or owned by the tasks processing the last buffer.
 #[derive(Debug)]
 enum Work {
     Done(Written, Box<Hashes>),
     UnderWay(JoinHandle<Result<Written, ContentsError>>, JoinHandle<Result<Box<Hashes>, ContentsError>>),
 }
 
-/// The file, as far as it is written.
+/// The temporary file with its running size and SHA-256.
 #[derive(Debug)]
 struct Written {
     file: NamedTempFile,
@@ -48,43 +47,39 @@ struct Written {
     size_bytes: u64,
 }
 
-/// The names of the content and its chunks, as far as they have come.
+/// Running BLAKE3 hashes of the blob and its chunks.
 #[derive(Debug, Default)]
 struct Hashes {
     content: blake3::Hasher,
     scanner: Scanner,
 }
 
-/// A whole content on stable storage, still under a temporary name. Dropping it removes it.
+/// A complete blob, synced to a temporary file. Dropping it deletes the file.
 #[derive(Debug)]
 pub struct Received {
-    /// Where its bytes are until they have their final name.
     pub(super) temporary: TempPath,
-    /// BLAKE3 hash of its bytes.
+    /// BLAKE3 hash of the blob.
     pub hash: ContentHash,
-    /// SHA-256 hash of its bytes.
     pub sha256: [u8; 32],
-    /// Its size in bytes.
     pub size_bytes: u64,
-    /// Its manifest.
     pub manifest: Scanned,
 }
 
 impl Incoming {
-    /// One of at most `bytes_max` bytes, as long as there is `space`, in a temporary file in the folder `temporary`.
+    /// Creates a file in the directory `temporary` for a blob of at most `bytes_max` bytes.
     pub(super) async fn begin(temporary: PathBuf, bytes_max: u64, space: Arc<Space>) -> Result<Self, ContentsError> {
-        let make = move || NamedTempFile::new_in(temporary).map_err(ContentsError::io("make a temporary file"));
+        let make = move || NamedTempFile::new_in(temporary).map_err(ContentsError::io("create a temporary file"));
         let written =
             Written { file: ended(task::spawn_blocking(make)).await?, space, sha256: Sha256::new(), size_bytes: 0 };
         let work = Some(Work::Done(written, Box::default()));
         Ok(Self { work, gathered: Vec::new(), gathered_bytes: 0, taken_bytes: 0, bytes_max })
     }
 
-    /// Takes the next piece; waits while the buffer before the last is worked on. Not to be used again when the future was
-    /// dropped.
+    /// Appends `piece`, waiting for the previous buffer if the current one is full. Not cancel safe: discard `self` if
+    /// the future is dropped.
     ///
     /// # Errors
-    /// When the content is larger than allowed, there is no room left for it, or the disk fails.
+    /// Fails if the size limit is exceeded, if the disk is full, or on an I/O error.
     pub async fn write(&mut self, piece: Bytes) -> Result<(), ContentsError> {
         self.taken_bytes = self.taken_bytes.saturating_add(u64::try_from(piece.len()).unwrap_or(u64::MAX));
         if self.taken_bytes > self.bytes_max {
@@ -98,17 +93,17 @@ impl Incoming {
         self.flush().await
     }
 
-    /// Syncs the content, whose last piece has come.
+    /// Flushes and syncs the blob, and finalizes its hashes.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub async fn finish(mut self) -> Result<Received, ContentsError> {
         self.flush().await?;
         let (written, hashes) = self.settle().await?;
         ended(task::spawn_blocking(move || written.finish(*hashes))).await
     }
 
-    /// Begins to work on what was gathered.
+    /// Starts writing and hashing the buffered data in the background.
     async fn flush(&mut self) -> Result<(), ContentsError> {
         let (mut written, mut hashes) = self.settle().await?;
         let pieces: Arc<[Bytes]> = std::mem::take(&mut self.gathered).into();
@@ -121,7 +116,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Waits until what was given before is worked on.
+    /// Waits for the previous buffer to be written and hashed.
     async fn settle(&mut self) -> Result<(Written, Box<Hashes>), ContentsError> {
         match self.work.take().ok_or(ContentsError::Interrupted)? {
             Work::Done(written, hashes) => Ok((written, hashes)),
@@ -136,14 +131,14 @@ impl Written {
         self.space.check(bytes)?;
         for piece in pieces {
             self.sha256.update(piece);
-            self.file.as_file_mut().write_all(piece).map_err(ContentsError::io("write a content"))?;
+            self.file.as_file_mut().write_all(piece).map_err(ContentsError::io("write a blob"))?;
         }
         self.size_bytes = self.size_bytes.saturating_add(bytes);
         Ok(())
     }
 
     fn finish(self, hashes: Hashes) -> Result<Received, ContentsError> {
-        self.file.as_file().sync_all().map_err(ContentsError::io("sync a content"))?;
+        self.file.as_file().sync_all().map_err(ContentsError::io("sync a blob"))?;
         let hash = ContentHash(*hashes.content.finalize().as_bytes());
         Ok(Received {
             temporary: self.file.into_temp_path(),
@@ -165,7 +160,7 @@ impl Hashes {
     }
 }
 
-/// Waits for blocking work.
+/// Joins a blocking task, mapping a panic to [`ContentsError::Interrupted`].
 async fn ended<T>(work: JoinHandle<Result<T, ContentsError>>) -> Result<T, ContentsError> {
     work.await.map_err(|_panicked| ContentsError::Interrupted)?
 }

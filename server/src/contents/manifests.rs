@@ -1,5 +1,7 @@
-//! The manifests of contents, beside them in the folder `manifests`, by the contents' hashes. They follow from the contents:
-//! one that is missing or damaged is made anew, so none is synced, and none is kept of a content that is one chunk.
+//! On-disk cache of manifests, keyed by blob hash. A manifest can be rebuilt from its blob, so the files are not
+//! synced, and single-chunk blobs have none.
+//!
+//! In every function, `contents` is the blob directory.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -15,32 +17,32 @@ use crate::contents::error::ContentsError;
 use crate::contents::fault::{Fault, Inode};
 use crate::contents::open_file;
 
-/// The folder, below that of the contents.
+/// Subdirectory of the blob directory that holds manifests.
 pub const MANIFESTS: &str = "manifests";
-/// How much is read and cut at once. A guess.
+/// Read buffer size for chunking. Not tuned.
 const READ_BYTES: usize = 256 * 1024;
 
-/// Keeps the manifest of a content in the folder `contents`, if there is more than one chunk. Blocks.
+/// Saves a blob's manifest, unless the blob is a single chunk. Performs blocking I/O.
 ///
 /// # Errors
-/// When it can't be written.
+/// Fails if the file cannot be written.
 pub fn keep(contents: &Path, content: ContentHash, size_bytes: u64, manifest: &Scanned) -> io::Result<()> {
     if Manifest::of_one_chunk(manifest.name, content, size_bytes).is_some() {
         return Ok(());
     }
     fs::create_dir_all(contents.join(MANIFESTS))?;
-    // Whoever reads it meanwhile sees all or nothing.
+    // Write and rename, so that readers never see a partial file.
     let new = tempfile::NamedTempFile::new_in(contents.join(MANIFESTS))?;
     fs::write(new.path(), &manifest.bytes)?;
     new.persist(path(contents, content))?;
     Ok(())
 }
 
-/// The manifest of a content in the folder `contents`, by whose chunks it can be checked: that of this name if there is one, and else
-/// any. Where it was lost, or there is none yet, it is made, for which all of the content is read. Blocks.
+/// Returns a manifest for verifying a blob, preferring the one with hash `name`. If none is cached, reads the whole
+/// blob to rebuild it. Performs blocking I/O.
 ///
 /// # Errors
-/// When the content can't be read, or isn't right.
+/// Fails if the blob is unreadable or damaged.
 pub fn read(
     contents: &Path,
     name: Option<ManifestHash>,
@@ -54,21 +56,21 @@ pub fn read(
     anew(contents, content, size_bytes)
 }
 
-/// The manifest of a content in the folder `contents`, made from all of its bytes, and kept for the next time. Blocks.
+/// Rebuilds a blob's manifest and tries to cache it. Performs blocking I/O.
 ///
 /// # Errors
-/// When the content can't be read, or isn't right.
+/// Fails if the blob is unreadable or damaged.
 pub fn anew(contents: &Path, content: ContentHash, size_bytes: u64) -> Result<Manifest, ContentsError> {
     let (manifest, made) = cut(contents, content)?;
-    // On a full disk it is made again the next time.
+    // Not fatal: on a full disk, the manifest is rebuilt next time.
     if let Err(error) = keep(contents, content, size_bytes, &made) {
-        warn!(%error, %content, "a content's manifest can't be kept");
+        warn!(%error, %content, "failed to save a blob's manifest");
     }
     Ok(manifest)
 }
 
-/// The manifest of this name of a content in the folder `contents`; `None` where it is lost, or another one is there. One that is
-/// damaged, as a power cut may leave it, is removed: whoever looks whether there is one makes it anew. Blocks.
+/// Returns the cached manifest if its hash is `name`. Deletes a damaged one, such as after power loss, so that it gets
+/// rebuilt. Performs blocking I/O.
 pub fn kept(contents: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<Manifest> {
     let read = || {
         let bytes = fs::read(path(contents, content)).ok()?;
@@ -81,35 +83,35 @@ pub fn kept(contents: &Path, name: ManifestHash, content: ContentHash, size_byte
     Manifest::of_one_chunk(name, content, size_bytes).or_else(read)
 }
 
-/// What is in these bytes, if it is a manifest of a content, whatever its name.
+/// Parses `bytes` as any valid manifest for the blob `content`.
 fn sound(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
     let name = Manifest::root_of(bytes).map(Root::name)?;
     Manifest::from_bytes(name, bytes).filter(|manifest| manifest.content() == content)
 }
 
-/// Whether any manifest of a content is in the folder `contents`, or none is needed for this name. Blocks.
+/// Returns whether a blob has a cached manifest or, being a single chunk, needs none. Performs blocking I/O.
 pub fn is_kept(contents: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
     path(contents, content).exists() || Manifest::of_one_chunk(name, content, size_bytes).is_some()
 }
 
-/// Forgets the manifest of a content in the folder `contents`. Blocks.
+/// Deletes a blob's cached manifest. Performs blocking I/O.
 pub fn forget(contents: &Path, content: ContentHash) {
-    // There is none of most, and one that stays does no harm.
+    // Most blobs have no manifest file, and a leftover one is harmless.
     drop(fs::remove_file(path(contents, content)));
 }
 
-/// Cuts a content that is on the disk, and keeps its manifest beside it. Blocks.
+/// Chunks a stored blob and saves its manifest. Performs blocking I/O.
 ///
 /// # Errors
-/// When it can't be read, or cut.
+/// Fails if the blob cannot be read or chunked, or the manifest cannot be saved.
 pub fn make(contents: &Path, content: ContentHash) -> Result<Manifest, ContentsError> {
     let (manifest, made) = cut(contents, content)?;
-    keep(contents, content, manifest.size_bytes(), &made).map_err(ContentsError::io("keep a manifest"))?;
+    keep(contents, content, manifest.size_bytes(), &made).map_err(ContentsError::io("save a manifest"))?;
     Ok(manifest)
 }
 
 fn cut(contents: &Path, content: ContentHash) -> Result<(Manifest, Scanned), ContentsError> {
-    let unreadable = ContentsError::io("read a content");
+    let unreadable = ContentsError::io("read a blob");
     let (mut file, found) = open_file(&contents.join(content.to_string()))?;
     let (mut scanner, mut hasher) = (Scanner::default(), blake3::Hasher::new());
     let mut buffer = vec![0; READ_BYTES];

@@ -1,5 +1,5 @@
-//! A content, or a part of it, on its way out: chunk by chunk, each of which goes only if it has its hash. What is damaged on the
-//! disk breaks the connection off, and whoever resumes has nothing wrong before that place.
+//! Streams a byte range of a blob, verifying each chunk first. Damage ends the stream with an error, so a client that
+//! resumes has received only correct bytes.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -17,35 +17,32 @@ use crate::contents::error::ContentsError;
 use crate::contents::fault::{Fault, Inode};
 use crate::contents::{manifests, open_file};
 
-/// What to read.
+/// Identifies a blob and the byte range to read.
 #[derive(Debug, Clone)]
 pub struct Wanted {
-    /// What it hashes to.
     pub hash: ContentHash,
-    /// The name of its manifest, if it is cut already.
+    /// Manifest hash, if the blob has been chunked.
     pub manifest: Option<ManifestHash>,
-    /// How many bytes it has.
+    /// Size of the whole blob.
     pub size_bytes: u64,
-    /// The part of it.
+    /// Byte range to read.
     pub part: Range<u64>,
 }
 
-/// A content, or a part of it, whose first chunk is read.
+/// A verifying blob reader that prefetches one chunk.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// The next block; absent after the last.
+    /// The next block, or `None` at the end.
     ahead: Option<Ahead>,
 }
 
 #[derive(Debug)]
 enum Ahead {
-    /// Read, with what the rest is read from.
     Here(Reading),
-    /// Being read.
     Coming(JoinHandle<Result<Reading, ContentsError>>),
 }
 
-/// A block, and where the next ones come from.
+/// A verified block and the source of the remaining ones.
 #[derive(Debug)]
 struct Reading {
     block: Bytes,
@@ -58,18 +55,18 @@ struct Source {
     inode: Inode,
     manifest: Manifest,
     part: Range<u64>,
-    /// The chunk that comes next.
+    /// Index of the next chunk.
     next: u32,
 }
 
 impl Outgoing {
-    /// Opens a content in the folder `contents`, and reads its first chunk that is wanted.
+    /// Opens a blob in the directory `contents` and reads the first chunk of the range.
     pub(super) async fn open(contents: PathBuf, wanted: Wanted) -> Result<Self, ContentsError> {
         let first = task::spawn_blocking(move || Source::open(&contents, &wanted)?.read()).await;
         Ok(Self { ahead: Some(Ahead::Here(first.map_err(|_panicked| ContentsError::Interrupted)??)) })
     }
 
-    /// Its blocks. After an error, of which `report` hears, nothing comes.
+    /// Converts the reader to a stream of blocks. The first error is passed to `report` and ends the stream.
     pub fn into_blocks(
         self,
         report: impl Fn(&ContentsError) + Send + 'static,
@@ -107,7 +104,7 @@ impl Source {
         Ok(Self { file, inode: Inode::of(&found), manifest, part, next })
     }
 
-    /// Where the next chunk is; `None` after the last that is wanted.
+    /// Returns the location of the next chunk, or `None` past the end of the range.
     fn place(&self) -> Option<Place> {
         self.manifest.chunk(self.next).filter(|place| place.offset < self.part.end)
     }
@@ -130,7 +127,7 @@ impl Source {
 
     fn unreadable(&self, error: std::io::Error) -> ContentsError {
         if error.kind() != ErrorKind::UnexpectedEof {
-            return ContentsError::io("read a content")(error);
+            return ContentsError::io("read a blob")(error);
         }
         let found = self.file.metadata().map_or(0, |now| now.len());
         ContentsError::Bad(Fault::Length { found, expected: self.manifest.size_bytes() })

@@ -1,6 +1,6 @@
-//! Room on the disk: how much there is, and how much of it is kept for what must go on when the disk is full:
-//! tombstones, journals, shutting down. That reserve really lies on the disk, as a file (the ballast) that is given up
-//! when somebody else has filled the disk, and made again when there is room. Uploads never get it.
+//! Tracks free disk space and keeps a reserve for writes that must succeed on a full disk: tombstones, journals and
+//! shutdown. The reserve is a preallocated ballast file, deleted when the disk fills and recreated when space returns.
+//! Uploads never use it.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -15,37 +15,37 @@ use tracing::{info, warn};
 
 use crate::contents::error::ContentsError;
 
-/// What the ballast is called.
+/// Name of the file that holds the disk reserve.
 pub const BALLAST: &str = "reserve";
-/// How long it isn't tried again to keep a reserve that couldn't be made.
+/// Delay before retrying a failed allocation of the reserve.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
-/// How much is written at once where a file can't be given room without writing it.
+/// Buffer for filling the reserve file where `fallocate` is unsupported.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// The room on the disk of one data directory.
+/// Free-space accounting for one data directory.
 #[derive(Debug)]
 pub struct Space {
     dir: PathBuf,
     ballast: PathBuf,
-    /// What is kept, in bytes; 0 for nothing.
+    /// Configured size of the reserve. 0 disables it.
     reserve_bytes: u64,
-    /// A lock is enough: calls of the file system under it are short.
+    /// A blocking mutex suffices because the file system calls made under it are short.
     held: Mutex<Held>,
     /// Whether uploads are refused.
     is_low: AtomicBool,
 }
 
-/// The ballast.
+/// State of the reserve file.
 #[derive(Debug, Default)]
 struct Held {
-    /// Its size; 0 while it is given up.
+    /// Allocated size, or 0 while released.
     bytes: u64,
-    /// When it may be tried again to make it, and why it couldn't be made; absent where it wasn't tried in vain.
+    /// Retry time and error message of the last failed allocation.
     failed: Option<(Instant, String)>,
 }
 
 impl Space {
-    /// The room in `dir`, of which `reserve_bytes` are kept; from a full disk's reserve there is some already. Blocks.
+    /// Starts tracking `dir`, releasing an existing reserve immediately if the disk is full. Performs blocking I/O.
     pub fn open(dir: &Path, reserve_bytes: u64) -> Self {
         let ballast = dir.join(BALLAST);
         let space = Self {
@@ -59,10 +59,10 @@ impl Space {
         space
     }
 
-    /// Looks how much room there is, and gives up the ballast or makes it. Blocks.
+    /// Checks free space, and releases or allocates the reserve accordingly. Performs blocking I/O.
     ///
     /// # Errors
-    /// When the file system doesn't say how much there is, or the ballast can't be made: until it can, there is none.
+    /// Fails if free space cannot be queried or the reserve cannot be allocated.
     pub fn tend(&self) -> Result<(), ContentsError> {
         let mut held = self.lock();
         let (free, margin) = (self.free()?, self.margin());
@@ -73,79 +73,76 @@ impl Space {
             made = self.make(&mut held);
         }
         let total = self.free()?.saturating_add(held.bytes);
-        // Further off than where it begins, so that it doesn't flicker.
+        // Hysteresis: leaving the low state takes more free space than entering it.
         let needed = self.with_reserve(if self.is_low() { margin.saturating_mul(2) } else { margin });
         self.is_low.store(total < needed, Ordering::Relaxed);
         made
     }
 
-    /// Whether there is so little room that all uploads are refused.
+    /// Returns whether free space is so low that all uploads are refused.
     pub fn is_low(&self) -> bool {
         self.is_low.load(Ordering::Relaxed)
     }
 
-    /// What is wrong while [`Space::is_low`], in a sentence for people.
+    /// Returns the condition message to show while [`Space::is_low`] is true.
     pub fn explain(&self) -> String {
         let mib = self.with_reserve(self.margin()).div_ceil(1 << 20);
         let dir = self.dir.display();
         let rest = if self.total().is_ok_and(|total| total < self.margin()) {
-            "the reserve is used up, too: files can be downloaded, and deleted only as long as there is a little room left"
+            "the reserve is also exhausted, so downloads still work but deletions may fail"
         } else {
-            "files can be downloaded and deleted"
+            "downloads and deletions still work"
         };
         format!(
-            "less than {mib} MiB are free on the disk of {dir} (see --disk-reserve-bytes): uploads are refused until \
-             there is room; {rest}"
+            "less than {mib} MiB free on the disk holding {dir} (see --disk-reserve-bytes): uploads are \
+             refused until space is freed; {rest}"
         )
     }
 
-    /// Before something small is written that must not fail: gives up the ballast where there is no room else. Blocks.
+    /// Releases the reserve if the disk is full. Call before a small write that must succeed. Performs blocking I/O.
     pub fn make_room(&self) {
-        // Where the file system doesn't say, the write will.
+        // If the query fails, let the write itself report any problem.
         if self.free().is_ok_and(|free| free < self.margin()) {
             self.give_up(&mut self.lock());
         }
     }
 
-    /// Whether an upload of `bytes` bytes, as far as they are known, may begin. Nothing is kept for it: what is announced
-    /// and doesn't come would keep others out. Whether there is room for what comes is checked as it comes. Blocks.
+    /// Checks that an upload with a declared size of `bytes` may start. No space is reserved, so a stalled upload
+    /// cannot lock others out; each write is checked again. Performs blocking I/O.
     ///
     /// # Errors
-    /// [`ContentsError::NoRoom`], or when the file system doesn't say how much there is.
+    /// Returns [`ContentsError::NoRoom`], or an I/O error if free space cannot be queried.
     pub fn admit(&self, bytes: u64) -> Result<(), ContentsError> {
         if self.is_low() { Err(ContentsError::NoRoom) } else { self.check(bytes) }
     }
 
-    /// Before `bytes` of an upload are written. The margin is left, too: else an upload that is refused in the end has cost
-    /// the ballast before. Blocks.
+    /// Checks that writing `bytes` leaves both the reserve and the margin free. Without the margin, an upload that is
+    /// eventually refused would first trigger release of the reserve. Performs blocking I/O.
     ///
     /// # Errors
-    /// [`ContentsError::NoRoom`] when only the reserve and the margin would be left, or when the file system doesn't say.
+    /// Returns [`ContentsError::NoRoom`], or an I/O error if free space cannot be queried.
     pub(super) fn check(&self, bytes: u64) -> Result<(), ContentsError> {
         let needed = self.with_reserve(self.margin().saturating_add(bytes));
         if self.total()? < needed { Err(ContentsError::NoRoom) } else { Ok(()) }
     }
 
-    /// So much and what is kept, in bytes.
     fn with_reserve(&self, bytes: u64) -> u64 {
         self.reserve_bytes.saturating_add(bytes)
     }
 
-    /// What the ballast keeps and what nobody has, in bytes.
+    /// Returns the free bytes plus those held by the reserve file.
     fn total(&self) -> Result<u64, ContentsError> {
         let held = self.lock().bytes;
         Ok(self.free()?.saturating_add(held))
     }
 
     fn free(&self) -> Result<u64, ContentsError> {
-        let disk =
-            statvfs(&self.dir).map_err(io::Error::from).map_err(ContentsError::io("ask for the room on the disk"))?;
-        // Some file systems don't count: they refuse what they can't take.
+        let disk = statvfs(&self.dir).map_err(io::Error::from).map_err(ContentsError::io("query free disk space"))?;
+        // Some file systems report no capacity; rely on write errors there.
         Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
     }
 
-    /// How much must be free besides the ballast: what the database's log and folders need beside the bytes of files. A
-    /// guess: a quarter.
+    /// Returns the headroom needed beyond the reserve for the WAL and directories, estimated as a quarter of it.
     fn margin(&self) -> u64 {
         self.reserve_bytes / 4
     }
@@ -157,14 +154,14 @@ impl Space {
         match fs::remove_file(&self.ballast) {
             Ok(()) => {
                 held.bytes = 0;
-                warn!("the disk is full: its reserve is used now, for all but uploads");
+                warn!("disk is full; released the reserve for writes other than uploads");
             }
-            Err(error) => warn!(%error, "the disk is full, and its reserve can't be used"),
+            Err(error) => warn!(%error, "disk is full and releasing the reserve failed"),
         }
     }
 
     fn make(&self, held: &mut Held) -> Result<(), ContentsError> {
-        let failed = |why: &str| Err(ContentsError::io("keep a reserve of the disk")(io::Error::other(why.to_owned())));
+        let failed = |why: &str| Err(ContentsError::io("allocate the disk reserve")(io::Error::other(why.to_owned())));
         if let Some((_, why)) = held.failed.as_ref().filter(|(retry_at, _)| Instant::now() < *retry_at) {
             return failed(why);
         }
@@ -172,7 +169,7 @@ impl Space {
             Ok(()) => {
                 *held = Held { bytes: self.reserve_bytes, failed: None };
                 let mib = self.reserve_bytes >> 20;
-                info!("[Store] {mib} MiB of the disk are kept for deletions and for stopping (--disk-reserve-bytes)");
+                info!("[Store] reserved {mib} MiB of disk space for deletions and shutdown (--disk-reserve-bytes)");
                 Ok(())
             }
             Err(error) => {
@@ -189,14 +186,14 @@ impl Space {
     }
 }
 
-/// What a ballast of an earlier run keeps; one that isn't whole (a copy may have holes) is removed.
+/// Returns the size of an existing reserve file. Deletes it and returns 0 if it is sparse or has the wrong size.
 fn held_by(ballast: &Path, reserve_bytes: u64) -> u64 {
     let Ok(found) = fs::metadata(ballast) else { return 0 };
     if reserve_bytes > 0 && found.len() == reserve_bytes && found.blocks().saturating_mul(512) >= reserve_bytes {
         return reserve_bytes;
     }
     if let Err(error) = fs::remove_file(ballast) {
-        warn!(%error, "the disk's reserve of another size can't be removed");
+        warn!(%error, "failed to remove the outdated disk reserve file");
     }
     0
 }
@@ -223,7 +220,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_reserve_lies_on_the_disk_and_follows_the_setting() {
+    fn reserve_file_follows_configured_size() {
         let dir = tempfile::tempdir().unwrap();
         let ballast = || fs::metadata(dir.path().join(BALLAST)).map(|found| found.len()).ok();
         let open = |bytes| {
@@ -237,13 +234,13 @@ mod tests {
         assert_eq!(ballast(), Some(2 * MIB));
         open(0);
         assert_eq!(ballast(), None);
-        // A copy with holes keeps nothing.
+        // A sparse copy reserves nothing.
         File::create(dir.path().join(BALLAST)).unwrap().set_len(MIB).unwrap();
         assert_eq!(held_by(&dir.path().join(BALLAST), MIB), 0);
     }
 
     #[test]
-    fn what_is_announced_keeps_nobody_out() {
+    fn declared_size_reserves_no_space() {
         let dir = tempfile::tempdir().unwrap();
         let space = Space::open(dir.path(), 0);
         let all = space.free().unwrap();
@@ -255,19 +252,19 @@ mod tests {
     }
 
     #[test]
-    fn a_reserve_that_cannot_be_made_is_tried_again_after_a_while_only() {
+    fn failed_allocation_is_retried_after_a_delay() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join(BALLAST)).unwrap();
         let space = Space::open(dir.path(), MIB);
         assert!(space.tend().is_err());
         fs::remove_dir(dir.path().join(BALLAST)).unwrap();
-        // Not yet.
+        // The retry delay has not passed yet.
         assert!(space.tend().is_err());
         assert!(!dir.path().join(BALLAST).exists() && !space.is_low());
     }
 
     #[test]
-    fn a_reserve_beyond_all_numbers_is_room_that_is_never_there() {
+    fn huge_reserve_refuses_all_uploads() {
         let dir = tempfile::tempdir().unwrap();
         let space = Space::open(dir.path(), u64::MAX);
         space.tend().unwrap();

@@ -1,4 +1,4 @@
-//! Ways to a database's file: for the one writer, for readers, and on a disk that is full.
+//! Opens SQLite connections for the writer and readers, with a fallback for full disks.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,45 +9,45 @@ use tracing::warn;
 
 use crate::db::{DbError, succession};
 
-/// How long a statement waits for another process that holds the database.
+/// How long a statement waits for another process's database lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many prepared statements a connection keeps.
+/// Capacity of each connection's prepared statement cache.
 const STATEMENTS: usize = 64;
 
-/// How `SQLite` reaches the file.
+/// Whether other processes can open the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
-    /// As usual: a file beside the database lets other processes read it, too.
+    /// The default: the `-shm` file lets other processes read.
     Shared,
-    /// Without that file, where there is no room for it.
+    /// Used when the disk has no space for the `-shm` file.
     Exclusive,
 }
 
-/// The first sentence of what is wrong with a database, if anything is. Reads all of it. Blocks.
+/// Runs SQLite's quick integrity check, which reads the whole database. Performs blocking I/O.
 ///
 /// # Errors
-/// [`DbError::Damaged`], or when it can't be read.
+/// Returns [`DbError::Damaged`] with the first problem found, or a read error.
 pub fn quick_check(connection: &Connection) -> Result<(), DbError> {
     let said: String = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
     if said == "ok" { Ok(()) } else { Err(DbError::Damaged(said.lines().collect::<Vec<_>>().join(" "))) }
 }
 
-/// Where the log of a database is.
+/// Returns the path of a database's write-ahead log (WAL).
 pub fn log_of(path: &Path) -> PathBuf {
     PathBuf::from(format!("{}-wal", path.display()))
 }
 
-/// Whether there is a log with something in it.
+/// Returns whether the database has a non-empty WAL.
 pub fn has_log(path: &Path) -> bool {
     std::fs::metadata(log_of(path)).is_ok_and(|log| log.len() > 0)
 }
 
-/// Whether there is no database at `path`, or a file without a byte. Of such a one `SQLite` removes the log.
+/// Returns whether the database file is missing or empty, in which case SQLite would delete its WAL.
 pub fn is_empty(path: &Path) -> bool {
     std::fs::metadata(path).map_or(true, |found| found.len() == 0)
 }
 
-/// On a full disk there may be no room for the file that processes share the log's index in: then nobody else gets in.
+/// Opens the write connection, falling back to exclusive access if there is no space for the `-shm` file.
 pub(super) fn connect_writer(path: &Path) -> Result<(Access, Connection), DbError> {
     refuse_foreign_log(path)?;
     let failed = |source| DbError::Open { path: path.to_owned(), source };
@@ -55,7 +55,7 @@ pub(super) fn connect_writer(path: &Path) -> Result<(Access, Connection), DbErro
         Ok(connection) => Ok((Access::Shared, connection)),
         Err(error) if may_lack_room(&error) => {
             let connection = connect(path, Access::Exclusive).map_err(|_same| failed(error))?;
-            warn!(path = %path.display(), "there is no room beside the database; no other process can read it now");
+            warn!(path = %path.display(), "no disk space for the database's -shm file; other processes cannot read the database");
             Ok((Access::Exclusive, connection))
         }
         Err(error) => Err(failed(error)),
@@ -64,21 +64,21 @@ pub(super) fn connect_writer(path: &Path) -> Result<(Access, Connection), DbErro
 
 fn refuse_foreign_log(path: &Path) -> Result<(), DbError> {
     if is_empty(path) && has_log(path) {
-        return Err(DbError::Damaged("there is its log, and nothing that it belongs to".to_owned()));
+        return Err(DbError::Damaged("a write-ahead log exists, but the database file is missing or empty".to_owned()));
     }
     succession::check(path, &log_of(path))
 }
 
-/// Opens a database that nobody uses, only to read it; one that was closed as it should be is left untouched. Blocks.
+/// Opens an idle database read-only. A cleanly closed database is left untouched. Performs blocking I/O.
 ///
 /// # Errors
-/// When it can't be opened.
+/// Fails if the database cannot be opened.
 pub fn open_to_read(path: &Path) -> Result<Connection, DbError> {
     refuse_foreign_log(path)?;
     if has_log(path) {
         return connect_reader(path, Access::Shared);
     }
-    // Without a log nothing has to be put together, and SQLite needn't make its files.
+    // With no WAL to replay, immutable mode stops SQLite from creating its auxiliary files.
     let name = path.display().to_string().replace('%', "%25").replace('?', "%3f").replace('#', "%23");
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
     let opened = open_file(Path::new(&format!("file:{name}?immutable=1")), flags, Access::Shared);
@@ -101,23 +101,23 @@ fn open_file(path: &Path, flags: OpenFlags, access: Access) -> rusqlite::Result<
     Ok(connection)
 }
 
-/// A connection for the writer, which leaves database and log as they are for as long as it only reads, closing it
-/// included: the log may belong to another file. See [`use_log`].
+/// Opens a write connection that does not checkpoint on close, because the WAL may belong to a different file. Call
+/// [`use_log`] once the database is validated.
 pub(super) fn connect(path: &Path, access: Access) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let connection = open_file(path, flags, access)?;
     keep_log(&connection)?;
-    // FULL: the log is synced at each commit, so that a commit survives a power cut.
+    // FULL syncs the WAL on every commit, so commits survive power loss.
     connection.execute_batch("PRAGMA synchronous = FULL; PRAGMA foreign_keys = ON;")?;
-    // Now it is seen whether there is room for what SQLite puts beside it.
+    // Fails if there is no space for SQLite's auxiliary files.
     look(&connection)?;
     Ok(connection)
 }
 
-/// From now on changes go to the log, and closing puts that into the file and removes it: the database is the right one.
+/// Enables WAL mode and checkpointing on close. Call only after validating the database.
 pub(super) fn use_log(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA journal_mode = WAL")?;
-    // Now the log is there.
+    // The first read creates the WAL.
     look(connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false).map(drop)
 }
@@ -126,12 +126,11 @@ fn look(connection: &Connection) -> rusqlite::Result<()> {
     connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_row| Ok(()))
 }
 
-/// Closing leaves the log alone.
+/// Stops SQLite from checkpointing and deleting the WAL on close.
 pub(super) fn keep_log(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).map(drop)
 }
 
-/// A connection that only reads.
 pub(super) fn connect_reader(path: &Path, access: Access) -> Result<Connection, DbError> {
     let opened = open_file(path, OpenFlags::SQLITE_OPEN_READ_ONLY, access);
     opened.map_err(|source| DbError::Open { path: path.to_owned(), source })

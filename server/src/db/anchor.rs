@@ -1,32 +1,32 @@
-//! Whether files are still those that were opened. Somebody may move, replace or remove one under a running process, which
-//! then goes on with a file that has no name any more: whatever it writes there is gone when it ends.
+//! Detects open files that were moved, replaced or removed. Data written to an unlinked file would be lost when the
+//! process exits.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Files, as they were when they were opened.
+/// Paths and the inodes they referred to when opened.
 #[derive(Debug, Clone, Default)]
 pub struct Anchor {
     files: Vec<(PathBuf, Inode)>,
 }
 
-/// Which file it is: its device and its number there.
+/// Device and inode number.
 type Inode = (u64, u64);
 
 impl Anchor {
-    /// Those of `paths` that are there now. Blocks.
+    /// Records the inodes of the `paths` that exist. Performs blocking I/O.
     pub fn of(paths: impl IntoIterator<Item = PathBuf>) -> Self {
         let found = paths.into_iter().filter_map(|path| inode(&path).ok().map(|inode| (path, inode)));
         Self { files: found.collect() }
     }
 
-    /// The first that isn't there any more, or is another one. Blocks.
+    /// Returns the first path that is missing or refers to a different inode. Performs blocking I/O.
     pub fn displaced(&self) -> Option<&Path> {
         let is_displaced = |(path, was): &&(PathBuf, Inode)| match inode(path) {
             Ok(is) => is != *was,
-            // A disk that doesn't answer says nothing of the file.
+            // Other I/O errors do not prove that the file is gone.
             Err(error) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
         };
         self.files.iter().find(is_displaced).map(|(path, _)| &**path)

@@ -1,17 +1,18 @@
-//! Databases that can be done without: what is damaged, or in the way, is moved to a name beside it.
+//! Quarantines damaged, non-essential databases by renaming them.
 
 use std::path::{Path, PathBuf};
 
-/// Whether what is at `path`, and beside it, can be a database: files, or nothing. Blocks.
+/// Returns whether the database path and its `-wal` and `-shm` paths are each a regular file or absent. Performs
+/// blocking I/O.
 pub fn is_usable(path: &Path) -> bool {
     let is_obstacle = |part: &PathBuf| part.symlink_metadata().is_ok() && !part.is_file();
     !parts(path).iter().any(is_obstacle)
 }
 
-/// Moves a database to a free name beside it, its log with it; says which. Blocks.
+/// Renames a database and its WAL to an unused name, and returns the new path. Performs blocking I/O.
 ///
 /// # Errors
-/// When a file can't be moved.
+/// Fails if a file cannot be renamed.
 pub fn set_aside(path: &Path) -> std::io::Result<PathBuf> {
     let aside = free_name(path);
     for (from, to) in parts(path).iter().zip(parts(&aside)) {
@@ -23,13 +24,13 @@ pub fn set_aside(path: &Path) -> std::io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// A free name beside `path`, for what is of no use in its place. Blocks.
+/// Returns the first unused path of the form `PATH.damaged-N`. Performs blocking I/O.
 pub fn free_name(path: &Path) -> PathBuf {
     let mut names = (1..).map(|number: u32| beside(path, &format!(".damaged-{number}")));
     names.find(|name| name.symlink_metadata().is_err()).unwrap_or_else(|| beside(path, ".damaged"))
 }
 
-/// Where a database and its log are.
+/// Returns the paths of the database and its `-wal` and `-shm` files.
 fn parts(path: &Path) -> [PathBuf; 3] {
     ["", "-wal", "-shm"].map(|suffix| beside(path, suffix))
 }

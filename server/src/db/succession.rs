@@ -1,12 +1,12 @@
-//! Whether a log continues the very file that it lies beside. `SQLite` believes in any log of the right form: beside an
-//! older copy of its database, or a newer one, it makes a mixture of both, which may pass every check.
+//! Checks that a write-ahead log (WAL) matches its database file. SQLite accepts any well-formed WAL, and applying one
+//! to an older or newer copy of the database yields a mixture that can pass every integrity check.
 //!
-//! So each commit is numbered, in a field of the file's first page that `SQLite` leaves to its users (`application_id`). A
-//! commit that changes the first page puts all of it into the log; so the log says with which commit it begins and ends, and
-//! the file up to which one it was brought. No commit may be missing between the two: the log begins at most one after the
-//! file, and doesn't end before it. A log of an earlier version, which didn't number, says nothing or agrees. What isn't
-//! noticed: a log of another history that has as many commits (an older copy was used for a while, and then the newer file
-//! was put back beside the older one's log).
+//! Each commit increments a counter in the `application_id` field of page 1. That puts page 1 in the WAL, so the WAL
+//! records its first and last commit numbers and the file records the last checkpointed one. The WAL must start at most
+//! one commit after the file and must not end before it. WALs from releases without the counter pass.
+//!
+//! A WAL from a divergent history with matching commit numbers is not detected. That can happen if an older copy is
+//! used for a while and the newer file is then restored next to its WAL.
 
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read};
@@ -16,44 +16,46 @@ use rusqlite::Connection;
 
 use crate::db::DbError;
 
-/// Where the number is in the first page. <https://www.sqlite.org/fileformat2.html#the_database_header>
+/// Offset of `application_id` in page 1. <https://www.sqlite.org/fileformat2.html#the_database_header>
 const NUMBER_AT: usize = 68;
-/// The log's head, and that of each page in it. <https://www.sqlite.org/fileformat2.html#the_write_ahead_log>
+/// Sizes of the WAL header and of each frame header. <https://www.sqlite.org/fileformat2.html#the_write_ahead_log>
 const LOG_HEAD: usize = 32;
 const FRAME_HEAD: usize = 24;
-/// How the log begins; the last bit says in which order the bytes of its checksums are.
+/// WAL magic number. Its lowest bit selects the byte order of checksums.
 const MAGIC: u32 = 0x377f_0682;
-/// The smallest and the largest page.
+/// Valid SQLite page sizes.
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 512..=65_536;
 
-/// How often both are read while somebody changes them. Who closes a database writes its log once more at most, and empties it.
+/// Maximum attempts to get a stable read of the WAL. A closing writer appends at most once more, then truncates it.
 const READINGS: u32 = 5;
 
-/// Numbers the commit that is about to be made.
+/// Increments the commit number in the current transaction.
 ///
 /// # Errors
-/// When the database fails.
+/// Fails on a database error.
 pub(super) fn number(connection: &Connection) -> rusqlite::Result<()> {
     let last: i32 = connection.query_row("PRAGMA application_id", [], |row| row.get(0))?;
     connection.pragma_update(None, "application_id", last.wrapping_add(1))
 }
 
-/// Refuses a database whose log continues another state of it. Nobody may have it open but who is just closing it: `SQLite`'s
-/// locks end when any handle of the process on the file is closed. Blocks.
+/// Rejects a database whose WAL belongs to a different copy of it. Performs blocking I/O.
+///
+/// The database must not be open, except by a writer that is closing: closing any descriptor for the file releases all
+/// of this process's SQLite locks on it.
 ///
 /// # Errors
-/// [`DbError::Damaged`]. Where one of the two can't be read, `SQLite` says so.
+/// Returns [`DbError::Damaged`] on a mismatch. Unreadable files are left for SQLite to report.
 pub(super) fn check(path: &Path, log_path: &Path) -> Result<(), DbError> {
     for _ in 0..READINGS {
         let (Ok(Some(log)), Ok(file)) = (span_of(log_path), number_of(path)) else { return Ok(()) };
         let Some(why) = contradiction(file, log) else { return Ok(()) };
-        // Who closes the database writes both: only what stays as it was read is believed.
+        // A closing writer modifies both files, so trust the result only if the WAL is unchanged.
         if !matches!(span_of(log_path), Ok(Some(again)) if again == log) {
             continue;
         }
         return Err(DbError::Damaged(format!(
-            "{why} (commit {file}; the log has {} to {}). Put back the file that belongs to {}, or move that away if it \
-             isn't needed",
+            "{why} (the file is at commit {file}; the log has commits {} to {}). Restore the database file \
+             that matches {}, or move that log away if it is not needed",
             log.first,
             log.last,
             log_path.display()
@@ -62,35 +64,35 @@ pub(super) fn check(path: &Path, log_path: &Path) -> Result<(), DbError> {
     Ok(())
 }
 
-/// Why a file that was brought up to a commit doesn't go with a log; nothing where it does.
+/// Describes the mismatch, if any, between a database at commit `file` and its WAL.
 fn contradiction(file: u32, log: Span) -> Option<&'static str> {
-    // Numbers go round.
+    // Commit numbers wrap around.
     let ahead = |number: u32, other: u32| number.wrapping_sub(other).cast_signed();
     if ahead(log.first, file) > 1 {
-        Some("it is older than its log: changes between them are missing")
+        Some("the file is older than its write-ahead log, and commits between them are missing")
     } else if ahead(file, log.last) > 0 {
-        Some("it is newer than its log, which is of an older copy")
+        Some("the file is newer than its write-ahead log, which belongs to an older copy")
     } else {
         None
     }
 }
 
-/// Up to which commit the file itself was brought.
+/// Reads the last checkpointed commit number from the database header.
 fn number_of(path: &Path) -> io::Result<u32> {
     let mut head = [0; NUMBER_AT + 4];
     File::open(path)?.read_exact(&mut head)?;
     word(&head, NUMBER_AT).ok_or(ErrorKind::InvalidData.into())
 }
 
-/// The commits that a log has.
+/// The first and last commit numbers in a WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Span {
     first: u32,
     last: u32,
 }
 
-/// Reads a log as `SQLite` does: up to the first page that isn't of it or is only there in part. `None` where no commit in it
-/// has a number.
+/// Returns a WAL's commit range, or `None` if it has no numbered commit. Like SQLite, stops at the first invalid or
+/// incomplete frame.
 fn span_of(log: &Path) -> io::Result<Option<Span>> {
     let mut log = BufReader::new(File::open(log)?);
     let mut head = [0; LOG_HEAD];
@@ -106,7 +108,7 @@ fn span_of(log: &Path) -> io::Result<Option<Span>> {
         if word(&frame, 0) == Some(1) {
             begun = word(&page, NUMBER_AT);
         }
-        // The last page of a commit.
+        // A non-zero database size marks the last frame of a commit.
         if word(&frame, 4) != Some(0)
             && let Some(number) = begun
         {
@@ -117,7 +119,7 @@ fn span_of(log: &Path) -> io::Result<Option<Span>> {
     Ok(span)
 }
 
-/// Whether there was so much still.
+/// Fills `bytes`, or returns `false` at the end of the file.
 fn read_whole(log: &mut impl Read, bytes: &mut [u8]) -> io::Result<bool> {
     match log.read_exact(bytes) {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(false),
@@ -130,15 +132,14 @@ fn word(bytes: &[u8], at: usize) -> Option<u32> {
     word.try_into().ok().map(u32::from_be_bytes)
 }
 
-/// The running checksum of a log.
+/// The running checksum of a WAL.
 struct Sums {
-    /// Whether its words are read with their last byte first.
     little: bool,
     sums: (u32, u32),
 }
 
 impl Sums {
-    /// After the log's head; `None` where that isn't one.
+    /// Starts the checksum from the WAL header. Returns `None` if the header is invalid.
     fn begin(head: &[u8; LOG_HEAD]) -> Option<Self> {
         let magic = word(head, 0)?;
         let mut sums = Self { little: magic == MAGIC, sums: (0, 0) };
@@ -146,13 +147,13 @@ impl Sums {
         (magic & !1 == MAGIC && sums.add(summed) && sums.is(told)).then_some(sums)
     }
 
-    /// Whether a page is as it was written, and comes after those before.
+    /// Adds a frame and returns whether its stored checksum matches.
     fn agree(&mut self, frame: &[u8; FRAME_HEAD], page: &[u8]) -> bool {
         let (summed, told) = frame.split_at(8);
         self.add(summed) && self.add(page) && told.get(8..).is_some_and(|told| self.is(told))
     }
 
-    /// Whether these are whole words, which are in now.
+    /// Adds `bytes` to the checksum. Returns `false` unless the length is a multiple of 8.
     fn add(&mut self, bytes: &[u8]) -> bool {
         let read = if self.little { u32::from_le_bytes } else { u32::from_be_bytes };
         let (pairs, rest) = bytes.as_chunks::<8>();
@@ -180,7 +181,7 @@ mod tests {
     use crate::db::Db;
     use crate::db::access::log_of;
 
-    /// A database with `commits` numbered commits, all in its file, and then `more` in its log only.
+    /// Creates a database with `commits` checkpointed commits and `more` that are only in the WAL.
     fn database(commits: i64, more: i64) -> (TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("live");
@@ -202,28 +203,32 @@ mod tests {
     }
 
     #[test]
-    fn a_log_belongs_to_the_file_that_it_continues_and_to_none_that_misses_a_commit() {
+    fn wal_must_continue_its_database() {
         for (of_file, (of_log, more), belongs) in [
             (5, (5, 3), true),
             (4, (5, 3), false),
             (0, (5, 3), false),
-            // What is in the file already may be in the log, too.
+            // The WAL may contain commits that are already checkpointed.
             (6, (5, 3), true),
             (8, (5, 3), true),
             (9, (5, 3), false),
-            // Nothing is in the log.
+            // Empty WAL.
             (1, (5, 0), true),
         ] {
             let (_dir, path) = database(of_log, more);
             let (_other, file) = database(of_file, 0);
             fs::copy(&file, &path).unwrap();
             let checked = check(&path, &log_of(&path));
-            assert_eq!(checked.is_ok(), belongs, "{of_file} beside {of_log} and {more}: {checked:?}");
+            assert_eq!(
+                checked.is_ok(),
+                belongs,
+                "file at commit {of_file}, WAL with {more} commits after {of_log}: {checked:?}"
+            );
         }
     }
 
     #[tokio::test]
-    async fn a_change_of_the_tables_alone_is_a_numbered_commit() {
+    async fn schema_change_increments_commit_number() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         let mut numbers = Vec::new();
@@ -238,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_off_by_a_crash_is_no_part_of_a_log() {
+    fn torn_frames_are_ignored() {
         let (_dir, path) = database(5, 3);
         let log = fs::read(log_of(&path)).unwrap();
         assert_eq!(span_of(&log_of(&path)).unwrap(), Some(Span { first: 6, last: 8 }));

@@ -1,4 +1,4 @@
-//! What a call of the store can fail with.
+//! Store errors.
 
 use std::path::PathBuf;
 
@@ -8,99 +8,78 @@ use crate::cluster::key::KeyError;
 use crate::contents::error::ContentsError;
 use crate::db::DbError;
 
-/// Why the store did nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The database failed.
-    #[error("the database failed")]
+    #[error("database operation failed")]
     Db(#[from] DbError),
-    /// A content can't be kept or given.
     #[error(transparent)]
     Contents(#[from] ContentsError),
-    /// There is no catalogue, but what only one can explain.
+    /// The catalogue is missing, but data from it still exists.
     #[error(
-        "there is no catalogue {} beside {beside}: put it back, or say --new-catalogue to begin a new one (what is \
-         there is kept in contents/lost). What `grapevine peer` keeps has none: give this server a folder of its own", path.display()
+        "catalogue {} is missing, but the directory contains {beside}: restore the catalogue, or pass \
+         --new-catalogue to create an empty one (existing content moves to contents/lost). If this directory \
+         belongs to `grapevine peer`, give the server its own directory", path.display()
     )]
     NoCatalogue {
-        /// Where it should be.
         path: PathBuf,
-        /// What is there.
+        /// Description of the data that was found.
         beside: &'static str,
     },
-    /// There is the catalogue's file without anything in it, and what only a catalogue can explain.
+    /// The catalogue is empty, but data from it still exists.
     #[error(
-        "the catalogue {} is empty beside {beside}: all that it knew was in its log, which is missing. Put the log or a copy \
-         of the catalogue back, or say --new-catalogue to begin a new one (what is there is kept in contents/lost)",
+        "catalogue {} is empty, but the directory contains {beside}: the write-ahead log that held its data \
+         is missing. Restore the log or a backup of the catalogue, or pass --new-catalogue to start over \
+         (existing content moves to contents/lost)",
         path.display()
     )]
     EmptyCatalogue {
-        /// Where it is.
         path: PathBuf,
-        /// What is there.
+        /// Description of the data that was found.
         beside: &'static str,
     },
-    /// The catalogue isn't what was written.
+    /// The catalogue failed an integrity check.
     #[error(
-        "the catalogue {} is damaged ({why}); nothing was changed: put back a copy of it, contents that it doesn't know \
-         are kept", path.display()
+        "catalogue {} is damaged ({why}); nothing was changed. Restore it from a backup; content uploaded \
+         since the backup will be kept", path.display()
     )]
-    DamagedCatalogue {
-        /// Where it is.
-        path: PathBuf,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// The catalogue is of a version that isn't known yet.
+    DamagedCatalogue { path: PathBuf, why: String },
     #[error(
-        "the catalogue {} was written by a newer grapevine (its schema is of version {found}, this one knows {known}); \
-         nothing was changed: start the newer one, or put back a copy from before", path.display()
+        "catalogue {} was written by a newer grapevine (schema version {found}; this build supports up to \
+         {known}); nothing was changed. Run the newer release, or restore a backup from before the upgrade", path.display()
     )]
     NewerCatalogue {
-        /// Where it is.
         path: PathBuf,
-        /// Its version.
+        /// The catalogue's schema version.
         found: u32,
-        /// The newest that this build knows.
+        /// The newest schema version that this build supports.
         known: u32,
     },
-    /// This host's key can't be used.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// A step in the middle of it didn't end.
-    #[error("the work was interrupted")]
+    /// A background task panicked or was cancelled.
+    #[error("storage operation was interrupted")]
     Interrupted,
-    /// There is no such file, or it isn't the user's to see.
-    #[error("there is no such file")]
+    /// The file does not exist, or the user has no access to it.
+    #[error("file not found")]
     NotFound,
-    /// The user may see the file, and only its owner may do this.
+    /// The user can read the file but does not own it.
     #[error("only the file's owner may do this")]
     NotOwner,
-    /// The file isn't at the version that the change was meant for.
-    #[error("the file is at version {current}")]
-    VersionMismatch {
-        /// The version it is at.
-        current: Version,
-    },
-    /// The file has as many versions as can be counted.
-    #[error("the file can have no more versions")]
+    #[error("version conflict: the file is at version {current}")]
+    VersionMismatch { current: Version },
+    #[error("the file has reached the maximum version number")]
     NoMoreVersions,
-    /// Files are being published again already.
-    #[error("files are being published again already, or too many events wait for the broker; try again later")]
+    #[error("a republish is already running, or too many events are waiting for the broker; try again later")]
     Republishing,
-    /// The key of an upload was used for another one.
-    #[error("this key was used for another upload")]
+    #[error("this idempotency key was already used for a different upload")]
     KeyReused,
-    /// What was made under the key of an upload is deleted.
-    #[error("what was made under this key has been deleted since")]
+    #[error("the file created with this idempotency key has been deleted")]
     KeySpent,
-    /// A file can't be shared with its owner.
-    #[error("a file can't be shared with its owner")]
+    #[error("cannot share a file with its owner")]
     SharedWithOwner,
 }
 
 impl StoreError {
-    /// Whether there is no room on the disk.
     pub fn is_disk_full(&self) -> bool {
         match self {
             Self::Db(error) => error.is_disk_full(),

@@ -1,4 +1,4 @@
-//! Contents that are known to be missing or damaged: told once, counted, a condition for as long as there are any.
+//! Tracks missing and damaged blobs. Each is logged once, and a condition stays raised while any remain.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,49 +10,44 @@ use tracing::{error, info};
 use crate::contents::fault::Fault;
 use crate::hub::Hub;
 
-/// How many are remembered. Beyond, each is found anew when it is asked for.
+/// Maximum number of bad blobs tracked. Further ones are detected again on each access.
 const REMEMBERED: usize = 10_000;
 
-/// How many of those that are found at once are logged each. A guess: enough to see what they have in common.
+/// Maximum number of bad blobs logged individually per batch; enough to show a pattern.
 const LOGGED: usize = 10;
 
-/// A content that something is wrong with.
+/// A missing or damaged blob.
 #[derive(Debug, Clone)]
 pub struct Found {
-    /// Which.
     pub content: ContentHash,
-    /// What is wrong with it.
     pub fault: Fault,
-    /// Versions of files that have it, for people.
+    /// Human-readable list of the affected file versions.
     pub files: String,
 }
 
-/// The contents that can't be served.
+/// The set of blobs known to be missing or damaged.
 #[derive(Debug)]
 pub struct Faults {
     hub: Hub,
-    /// A lock is enough: it is held to look up, to add or to remove, and to look at a file's inode.
     known: Mutex<BTreeMap<ContentHash, Found>>,
 }
 
 impl Faults {
-    /// None yet.
     pub fn new(hub: Hub) -> Self {
         Self { hub, known: Mutex::default() }
     }
 
-    /// What is known to be wrong with a content.
+    /// Returns the fault recorded for a blob, if any.
     pub fn of(&self, content: ContentHash) -> Option<Fault> {
         self.lock().get(&content).map(|found| found.fault)
     }
 
-    /// Those that something is known to be wrong with.
     pub fn all(&self) -> Vec<ContentHash> {
         self.lock().keys().copied().collect()
     }
 
-    /// Something is wrong with these contents, as far as it is `still_so`: who mends one says that it is
-    /// [gone](Self::gone) afterwards, so between looking and remembering nothing is missed.
+    /// Records the bad blobs for which `still_so` returns true. The check runs under the lock and repairs call
+    /// [`Self::gone`] afterwards, so a concurrent repair cannot leave a stale entry.
     pub fn found(&self, found: Vec<Found>, still_so: impl Fn(&Found) -> bool) {
         let mut known = self.lock();
         let is_new = |found: &Found| !known.contains_key(&found.content) && still_so(found);
@@ -61,21 +56,21 @@ impl Faults {
             return;
         }
         for Found { content, fault, files } in new.iter().take(LOGGED) {
-            error!(%content, "the content of {files} can't be served: {fault}");
+            error!(%content, "cannot serve the content of {files}: {fault}");
         }
         if let Some(more) = new.len().checked_sub(LOGGED).filter(|more| *more > 0) {
-            error!("{more} more contents can't be served");
+            error!("{more} more blobs are missing or damaged");
         }
         let room = REMEMBERED.saturating_sub(known.len());
         known.extend(new.into_iter().take(room).map(|found| (found.content, found)));
         self.tell(&known);
     }
 
-    /// Nothing is wrong with it any more: it came again, or nobody wants it.
+    /// Clears the fault of a blob that was repaired or deleted.
     pub fn gone(&self, content: ContentHash) {
         let mut known = self.lock();
         if let Some(Found { files, .. }) = known.remove(&content) {
-            info!(%content, "the content of {files} is missing or damaged no more");
+            info!(%content, "the content of {files} is no longer missing or damaged");
             self.tell(&known);
         }
     }
@@ -86,8 +81,9 @@ impl Faults {
         };
         let (count, more) = (known.len(), if known.len() == REMEMBERED { " or more" } else { "" });
         let detail = format!(
-            "{count}{more} contents of files are missing or damaged, {content} of {files} among them: {fault}; \
-             peers that hold one give it back, uploading the same bytes mends it, too, `grapevine fsck` lists all"
+            "{count}{more} blobs are missing or damaged, including {content} of {files}: {fault}. They are \
+             repaired automatically from peers that have a copy, or when the same content is uploaded again. \
+             Run `grapevine fsck` to list them"
         );
         self.hub.raise(Condition::BadContents, detail);
     }

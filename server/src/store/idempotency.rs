@@ -1,5 +1,5 @@
-//! Uploads that named a key (the header `Idempotency-Key`): a repeated one is answered by what the first made. Written
-//! in the transaction of the upload, so a key is known if and only if its file is.
+//! `Idempotency-Key` support: a repeated upload returns the original result. The key is written in the upload's
+//! transaction, so both are committed or neither is.
 
 use rusqlite::{Connection, OptionalExtension as _, params};
 use shared::ids::{FileId, UserId, Version};
@@ -10,15 +10,15 @@ use crate::store::metadata::{FileRecord, column_error, to_column};
 use crate::store::{NewContent, metadata};
 use crate::wall;
 
-/// How long a key is remembered. As long as others do; clients give up after minutes.
+/// How long a key is retained. 24 hours is customary; clients stop retrying after minutes.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
-/// How many keys are remembered at most, the newest of all users: about 20 MB.
+/// Maximum number of keys retained across all users (about 20 MB). The oldest are evicted first.
 const KEYS_MAX: i64 = 100_000;
 
-/// What `user` made under `key`, with `new` as its first version.
+/// Returns the first version of the file that `user` created with `key`, if any.
 ///
 /// # Errors
-/// When that was something else than `new`, or was deleted since, or the database fails.
+/// Fails if that upload differs from `new`, if the file has been deleted, or on a database error.
 pub(super) fn first_answer(
     connection: &Connection,
     (user, key): (&UserId, &str),
@@ -41,12 +41,12 @@ pub(super) fn first_answer(
     if metadata::latest(connection, &id)?.is_none() {
         return Err(StoreError::KeySpent);
     }
-    // The first answer again, even where the file has newer versions: the fingerprint says that all else is the same.
+    // Rebuild the original response even if newer versions exist. The fingerprint proves that `new` is identical.
     let created_ms = u64::try_from(created_ms).unwrap_or_default();
     Ok(Some(new.first_version(id, user.clone(), created_ms)))
 }
 
-/// Remembers that the owner of `file` made it under `key`, and forgets what is too old or too much.
+/// Records the idempotency key of `file`, and evicts expired and excess keys.
 pub(super) fn remember(
     connection: &Connection,
     key: &str,
@@ -65,7 +65,7 @@ pub(super) fn remember(
 }
 
 impl NewContent {
-    /// Tells one upload from another: its name, its type and its bytes.
+    /// Hashes the upload's name, media type and content.
     pub(super) fn fingerprint(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         for text in [&self.name, &self.content_type] {
@@ -75,12 +75,12 @@ impl NewContent {
         *hasher.update(&self.received.hash.0).finalize().as_bytes()
     }
 
-    /// Whether it is what a version has.
+    /// Returns whether `file` has the same name, media type and content.
     pub(super) fn is_in(&self, file: &FileRecord) -> bool {
         (&self.name, &self.content_type, Some(self.received.hash)) == (&file.name, &file.content_type, file.content)
     }
 
-    /// The first version of a file with this content.
+    /// Builds the record for a new file with this content.
     pub(super) fn first_version(&self, id: FileId, owner: UserId, now: u64) -> FileRecord {
         FileRecord {
             id,

@@ -1,6 +1,4 @@
-//! The SQL of the catalogue, all of it. Each function is one step inside a transaction that `store.rs` holds together.
-//!
-//! Long because who changes a table is to see at once all that reads it.
+//! SQL queries for files, versions and shares. Each function runs inside the caller's transaction.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -15,26 +13,22 @@ use shared::wire::update::FileUpdate;
 
 use crate::db::DbError;
 
-/// One version of one file, as the catalogue knows it. Times are milliseconds since 1970.
+/// One version of a file in the catalogue. Times are Unix milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileRecord {
-    /// The file.
     pub id: FileId,
-    /// Its owner.
     pub owner: UserId,
-    /// The version.
     pub version: Version,
-    /// Its name: data, never a path.
+    /// Display name. Never used as a path.
     pub name: String,
-    /// Its media type as uploaded.
+    /// Media type supplied with the upload.
     pub content_type: String,
-    /// Its size in bytes.
     pub size_bytes: u64,
-    /// Its content; absent for a tombstone.
+    /// Blob hash. `None` for a tombstone or a pruned version.
     pub content: Option<ContentHash>,
-    /// SHA-256 of its content.
+    /// SHA-256 of the blob.
     pub sha256: Option<[u8; 32]>,
-    /// The manifest of its content; absent also where it isn't made yet.
+    /// Manifest hash. `None` if there is no blob or it has not been chunked yet.
     pub manifest: Option<ManifestHash>,
     /// When the file's first version was stored.
     pub created_ms: u64,
@@ -43,7 +37,7 @@ pub struct FileRecord {
 }
 
 impl FileRecord {
-    /// A version as peers tell of it, of a file that was made at `created_ms`; `None` where it belongs to nobody.
+    /// Builds a record from a gossiped update. Returns `None` if the update has no owner.
     pub fn told(update: &FileUpdate, created_ms: u64) -> Option<Self> {
         Some(Self {
             id: update.file.clone(),
@@ -61,24 +55,22 @@ impl FileRecord {
     }
 }
 
-/// The media type of a content of which nobody said what it is.
+/// Media type used when none was supplied.
 pub const UNKNOWN_TYPE: &str = "application/octet-stream";
 
-/// One user who may see a file that isn't hers.
+/// Grants a user read access to another user's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareRecord {
-    /// The share's id.
     pub id: String,
-    /// Who may see the file.
     pub target: UserId,
 }
 
-/// A column holds what its type can't be.
+/// Builds the error for a column value that failed to parse.
 pub(super) fn column_error(index: usize, error: impl Error + Send + Sync + 'static) -> rusqlite::Error {
     rusqlite::Error::FromSqlConversionFailure(index, Type::Text, Box::new(error))
 }
 
-/// A number for a column. Times, sizes and versions stay below 2^63 by far; what doesn't is cut.
+/// Converts to an SQLite integer, saturating at `i64::MAX`. Real times, sizes and versions are far smaller.
 pub(super) fn to_column(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
@@ -100,39 +92,39 @@ fn optional<T: FromStr<Err: Error + Send + Sync + 'static>>(
     value.map(|value| value.parse()).transpose().map_err(|error| column_error(index, error))
 }
 
-/// The number that `query` counts.
+/// Runs a query that returns a single count.
 pub(super) fn count(connection: &Connection, query: &str) -> Result<u64, DbError> {
     Ok(connection.prepare_cached(query)?.query_row([], |row| unsigned(row, 0))?)
 }
 
-/// The names of the tables.
+/// Lists the database's tables.
 ///
 /// # Errors
-/// When the database fails.
+/// Fails on a database error.
 pub fn tables(connection: &Connection) -> Result<Vec<String>, DbError> {
     let mut select = connection.prepare("SELECT name FROM sqlite_schema WHERE type = 'table'")?;
     Ok(select.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
 }
 
-/// The largest stamp that was given to a version.
+/// Returns the highest timestamp assigned to any version.
 pub(super) fn last_stamp(connection: &Connection) -> Result<Stamp, DbError> {
     let select = "SELECT coalesce(max(stamp), 0) FROM versions";
     Ok(connection.query_row(select, [], |row| unsigned(row, 0).map(Stamp))?)
 }
 
-/// Whether a version refers to the content.
+/// Returns whether any version references the blob.
 ///
 /// # Errors
-/// When the database fails.
+/// Fails on a database error.
 pub fn is_used(connection: &Connection, content: ContentHash) -> Result<bool, DbError> {
     let exists = "SELECT EXISTS (SELECT 1 FROM versions WHERE content = ?1)";
     Ok(connection.prepare_cached(exists)?.query_row([content.to_string()], |row| row.get(0))?)
 }
 
-/// The next `limit` contents in the order of their hashes, with their sizes in bytes.
+/// Returns up to `limit` blobs following `after` in hash order, with their sizes in bytes.
 ///
 /// # Errors
-/// When the database fails.
+/// Fails on a database error.
 pub fn contents_after(connection: &Connection, after: &str, limit: u32) -> Result<Vec<(ContentHash, u64)>, DbError> {
     let select = "SELECT content, max(size_bytes) FROM versions WHERE content > ?1
                   GROUP BY content ORDER BY content LIMIT ?2";
@@ -141,10 +133,10 @@ pub fn contents_after(connection: &Connection, after: &str, limit: u32) -> Resul
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// Some of the versions that have a content, each as `FILE v1 (NAME)`, for people.
+/// Describes up to three versions that reference a blob, each as `FILE v1 (NAME)`.
 ///
 /// # Errors
-/// When the database fails.
+/// Fails on a database error.
 pub fn files_with(connection: &Connection, content: ContentHash) -> Result<Vec<String>, DbError> {
     let mut select =
         connection.prepare_cached("SELECT file, version, name FROM versions WHERE content = ?1 LIMIT 3")?;
@@ -155,41 +147,38 @@ pub fn files_with(connection: &Connection, content: ContentHash) -> Result<Vec<S
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// A version of a file, for people.
+/// Formats a file version for log and condition messages.
 pub(super) fn describe(file: &FileId, version: Version, name: &str) -> String {
     format!("{file} v{version} ({name:?})")
 }
 
-/// Remembers that contents are left without use, until their files are gone.
+/// Records blobs as pending deletion.
 pub(super) fn insert_forgotten(connection: &Connection, contents: &[ContentHash], at_ms: u64) -> Result<(), DbError> {
     let mut insert = connection.prepare_cached("INSERT OR REPLACE INTO forgotten (content, at_ms) VALUES (?1, ?2)")?;
     let mut insert = |content: &ContentHash| insert.execute(params![content.to_string(), to_column(at_ms)]).map(drop);
     Ok(contents.iter().try_for_each(&mut insert)?)
 }
 
-/// What is remembered so, and since when.
+/// Returns the blobs pending deletion and when each was scheduled.
 ///
 /// # Errors
-/// When the database fails.
+/// Fails on a database error.
 pub fn forgotten(connection: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
     let mut select = connection.prepare("SELECT content, at_ms FROM forgotten")?;
     Ok(select.query_map([], |row| Ok((parsed(row, 0)?, unsigned(row, 1)?)))?.collect::<Result<_, _>>()?)
 }
 
-/// A content's file is gone, or it is used again.
+/// Removes a blob's pending-deletion record.
 pub(super) fn remove_forgotten(connection: &Connection, content: ContentHash) -> Result<(), DbError> {
     connection.prepare_cached("DELETE FROM forgotten WHERE content = ?1")?.execute([content.to_string()])?;
     Ok(())
 }
 
-/// The newest version of a file, a tombstone or not, with what the overlay compares.
+/// A file's latest version, possibly a tombstone, with the timestamp that peers use to order updates.
 #[derive(Debug)]
 pub(super) struct Newest {
-    /// The file, as it was last.
     pub(super) file: FileRecord,
-    /// The stamp of its newest version.
     pub(super) stamp: Stamp,
-    /// Whether that is a tombstone.
     pub(super) is_deleted: bool,
 }
 
@@ -208,13 +197,13 @@ fn newest(row: &Row<'_>) -> rusqlite::Result<Newest> {
     Ok(Newest { file: record(row)?, stamp: Stamp(unsigned(row, 11)?), is_deleted: row.get(12)? })
 }
 
-/// The newest versions of the next `limit` files in the order of their ids.
+/// Returns the latest versions of up to `limit` files following `after` in ID order.
 pub(super) fn newest_after(connection: &Connection, after: &str, limit: u32) -> Result<Vec<Newest>, DbError> {
     let mut select = connection.prepare_cached(select_newest!("f.id > ?1 ORDER BY f.id LIMIT ?2"))?;
     Ok(select.query_map(params![after, limit], newest)?.collect::<Result<_, _>>()?)
 }
 
-/// The latest versions of the `limit` files that were changed last and that no event of the outbox is about.
+/// Returns the latest versions of the `limit` most recently changed files that have no event in the outbox.
 pub(super) fn handed_over(connection: &Connection, limit: u32) -> Result<Vec<(FileId, Version)>, DbError> {
     let mut select = connection.prepare(
         "SELECT f.id, f.version FROM versions v JOIN files f ON f.id = v.file AND f.version = v.version
@@ -252,20 +241,17 @@ fn record(row: &Row<'_>) -> rusqlite::Result<FileRecord> {
     })
 }
 
-/// Where a file stands, without what its version is.
+/// A row of the `files` table: a file's current state without per-version metadata.
 #[derive(Debug)]
 pub(super) struct Standing {
-    /// Its latest version.
     pub(super) version: Version,
-    /// Whether that is a tombstone.
     pub(super) is_deleted: bool,
-    /// Its owner.
     pub(super) owner: UserId,
-    /// When its first version was stored, in milliseconds since 1970.
+    /// Creation time in Unix milliseconds.
     pub(super) created_ms: u64,
 }
 
-/// Where a file stands, be it deleted; `None` where the catalogue doesn't know it.
+/// Returns a file's current state, even if it is deleted, or `None` if the ID is unknown.
 pub(super) fn standing(connection: &Connection, file: &FileId) -> Result<Option<Standing>, DbError> {
     let select = "SELECT version, deleted, owner, created_ms FROM files WHERE id = ?1";
     let standing = |row: &Row<'_>| {
@@ -275,20 +261,20 @@ pub(super) fn standing(connection: &Connection, file: &FileId) -> Result<Option<
     Ok(connection.prepare_cached(select)?.query_row([file.as_str()], standing).optional()?)
 }
 
-/// The latest version of a file that isn't deleted.
+/// Returns a file's latest version, unless the file is deleted.
 pub(super) fn latest(connection: &Connection, file: &FileId) -> Result<Option<FileRecord>, DbError> {
     let select = select_versions!("AND v.version = f.version WHERE f.id = ?1 AND f.deleted = 0");
     Ok(connection.prepare_cached(select)?.query_row([file.as_str()], record).optional()?)
 }
 
-/// One version of a file that isn't deleted.
+/// Returns a specific version of a file, unless the file is deleted.
 pub(super) fn version(connection: &Connection, file: &FileId, version: Version) -> Result<Option<FileRecord>, DbError> {
     let select = select_versions!("AND v.version = ?2 WHERE f.id = ?1 AND f.deleted = 0");
     let parameters = params![file.as_str(), to_column(version.0)];
     Ok(connection.prepare_cached(select)?.query_row(parameters, record).optional()?)
 }
 
-/// The versions of a file before `before`, the newest first, at most `limit`.
+/// Returns up to `limit` versions older than `before`, newest first.
 pub(super) fn history(
     connection: &Connection,
     file: &FileId,
@@ -302,8 +288,8 @@ pub(super) fn history(
     Ok(select.query_map(params![file.as_str(), newest, limit], record)?.collect::<Result<_, _>>()?)
 }
 
-/// The files that `user` owns or that were shared with her, the newest first, from those older than `after`. Ids are
-/// `UUIDv7`, so their order is that of creation.
+/// Lists files owned by or shared with `user` that are older than `after`, newest first. IDs are `UUIDv7`, so they sort
+/// by creation time.
 pub(super) fn list(
     connection: &Connection,
     user: &UserId,
@@ -319,15 +305,15 @@ pub(super) fn list(
                 WHERE s.target = :user AND s.file < :after ORDER BY s.file DESC LIMIT :limit)
          ) ORDER BY f.id DESC LIMIT :limit"
     );
-    // Every id is less than "~", which is no hexadecimal digit.
+    // "~" sorts after every hexadecimal digit, and so after every ID.
     let after = after.map_or("~", FileId::as_str);
     let mut select = connection.prepare_cached(select)?;
     let rows = select.query_map(named_params! { ":user": user.as_str(), ":after": after, ":limit": limit }, record)?;
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// The files that `user` may see whose names have `name` in them, in that order; only those after the file `after`, if there is one,
-/// where it stands or stood before it was deleted.
+/// Searches the files visible to `user` for names containing `name`. Results start after the cursor file `after`, which
+/// keeps its sort position even if it has been deleted.
 pub(super) fn find(
     connection: &Connection,
     user: &UserId,
@@ -358,7 +344,7 @@ pub(super) fn find(
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// Adds a new file without its first version.
+/// Inserts a file row. The caller inserts its first version.
 pub(super) fn insert_file(connection: &Connection, file: &FileRecord) -> Result<(), DbError> {
     let insert = "INSERT INTO files (id, owner, version, created_ms) VALUES (?1, ?2, ?3, ?4)";
     let parameters =
@@ -367,7 +353,7 @@ pub(super) fn insert_file(connection: &Connection, file: &FileRecord) -> Result<
     Ok(())
 }
 
-/// Adds a version; `file.version` must be the file's.
+/// Inserts a version row. `file.version` must match the version in the `files` table.
 pub(super) fn insert_version(connection: &Connection, file: &FileRecord, stamp: Stamp) -> Result<(), DbError> {
     let insert =
         "INSERT INTO versions (file, version, stamp, name, content_type, size_bytes, content, sha256, stored_ms, manifest)
@@ -387,26 +373,26 @@ pub(super) fn insert_version(connection: &Connection, file: &FileRecord, stamp: 
     Ok(())
 }
 
-/// A content that has no manifest yet, behind those up to `after`.
+/// Returns the first blob following `after` in hash order that has no manifest.
 pub(super) fn uncut_after(connection: &Connection, after: &str) -> Result<Option<ContentHash>, DbError> {
     let select = "SELECT content FROM versions WHERE content > ?1 AND manifest IS NULL ORDER BY content LIMIT 1";
     Ok(connection.prepare_cached(select)?.query_row([after], |row| parsed(row, 0)).optional()?)
 }
 
-/// The manifest of a content, if a version has it that is cut.
+/// Returns the manifest hash recorded for a blob, if any.
 pub(super) fn manifest_of(connection: &Connection, content: ContentHash) -> Result<Option<ManifestHash>, DbError> {
     let select = "SELECT manifest FROM versions WHERE content = ?1 AND manifest IS NOT NULL LIMIT 1";
     Ok(connection.prepare_cached(select)?.query_row([content.to_string()], |row| parsed(row, 0)).optional()?)
 }
 
-/// A content that came back has this SHA-256, which versions that were taken back from peers lack.
+/// Fills in a blob's SHA-256 on versions recovered from peers, which lack it.
 pub(super) fn set_sha256(connection: &Connection, content: ContentHash, sha256: [u8; 32]) -> Result<(), DbError> {
     let update = "UPDATE versions SET sha256 = ?2 WHERE content = ?1 AND sha256 IS NULL";
     connection.prepare_cached(update)?.execute(params![content.to_string(), sha256])?;
     Ok(())
 }
 
-/// A content has this manifest. Returns the newest versions that have it.
+/// Records a blob's manifest hash. Returns the files whose latest version references the blob.
 pub(super) fn set_manifest(
     connection: &Connection,
     content: ContentHash,
@@ -418,7 +404,7 @@ pub(super) fn set_manifest(
     Ok(select.query_map([content.to_string()], newest)?.collect::<Result<_, _>>()?)
 }
 
-/// Moves a file from `from` to `to`. Whether it was at `from`: this statement decides which of several writers wins.
+/// Compare-and-swaps a file's version from `from` to `to`. Returns `false` if another writer got there first.
 pub(super) fn advance(
     connection: &Connection,
     file: &FileId,
@@ -430,7 +416,7 @@ pub(super) fn advance(
     Ok(connection.prepare_cached(update)?.execute(parameters)? == 1)
 }
 
-/// Forgets the contents and the shares of a deleted file. Returns the contents, which others may still use.
+/// Drops a deleted file's shares and blob references. Returns the blobs, which other files may still reference.
 pub(super) fn forget_contents(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, DbError> {
     let select = "SELECT DISTINCT content FROM versions WHERE file = ?1 AND content IS NOT NULL";
     let mut select = connection.prepare_cached(select)?;
@@ -443,7 +429,8 @@ pub(super) fn forget_contents(connection: &Connection, file: &FileId) -> Result<
     Ok(contents)
 }
 
-/// Forgets the contents of all versions of a file but the newest `kept`. Returns these, which others may still use.
+/// Drops the blob references of all but the newest `kept` versions of a file. Returns the blobs, which other versions
+/// may still reference.
 pub(super) fn forget_older(connection: &Connection, file: &FileId, kept: u64) -> Result<Vec<ContentHash>, DbError> {
     let oldest = "SELECT version FROM versions WHERE file = ?1 ORDER BY version DESC LIMIT 1 OFFSET ?2";
     let parameters = params![file.as_str(), to_column(kept.saturating_sub(1))];
@@ -465,13 +452,12 @@ fn share_record(row: &Row<'_>) -> rusqlite::Result<ShareRecord> {
     Ok(ShareRecord { id: row.get(0)?, target: parsed(row, 1)? })
 }
 
-/// The share of a file with one user.
 pub(super) fn share(connection: &Connection, file: &FileId, target: &UserId) -> Result<Option<ShareRecord>, DbError> {
     let mut select = connection.prepare_cached("SELECT id, target FROM shares WHERE file = ?1 AND target = ?2")?;
     Ok(select.query_row([file.as_str(), target.as_str()], share_record).optional()?)
 }
 
-/// Those of `files` that a user owns, deleted ones included, or that are shared with them.
+/// Filters `files` to those owned by `user` (including deleted ones) or shared with them.
 pub(super) fn visible_of(
     connection: &Connection,
     mut files: BTreeSet<FileId>,
@@ -490,18 +476,17 @@ pub(super) fn visible_of(
     Ok(visible)
 }
 
-/// All shares of a file, the oldest first.
+/// Lists a file's shares, oldest first.
 pub(super) fn shares(connection: &Connection, file: &FileId) -> Result<Vec<ShareRecord>, DbError> {
     let mut select = connection.prepare_cached("SELECT id, target FROM shares WHERE file = ?1 ORDER BY id")?;
     Ok(select.query_map([file.as_str()], share_record)?.collect::<Result<_, _>>()?)
 }
 
-/// With whom a file is shared.
+/// Lists the users a file is shared with.
 pub(super) fn targets(connection: &Connection, file: &FileId) -> Result<Vec<UserId>, DbError> {
     Ok(shares(connection, file)?.into_iter().map(|share| share.target).collect())
 }
 
-/// Adds a share.
 pub(super) fn insert_share(
     connection: &Connection,
     file: &FileId,
@@ -514,7 +499,7 @@ pub(super) fn insert_share(
     Ok(())
 }
 
-/// Removes a share; whether there was one.
+/// Removes a share and returns whether it existed.
 pub(super) fn remove_share(connection: &Connection, file: &FileId, target: &UserId) -> Result<bool, DbError> {
     let delete = "DELETE FROM shares WHERE file = ?1 AND target = ?2";
     Ok(connection.prepare_cached(delete)?.execute([file.as_str(), target.as_str()])? == 1)

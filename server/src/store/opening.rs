@@ -1,4 +1,4 @@
-//! Opening the store: what is refused, what is made, and what an earlier run left.
+//! Store startup: validates or creates the catalogue and runs crash recovery.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,42 +18,38 @@ use crate::db::{Db, DbError};
 use crate::store::error::StoreError;
 use crate::store::{metadata, schema};
 
-/// What the catalogue is called.
+/// File name of the catalogue database.
 pub const CATALOGUE: &str = "grapevine.db";
-/// The tables that every catalogue has had from the beginning.
+/// Tables present in every schema version.
 pub const TABLES: [&str; 5] = ["meta", "files", "versions", "shares", "outbox"];
-/// A check of the catalogue that takes longer than this is told.
+/// Integrity checks that take longer than this are logged.
 const LONG_CHECK: Duration = Duration::from_secs(1);
-/// A content that came so shortly before it was forgotten may have come again since: file systems' clocks are coarse.
+/// Allowance for coarse file timestamps. A blob written this close to its scheduled deletion may be a later upload.
 const SURELY_OLDER_MS: u64 = 1000;
 
-/// What to open.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place<'a> {
     /// The data directory.
     pub(super) dir: &'a Path,
-    /// Its contents.
     pub(super) contents: &'a Contents,
-    /// The room on its disk.
     pub(super) space: &'a Arc<Space>,
-    /// Whether a new catalogue may be made beside what an old one knew.
+    /// Allows creating a catalogue even though data from a previous one exists.
     pub(super) new_catalogue: bool,
-    /// Whether this host gets a new id.
+    /// Generates a new identity key for this host.
     pub(super) new_identity: bool,
 }
 
-/// What is known when the catalogue is open.
+/// State loaded at startup.
 #[derive(Debug)]
 pub(super) struct Opened {
-    /// The key of this host.
     pub(super) key: Key,
-    /// The stamp of the last change.
+    /// Timestamp of the most recent change.
     pub(super) last: Stamp,
-    /// Contents whose files were forgotten and whose rows say so still.
+    /// Blobs whose pending-deletion rows have been processed but not removed yet.
     pub(super) forgotten: Vec<ContentHash>,
 }
 
-/// Opens the catalogue, and puts the contents in order. Blocks.
+/// Opens the catalogue and reconciles the blob directory with it. Performs blocking I/O.
 pub(super) fn open(place: Place<'_>) -> Result<(Db, Opened), StoreError> {
     let path = place.dir.join(CATALOGUE);
     if is_empty(&path) {
@@ -73,19 +69,19 @@ pub(super) fn open(place: Place<'_>) -> Result<(Db, Opened), StoreError> {
 fn prepare(connection: &Connection, place: Place<'_>, path: &Path) -> Result<Opened, StoreError> {
     let tables = metadata::tables(connection)?;
     if tables.is_empty() {
-        // Of a catalogue whose log is missing there is a file with nothing in it.
+        // A catalogue that lost its WAL before the first checkpoint has no tables.
         refuse_new(place, path)?;
         schema::make(connection)?;
     } else {
         schema::refuse_newer(connection, path)?;
         if let Some(table) = TABLES.iter().find(|table| !tables.iter().any(|name| name == *table)) {
-            let why = format!("it has no table {table}");
+            let why = format!("table {table} is missing");
             return Err(StoreError::DamagedCatalogue { path: path.to_owned(), why });
         }
         check(connection)?;
         schema::bring_up(connection)?;
     }
-    // From here on something is changed.
+    // Validation is complete; the steps below modify the directory.
     place.contents.make()?;
     let forgotten = finish_forgetting(connection, place.contents)?;
     place.contents.tidy(|hash| Ok::<_, StoreError>(metadata::is_used(connection, hash)?))?;
@@ -97,24 +93,25 @@ fn check(connection: &Connection) -> Result<(), DbError> {
     quick_check(connection)?;
     let took = began.elapsed();
     if took > LONG_CHECK {
-        info!(duration_ms = took.as_millis(), "the catalogue was checked");
+        info!(duration_ms = took.as_millis(), "catalogue integrity check finished");
     }
     Ok(())
 }
 
-/// A catalogue that is gone must not be taken for one that never was: what it knew would be lost.
+/// Refuses to create a catalogue if data from a previous one exists, unless `--new-catalogue` is set. This keeps a lost
+/// catalogue from being mistaken for a first start.
 fn refuse_new(place: Place<'_>, path: &Path) -> Result<(), StoreError> {
     let beside = if place.contents.has_any()? {
-        "the contents of files"
+        "file content"
     } else if has_entries(&place.dir.join("peers")) {
-        "peers' state"
+        "peer state"
     } else if is_empty(path) && has_log(path) {
-        "its log"
+        "a write-ahead log"
     } else {
         return Ok(());
     };
     if place.new_catalogue {
-        warn!("a new catalogue is begun beside {beside}");
+        warn!("creating a new catalogue although the directory contains {beside}");
         return Ok(());
     }
     let path = path.to_owned();
@@ -125,23 +122,23 @@ fn refuse_new(place: Place<'_>, path: &Path) -> Result<(), StoreError> {
     })
 }
 
-/// SQLite would remove the log of a catalogue that is gone.
+/// Renames the WAL of a missing catalogue, because SQLite would delete it.
 fn set_log_aside(path: &Path) -> Result<(), StoreError> {
     if !has_log(path) {
         return Ok(());
     }
     let log = log_of(path);
     let aside = free_name(&log.with_extension("db-wal.lost"));
-    warn!("the log of a catalogue that is gone is kept as {}", aside.display());
-    Ok(std::fs::rename(log, aside).map_err(ContentsError::io("set the log of the former catalogue aside"))?)
+    warn!("moving the missing catalogue's write-ahead log to {}", aside.display());
+    Ok(std::fs::rename(log, aside).map_err(ContentsError::io("quarantine the previous catalogue's write-ahead log"))?)
 }
 
 fn has_entries(dir: &Path) -> bool {
     std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-/// Removes the contents that a change had left without use when the run ended. One that is younger came again later, and
-/// this catalogue doesn't know of it: that is kept.
+/// Completes blob deletions left pending by the previous run. Keeps blobs newer than their deletion record: they were
+/// uploaded again after this copy of the catalogue was written.
 fn finish_forgetting(connection: &Connection, contents: &Contents) -> Result<Vec<ContentHash>, StoreError> {
     let forgotten = metadata::forgotten(connection)?;
     for (hash, at_ms) in &forgotten {
@@ -152,12 +149,13 @@ fn finish_forgetting(connection: &Connection, contents: &Contents) -> Result<Vec
     Ok(forgotten.into_iter().map(|(hash, _)| hash).collect())
 }
 
-/// Whether a content has surely lain where it is since before it was forgotten; then a start removes it. Blocks.
+/// Returns whether a blob definitely predates its deletion record, so that startup may delete it. Performs blocking
+/// I/O.
 pub fn is_older(contents: &Contents, hash: ContentHash, forgotten_ms: u64) -> bool {
     contents.named_ms(hash).is_some_and(|named_ms| named_ms.saturating_add(SURELY_OLDER_MS) < forgotten_ms)
 }
 
-/// The last cause, which says most.
+/// Returns the message of the error's root cause.
 fn innermost(error: &DbError) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(source) = cause.source() {

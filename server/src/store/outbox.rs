@@ -1,5 +1,5 @@
-//! Events for the broker: written in the transaction of the change that caused them, gone when the broker has them.
-//! What the broker has lost can be written again from the catalogue.
+//! The transactional outbox. An event is inserted in the same transaction as its change and deleted once the broker
+//! confirms it. Events that the broker loses can be regenerated from the catalogue.
 
 use rusqlite::{Connection, Row, params};
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
@@ -15,25 +15,25 @@ use crate::store::metadata::{self, FileRecord, Newest, column_error, count, to_c
 use crate::store::{OutboxRow, Store};
 use crate::wall;
 
-/// How many files are looked at in one transaction when they are published again, so that changes come in between.
+/// Files republished per transaction, so that other writes are not starved.
 const REPUBLISHED: u32 = 500;
-/// Nothing is published again while more events than these wait for the broker, so that asking again and again while it
-/// is away doesn't fill the disk. A guess: some 50 MiB.
+/// Republishing is refused above this many pending events (an estimated 50 MiB), so that repeated requests during a
+/// broker outage cannot fill the disk.
 const BACKLOG: u64 = 100_000;
 
 impl Store {
-    /// The events after `after` that weren't set aside, at most `limit`, in the order of changes.
+    /// Returns up to `limit` events after sequence number `after`, in order, excluding dead letters.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn outbox_pending(&self, after: i64, limit: u32) -> Result<Vec<OutboxRow>, StoreError> {
         self.db().read(move |connection| Ok(pending(connection, after, limit).map_err(DbError::from)?)).await
     }
 
-    /// The broker has these messages: they are forgotten here.
+    /// Atomically deletes events that the broker has confirmed.
     ///
     /// # Errors
-    /// When the database fails; then none is.
+    /// Fails on a database error.
     pub async fn outbox_sent(&self, ids: Vec<Uuid>) -> Result<(), StoreError> {
         self.db()
             .write(move |connection| {
@@ -46,22 +46,22 @@ impl Store {
             .await
     }
 
-    /// The broker will never take this message; it is set aside.
+    /// Marks an undeliverable event as a dead letter.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn outbox_dead(&self, id: Uuid, reason: String) -> Result<(), StoreError> {
         let mark = "UPDATE outbox SET dead_reason = ?2 WHERE message_id = ?1";
         let done = self.db().write(move |connection| Ok(connection.execute(mark, params![id.to_string(), reason])?));
         done.await.map(drop).map_err(|error: DbError| error.into())
     }
 
-    /// What was set aside waits for the broker again, behind all else. Returns how many events.
+    /// Moves all dead letters to the back of the outbox for redelivery and returns their count.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn outbox_requeue(&self) -> Result<u64, StoreError> {
-        // Whoever reads the outbox has passed their old places: each gets a new one.
+        // Assign new sequence numbers, because the relay's cursor has passed the old ones.
         let again = "INSERT OR REPLACE INTO outbox (message_id, event, created_ms)
                      SELECT message_id, event, created_ms FROM outbox WHERE dead_reason IS NOT NULL ORDER BY seq";
         let requeued = self.db().write(move |connection| Ok::<_, DbError>(connection.execute(again, [])?)).await?;
@@ -69,23 +69,22 @@ impl Store {
         Ok(u64::try_from(requeued).unwrap_or(u64::MAX))
     }
 
-    /// How many events wait for the broker, and how many were set aside.
+    /// Returns the number of pending events and the number of dead letters.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn outbox_counts(&self) -> Result<(u64, u64), StoreError> {
         let pending = "SELECT count(*) FROM outbox WHERE dead_reason IS NULL";
         let dead = "SELECT count(*) FROM outbox WHERE dead_reason IS NOT NULL";
         self.db().read(move |connection| Ok((count(connection, pending)?, count(connection, dead)?))).await
     }
 
-    /// Writes events of the newest versions that were stored at `since_ms` (milliseconds since 1970) or later,
-    /// tombstones included, so that they are published as if they had just been made. Returns how many. Harmless, for
-    /// whoever knows a version already merges it to no effect.
+    /// Enqueues an event for each file whose latest version or tombstone was stored at or after `since_ms` (Unix
+    /// milliseconds), and returns the count. Safe to repeat: peers ignore versions they already have.
     ///
     /// # Errors
-    /// [`StoreError::Republishing`] while another call does so or much waits for the broker already, or when database
-    /// or disk fail; then what came before is written.
+    /// Returns [`StoreError::Republishing`] if another call is running or the backlog is too large. After a database or
+    /// disk error, earlier batches remain enqueued.
     pub async fn republish(&self, since_ms: u64) -> Result<u64, StoreError> {
         let Ok(_alone) = self.keeper.republishing.try_acquire() else { return Err(StoreError::Republishing) };
         if self.outbox_counts().await?.0 > BACKLOG {
@@ -108,7 +107,7 @@ impl Store {
         }
     }
 
-    /// A content that had none has a manifest now: the events of the newest versions with it are published once more.
+    /// Records a blob's new manifest and republishes the files whose latest version references the blob.
     pub(super) async fn set_manifest(&self, content: ContentHash, manifest: ManifestHash) -> Result<(), StoreError> {
         let origin = self.keeper.key.peer();
         let set = move |connection: &Connection| {
@@ -120,16 +119,16 @@ impl Store {
         Ok(())
     }
 
-    /// The latest versions of the `limit` files that were changed last, without those of which an event is still here: the
-    /// broker has had these, tombstones included.
+    /// Returns the latest versions, including tombstones, of the `limit` most recently changed files whose events have
+    /// all been confirmed by the broker.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn handed_over(&self, limit: u32) -> Result<Vec<(FileId, Version)>, StoreError> {
         self.db().read(move |connection| Ok(metadata::handed_over(connection, limit)?)).await
     }
 
-    /// Changes its value after each commit that wrote an event.
+    /// Returns a receiver that is notified after each commit that adds an event.
     pub fn outbox_changes(&self) -> watch::Receiver<u64> {
         self.outbox_sender().subscribe()
     }
@@ -149,21 +148,18 @@ fn row(row: &Row<'_>) -> rusqlite::Result<OutboxRow> {
     Ok(OutboxRow { seq: row.get(0)?, message_id, event })
 }
 
-/// What the broker is told of a change.
+/// A file change to publish to the broker.
 pub(super) struct Change<'a> {
-    /// What happened.
     pub(super) kind: ChangeKind,
-    /// To which file; as it is now.
+    /// The file after the change.
     pub(super) file: &'a FileRecord,
-    /// The stamp of the change.
     pub(super) stamp: Stamp,
-    /// Who made the change.
     pub(super) origin: PeerId,
-    /// With whom it was shared, if it was.
+    /// The user granted access, for a share event.
     pub(super) target: Option<UserId>,
 }
 
-/// Writes the event of a change that is being made in the same transaction.
+/// Inserts the event for a change. Must run in the same transaction as the change.
 pub(super) fn add(connection: &Connection, change: Change<'_>) -> Result<(), DbError> {
     let Change { kind, file, stamp, origin, target } = change;
     let event = FileEvent {
@@ -187,7 +183,7 @@ pub(super) fn add(connection: &Connection, change: Change<'_>) -> Result<(), DbE
     Ok(())
 }
 
-/// One transaction of [`Store::republish`]: the last file that was looked at, and how many events were written.
+/// Runs one batch of [`Store::republish`]. Returns the last file ID scanned and the number of events written.
 fn republish_some(
     connection: &Connection,
     after: &str,
@@ -204,14 +200,14 @@ fn republish_some(
     Ok((last, written))
 }
 
-/// Writes the event of a file's newest version once more.
+/// Enqueues another event for a file's latest version.
 fn add_again(connection: &Connection, newest: &Newest, origin: PeerId) -> Result<(), DbError> {
     let Newest { file, stamp, is_deleted } = newest;
     let kind = kind(file.version, *is_deleted);
     add(connection, Change { kind, file, stamp: *stamp, origin, target: None })
 }
 
-/// What made a version.
+/// Infers the kind of change that produced a version.
 pub(super) fn kind(version: Version, is_deleted: bool) -> ChangeKind {
     match (is_deleted, version) {
         (true, _) => ChangeKind::Deleted,

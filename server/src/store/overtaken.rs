@@ -1,5 +1,5 @@
-//! Files of which peers know a later version than the catalogue has, or that it has forgotten: an older copy of the catalogue is
-//! in use, or somebody else published under their ids. What the API serves then isn't what the peers were told of.
+//! Detects files or versions that peers have but the catalogue lacks. This happens after an older catalogue is
+//! restored, or when another origin publishes under the same file IDs. The API and the peers then disagree.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -13,40 +13,40 @@ use tracing::warn;
 use crate::store::error::StoreError;
 use crate::store::{Keeper, Store, metadata};
 
-/// How many files are named.
+/// Maximum number of files listed in the condition message.
 const NAMED: usize = 3;
-/// How many files are compared at once, so that others who read the catalogue come in between.
+/// Files compared per transaction, so that other readers are not starved.
 const COMPARED: usize = 10_000;
-/// How many files that were heard of may wait for that, which is a second's. Of more, the next start compares the rest.
+/// Maximum number of updates queued for the once-per-second comparison. Any excess is compared at the next start.
 const HEARD: usize = 100_000;
 
-/// What peers know and the catalogue doesn't.
+/// Versions that peers have and the catalogue lacks.
 #[derive(Debug, Default)]
 pub(super) struct Overtaken {
-    /// What the server's own peer has heard and wasn't compared yet.
+    /// Updates received by the origin peer and not compared yet.
     heard: BTreeMap<FileId, Arc<FileUpdate>>,
     files: BTreeMap<FileId, Ahead>,
 }
 
-/// A version that peers know, and how far they are ahead with it, if they are.
+/// An update from peers, and the version gap if the catalogue is behind it.
 type Compared = (Arc<FileUpdate>, Option<Ahead>);
 
-/// How far peers are ahead with a file.
+/// The catalogue's version of a file and the newer one that peers have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Ahead {
-    /// What the catalogue has; nothing where it doesn't know the file.
+    /// The catalogue's version, or `None` if it lacks the file.
     here: Option<Version>,
     there: Version,
 }
 
 impl Overtaken {
-    /// The version of a file that peers know, where it may be later than the catalogue's.
+    /// Returns the peers' version of a file if it may be newer than the catalogue's.
     pub(super) fn there(&self, file: &FileId) -> Option<Version> {
         let heard = self.heard.get(file).map(|update| update.version);
         heard.max(self.files.get(file).map(|ahead| ahead.there))
     }
 
-    /// Takes note of what was compared. Of a file of which something later has come meanwhile that counts.
+    /// Records comparison results without overwriting newer updates that arrived in the meantime.
     fn note(&mut self, found: Vec<Compared>) {
         for (update, ahead) in found {
             if self.heard.get(&update.file).is_some_and(|heard| Arc::ptr_eq(heard, &update)) {
@@ -62,18 +62,19 @@ impl Overtaken {
         }
     }
 
-    /// What is wrong, in a sentence for people; nothing where nothing is.
+    /// Returns the condition message, or `None` if the catalogue is up to date.
     fn explain(&self) -> Option<String> {
         let here = |ahead: &Ahead| ahead.here.map_or_else(|| "none".to_owned(), |here| format!("v{here}"));
         let named = self.files.iter().take(NAMED);
-        let named: Vec<String> =
-            named.map(|(file, ahead)| format!("{file} ({} here, v{} there)", here(ahead), ahead.there)).collect();
+        let named: Vec<String> = named
+            .map(|(file, ahead)| format!("{file} (catalogue: {}, peers: v{})", here(ahead), ahead.there))
+            .collect();
         let more = if self.files.len() > NAMED { ", ..." } else { "" };
         (!named.is_empty()).then(|| {
             format!(
-                "peers know {} files, or later versions of them, that the catalogue doesn't have: {}{more}. An older copy of \
-                 it is in use, or somebody else has published them. POST /recover, or the button on the page, takes back what \
-                 this server made; or put the newer grapevine.db back (without the -wal beside this one)",
+                "the catalogue is behind the peers for {} files: {}{more}. Either an older catalogue was \
+                 restored or another server published them. Recover this server's files with POST /recover or \
+                 from the dashboard, or restore the newer grapevine.db (without the current -wal file)",
                 self.files.len(),
                 named.join(", ")
             )
@@ -82,7 +83,7 @@ impl Overtaken {
 }
 
 impl Store {
-    /// The server's own peer knows this now.
+    /// Queues an update received by the origin peer for comparison with the catalogue.
     pub fn heard(&self, update: &Arc<FileUpdate>) {
         let mut overtaken = self.keeper.overtaken();
         if overtaken.heard.len() < HEARD {
@@ -90,17 +91,14 @@ impl Store {
         }
     }
 
-    /// Compares the catalogue with what the server's own peer knows, and tells what it lacks.
+    /// Compares the catalogue with the origin peer's files, and raises or clears [`Condition::CatalogueBehind`].
     pub async fn compare(&self, known: &[Arc<FileUpdate>]) {
         for some in known.chunks(COMPARED) {
             let (some, here) = (some.to_vec(), self.node());
             match self.db().read(move |connection| ahead(connection, some, here)).await {
                 Ok(found) => self.keeper.overtaken().note(found),
                 Err(error) => {
-                    warn!(
-                        error = &error as &dyn std::error::Error,
-                        "the catalogue couldn't be compared with the peers"
-                    );
+                    warn!(error = &error as &dyn std::error::Error, "failed to compare the catalogue with the peers");
                 }
             }
         }
@@ -111,7 +109,7 @@ impl Store {
         }
     }
 
-    /// The same with what was heard since it was compared last.
+    /// Compares the catalogue with the updates queued since the last comparison.
     pub(super) async fn compare_heard(&self) {
         let heard: Vec<_> = self.keeper.overtaken().heard.values().cloned().collect();
         if !heard.is_empty() {
@@ -126,8 +124,8 @@ impl Keeper {
     }
 }
 
-/// Each of `known`, and how far it is ahead where the catalogue of the server `here` has an earlier version, or doesn't know a file
-/// that this server made. Of a file that is deleted here no version can be made any more.
+/// Pairs each update with its version gap. A gap exists if the catalogue has an older version, or lacks a file that
+/// this server created. Locally deleted files are ignored because they cannot get new versions.
 fn ahead(connection: &Connection, known: Vec<Arc<FileUpdate>>, here: PeerId) -> Result<Vec<Compared>, StoreError> {
     let compare = |update: Arc<FileUpdate>| {
         let there = update.version;
@@ -151,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_compared_late_hides_nothing_that_came_since() {
+    fn stale_comparison_does_not_hide_newer_update() {
         let update = |version| {
             let file = "f".parse().unwrap();
             Arc::new(FileUpdate::injected(file, Version(version), Stamp(0), PeerId([1; 32])))
@@ -161,10 +159,10 @@ mod tests {
         let mut overtaken = Overtaken::default();
         overtaken.heard.insert(new.file.clone(), Arc::clone(&new));
         overtaken.note(vec![(Arc::clone(&old), ahead(2))]);
-        assert_eq!(overtaken.there(&old.file), Some(Version(3)), "heard, and not compared yet");
+        assert_eq!(overtaken.there(&old.file), Some(Version(3)), "queued updates count before they are compared");
         overtaken.note(vec![(Arc::clone(&new), ahead(3))]);
         overtaken.note(vec![(old, None)]);
-        assert!(overtaken.heard.is_empty() && overtaken.explain().is_some_and(|told| told.contains("v3 there")));
+        assert!(overtaken.heard.is_empty() && overtaken.explain().is_some_and(|told| told.contains("peers: v3")));
         overtaken.note(vec![(new, None)]);
         assert_eq!(overtaken.explain(), None);
     }

@@ -1,20 +1,19 @@
-//! What a change demands of the version that it replaces, decided in the transaction of the change.
+//! Version preconditions for conditional writes, evaluated inside the write's transaction.
 
 use shared::ids::Version;
 
 use crate::store::error::StoreError;
 
-/// Some versions of a file.
+/// A set of file versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Versions {
-    /// Each that there is.
+    /// Matches every version.
     Any,
-    /// These; none when empty.
+    /// Matches only the listed versions.
     OneOf(Vec<Version>),
 }
 
 impl Versions {
-    /// Whether `version` is one of them.
     pub fn contains(&self, version: Version) -> bool {
         match self {
             Self::Any => true,
@@ -23,30 +22,30 @@ impl Versions {
     }
 }
 
-/// Which versions a change may replace: one of `these` that is none of `others`.
+/// Restricts which version of a file a write may replace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Precondition {
-    /// The file must be at one of these.
+    /// The current version must be in this set (`If-Match`).
     pub these: Versions,
-    /// The file must not be at one of these.
+    /// The current version must not be in this set (`If-None-Match`).
     pub others: Versions,
 }
 
 impl Precondition {
-    /// Whichever version there is.
+    /// A precondition that always holds.
     pub const ANY: Self = Self { these: Versions::Any, others: Versions::OneOf(Vec::new()) };
 
-    /// Whether a file at `current` may be changed.
+    /// Evaluates the precondition against the file's current version.
     ///
     /// # Errors
-    /// When it may not.
+    /// Returns [`StoreError::VersionMismatch`] if it does not hold.
     pub fn check(&self, current: Version) -> Result<(), StoreError> {
         let holds = self.these.contains(current) && !self.others.contains(current);
         if holds { Ok(()) } else { Err(StoreError::VersionMismatch { current }) }
     }
 
-    /// Whether a file at `current` may have been changed so that it is at that version now: whoever asked for it may not have heard the
-    /// answer (RFC 9110, section 13.1.1).
+    /// Returns whether the precondition held for the version before `current`. If so, the request may be a retry whose
+    /// first response was lost (RFC 9110, section 13.1.1).
     pub fn was_met_before(&self, current: Version) -> bool {
         current.previous().is_some_and(|previous| self.check(previous).is_ok())
     }

@@ -1,4 +1,4 @@
-//! Which queues of the broker were used: one that isn't any more may still be there, with messages in it.
+//! Records the broker queues this server has used, because an abandoned queue may still hold messages.
 
 use rusqlite::{Connection, params};
 
@@ -6,22 +6,22 @@ use crate::db::DbError;
 use crate::store::Store;
 use crate::store::error::StoreError;
 
-/// Before a queue's name in the table of what this host is.
+/// Key prefix for queue names in the `meta` table.
 const PREFIX: &str = "queue:";
 
 impl Store {
-    /// This queue is used from now on. Returns which others were before.
+    /// Records that `queue` is in use and returns the other queues used previously.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn use_queue(&self, queue: String) -> Result<Vec<String>, StoreError> {
         self.db().write(move |connection| Ok(note(connection, &queue).map_err(DbError::from)?)).await
     }
 
-    /// This queue is gone.
+    /// Removes the record of a queue that no longer exists.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub async fn forget_queue(&self, queue: String) -> Result<(), StoreError> {
         let forget = move |connection: &Connection| -> Result<(), StoreError> {
             let forgotten = connection.execute("DELETE FROM meta WHERE key = ?1", [format!("{PREFIX}{queue}")]);

@@ -1,5 +1,5 @@
-//! Taking back what the catalogue has forgotten, since an older copy of it is in use, or it was begun anew: peers know the files
-//! still, and hold their bytes. With whom files were shared, and what their former versions were, they don't know.
+//! Recovers files from peers after the catalogue was reset or restored from an older backup. Shares and older versions
+//! cannot be recovered, because peers do not store them.
 
 use std::sync::Arc;
 
@@ -14,15 +14,15 @@ use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, Standing};
 use crate::store::{Keeper, Store, forget_contents, outbox};
 
-/// How many files are looked at in one transaction, so that changes come in between.
+/// Files recovered per transaction, so that other writes are not starved.
 const LOOKED_AT: usize = 500;
 
 impl Store {
-    /// Takes those of `known` that `origin` made into the catalogue, where it has none or an earlier version. What isn't on the
-    /// disk of their contents is missing then, and comes from peers. Returns how many files were taken.
+    /// Imports the updates in `known` that `origin` created and the catalogue lacks, and returns their count. Blobs
+    /// that are not on disk are marked missing and later fetched from peers.
     ///
     /// # Errors
-    /// When database or disk fail; then what came before is taken.
+    /// Fails on a database or I/O error. Earlier batches remain imported.
     pub async fn recover(&self, known: &[Arc<FileUpdate>], origin: PeerId) -> Result<u64, StoreError> {
         let made: Vec<_> = known.iter().filter(|update| update.origin == origin).cloned().collect();
         let mut files = 0;
@@ -34,10 +34,10 @@ impl Store {
             self.forget_unused(unused).await;
         }
         if files > 0 {
-            info!("{files} files were taken back that peers know; contents that aren't here come from them now");
+            info!("recovered {files} files from peers; missing content will be fetched from them");
             self.look_for_contents().await;
             let keeper = Arc::clone(&self.keeper);
-            // A panic has been reported by the runtime.
+            // The runtime has already reported any panic.
             drop(task::spawn_blocking(move || keeper.count_lost()).await);
         }
         self.compare(known).await;
@@ -46,7 +46,7 @@ impl Store {
 }
 
 impl Keeper {
-    /// How many of the files were taken, and contents that aren't kept any more.
+    /// Imports a batch of updates. Returns the number imported and the blobs of pruned versions.
     fn take_some(
         &self,
         connection: &Connection,
@@ -62,7 +62,7 @@ impl Keeper {
         Ok((taken, unused))
     }
 
-    /// The contents that aren't kept any more for it; nothing where the version isn't taken.
+    /// Imports one update. Returns the blobs of pruned versions, or `None` if the update was skipped.
     fn take(&self, connection: &Connection, update: &FileUpdate) -> Result<Option<Vec<ContentHash>>, StoreError> {
         let standing = metadata::standing(connection, &update.file)?;
         let Some(mut file) = record(update, standing.as_ref()) else { return Ok(None) };
@@ -78,19 +78,19 @@ impl Keeper {
         if update.origin == self.key.peer() {
             metadata::insert_version(connection, &file, update.stamp)?;
         } else {
-            // Who takes over somebody else's file tells the peers: it is to be found here if this catalogue is lost, too.
+            // Republish an adopted file under this origin, so that it can be recovered again if this catalogue is lost.
             self.add_version(connection, &file, outbox::kind(file.version, update.deleted))?;
         }
         let Some(content) = file.content else { return forget_contents(connection, &file.id).map(Some) };
         self.contents.find_again(content);
-        // What there is of former versions may be all that is left of the file, until this one's bytes have come.
+        // Do not prune until the new blob arrives: older versions may be all that is left of the file.
         let is_here = self.contents.fault(content, file.size_bytes).is_none();
         Ok(Some(if is_here { self.forget_older(connection, &file.id)? } else { Vec::new() }))
     }
 }
 
-/// The version as the catalogue is to have it; nothing where that has it already, or another owner's file under this id, or where
-/// there is nothing to have.
+/// Converts an update to a catalogue record. Returns `None` if the update is not newer, has a different owner, or has
+/// nothing to recover.
 fn record(update: &FileUpdate, standing: Option<&Standing>) -> Option<FileRecord> {
     let owner = update.owner.clone()?;
     let is_news = match standing {
@@ -103,7 +103,7 @@ fn record(update: &FileUpdate, standing: Option<&Standing>) -> Option<FileRecord
     FileRecord::told(update, created_ms).filter(|_| is_news && has_all)
 }
 
-/// When a file was made, which its id tells (RFC 9562, section 5.7).
+/// Extracts the creation time from a `UUIDv7` file ID (RFC 9562, section 5.7).
 fn created_ms(file: &FileId) -> Option<u64> {
     let (seconds, nanos) = Uuid::parse_str(file.as_str()).ok()?.get_timestamp()?.to_unix();
     Some(seconds * 1000 + u64::from(nanos) / 1_000_000)

@@ -1,13 +1,13 @@
--- The catalogue and the outbox. Times are milliseconds since 1970; ids and hashes are text as the API prints them.
--- This is what a new catalogue is made of (version 2, see schema.rs); what is changed here is a step for former ones, too.
+-- The catalogue and the outbox. Times are Unix milliseconds; IDs and hashes use the API's text form.
+-- This creates a new catalogue at schema version 2. Every change here also needs a migration in schema.rs.
 
--- What this host is: its id as the origin of changes.
+-- Key-value state of this host, such as the broker queues it has used.
 CREATE TABLE meta (
     key TEXT PRIMARY KEY,
     value TEXT NOT NULL
 ) STRICT, WITHOUT ROWID;
 
--- A file and its latest version. A deleted one stays as a tombstone.
+-- Each file and its latest version number. Deleted files remain as tombstones.
 CREATE TABLE files (
     id TEXT PRIMARY KEY,
     owner TEXT NOT NULL,
@@ -17,7 +17,7 @@ CREATE TABLE files (
 ) STRICT;
 CREATE INDEX files_by_owner ON files (owner, id) WHERE deleted = 0;
 
--- Every version of every file. Without content: a tombstone, or a version of a deleted file.
+-- Every version of every file. `content` is NULL for tombstones, pruned versions and versions of deleted files.
 CREATE TABLE versions (
     file TEXT NOT NULL REFERENCES files (id),
     version INTEGER NOT NULL,
@@ -44,13 +44,13 @@ CREATE TABLE shares (
 ) STRICT;
 CREATE INDEX shares_by_target ON shares (target, file);
 
--- Contents that a change left without use, and when: their files are being removed.
+-- Blobs pending deletion, and when each was scheduled.
 CREATE TABLE forgotten (
     content TEXT PRIMARY KEY,
     at_ms INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;
 
--- Uploads that named a key, so that a repeated one is answered by the first. Bounded in age and number.
+-- Idempotency keys of uploads, so that a retry returns the original result. Bounded in age and number.
 CREATE TABLE idempotency (
     seq INTEGER PRIMARY KEY AUTOINCREMENT,
     user TEXT NOT NULL,
@@ -62,7 +62,7 @@ CREATE TABLE idempotency (
 ) STRICT;
 CREATE INDEX idempotency_by_age ON idempotency (created_ms);
 
--- Events for the broker, written with the change that caused them; gone when the broker has them.
+-- Events for the broker, inserted in the same transaction as their change and deleted once confirmed.
 CREATE TABLE outbox (
     seq INTEGER PRIMARY KEY AUTOINCREMENT,
     message_id TEXT NOT NULL UNIQUE,

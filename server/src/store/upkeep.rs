@@ -1,5 +1,5 @@
-//! What the store does by itself while it is open: it looks for contents that are missing, for room on the disk, whether
-//! its files are still where they were, and whether peers know later versions than it does.
+//! Background maintenance: checks for missing blobs, low disk space, moved database files, and versions that peers have
+//! but the catalogue lacks.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
@@ -18,24 +18,24 @@ use crate::store::error::StoreError;
 use crate::store::faults::Found;
 use crate::store::{Keeper, Store, metadata};
 
-/// How often the room on the disk is looked at. Uploads look themselves.
+/// Interval between free-space checks. Uploads also run their own check.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// After how many looks at the disk the lost contents are counted again: somebody may have taken care of them.
+/// Number of free-space checks between recounts of `contents/lost`, which an operator may have cleaned up.
 const LOOKS_PER_COUNT: u32 = 60;
-/// How often it is looked whether all contents are there. A guess: it reads no content, only the folder.
+/// Interval between scans for missing blobs. Not tuned; a scan reads only file metadata.
 const SURVEY_EVERY: Duration = Duration::from_mins(10);
-/// How many contents are looked for at once.
+/// Blobs checked per batch.
 const SURVEYED: u32 = 500;
 
 impl Store {
-    /// Starts what it does by itself, until `tasks` are told to stop.
+    /// Runs background maintenance until `tasks` shuts down.
     pub fn start_upkeep(&self, tasks: &Tasks) {
         let (store, token) = (self.clone(), tasks.token().clone());
         tasks.spawn(async move { token.run_until_cancelled_owned(store.keep_up()).await });
     }
 
-    /// Publishes the newest versions of all files once more where the server's peers run and know none: their state was lost, and
-    /// nobody else would tell them.
+    /// Republishes all files if local peers are running but have none. Their state was lost, and nothing else would
+    /// restore it.
     pub async fn tell_forgetful_peers(&self) {
         let know_nothing = self.keeper.hub.read(|overview| overview.running() > 0 && overview.files.is_empty());
         if !know_nothing {
@@ -43,16 +43,16 @@ impl Store {
         }
         match self.republish(0).await {
             Ok(0) => {}
-            Ok(count) => info!("the local peers know no file: {count} are published once more"),
+            Ok(count) => info!("local peers have no files; republishing {count} files"),
             Err(error) => warn!(
                 error = &error as &dyn std::error::Error,
-                "the local peers know no file, and these can't be published once more; `grapevine republish` does it"
+                "local peers have no files and republishing failed; run `grapevine republish`"
             ),
         }
     }
 
     async fn keep_up(self) {
-        // Reading all contents may take hours.
+        // Run concurrently, because chunking old blobs can take hours.
         tokio::join!(self.look_through(), self.look_around());
     }
 
@@ -61,7 +61,7 @@ impl Store {
         if let Err(error) = self.cut_older().await {
             warn!(
                 error = &error as &dyn std::error::Error,
-                "older contents couldn't all be cut; the next start goes on"
+                "failed to build manifests for existing blobs; will resume at the next start"
             );
         }
         loop {
@@ -72,7 +72,7 @@ impl Store {
 
     pub(super) async fn look_for_contents(&self) {
         if let Err(error) = self.survey().await {
-            warn!(error = &error as &dyn std::error::Error, "the contents couldn't all be looked for");
+            warn!(error = &error as &dyn std::error::Error, "failed to scan for missing blobs");
         }
     }
 
@@ -89,14 +89,13 @@ impl Store {
                     keeper.count_lost();
                 }
             });
-            // A panic has been reported by the runtime.
+            // The runtime has already reported any panic.
             drop(looked.await);
             self.compare_heard().await;
         }
     }
 
-    /// Makes the manifests of contents that are older than these, and tells the overlay of them, so that peers can fetch
-    /// what they have only heard of.
+    /// Builds and publishes manifests for blobs stored before manifests existed, so that peers can fetch them.
     async fn cut_older(&self) -> Result<(), StoreError> {
         let mut after = String::new();
         let mut cut = 0_u64;
@@ -112,16 +111,18 @@ impl Store {
                     self.set_manifest(content, manifest.name()).await?;
                     cut += 1;
                 }
-                Err(error) => warn!(error = &error as &dyn std::error::Error, %content, "a content can't be cut"),
+                Err(error) => {
+                    warn!(error = &error as &dyn std::error::Error, %content, "failed to build a blob's manifest")
+                }
             }
         }
         if cut > 0 {
-            info!(contents = cut, "older contents were cut into chunks: peers can fetch them now");
+            info!(contents = cut, "built manifests for existing blobs; peers can now fetch them");
         }
         Ok(())
     }
 
-    /// Looks whether all contents that versions refer to are there, and as long as they were.
+    /// Checks that every referenced blob exists and has the expected size.
     async fn survey(&self) -> Result<(), StoreError> {
         let mut after = String::new();
         loop {
@@ -136,25 +137,25 @@ impl Store {
                 continue;
             }
             let keeper = Arc::clone(&self.keeper);
-            // In the one writer, so that nobody takes one away or brings it meanwhile.
+            // Recheck on the writer, where no blob can be added or deleted concurrently.
             self.db().write_alone(move |connection| keeper.confirm(connection, &suspects)).await?;
         }
     }
 }
 
 impl Keeper {
-    /// Tells whether there is room.
+    /// Maintains the disk reserve, and raises or clears [`Condition::DiskFull`].
     pub(super) fn look_for_room(&self) {
         let tended = self.space.tend();
         let mut outage = self.room_outage.lock().unwrap_or_else(PoisonError::into_inner);
         match tended {
             Ok(()) => {
-                outage.over(Instant::now()).into_iter().for_each(|text| info!("the disk's room is seen to: {text}"));
+                outage.over(Instant::now()).into_iter().for_each(|text| info!("free-space checks recovered {text}"));
             }
             Err(error) => {
                 let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
                 if let Some(text) = outage.failed(&format!("{error}: {cause}"), Instant::now()) {
-                    warn!("the disk's room can't be seen to: {text}");
+                    warn!("failed to check free space or allocate the disk reserve: {text}");
                 }
             }
         }
@@ -166,15 +167,16 @@ impl Keeper {
         }
     }
 
-    /// Tells whether the catalogue's file, or what keeps a second server out, isn't where it was any more.
+    /// Raises or clears the conditions for a moved, replaced or removed catalogue or lock file.
     fn tell_displaced(&self, catalogue: Option<&Path>) {
         match catalogue {
             None => self.hub.clear(Condition::CatalogueDisplaced),
             Some(path) => self.hub.raise(
                 Condition::CatalogueDisplaced,
                 format!(
-                    "{} was moved, replaced or removed while the server ran: nothing can be changed, and what came last \
-                     may be gone when it stops. Put back what was there, or stop the server and look (`grapevine fsck`)",
+                    "{} was moved, replaced or removed while the server was running. Writes are refused, and \
+                     recent changes may be lost at shutdown. Put the original file back, or stop the server \
+                     and run `grapevine fsck`",
                     path.display()
                 ),
             ),
@@ -184,27 +186,27 @@ impl Keeper {
             Some(path) => self.hub.raise(
                 Condition::LockDisplaced,
                 format!(
-                    "{} was moved, replaced or removed while the server ran: a server of an earlier version wouldn't notice \
-                     that the directory is in use; start this one anew",
+                    "{} was moved, replaced or removed while the server was running, so an older release \
+                     would not detect that the directory is in use. Restart this server",
                     path.display()
                 ),
             ),
         }
     }
 
-    /// Tells of contents that nobody refers to.
+    /// Raises or clears the condition for unreferenced blobs in `contents/lost`.
     pub(super) fn count_lost(&self) {
         match self.contents.lost() {
             Ok(lost) if lost.count == 0 => self.hub.clear(Condition::LostContents),
             Ok(lost) => self.hub.raise(
                 Condition::LostContents,
                 format!(
-                    "{} contents ({} bytes) that no file has are kept in contents/lost: of uploads that were interrupted \
-                     before they were acknowledged, or of files that the catalogue has lost; `grapevine fsck` lists them",
+                    "contents/lost holds {} unreferenced blobs ({} bytes), from interrupted uploads or from \
+                     files missing from the catalogue. Run `grapevine fsck` to list them",
                     lost.count, lost.bytes
                 ),
             ),
-            Err(error) => warn!(error = &error as &dyn std::error::Error, "lost contents can't be counted"),
+            Err(error) => warn!(error = &error as &dyn std::error::Error, "failed to count the blobs in contents/lost"),
         }
     }
 

@@ -1,12 +1,12 @@
--- What a catalogue of before there were versions may lack of version 1. Not to be changed any more.
+-- Migration from version 0 to 1: adds the tables and indexes that may be missing. Do not change.
 
--- Contents that a change left without use, and when: their files are being removed.
+-- Blobs pending deletion, and when each was scheduled.
 CREATE TABLE IF NOT EXISTS forgotten (
     content TEXT PRIMARY KEY,
     at_ms INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;
 
--- Uploads that named a key, so that a repeated one is answered by the first. Bounded in age and number.
+-- Idempotency keys of uploads, so that a retry returns the original result. Bounded in age and number.
 CREATE TABLE IF NOT EXISTS idempotency (
     seq INTEGER PRIMARY KEY AUTOINCREMENT,
     user TEXT NOT NULL,
