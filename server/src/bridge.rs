@@ -1,14 +1,13 @@
-//! Broker -> entry peer. Hands each change to one peer of the overlay and acknowledges it to the broker only when that
-//! peer has accepted it. A peer that is slow means: hand it to a second one, too, and the first answer counts. A peer
-//! that is down means: hold what is there and try the next one; a message that nobody can understand is set aside at
-//! once.
+//! Forwards changes from the broker to an entry peer of the overlay. A message is acknowledged only after a peer
+//! accepts it.
+//!
+//! If the peer is slow, the change is hedged to a second peer and the first response wins. If the peer is down, the
+//! bridge holds its deliveries and tries the next one. Malformed messages are dead-lettered immediately.
 //!
 //! ```text
 //! bridge -> peer   Hello{listen: None}, Submit{1}, Submit{2}, Submit{3}, Pong
 //! peer -> bridge   Hello, Accepted{1}, Refused{2}, Deferred{3}, Ping, Goodbye
 //! ```
-//!
-//! Long because it is one loop over the broker, the links and the deadlines, each of whose events may touch the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,43 +42,42 @@ mod links;
 mod pending;
 mod source;
 
-/// How long deliveries are held without any entry peer, before they are given back. Far below the half hour after which
-/// RabbitMQ takes them away, far above a restart of the peers, so that an outage costs one redelivery.
+/// How long deliveries are held with no entry peer before being requeued. Well below RabbitMQ's 30-minute consumer
+/// timeout and well above a peer restart, so an outage costs at most one redelivery.
 const HOLD: Duration = Duration::from_mins(1);
-/// An answer is never late before this. A guess: a few times what a disk takes to write.
+/// Minimum delay before hedging to a second peer. Estimated as a few disk writes.
 const SOONEST: Duration = Duration::from_millis(50);
-/// Changes that may be put off before others need their places: half of what a subscription delivers.
+/// Above this many deferred changes, they expire sooner so that they do not fill the prefetch window.
 const DEFERRED: usize = PREFETCH as usize / 2;
-/// How many times [`PREFETCH`] changes are held at most: what a subscription delivers, and as much of one that was
-/// lost.
+/// Maximum pending changes, in multiples of [`PREFETCH`]: one window each for the current and a lost subscription.
 const HELD: usize = 2;
-/// How long RabbitMQ may still count a subscription of ours that is lost: two heartbeats and some.
+/// How long RabbitMQ may keep counting a lost subscription as a consumer: two heartbeats plus a margin.
 const GHOST: Duration = Duration::from_secs(20);
-/// How long the broker is asked how much waits, for the log.
+/// Timeout for querying the queue depth for a log message.
 const ASKING: Duration = Duration::from_secs(2);
 
-/// What the bridge needs to know besides its broker and its entry peers.
 #[derive(Debug, Clone)]
 pub struct BridgeConfig {
-    /// The overlay's name; entry peers of another one are not used.
+    /// Cluster name. Entry peers in other clusters are rejected.
     pub cluster: String,
-    /// What shows them that the bridge may hand them changes.
+    /// Authenticates the bridge to entry peers.
     pub credentials: Credentials,
-    /// Gets from when on whoever else reads the queue isn't a former subscription of this bridge; nothing while it has none.
+    /// Publishes the time after which extra consumers on the queue cannot be this bridge's own stale subscriptions.
+    /// `None` while not subscribed.
     pub alone_from: watch::Sender<Option<Instant>>,
 }
 
 impl BridgeConfig {
-    /// For a bridge that hands changes to peers of `cluster`.
+    /// Creates the configuration for forwarding to peers of `cluster`.
     ///
     /// # Errors
-    /// When it can't show that it may.
+    /// Fails if bridge credentials are unavailable.
     pub fn new(cluster: &Cluster, alone_from: watch::Sender<Option<Instant>>) -> Result<Self, CredentialsError> {
         Ok(Self { cluster: cluster.name().to_string(), credentials: cluster.passing(Speaker::Bridge)?, alone_from })
     }
 }
 
-/// Forwards what comes from `broker` to one of `entries`, which may change, until `token` is cancelled.
+/// Forwards messages from `broker` to one of the current `entries` until `token` is cancelled.
 pub async fn run<B: Broker>(
     broker: B,
     entries: watch::Receiver<Vec<HostPort>>,
@@ -113,24 +111,23 @@ pub async fn run<B: Broker>(
 struct Bridge<B: Broker> {
     links: Links,
     alone_from: watch::Sender<Option<Instant>>,
-    /// Whether there was a subscription before.
     has_read: bool,
-    /// Since when there is no link; absent also when that was said.
+    /// When the bridge lost its last link. `None` while connected, or once held deliveries have been requeued.
     alone_since: Option<Instant>,
     hub: Option<Hub>,
     rng: Rng,
     broker: B,
     source: Source<B>,
-    /// Delivered and not answered by an entry peer, by request. Bounded by [`HELD`].
+    /// Changes awaiting an entry peer's response, by request ID. Bounded by [`HELD`].
     pending: BTreeMap<u64, Pending>,
     last_request: u64,
-    /// How long answers take.
+    /// Estimated response time of entry peers.
     answers: Estimate,
     forwarded: Forwarded,
-    /// What was told last.
+    /// The last reported state.
     state: Option<PartState>,
     entry_outage: Outage,
-    /// A link was lost, and nothing was accepted since.
+    /// Whether a link was lost and no change has been accepted since.
     unsteady: bool,
     broker_outage: Outage,
     deferrals: Outage,
@@ -154,7 +151,7 @@ impl<B: Broker> Bridge<B> {
         match event {
             SourceEvent::Opened => {
                 if let Some(line) = self.broker_outage.over(Instant::now()) {
-                    info!("[Bridge] the broker is back {line}");
+                    info!("[Bridge] reconnected to the broker {line}");
                 }
                 let ghost = if std::mem::replace(&mut self.has_read, true) { GHOST } else { Duration::ZERO };
                 self.alone_from.send_replace(Some(Instant::now() + ghost));
@@ -179,14 +176,14 @@ impl<B: Broker> Bridge<B> {
                 self.pending.insert(self.last_request, Pending::new(id, tag, update.into(), content_at));
             }
             Ok((None, _)) => {
-                debug!(message.id = %id, "nothing to forward");
+                debug!(message.id = %id, "message has no file update to forward");
                 self.ack(vec![tag]).await;
             }
             Err(error) => self.set_aside(id, vec![tag], explain(&error)).await,
         }
     }
 
-    /// Submits what isn't submitted yet, and to a second entry peer what the first is slow with.
+    /// Submits new changes, retries deferred ones, and hedges slow ones to a second entry peer.
     async fn submit_due(&mut self) {
         let (links, now) = (self.links.all(), Instant::now());
         let due: Vec<(u64, LinkId)> = self
@@ -206,7 +203,7 @@ impl<B: Broker> Bridge<B> {
         let (update, content_at) = (pending.update.clone(), pending.content_at);
         match link.send(&PeerMessage::Submit { request, update, content_at }).await {
             Ok(()) => {}
-            // No link can carry it.
+            // The message cannot be encoded, so another link would not help.
             Err(LinkError::Frame(error)) => self.give_up(request, explain(&error)).await,
             Err(error) => self.lose_link(id, &error),
         }
@@ -218,19 +215,19 @@ impl<B: Broker> Bridge<B> {
             LinkEvent::Received(id, message) => self.on_message(id, message).await,
             LinkEvent::Lost(id, entry, error) => self.on_lost(id, &entry, &error),
             LinkEvent::Unreached(entry, error) => self.entry_failed(&entry, &error),
-            LinkEvent::NoEntries => self.report_down("there is no entry peer".to_owned()),
+            LinkEvent::NoEntries => self.report_down("no entry peer is available".to_owned()),
         }
     }
 
     fn on_opened(&mut self, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let (addr, durable) = (link.addr, link.durable);
-        // The second one helps out; who is first counts.
+        // Log only the primary link, not one opened for hedging.
         if !self.unsteady && self.links.all() == [id] {
             let again = self.entry_outage.over(Instant::now()).map(|line| format!(" again, {line}"));
             info!("{}{}", Line::Forwarding(addr), again.unwrap_or_default());
             if !durable {
-                warn!(peer.addr = %addr, "[Bridge] the entry peer keeps nothing on disk: what it accepts is lost with it");
+                warn!(peer.addr = %addr, "[Bridge] the entry peer has no persistent storage; accepted changes may be lost if it stops");
             }
         }
         self.alone_since = None;
@@ -279,14 +276,14 @@ impl<B: Broker> Bridge<B> {
                 }
             }
             PeerMessage::Goodbye { reason, .. } => self.lose_link(id, &LinkError::Goodbye(reason)),
-            // What peers say to each other is not meant for a client.
+            // Gossip messages do not concern the bridge.
             _ => {}
         }
     }
 
     async fn accepted(&mut self, id: LinkId, request: u64) {
         self.steady();
-        // An answer to what another entry peer was quicker to accept.
+        // Another entry peer may have accepted the change first.
         let Some(pending) = self.pending.remove(&request) else { return };
         if let Some(asked_at) = pending.asked_at(id) {
             self.answers.sample(asked_at.elapsed());
@@ -310,7 +307,7 @@ impl<B: Broker> Bridge<B> {
         self.ack(tags).await;
     }
 
-    /// An entry peer does its work.
+    /// Resets failure tracking after an entry peer accepts a change.
     fn steady(&mut self) {
         self.links.works();
         self.unsteady = false;
@@ -324,28 +321,31 @@ impl<B: Broker> Bridge<B> {
             return;
         }
         if let Some(line) = self.deferrals.over(Instant::now()) {
-            info!("[Bridge] no change is put off any more, {line}");
+            info!("[Bridge] changes are no longer being deferred, {line}");
             if let Some(hub) = &self.hub {
                 hub.clear(Condition::ChangesDeferred);
             }
         }
     }
 
-    /// Another entry peer may take it, or this one later.
+    /// Handles a deferral by scheduling a retry and requesting a link to a second entry peer.
     fn deferred(&mut self, id: LinkId, request: u64, reason: &str) {
         let Some(addr) = self.links.get(id).map(|link| link.addr) else { return };
         let Some(pending) = self.pending.get_mut(&request) else { return };
         pending.defer(id, Instant::now(), &mut self.rng);
         self.links.want_second();
         if let Some(line) = self.deferrals.failed(&format!("{addr}: {reason}"), Instant::now()) {
-            warn!("[Bridge] an entry peer can't take changes now: {line}");
+            warn!("[Bridge] an entry peer is temporarily unable to accept changes: {line}");
         }
         if let Some(hub) = &self.hub {
-            hub.raise(Condition::ChangesDeferred, format!("an entry peer can't take changes now: {reason}"));
+            hub.raise(
+                Condition::ChangesDeferred,
+                format!("an entry peer is temporarily unable to accept changes: {reason}"),
+            );
         }
     }
 
-    /// No entry peer will ever take it.
+    /// Dead-letters a pending change that no entry peer will accept.
     async fn give_up(&mut self, request: u64, reason: String) {
         let Some(Pending { message, tags, .. }) = self.pending.remove(&request) else { return };
         self.tell_if_deferrals_are_over();
@@ -354,7 +354,7 @@ impl<B: Broker> Bridge<B> {
 
     async fn set_aside(&mut self, message: Uuid, mut tags: Vec<u64>, reason: String) {
         warn!("[Bridge] Unrecognized message: {message}: {reason}");
-        // Without a tag it is the broker's no more, and this is all that is ever told of it.
+        // With no tag, the subscription was lost and the message cannot be rejected, only reported.
         if let Some(tag) = tags.pop()
             && let Err(error) = self.source.reject(tag, &reason).await
         {
@@ -363,7 +363,7 @@ impl<B: Broker> Bridge<B> {
             return;
         }
         self.emit(Event::DeadLettered { message_id: message.to_string(), reason });
-        // One dead letter is enough.
+        // Acknowledge duplicates so that only one dead letter remains.
         self.ack(tags).await;
     }
 
@@ -377,8 +377,8 @@ impl<B: Broker> Bridge<B> {
         }
     }
 
-    /// The broker delivers again what it hasn't been told about, unless its queue was deleted. So what was delivered is
-    /// forwarded all the same.
+    /// Handles a lost subscription. Pending changes are still forwarded, because the broker cannot redeliver them if
+    /// the queue was deleted.
     fn lose_broker(&mut self, error: &BrokerError) {
         let reason = explain(error);
         if let Some(line) = self.broker_outage.failed(&reason, Instant::now()) {
@@ -386,10 +386,10 @@ impl<B: Broker> Bridge<B> {
         }
         self.alone_from.send_replace(None);
         self.pending.values_mut().for_each(|pending| pending.tags.clear());
-        self.report_down(format!("no broker: {reason}"));
+        self.report_down(format!("broker unavailable: {reason}"));
     }
 
-    /// An answer that takes longer than this is late.
+    /// Returns how long to wait for a response before hedging to a second peer.
     fn patience(&self) -> Duration {
         self.answers.longest().unwrap_or(HURRY).clamp(SOONEST, HURRY)
     }
@@ -406,7 +406,7 @@ impl<B: Broker> Bridge<B> {
         let (now, patience) = (Instant::now(), self.patience());
         let silent: BTreeSet<LinkId> = self.pending.values().flat_map(|pending| pending.silent(now)).collect();
         for id in silent {
-            self.lose_link(id, &LinkError::Silent("answer"));
+            self.lose_link(id, &LinkError::Silent("respond"));
         }
         let late = self.pending.values_mut().map(|pending| pending.becomes_late(patience, now));
         if late.fold(false, |any, late| any | late) {
@@ -416,7 +416,7 @@ impl<B: Broker> Bridge<B> {
         let hopeless = self.pending.iter().filter(|(_, pending)| pending.is_hopeless(crowded, now));
         let hopeless: Vec<u64> = hopeless.map(|(request, _)| *request).collect();
         for request in hopeless {
-            self.give_up(request, "no entry peer could take it for too long".to_owned()).await;
+            self.give_up(request, "entry peers deferred the change for too long".to_owned()).await;
         }
         if self.alone_since.is_some_and(|since| now >= since + HOLD) {
             self.alone_since = None;
@@ -424,8 +424,8 @@ impl<B: Broker> Bridge<B> {
         }
     }
 
-    /// Nobody takes anything: others may read the queue meanwhile. What was delivered by a subscription that is lost
-    /// may be nowhere else, and is kept.
+    /// Unsubscribes so that other bridges can take over the deliveries. Changes from an earlier, lost subscription are
+    /// kept, because they may exist nowhere else.
     async fn give_back(&mut self) {
         self.source.close();
         self.alone_from.send_replace(None);
@@ -435,7 +435,7 @@ impl<B: Broker> Bridge<B> {
             Ok(Ok(waiting)) => waiting.to_string(),
             Ok(Err(_)) | Err(_) => "an unknown number of".to_owned(),
         };
-        warn!("[Bridge] no entry peer for {HOLD:?}: {waiting} messages wait at the broker");
+        warn!("[Bridge] no entry peer for {HOLD:?}: {waiting} messages are waiting at the broker");
     }
 
     fn report_up(&mut self) {
@@ -445,7 +445,7 @@ impl<B: Broker> Bridge<B> {
     }
 
     fn report_down(&mut self, reason: String) {
-        // One report for each outage, whatever fails next.
+        // Report only the first failure of an outage.
         if !matches!(self.state, Some(PartState::Down { .. })) {
             self.report(PartState::Down { reason });
         }

@@ -1,4 +1,4 @@
-//! Counts what lies in the outbox as often as it may have changed, for those who watch. Only looks.
+//! Reports the outbox depth to the event bus whenever it may have changed.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use tracing::debug;
 use crate::hub::Hub;
 use crate::store::Store;
 
-/// How often it is counted while something waits: people see it shrink. A guess.
+/// Polling interval while events are pending, short enough for the dashboard to show progress.
 const EVERY: Duration = Duration::from_millis(250);
 
-/// Counts until `token` is cancelled.
+/// Reports the outbox depth until `token` is cancelled.
 pub async fn run(store: Store, hub: Hub, token: CancellationToken) {
     token.run_until_cancelled_owned(count(store, hub)).await;
 }
@@ -26,15 +26,15 @@ async fn count(store: Store, hub: Hub) {
                 waiting > 0
             }
             Err(error) => {
-                // `/ready` and whoever writes say so, too.
-                debug!(error = &error as &dyn std::error::Error, "the outbox can't be counted");
+                // Debug level suffices: `/ready` and failed writes also report the error.
+                debug!(error = &error as &dyn std::error::Error, "failed to count outbox events");
                 true
             }
         };
         if !waits && changes.changed().await.is_err() {
-            return; // the store is gone, and the process with it
+            return; // The store was dropped, so the process is shutting down.
         }
-        // Most events are gone again by then, and nobody needs to hear of them.
+        // Most events are published within this delay and never show up as a backlog.
         tokio::time::sleep(EVERY).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Looks after what RabbitMQ could lose or leave lying: whether it takes anything, how full the queues are, whether
-//! somebody reads them, what vanished from them, and what earlier runs left. Each is a condition for as long as it lasts.
+//! Monitors RabbitMQ and raises health conditions for resource alarms, dead letters, queues without consumers, lost
+//! messages and queues abandoned by earlier runs.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -22,21 +22,21 @@ use crate::wall;
 
 mod missing;
 
-/// How many files' latest versions of an earlier run are looked for at the peers: half of what the hub keeps.
+/// Maximum number of files published by earlier runs to check against the peers: half of the event bus's file limit.
 const INHERITED: u32 = 50_000;
 
-/// How patient the lookout is.
+/// Intervals and thresholds of the queue monitor.
 #[derive(Debug, Clone)]
 pub struct LookoutConfig {
-    /// How often the queues are looked at; `/ready` is as old as that.
+    /// Interval between queue depth polls. `/ready` can be this stale.
     pub look_every: Duration,
-    /// How often it is looked for what vanished and what earlier runs left.
+    /// Interval between checks for lost messages and abandoned queues.
     pub search_every: Duration,
-    /// How long a queue may have no reader.
+    /// How long the queue may have no consumer before a condition is raised.
     pub unread_after: Duration,
-    /// How long a confirmed change may take to the other end of the bridge's queue.
+    /// How long a confirmed change may go unforwarded before it counts as lost.
     pub vanished_after: Duration,
-    /// The same while somebody else reads the queue besides this process's bridge.
+    /// Replaces `vanished_after` while the queue has consumers other than this process's bridge.
     pub taken_after: Duration,
 }
 
@@ -45,31 +45,29 @@ impl Default for LookoutConfig {
         Self {
             look_every: Duration::from_secs(2),
             search_every: Duration::from_secs(10),
-            // A bridge that connects again takes up to 2 s, and holds what it has for a minute.
+            // A bridge takes up to 2 s to reconnect and holds deliveries for up to a minute.
             unread_after: Duration::from_secs(10),
             vanished_after: Duration::from_mins(1),
-            // What this process's bridge gets it forwards within milliseconds, or says that it can't. A guess.
+            // An estimate: the local bridge forwards a change, or reports failure, within milliseconds.
             taken_after: Duration::from_secs(5),
         }
     }
 }
 
-/// What the lookout joins.
+/// Dependencies of the queue monitor.
 #[derive(Debug)]
 pub struct Parts {
-    /// What is looked after.
     pub broker: Amqp,
-    /// Remembers which queues were used.
     pub store: Store,
-    /// Where conditions are told.
     pub hub: Hub,
-    /// Gets what lies in the queues: nothing while the broker can't be asked.
+    /// Publishes the queue depths, or `None` while the broker is unreachable.
     pub depths: watch::Sender<Option<Depths>>,
-    /// From when on whoever else reads the queue isn't a bridge of this process; nothing while none reads it.
+    /// The time after which extra consumers cannot be stale subscriptions of the local bridge. `None` while no local
+    /// bridge is subscribed.
     pub alone_from: watch::Receiver<Option<Instant>>,
 }
 
-/// Looks until `token` is cancelled.
+/// Monitors the broker until `token` is cancelled.
 pub async fn run(parts: Parts, config: LookoutConfig, token: CancellationToken) {
     let Parts { broker, store, hub, depths, alone_from } = parts;
     let alarms = watch_alarms(broker.alarm(), hub.clone());
@@ -79,14 +77,17 @@ pub async fn run(parts: Parts, config: LookoutConfig, token: CancellationToken) 
     token.run_until_cancelled_owned(both).await;
 }
 
-/// Names an alarm while it lasts.
+/// Keeps [`Condition::BrokerAlarm`] raised while RabbitMQ has a resource alarm.
 async fn watch_alarms(mut alarm: watch::Receiver<Option<String>>, hub: Hub) -> Infallible {
     loop {
         let reason = alarm.borrow_and_update().clone();
         match reason {
             Some(reason) => hub.raise(
                 Condition::BrokerAlarm,
-                format!("RabbitMQ takes nothing, it says: {reason}. Uploads are accepted; their events wait here"),
+                format!(
+                    "RabbitMQ is blocking publishers: {reason}. Uploads are still accepted; their events wait in \
+                 the outbox"
+                ),
             ),
             None => hub.clear(Condition::BrokerAlarm),
         }
@@ -104,7 +105,7 @@ struct Lookout {
     alone_from: watch::Receiver<Option<Instant>>,
     config: LookoutConfig,
     unread_since: Option<Instant>,
-    /// How many read the queue besides this process's bridge, as last told.
+    /// Last logged number of consumers other than the local bridge.
     others: u32,
     search: Search,
 }
@@ -114,8 +115,8 @@ impl Lookout {
         self.inherit().await;
         loop {
             let Err(error) = self.look().await;
-            // That the broker is away is told by the relay.
-            debug!("can't look at the queues: {}", explain(&error));
+            // The relay already reports broker outages.
+            debug!("failed to inspect the queues: {}", explain(&error));
             self.depths.send_replace(None);
             self.unread_since = None;
             sleep(self.config.look_every).await;
@@ -145,8 +146,8 @@ impl Lookout {
 
     fn judge(&mut self, depths: Depths) {
         if depths.dead_letters > 0 {
-            let detail = "messages that couldn't be forwarded lie in RabbitMQ's queue grapevine.dead; their header x-death says \
-                          why; POST /requeue, or the button on the page, has them delivered again";
+            let detail = "the RabbitMQ queue grapevine.dead holds messages that could not be forwarded; their x-death \
+             header gives the reason. Retry them with POST /requeue or from the dashboard";
             self.hub.raise(Condition::DeadLetters, detail);
         } else {
             self.hub.clear(Condition::DeadLetters);
@@ -158,24 +159,25 @@ impl Lookout {
         let since = *self.unread_since.get_or_insert_with(Instant::now);
         if since.elapsed() >= self.config.unread_after {
             let queue = self.broker.queue();
-            let detail = format!("no bridge reads RabbitMQ's queue {queue}: what is uploaded waits there");
+            let detail = format!(
+                "no bridge is consuming the RabbitMQ queue {queue}; uploads will not reach peers until one does"
+            );
             self.hub.raise(Condition::QueueUnread, detail);
         }
     }
 
-    /// What was handed over before this run and never came to a peer would else be forgotten with the last run.
+    /// Loads the versions published by earlier runs, so that their loss is still detected after a restart.
     async fn inherit(&mut self) {
         match self.store.handed_over(INHERITED).await {
             Ok(versions) => self.search.inherit(versions),
             Err(error) => {
-                warn!(error = &error as &dyn std::error::Error, "can't tell what was published before");
+                warn!(error = &error as &dyn std::error::Error, "failed to load previously published versions");
             }
         }
     }
 
-    /// Whoever reads the queue besides this process's bridge takes changes from it. That is as it should be where all
-    /// bridges lead to the same overlay, which can't be seen: so it is logged, and no fault before something is missing.
-    /// Without a bridge here any number of readers is as it should be.
+    /// Logs when other consumers share the queue with the local bridge. This is harmless if all of them feed the same
+    /// overlay, so no condition is raised until changes go missing. Skipped without a local bridge.
     fn look_for_others(&mut self, queue: Depth) {
         if !self.alone_from.borrow().is_some_and(|from| from <= Instant::now()) {
             return;
@@ -191,17 +193,16 @@ impl Lookout {
         let queue = self.broker.queue();
         if others > 0 {
             warn!(
-                "[Broker] besides this server's bridge {others} more read RabbitMQ's queue {queue}: as it should be if they \
-                 are bridges to the same peers; another server needs a --queue of its own"
+                "[Broker] the RabbitMQ queue {queue} has {others} consumers besides this server's bridge. \
+                 This is fine for bridges to the same peers, but another server needs its own --queue"
             );
         } else {
-            info!("[Broker] nobody but this server's bridge reads RabbitMQ's queue {queue} any more");
+            info!("[Broker] this server's bridge is now the only consumer of the RabbitMQ queue {queue}");
         }
     }
 
-    /// What was confirmed, hasn't been forwarded, and lies in the queue no more. A bridge of this process tells what it
-    /// forwards; what another one does is seen where peers of this process hear of it. While something waits, or is held
-    /// because the entry peers put it off, nothing new is known.
+    /// Raises conditions for confirmed changes that left the queue without reaching the local bridge or a local peer.
+    /// Skipped while messages are queued or deferred, because they may still arrive.
     fn search_for_what_vanished(&mut self, queue: Depth) {
         let (now_ms, search) = (wall::now_ms(), &mut self.search);
         let missing = self.hub.read(|overview| {
@@ -215,10 +216,9 @@ impl Lookout {
             Condition::QueueShared,
             (taken > 0).then(|| {
                 format!(
-                    "{taken} changes don't wait in RabbitMQ's queue {queue} any more and haven't come to this server's \
-                     bridge or a peer: somebody else who reads that queue has taken them, or holds them. Where that is \
-                     another server, or a bridge to other peers, give each a queue of its own (--queue); then \
-                     `grapevine republish` sends them again"
+                    "{taken} changes left the RabbitMQ queue {queue} without reaching this server's bridge \
+                     or a peer: another consumer took them or is holding them. If it is another server or a \
+                     bridge to other peers, give each its own --queue, then run `grapevine republish`"
                 )
             }),
         );
@@ -226,20 +226,20 @@ impl Lookout {
             Condition::ChangesVanished,
             (vanished > 0).then(|| {
                 format!(
-                    "{vanished} changes were confirmed by RabbitMQ, haven't come to the bridge or a peer since, and are in \
-                     its queue {queue} no more: it was purged or deleted, a bridge to other peers has taken them, or they \
-                     are dead letters. `grapevine republish` sends them again"
+                    "{vanished} changes confirmed by RabbitMQ left the queue {queue} without reaching the \
+                     bridge or a peer. The queue was purged or deleted, a bridge to other peers consumed \
+                     them, or they were dead-lettered. Run `grapevine republish` to resend them"
                 )
             }),
         );
     }
 
-    /// Queues that earlier runs used, and that of an earlier version.
+    /// Records the current queue and returns those that earlier runs or releases may have left behind.
     async fn what_others_may_have_left(&self) -> BTreeSet<String> {
         let former = match self.store.use_queue(self.broker.queue().to_owned()).await {
             Ok(former) => former,
             Err(error) => {
-                warn!(error = &error as &dyn std::error::Error, "can't tell which queues were used before");
+                warn!(error = &error as &dyn std::error::Error, "failed to load previously used queues");
                 Vec::new()
             }
         };
@@ -259,10 +259,10 @@ impl Lookout {
                     self.forget(queue).await;
                 }
                 Some(depth) if queue == FORMER_UNROUTED => unrouted = Some(depth.messages),
-                // Somebody else may use it.
+                // Still in use, possibly by another server.
                 Some(depth) if depth.consumers > 0 => {}
                 Some(depth) => former.push(format!(
-                    "{queue} ({} messages), to be removed with {}",
+                    "{queue} ({} messages), remove with {}",
                     depth.messages,
                     self.broker.removal(&queue)
                 )),
@@ -271,10 +271,7 @@ impl Lookout {
         self.tell(
             Condition::FormerQueue,
             (!former.is_empty()).then(|| {
-                format!(
-                    "queues that --queue named before are still there, and nobody reads them: {}",
-                    former.join("; ")
-                )
+                format!("queues from earlier --queue settings still exist and have no consumer: {}", former.join("; "))
             }),
         );
         self.tell(
@@ -282,8 +279,9 @@ impl Lookout {
             unrouted.filter(|messages| *messages > 0).map(|messages| {
                 let removal = self.broker.removal(FORMER_UNROUTED);
                 format!(
-                    "{messages} messages that an earlier version published while no queue wanted them lie in \
-                 {FORMER_UNROUTED}: `grapevine republish` sends what they tell again; then remove it with {removal}"
+                    "the queue {FORMER_UNROUTED} holds {messages} unroutable messages from an earlier \
+                     release. Run `grapevine republish` to resend their changes, then remove the queue with \
+                     {removal}"
                 )
             }),
         );
@@ -292,7 +290,7 @@ impl Lookout {
 
     async fn forget(&self, queue: String) {
         if let Err(error) = self.store.forget_queue(queue).await {
-            warn!(error = &error as &dyn std::error::Error, "can't forget a queue that is gone");
+            warn!(error = &error as &dyn std::error::Error, "failed to remove the record of a deleted queue");
         }
     }
 

@@ -1,5 +1,5 @@
-//! Outbox -> broker. Rows go out in order, a window at a time, and leave the outbox once the broker (or the consumer
-//! behind it) is responsible for them. While the broker is away they wait here, on disk.
+//! Publishes outbox rows to the broker in order, with a bounded number in flight. A row is deleted once the broker or
+//! its consumer has taken responsibility for it. During a broker outage, rows stay on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,12 +20,12 @@ use crate::outage::Outage;
 use crate::store::error::StoreError;
 use crate::store::{OutboxRow, Store};
 
-/// The outbox is looked at this often, even if nobody says that it has changed.
+/// Interval for polling the outbox in the absence of change notifications.
 const POLL: Duration = Duration::from_secs(1);
 
-/// Publishes what is and what comes in the outbox, until `token` is cancelled.
+/// Publishes outbox rows until `token` is cancelled.
 ///
-/// `content_at`: where the peer listens that has what is uploaded here, while others can dial it.
+/// `content_at` holds the address of the peer that serves this server's uploads, while that peer is reachable.
 pub async fn run<B: Broker>(
     store: Store,
     broker: B,
@@ -36,7 +36,7 @@ pub async fn run<B: Broker>(
     let changes = store.outbox_changes();
     let mut seed = [0; 8];
     if let Err(error) = getrandom::fill(&mut seed) {
-        warn!(%error, "no randomness for the back-off");
+        warn!(%error, "failed to get a random seed for backoff jitter");
     }
     let rng = Rng::from_seed(u64::from_le_bytes(seed));
     let relay = Relay {
@@ -60,43 +60,43 @@ pub async fn run<B: Broker>(
 enum RelayError {
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    #[error("the outbox can't be used")]
+    #[error("failed to access the outbox")]
     Store(#[from] StoreError),
-    #[error("the broker takes nothing: {0}")]
+    #[error("the broker refused a message: {0}")]
     NotTaken(String),
 }
 
 struct Relay {
-    /// Which broker it is, for people.
+    /// Description of the broker for log messages.
     place: String,
     store: Store,
     hub: Hub,
     changes: watch::Receiver<u64>,
     rng: Rng,
-    /// Failures since a message was taken for the last time.
+    /// Consecutive failures since a message was last settled.
     failures: u32,
-    /// The broker is there and took nothing the last time.
+    /// Whether the last attempt connected but had a message refused.
     refused: bool,
     outage: Outage,
-    /// What was told last.
+    /// The last reported state.
     state: Option<PartState>,
-    /// Handed over and not settled: at most [`WINDOW`].
+    /// Messages sent but not settled. At most [`WINDOW`].
     under_way: BTreeMap<Uuid, UnderWay>,
-    /// The last row that was handed over.
+    /// Sequence number of the last row sent.
     cursor: i64,
     content_at: watch::Receiver<Option<SocketAddr>>,
 }
 
 struct UnderWay {
     row: OutboxRow,
-    /// Whether the dashboard knows that the broker has it.
+    /// Whether the publication has been reported on the event bus.
     told: bool,
 }
 
 impl Relay {
     async fn supervise<B: Broker>(mut self, broker: B) {
         loop {
-            // Whatever was under way goes out again; its consumer knows it by its id.
+            // Resend everything that was in flight. Consumers deduplicate by message ID.
             self.under_way.clear();
             self.cursor = 0;
             let Err(error) = self.connect_and_pump(&broker).await;
@@ -125,14 +125,14 @@ impl Relay {
         }
     }
 
-    /// Hands over as many rows as the window has room for.
+    /// Sends pending rows until the window is full.
     async fn fill(&mut self, publisher: &mut impl Publisher) -> Result<(), RelayError> {
         let room = WINDOW.saturating_sub(self.under_way.len());
         if room == 0 {
             return Ok(());
         }
         if self.under_way.is_empty() {
-            // Nothing can be handed over twice now: look at everything, should a row have been missed.
+            // With nothing in flight, rescanning cannot cause duplicates and picks up any missed row.
             self.cursor = 0;
         }
         let rows = self.store.outbox_pending(self.cursor, u32::try_from(room).unwrap_or(u32::MAX)).await?;
@@ -146,7 +146,7 @@ impl Relay {
                     self.under_way.insert(row.message_id, UnderWay { row, told: false });
                 }
                 Err(error) => {
-                    let reason = format!("it can't be written as JSON: {error}");
+                    let reason = format!("failed to encode the event as JSON: {error}");
                     self.tell_dead(row.message_id, &reason);
                     self.set_aside(row.message_id, reason).await?;
                 }
@@ -185,7 +185,7 @@ impl Relay {
         not_taken.map_or(Ok(()), |reason| Err(RelayError::NotTaken(reason)))
     }
 
-    /// The outbox remembers it, and doesn't offer it again.
+    /// Marks an outbox row as a dead letter so that it is not sent again.
     async fn set_aside(&mut self, id: Uuid, reason: String) -> Result<(), StoreError> {
         self.failures = 0;
         self.under_way.remove(&id);
@@ -193,7 +193,7 @@ impl Relay {
     }
 
     fn tell_dead(&self, id: Uuid, reason: &str) {
-        warn!(message.id = %id, reason, "an event was set aside");
+        warn!(message.id = %id, reason, "event was dead-lettered");
         self.hub.emit(Event::DeadLettered { message_id: id.to_string(), reason: reason.to_owned() });
     }
 
@@ -230,7 +230,7 @@ fn message(row: &OutboxRow) -> Result<Message, serde_json::Error> {
     Ok(Message { id: row.message_id, routing_key: row.event.event.routing_key().to_owned(), body })
 }
 
-/// Waits for a change; for ever when the store is gone, which ends the process anyway.
+/// Waits for an outbox change. Never completes once the store is dropped, which happens only at shutdown.
 async fn changed(changes: &mut watch::Receiver<u64>) {
     if changes.changed().await.is_err() {
         std::future::pending::<()>().await;

@@ -1,5 +1,5 @@
-//! The bridge's links to entry peers: one, and a second one for as long as the first is slow. Entries are tried one
-//! after the other; a dial that hangs doesn't hold up the next.
+//! The bridge's connections to entry peers: a primary link, plus a second while the primary is slow. Peers are dialled
+//! in turn, and a stalled dial does not block the next.
 
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -17,45 +17,42 @@ use crate::cluster::credentials::Credentials;
 use crate::deadline::at;
 use crate::dial::HostPort;
 
-/// The most links, and the most dials, at once.
+/// Maximum number of open links, and of concurrent dials.
 const AT_ONCE: usize = 2;
-/// How long a dial is waited for before another entry is dialled, too.
+/// Delay before dialling another entry peer in parallel. Also caps the delay before hedging a submission.
 pub(super) const HURRY: Duration = Duration::from_secs(1);
 
-/// Names a link for as long as the bridge runs.
+/// Identifies a link. Never reused while the bridge runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LinkId(pub(super) u64);
 
-/// What links have to tell.
 pub(super) enum LinkEvent {
-    /// One more is open.
     Opened(LinkId),
-    /// The entry peer said something.
     Received(LinkId, PeerMessage),
-    /// It broke.
+    /// An open link failed.
     Lost(LinkId, HostPort, LinkError),
-    /// An entry couldn't be reached.
+    /// Dialling an entry peer failed.
     Unreached(HostPort, LinkError),
-    /// There is nobody to dial.
+    /// The list of entry peers is empty.
     NoEntries,
 }
 
 type Dialled = (HostPort, Result<Link, LinkError>);
 
-/// The links. The first of `open` is the one that changes are submitted to.
+/// Connections to entry peers. The first in `open` is the primary.
 pub(super) struct Links {
     me: Credentials,
     cluster: String,
     entries: watch::Receiver<Vec<HostPort>>,
-    /// Counts on, over the ends of `entries`.
+    /// Round-robin index into `entries`, taken modulo its length.
     next_entry: usize,
     open: Vec<(LinkId, Link)>,
     last_link: u64,
     dialling: Vec<HostPort>,
     dials: FuturesUnordered<Pin<Box<dyn Future<Output = Dialled> + Send>>>,
-    /// How many links there should be.
+    /// Target number of links.
     wanted: usize,
-    /// Dials and links that failed since an entry peer last did its work.
+    /// Dial and link failures since a change was last accepted.
     failures: usize,
     dial_at: Instant,
     /// When the last dial began.
@@ -65,7 +62,6 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// No links yet, to none of `entries`.
     pub(super) fn new(me: Credentials, cluster: String, entries: watch::Receiver<Vec<HostPort>>, rng: Rng) -> Self {
         let now = Instant::now();
         Self {
@@ -86,32 +82,31 @@ impl Links {
         }
     }
 
-    /// Whether there is a link to hand changes over on.
+    /// Returns whether any link is open.
     pub(super) fn is_open(&self) -> bool {
         !self.open.is_empty()
     }
 
-    /// All links; changes are submitted to the first.
+    /// Returns the open links, primary first.
     pub(super) fn all(&self) -> Vec<LinkId> {
         self.open.iter().map(|(id, _)| *id).collect()
     }
 
-    /// An open link.
     pub(super) fn get(&mut self, id: LinkId) -> Option<&mut Link> {
         self.open.iter_mut().find(|(other, _)| *other == id).map(|(_, link)| link)
     }
 
-    /// The first link is slow: open another beside it.
+    /// Requests a second link for hedging.
     pub(super) fn want_second(&mut self) {
         self.wanted = AT_ONCE;
     }
 
-    /// This one answers sooner than the first.
+    /// Makes `id` the primary link.
     pub(super) fn prefer(&mut self, id: LinkId) {
         self.open.sort_by_key(|(other, _)| *other != id);
     }
 
-    /// The first link is enough: others are closed, and named here. No answer will come on them.
+    /// Closes all links except the primary and returns their IDs.
     #[must_use]
     pub(super) fn one_is_enough(&mut self) -> Vec<LinkId> {
         self.wanted = 1;
@@ -119,12 +114,12 @@ impl Links {
         others.into_iter().map(|(id, _closed)| id).collect()
     }
 
-    /// An entry peer did its work.
+    /// Resets the dial backoff.
     pub(super) fn works(&mut self) {
         self.failures = 0;
     }
 
-    /// Gives a link up.
+    /// Closes a failed link and returns its peer's address.
     pub(super) fn lose(&mut self, id: LinkId) -> Option<HostPort> {
         let index = self.open.iter().position(|(other, _)| *other == id)?;
         let (_, link) = self.open.remove(index);
@@ -132,7 +127,7 @@ impl Links {
         Some(link.entry)
     }
 
-    /// What happens next. May be cancelled; nothing is lost by it.
+    /// Waits for the next event, dialling as needed. Cancel safe.
     pub(super) async fn next(&mut self) -> LinkEvent {
         loop {
             if self.entries.borrow().is_empty() && self.open.is_empty() && !self.told_empty {
@@ -169,7 +164,7 @@ impl Links {
                 self.open.push((id, link));
                 Some(LinkEvent::Opened(id))
             }
-            // Another dial was quicker.
+            // Another dial completed first.
             Ok(_not_wanted) => None,
             Err(error) => {
                 self.failed();
@@ -178,7 +173,7 @@ impl Links {
         }
     }
 
-    /// The next entry comes at once, but after all have failed there is a pause.
+    /// Records a failure. Backs off only after every entry peer has been tried.
     fn failed(&mut self) {
         self.failures += 1;
         let entries = self.entries.borrow().len().max(1);
@@ -199,7 +194,7 @@ impl Links {
         }
     }
 
-    /// When something must be looked at again, if nothing happens.
+    /// Returns when the next dial is due, if there is a peer to dial.
     fn wake_at(&self) -> Option<Instant> {
         self.dial_is_due_at().filter(|_| self.candidate().is_some())
     }
@@ -209,12 +204,12 @@ impl Links {
         if open >= self.wanted || dialling >= AT_ONCE {
             return None;
         }
-        // Beyond what is wanted only where a dial hangs.
+        // Exceed the target only when a dial has stalled.
         let hurried = (open + dialling >= self.wanted).then_some(self.dialled_at + HURRY);
         Some(hurried.unwrap_or(self.dial_at).max(self.dial_at))
     }
 
-    /// The next entry that is neither linked nor dialled.
+    /// Returns the next entry peer that is neither connected nor being dialled.
     fn candidate(&self) -> Option<HostPort> {
         let entries = self.entries.borrow();
         let busy =
@@ -225,7 +220,7 @@ impl Links {
     }
 }
 
-/// What is said on any link; for ever when there is none.
+/// Receives a message from any link. Never completes if none is open.
 async fn hear(open: &mut [(LinkId, Link)]) -> (LinkId, Result<PeerMessage, LinkError>) {
     match open {
         [] => pending().await,
@@ -237,7 +232,7 @@ async fn hear(open: &mut [(LinkId, Link)]) -> (LinkId, Result<PeerMessage, LinkE
     }
 }
 
-/// Waits for other entry peers; for ever when they can't change any more.
+/// Waits for the entry peer list to change. Never completes once the sender is dropped.
 async fn changed(entries: &mut watch::Receiver<Vec<HostPort>>) {
     if entries.changed().await.is_err() {
         pending::<()>().await;

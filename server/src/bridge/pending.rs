@@ -1,4 +1,4 @@
-//! What was delivered and no entry peer has accepted yet: whom it was submitted to, and when something is due for it.
+//! Tracks submissions, retries and deadlines for changes that no entry peer has accepted yet.
 
 use std::collections::{HashSet, VecDeque};
 use std::net::SocketAddr;
@@ -13,50 +13,45 @@ use uuid::Uuid;
 use crate::bridge::links::LinkId;
 use crate::bridge::source::BACKOFF;
 
-/// How long an entry peer may take to answer a submission.
+/// Timeout for an entry peer's response to a submission.
 const LIMIT: Duration = Duration::from_secs(5);
-/// How long entry peers may put a change off before it is set aside. Below the half hour after which RabbitMQ takes an
-/// unacknowledged message away.
+/// How long a change may be deferred before it is dead-lettered. Below RabbitMQ's 30-minute consumer timeout.
 const DEFERRED_LIMIT: Duration = Duration::from_mins(25);
-/// The same while those that are put off take the others' places. A guess: longer than it takes to reach another entry
-/// peer, which may take it.
+/// Shorter deferral timeout for when deferred changes are filling the prefetch window. Estimated to leave enough time
+/// to try another entry peer.
 const CROWDED_LIMIT: Duration = Duration::from_secs(10);
-/// How many forwarded messages are remembered, to know repetitions. 256 windows of the relay.
+/// Number of forwarded message IDs kept for deduplication (256 relay windows).
 const REMEMBERED: usize = 65_536;
 
-/// One change on its way.
+/// A change waiting to be accepted by an entry peer.
 pub(super) struct Pending {
-    /// The message's id.
     pub(super) message: Uuid,
-    /// The deliveries of this message: more than one when it was published twice; none when the subscription is lost, for
-    /// what was delivered may be in no queue any more.
+    /// Delivery tags: several if the message was duplicated, none if the subscription was lost.
     pub(super) tags: Vec<u64>,
-    /// The change in it.
     pub(super) update: Arc<FileUpdate>,
-    /// Where its origin listens, if that was told.
+    /// Address of the origin peer, if the event included one.
     pub(super) content_at: Option<SocketAddr>,
-    /// The links on which an answer is awaited, and since when.
+    /// Links with an outstanding submission, and when each was sent.
     asked: Vec<(LinkId, Instant)>,
-    /// Whether it goes to every link there is, not only to the first.
+    /// Whether the change is submitted on all links instead of only the primary.
     hurried: bool,
     deferred: Option<Deferred>,
 }
 
-/// Entry peers couldn't take it.
+/// Retry state of a change that entry peers have deferred.
 struct Deferred {
     since: Instant,
     times: u32,
-    /// The links on which it was put off, and when it may be submitted there again.
+    /// Earliest retry time for each link that deferred the change.
     until: Vec<(LinkId, Instant)>,
 }
 
 impl Pending {
-    /// A change that came with the delivery `tag` and hasn't been handed over.
     pub(super) fn new(message: Uuid, tag: u64, update: Arc<FileUpdate>, content_at: Option<SocketAddr>) -> Self {
         Self { message, tags: vec![tag], update, content_at, asked: Vec::new(), hurried: false, deferred: None }
     }
 
-    /// To which of `links`, the first of which comes first, it is to be submitted now.
+    /// Returns the links on which to submit the change now. `links` is in order of preference.
     pub(super) fn due_on(&self, links: &[LinkId], now: Instant) -> Vec<LinkId> {
         let due = |link: LinkId| !self.is_asked(link) && self.deferred_until(link).is_none_or(|until| now >= until);
         let due = links.iter().copied().filter(|link| due(*link));
@@ -67,13 +62,13 @@ impl Pending {
         }
     }
 
-    /// It was submitted on `link`.
+    /// Records a submission on `link`.
     pub(super) fn asked(&mut self, link: LinkId, now: Instant) {
         self.forget(link);
         self.asked.push((link, now));
     }
 
-    /// Since when `link` owes an answer.
+    /// Returns when the outstanding submission on `link` was sent.
     pub(super) fn asked_at(&self, link: LinkId) -> Option<Instant> {
         self.asked.iter().find(|(other, _)| *other == link).map(|(_, at)| *at)
     }
@@ -82,7 +77,7 @@ impl Pending {
         self.asked_at(link).is_some()
     }
 
-    /// No answer will come on `link`.
+    /// Clears the submission and retry state for `link`.
     pub(super) fn forget(&mut self, link: LinkId) {
         self.asked.retain(|(other, _)| *other != link);
         if let Some(deferred) = &mut self.deferred {
@@ -90,7 +85,7 @@ impl Pending {
         }
     }
 
-    /// The entry peer on `link` can't take it now: it is asked again after a while, whatever others do meanwhile.
+    /// Records a deferral on `link` and schedules a retry there, independently of other links.
     pub(super) fn defer(&mut self, link: LinkId, now: Instant, rng: &mut Rng) {
         self.forget(link);
         self.hurried = true;
@@ -104,35 +99,34 @@ impl Pending {
         until.find(|(other, _)| *other == link).map(|(_, until)| *until)
     }
 
-    /// Whether it was put off for too long; that is sooner while it is in others' way.
+    /// Returns whether the change has been deferred for too long. `crowded` selects the shorter timeout.
     pub(super) fn is_hopeless(&self, crowded: bool, now: Instant) -> bool {
         let limit = if crowded { CROWDED_LIMIT } else { DEFERRED_LIMIT };
         self.deferred.as_ref().is_some_and(|deferred| now >= deferred.since + limit)
     }
 
-    /// Whether an entry peer has put it off.
     pub(super) fn is_deferred(&self) -> bool {
         self.deferred.is_some()
     }
 
-    /// Whether it goes to every link there is.
+    /// Returns whether the change is submitted on all links.
     pub(super) fn is_hurried(&self) -> bool {
         self.hurried
     }
 
-    /// Whether the answer takes longer than usual; told once.
+    /// Starts hedging if a response is overdue. Returns `true` only on that transition.
     pub(super) fn becomes_late(&mut self, patience: Duration, now: Instant) -> bool {
         let late = !self.hurried && self.asked.iter().any(|(_, at)| now >= *at + patience);
         self.hurried |= late;
         late
     }
 
-    /// The links that have owed an answer for too long.
+    /// Returns the links whose response has timed out.
     pub(super) fn silent(&self, now: Instant) -> impl Iterator<Item = LinkId> {
         self.asked.iter().filter(move |(_, at)| now >= *at + LIMIT).map(|(link, _)| *link)
     }
 
-    /// When something is due for it, if nothing comes.
+    /// Returns the next hedge, timeout or retry deadline.
     pub(super) fn wake_at(&self, patience: Duration) -> Option<Instant> {
         let limit = if self.hurried { LIMIT } else { patience };
         let answers = self.asked.iter().map(|(_, at)| *at + limit);
@@ -141,7 +135,7 @@ impl Pending {
     }
 }
 
-/// The ids of the last [`REMEMBERED`] messages that were forwarded.
+/// IDs of the last [`REMEMBERED`] forwarded messages.
 #[derive(Default)]
 pub(super) struct Forwarded {
     order: VecDeque<Uuid>,
@@ -149,12 +143,11 @@ pub(super) struct Forwarded {
 }
 
 impl Forwarded {
-    /// Whether a message was handed over already, as far as is remembered.
     pub(super) fn has(&self, id: Uuid) -> bool {
         self.ids.contains(&id)
     }
 
-    /// A message was handed over; the oldest that is remembered gives way.
+    /// Records a forwarded message, evicting the oldest ID when full.
     pub(super) fn remember(&mut self, id: Uuid) {
         if !self.ids.insert(id) {
             return;
@@ -181,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_put_a_change_off_isnt_asked_at_once_again_though_another_owes_an_answer() {
+    fn deferring_link_backs_off_while_another_is_pending() {
         let (mut pending, mut rng, now) = (pending(), Rng::from_seed(1), Instant::now());
         pending.hurried = true;
         for link in LINKS {
@@ -193,11 +186,11 @@ mod tests {
         assert!(again > now && again < now + LIMIT);
         assert_eq!(pending.due_on(&LINKS, again), [LINKS[0]]);
         pending.asked(LINKS[0], again);
-        assert_eq!(pending.wake_at(LIMIT), Some(now + LIMIT), "now two answers are waited for");
+        assert_eq!(pending.wake_at(LIMIT), Some(now + LIMIT), "both submissions should be outstanding");
     }
 
     #[test]
-    fn what_one_has_put_off_another_gets_at_once() {
+    fn deferred_change_goes_to_another_link_immediately() {
         let (mut pending, mut rng, now) = (pending(), Rng::from_seed(1), Instant::now());
         pending.asked(LINKS[0], now);
         pending.defer(LINKS[0], now, &mut rng);
@@ -205,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_gone_leaves_nothing_to_wait_for() {
+    fn closed_links_leave_no_deadline() {
         let (mut pending, mut rng, now) = (pending(), Rng::from_seed(1), Instant::now());
         for link in LINKS {
             pending.asked(link, now);
@@ -218,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_off_is_hopeless_sooner_while_it_is_in_others_way() {
+    fn deferred_change_expires_sooner_under_congestion() {
         let (mut pending, mut rng, now) = (pending(), Rng::from_seed(1), Instant::now());
         pending.defer(LINKS[0], now, &mut rng);
         pending.defer(LINKS[0], now + CROWDED_LIMIT / 2, &mut rng);
@@ -227,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_forwarded_message_is_forgotten_first() {
+    fn oldest_forwarded_id_is_evicted_first() {
         let mut forwarded = Forwarded::default();
         let id = |number: usize| Uuid::from_u128(number.try_into().unwrap());
         (0..=REMEMBERED).for_each(|number| forwarded.remember(id(number)));

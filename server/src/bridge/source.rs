@@ -1,4 +1,4 @@
-//! The bridge's subscription to the broker: opened, lost and opened again, as one stream of events.
+//! The bridge's broker subscription, which reconnects automatically and yields a single stream of events.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,16 +10,13 @@ use tokio::time::sleep;
 
 use crate::broker::{Broker, BrokerError, Deliveries, Delivery, RECONNECT};
 
-/// Between attempts at the entry peers. From the design.
+/// Backoff for redialling entry peers and resubmitting deferred changes.
 pub(super) const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 
-/// What the subscription has to tell.
 pub(super) enum SourceEvent {
-    /// It is open.
     Opened,
-    /// A message came.
     Delivery(Delivery),
-    /// It is lost, and with it every delivery that isn't acknowledged. It is opened again by and by.
+    /// The subscription ended, invalidating its delivery tags. It reopens after a backoff.
     Lost(BrokerError),
 }
 
@@ -31,7 +28,7 @@ enum State<B: Broker> {
     Open(B::Deliveries),
 }
 
-/// A subscription that is opened when somebody waits for it.
+/// A broker subscription that connects when polled.
 pub(super) struct Source<B: Broker> {
     broker: B,
     state: State<B>,
@@ -40,22 +37,20 @@ pub(super) struct Source<B: Broker> {
 }
 
 impl<B: Broker> Source<B> {
-    /// A subscription to `broker`, not open yet.
     pub(super) fn new(broker: B, rng: Rng) -> Self {
         Self { broker, state: State::Closed, failures: 0, rng }
     }
 
-    /// Gives back what isn't acknowledged.
+    /// Closes the subscription, which requeues unacknowledged messages.
     pub(super) fn close(&mut self) {
         self.state = State::Closed;
     }
 
-    /// Whether deliveries can come.
     pub(super) fn is_open(&self) -> bool {
         matches!(self.state, State::Open(_))
     }
 
-    /// What happens next. May be cancelled; nothing is lost by it.
+    /// Waits for the next event, connecting if needed. Cancel safe.
     pub(super) async fn next(&mut self) -> SourceEvent {
         loop {
             match &mut self.state {
@@ -76,7 +71,7 @@ impl<B: Broker> Source<B> {
         }
     }
 
-    /// Tells the broker that a delivery is done with.
+    /// Acknowledges a delivery. Does nothing if the subscription is closed.
     pub(super) async fn ack(&mut self, tag: u64) -> Result<(), BrokerError> {
         match &mut self.state {
             State::Open(deliveries) => deliveries.ack(tag).await,
@@ -84,7 +79,7 @@ impl<B: Broker> Source<B> {
         }
     }
 
-    /// Sends a delivery to the dead letters, because of `reason`.
+    /// Dead-letters a delivery. Does nothing if the subscription is closed.
     pub(super) async fn reject(&mut self, tag: u64, reason: &str) -> Result<(), BrokerError> {
         match &mut self.state {
             State::Open(deliveries) => deliveries.reject(tag, reason).await,
@@ -92,7 +87,7 @@ impl<B: Broker> Source<B> {
         }
     }
 
-    /// Ends the subscription because of `error`; the next one is opened after a while.
+    /// Closes the subscription after an error. The next poll reconnects after a backoff.
     pub(super) fn lost(&mut self, error: BrokerError) -> SourceEvent {
         self.failures = self.failures.saturating_add(1);
         self.state = State::Closed;

@@ -1,6 +1,8 @@
-//! RabbitMQ, through lapin. No automatic recovery (it hangs when it gives up): any error ends the connection, and whoever
-//! used it asks for a new one. Publishing and consuming have connections of their own, because a broker that is short of
-//! memory stops reading from those that publish. Every wait has a limit.
+//! The RabbitMQ broker, built on lapin.
+//!
+//! lapin's automatic recovery is off because it hangs after its last retry. Any error ends the connection, and the
+//! caller reconnects. Publishers and consumers use separate connections, because RabbitMQ stops reading from publishers
+//! when memory is low. Every request has a timeout.
 
 use std::error::Error;
 use std::fmt;
@@ -33,34 +35,34 @@ mod requeue;
 mod topology;
 mod transport;
 
-/// The queue that the bridge reads unless it is told otherwise.
+/// The queue that the bridge consumes by default.
 pub const DEFAULT_QUEUE: &str = "grapevine.bridge";
-/// Where an earlier version kept what no queue wanted.
+/// Queue in which earlier releases collected unroutable messages.
 pub const FORMER_UNROUTED: &str = topology::FORMER_UNROUTED;
 
 const CONNECTING: &str = "connecting to the broker";
-/// How long connecting may take, handshake included.
+/// Timeout for connecting, including the handshake.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// How long one answer may take. Measured: confirmations come within 130 ms, even in full windows.
+/// Timeout for one broker response. Confirms were measured at up to 130 ms with a full window.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// A connection that is silent for twice as long is lost. Not below five seconds, as RabbitMQ's guide advises.
+/// Heartbeat interval; two missed heartbeats end the connection. RabbitMQ advises at least five seconds.
 const HEARTBEAT_SECONDS: u16 = 5;
 
-/// A RabbitMQ server and the queue that the bridge reads there.
+/// Connection settings for a RabbitMQ server and its bridge queue.
 #[derive(Clone)]
 pub struct Amqp {
     uri: AMQPUri,
     queue: ShortString,
-    /// Whose certificates are believed; needed for `amqps`.
+    /// Trusted CA certificates. Required for `amqps`.
     trust: Option<Trust>,
-    /// The last attempt to connect got no answer.
+    /// Whether the last connection attempt timed out.
     silent: Arc<AtomicBool>,
-    /// Why the broker takes nothing from the publisher, while that is so.
+    /// The reason for the active resource alarm, if any.
     alarm: Arc<watch::Sender<Option<String>>>,
 }
 
 impl fmt::Debug for Amqp {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let authority = &self.uri.authority;
         write!(f, "Amqp({}:{}, {})", authority.host, authority.port, self.queue)
@@ -68,10 +70,10 @@ impl fmt::Debug for Amqp {
 }
 
 impl Amqp {
-    /// A broker at `url`; nothing is connected yet. Publisher and consumer must name the same queue.
+    /// Configures a broker without connecting. The publisher and the consumer must use the same queue.
     ///
     /// # Errors
-    /// When `url` isn't an AMQP URL or `queue` can't be a queue's name.
+    /// Fails if `url` or `queue` is invalid.
     pub fn new(url: &str, queue: &str) -> Result<Self, BrokerError> {
         let mut uri = read_url(url)?;
         uri.query.heartbeat.get_or_insert(HEARTBEAT_SECONDS);
@@ -84,48 +86,48 @@ impl Amqp {
         }
     }
 
-    /// The same, which believes these authorities. Without, an `amqps` URL leads nowhere.
+    /// Sets the trusted CA certificates, which `amqps` URLs require.
     #[must_use]
     pub fn with_trust(self, trust: Trust) -> Self {
         Self { trust: Some(trust), ..self }
     }
 
-    /// Whether the URL asks for encryption.
+    /// Returns whether the URL uses TLS.
     pub fn is_encrypted(&self) -> bool {
         self.uri.scheme == AMQPScheme::AMQPS
     }
 
-    /// Why RabbitMQ takes nothing although it is connected (it is short of memory or disk), while that is so.
+    /// Watches the reason why RabbitMQ is blocking publishers (low memory or disk), if it is.
     pub fn alarm(&self) -> watch::Receiver<Option<String>> {
         self.alarm.subscribe()
     }
 
-    /// The queue that the bridge reads.
+    /// Returns the name of the bridge queue.
     pub fn queue(&self) -> &str {
         self.queue.as_str()
     }
 
-    /// The command that removes a queue there.
+    /// Returns the `rabbitmqctl` command that deletes `queue`.
     pub fn removal(&self, queue: &str) -> String {
         topology::removal(queue, &self.uri.vhost)
     }
 
-    /// Connects for asking.
+    /// Opens a connection for querying queue depths.
     ///
     /// # Errors
-    /// When the broker can't be reached.
+    /// Fails if the broker is unreachable.
     pub async fn inspector(&self) -> Result<Inspector, BrokerError> {
         let (connection, channel) = self.connect("grapevine inspection").await?;
         Ok(Inspector::new(connection, channel, self.queue.clone()))
     }
 
-    /// Whether a broker that didn't answer the last time answers again. lapin keeps a thread and a socket for every
-    /// handshake that was given up, so it isn't asked before.
+    /// Checks over a raw socket that a previously unresponsive broker responds again. lapin leaks a thread and a socket
+    /// for each abandoned handshake, so it must not be used to probe.
     async fn knock(&self) -> Result<(), BrokerError> {
         let knocking = async {
             let mut stream = transport::dial(&self.uri).await?;
             if self.is_encrypted() {
-                // What answers a handshake is seen by the handshake; that somebody listens must do.
+                // Going further would need a TLS handshake, so settle for an accepted connection.
                 return Ok(());
             }
             stream.write_all(b"AMQP\x00\x00\x09\x01").await?;
@@ -137,10 +139,10 @@ impl Amqp {
         }
     }
 
-    /// A connection on which everything is declared, with one channel.
+    /// Connects, declares the topology and opens a channel.
     async fn connect(&self, name: &str) -> Result<(Connection, Channel), BrokerError> {
         let properties = ConnectionProperties::default().with_connection_name(name.into());
-        // Boxed, as is declaring: the two are large, and much is built around them.
+        // The connect and declare futures are large; box them to keep callers' futures small.
         let connecting = Box::pin(transport::connect(self.uri.clone(), self.trust.as_ref(), properties));
         if self.silent.load(Ordering::Relaxed) {
             self.knock().await?;
@@ -166,14 +168,14 @@ impl Broker for Amqp {
     async fn publisher(&self) -> Result<AmqpPublisher, BrokerError> {
         let (connection, channel) = self.connect("grapevine relay").await?;
         let confirming = channel.confirm_select(ConfirmSelectOptions::default());
-        answer("asking for confirmations", confirming).await?;
+        answer("enabling publisher confirms", confirming).await?;
         Ok(AmqpPublisher::new(self.clone(), connection, channel))
     }
 
     async fn subscribe(&self) -> Result<AmqpDeliveries, BrokerError> {
         let (connection, channel) = self.connect("grapevine bridge").await?;
         let prefetching = channel.basic_qos(PREFETCH, BasicQosOptions::default());
-        answer("limiting deliveries", prefetching).await?;
+        answer("setting the prefetch limit", prefetching).await?;
         let options = BasicConsumeOptions::default();
         let consuming = channel.basic_consume(self.queue.clone(), "".into(), options, FieldTable::default());
         let consumer = answer("subscribing", consuming).await?;
@@ -193,7 +195,7 @@ fn named_id(properties: &BasicProperties) -> Option<Uuid> {
     properties.message_id().as_ref()?.as_str().parse().ok()
 }
 
-/// The same body has the same id, so that repetitions are known as such.
+/// Derives a message ID from the body, so that duplicates without an ID are still detected.
 fn id_of_body(body: &[u8]) -> Uuid {
     let [bytes @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *blake3::hash(body).as_bytes();
     Builder::from_custom_bytes(bytes).into_uuid()
@@ -218,7 +220,7 @@ fn failed(doing: &'static str, error: impl Error + Send + Sync + 'static) -> Bro
     BrokerError::Failed { doing, source: Box::new(error) }
 }
 
-/// Reads an AMQP URL. Its own parser takes an IPv6 address for no host, and so for localhost.
+/// Parses an AMQP URL, working around lapin's parser treating IPv6 literals as localhost.
 fn read_url(text: &str) -> Result<AMQPUri, BrokerError> {
     let mut uri: AMQPUri = text.parse().map_err(BrokerError::Url)?;
     let url = Url::parse(text).map_err(|error| BrokerError::Url(error.to_string()))?;
@@ -233,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ipv6_address_is_not_taken_for_localhost() {
+    fn ipv6_host_is_not_parsed_as_localhost() {
         for (url, host) in [
             ("amqp://me:secret@[2001:db8::7]:5673/v", "2001:db8::7"),
             ("amqps://[::1]/", "::1"),

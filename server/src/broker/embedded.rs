@@ -1,5 +1,5 @@
-//! The broker that lives in this process. It keeps nothing on disk and promises nothing beyond the outbox that feeds it:
-//! a message is [`Outcome::Taken`] only once the consumer has acknowledged it, and until then the outbox has it.
+//! The in-process broker. It has no storage and relies on the outbox for durability: a message is reported as
+//! [`Outcome::Taken`] only after the consumer acknowledges it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,11 +13,11 @@ use crate::broker::{
     Broker, BrokerError, Deliveries, Delivery, Message, Outcome, PREFETCH, Publisher, REDELIVERY_LIMIT,
 };
 
-/// The most messages that it holds, delivered ones included; more are not taken. Four windows, so that a publisher that
-/// starts again finds room beside what its forerunner left.
+/// Maximum messages held, including unacknowledged ones. Four publisher windows leave space for a restarted publisher
+/// alongside its predecessor's messages.
 pub const CAPACITY: usize = 1024;
 
-/// The broker; clones are the same one.
+/// The in-process broker. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct Embedded {
     inner: Arc<Inner>,
@@ -25,16 +25,16 @@ pub struct Embedded {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// A lock is enough: it is held to move one message, never across an await.
+    /// Never held across an await.
     state: Mutex<State>,
-    /// Something was put into `ready`.
+    /// Notified when a message is added to `ready`.
     arrived: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
     ready: VecDeque<Carried>,
-    /// Delivered and not acknowledged, by tag.
+    /// Unacknowledged messages by delivery tag.
     delivered: BTreeMap<u64, Out>,
     last_tag: u64,
     last_consumer: u64,
@@ -83,7 +83,7 @@ impl Broker for Embedded {
         Ok(u64::try_from(self.lock().ready.len()).unwrap_or(u64::MAX))
     }
 
-    /// Since the process began; the outbox remembers them for longer.
+    /// Counts only since process start; the outbox keeps the durable record.
     async fn dead_letters(&self) -> Result<u64, BrokerError> {
         Ok(self.lock().dead_letters)
     }
@@ -117,7 +117,7 @@ impl State {
         carried.settle(outcome);
     }
 
-    /// The consumer is gone: what it held is delivered again, before everything else and in the order as before.
+    /// Returns a dropped consumer's unacknowledged messages to the front of the queue, preserving their order.
     fn give_back(&mut self, consumer: u64) {
         let (gone, kept) =
             std::mem::take(&mut self.delivered).into_iter().partition(|(_, out)| out.consumer == consumer);
@@ -126,7 +126,7 @@ impl State {
         for mut carried in gone.into_values().rev().map(|out| out.carried) {
             carried.redeliveries += 1;
             if carried.redeliveries > REDELIVERY_LIMIT {
-                let reason = format!("it was delivered {} times in vain", REDELIVERY_LIMIT + 1);
+                let reason = format!("not acknowledged after {} deliveries", REDELIVERY_LIMIT + 1);
                 self.set_aside(carried, Outcome::DeadLettered(reason));
             } else {
                 self.ready.push_front(carried);
@@ -137,18 +137,18 @@ impl State {
 
 impl Carried {
     fn settle(self, outcome: Outcome) {
-        // A sender that is gone asks again, with the same message.
+        // If the publisher was dropped, its replacement resends the message.
         drop(self.sender.send((self.id, outcome)));
     }
 }
 
-/// Hands messages to the embedded broker.
+/// Publishes to the embedded broker.
 #[derive(Debug)]
 pub struct EmbeddedPublisher {
     broker: Embedded,
-    /// Outcomes that are due.
+    /// Outcomes ready to be returned.
     known: Vec<(Uuid, Outcome)>,
-    /// Outcomes to wait for; never more than [`CAPACITY`].
+    /// Pending outcomes. At most [`CAPACITY`].
     under_way: FuturesUnordered<oneshot::Receiver<(Uuid, Outcome)>>,
 }
 
@@ -157,7 +157,7 @@ impl Publisher for EmbeddedPublisher {
         let mut state = self.broker.lock();
         for Message { id, routing_key: _, body } in messages {
             if self.under_way.len() >= CAPACITY {
-                self.known.push((id, Outcome::NotTaken(format!("{CAPACITY} messages are under way"))));
+                self.known.push((id, Outcome::NotTaken(format!("{CAPACITY} messages are already in flight"))));
                 continue;
             }
             let (sender, receiver) = oneshot::channel();
@@ -202,7 +202,7 @@ impl Deliveries for EmbeddedDeliveries {
         loop {
             let arrived = self.broker.inner.arrived.notified();
             tokio::pin!(arrived);
-            // From here on it hears of arrivals, so none is missed between looking and waiting.
+            // Register before checking the queue, to avoid a lost wakeup.
             arrived.as_mut().enable();
             let delivery = self.broker.lock().deliver(self.consumer);
             if let Some(delivery) = delivery {

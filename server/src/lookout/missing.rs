@@ -1,5 +1,4 @@
-//! What RabbitMQ confirmed and neither the bridge nor a peer of this process has heard of since: how much of it there is,
-//! and what may have become of it.
+//! Counts changes that RabbitMQ confirmed but that never reached the local bridge or a local peer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,29 +7,30 @@ use shared::ids::{FileId, Version};
 use shared::wire::event::PartState;
 use shared::wire::overview::Overview;
 
-/// What is missing.
+/// Counts of lost changes by probable cause.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Missing {
-    /// Changes that are gone since somebody else read the queue, too.
+    /// Changes lost while another consumer shared the queue.
     pub(super) taken: usize,
-    /// The others.
+    /// Changes lost for any other reason.
     pub(super) vanished: usize,
 }
 
-/// Looks for what is missing.
+/// Detects confirmed changes that were never forwarded.
 #[derive(Debug)]
 pub(super) struct Search {
     taken_after_ms: u64,
     vanished_after_ms: u64,
     began_ms: u64,
-    /// What an earlier run of this server handed over, as long as no peer of this process is known to have it.
+    /// Versions published by earlier runs that no local peer is known to have.
     inherited: BTreeMap<FileId, Version>,
-    /// When somebody else was last seen reading the queue.
+    /// When another consumer was last seen on the queue.
     shared_ms: Option<u64>,
 }
 
 impl Search {
-    /// A change is missing so long after it was confirmed: where somebody else reads the queue, and else.
+    /// Creates a detector. A change counts as lost `vanished_after` its confirmation, or `taken_after` it if another
+    /// consumer shared the queue.
     pub(super) fn new(taken_after: Duration, vanished_after: Duration, now_ms: u64) -> Self {
         Self {
             taken_after_ms: millis(taken_after),
@@ -41,22 +41,22 @@ impl Search {
         }
     }
 
-    /// Before this run the broker confirmed these versions, or nobody knows better.
+    /// Sets the versions presumed confirmed before this run.
     pub(super) fn inherit(&mut self, versions: Vec<(FileId, Version)>) {
         self.inherited = versions.into_iter().collect();
     }
 
-    /// Somebody else reads the queue now.
+    /// Records that another consumer is on the queue.
     pub(super) fn saw_others(&mut self, now_ms: u64) {
         self.shared_ms = Some(now_ms);
     }
 
-    /// Whether somebody else has read the queue of late, so that something of that may be missing soon.
+    /// Returns whether another consumer was seen recently enough to explain new losses.
     pub(super) fn has_seen_others(&self, now_ms: u64) -> bool {
         self.shared_ms.is_some_and(|shared_ms| now_ms.saturating_sub(shared_ms) <= self.vanished_after_ms)
     }
 
-    /// What is missing by now, provided that nothing lies in the queue.
+    /// Counts the lost changes. Valid only while the queue is empty.
     pub(super) fn missing(&mut self, overview: &Overview, now_ms: u64) -> Missing {
         let (mut missing, is_older) = (Missing::default(), |at_ms: u64, by_ms| now_ms.saturating_sub(at_ms) > by_ms);
         for at_ms in unforwarded(overview) {
@@ -78,7 +78,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Whether it would be seen that a change is forwarded: by a bridge of this process, or by its peers.
+/// Returns whether this process can observe forwarding, through its own bridge or its peers.
 pub(super) fn tells_what_is_forwarded(overview: &Overview) -> bool {
     match &overview.bridge {
         Some(state) => *state == PartState::Up,
@@ -86,14 +86,14 @@ pub(super) fn tells_what_is_forwarded(overview: &Overview) -> bool {
     }
 }
 
-/// When those files' latest versions were confirmed that are neither forwarded nor known by a local peer.
+/// Yields the confirmation time of each latest version that was neither forwarded nor received by a local peer.
 fn unforwarded(overview: &Overview) -> impl Iterator<Item = u64> {
     let views = overview.files.values().filter(|view| view.forwarded_ms.is_none());
     let views = views.filter(|view| view.holders.values().all(|holding| holding.version < view.version));
     views.filter_map(|view| view.published_ms)
 }
 
-/// Whether a version of an earlier run has come to a peer or the bridge since, or this run handles the file itself.
+/// Returns whether an earlier run's version has reached a peer or the bridge, or this run now tracks the file.
 fn is_seen_to(overview: &Overview, file: &FileId, version: Version) -> bool {
     overview.files.get(file).is_some_and(|view| {
         let is_known = view.holders.values().any(|holding| holding.version >= version);
@@ -140,37 +140,37 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_was_confirmed_long_ago_and_not_forwarded_has_vanished() {
+    fn unforwarded_change_is_lost_after_timeout() {
         let (mut overview, mut search) = (Overview::new(10, true), search());
         tell(&mut overview, 1, published("f"));
         tell(&mut overview, 2, published("g"));
         tell(&mut overview, 3, forwarded("g"));
-        assert_eq!(search.missing(&overview, PATIENCE_MS), Missing::default(), "it may be on its way");
+        assert_eq!(search.missing(&overview, PATIENCE_MS), Missing::default(), "the change may still be in flight");
         assert_eq!(search.missing(&overview, LATER_MS), Missing { taken: 0, vanished: 1 });
         tell(&mut overview, 4, forwarded("f"));
         assert_eq!(search.missing(&overview, LATER_MS), Missing::default());
     }
 
     #[test]
-    fn what_is_gone_while_somebody_else_reads_the_queue_was_taken_and_that_is_known_sooner() {
+    fn loss_is_detected_sooner_on_a_shared_queue() {
         let (mut overview, mut search) = (Overview::new(10, true), search());
         tell(&mut overview, 1, published("f"));
         search.saw_others(2);
         assert_eq!(search.missing(&overview, 3), Missing { taken: 1, vanished: 0 });
-        // Nobody else has been seen since.
+        // Published after the other consumer was last seen.
         tell(&mut overview, 4, published("g"));
         assert_eq!(search.missing(&overview, LATER_MS), Missing { taken: 1, vanished: 1 });
         tell(&mut overview, 5, applied("f"));
         tell(&mut overview, 6, applied("g"));
-        assert_eq!(search.missing(&overview, LATER_MS), Missing::default(), "they came all the same");
+        assert_eq!(search.missing(&overview, LATER_MS), Missing::default(), "late arrivals are not lost");
     }
 
     #[test]
-    fn what_an_earlier_run_handed_over_has_vanished_if_no_peer_has_it_after_a_while() {
+    fn change_from_earlier_run_is_lost_if_no_peer_has_it() {
         let (mut overview, mut search) = (Overview::new(10, true), search());
         search.inherit(["f", "g", "h"].map(|file| (file.parse().unwrap(), Version::FIRST)).into());
         tell(&mut overview, 1, applied("g"));
-        assert_eq!(search.missing(&overview, PATIENCE_MS), Missing::default(), "peers may be about to hear of it");
+        assert_eq!(search.missing(&overview, PATIENCE_MS), Missing::default(), "the changes may still be in flight");
         assert_eq!(search.missing(&overview, LATER_MS), Missing { taken: 0, vanished: 2 });
         // Published again.
         tell(&mut overview, LATER_MS, published("f"));
@@ -181,17 +181,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forwarded_is_seen_by_a_bridge_of_this_process_or_by_its_peers() {
+    fn forwarding_is_observed_through_local_bridge_or_peers() {
         let (mut overview, mut search) = (Overview::new(10, false), search());
-        assert!(!tells_what_is_forwarded(&overview), "neither is there");
+        assert!(!tells_what_is_forwarded(&overview), "there is no local bridge or peer");
         let (peer, addr) = (PeerId([1; 32]), ([127, 0, 0, 1], 9001).into());
         tell(&mut overview, 1, Event::PeerStarted { peer, addr, files: 0 });
         assert!(tells_what_is_forwarded(&overview));
         tell(&mut overview, 1, published("f"));
         assert_eq!(search.missing(&overview, LATER_MS).vanished, 1);
         tell(&mut overview, 1, applied("f"));
-        assert_eq!(search.missing(&overview, LATER_MS).vanished, 0, "a peer of this process has it");
+        assert_eq!(search.missing(&overview, LATER_MS).vanished, 0, "a local peer has the change");
         tell(&mut overview, 1, Event::Bridge { state: PartState::Down { reason: "no broker".to_owned() } });
-        assert!(!tells_what_is_forwarded(&overview), "the bridge knows better, and can't tell");
+        assert!(!tells_what_is_forwarded(&overview), "forwarding is not observable while the local bridge is down");
     }
 }

@@ -1,6 +1,6 @@
-//! Copies of what was published, for whoever else wants them. They have a connection of their own and aren't confirmed: a
-//! queue of somebody else's that takes nothing, or is slow, holds up no one but the other copies. What there is no room
-//! for then is left out, and told in the log.
+//! Mirrors published messages to a topic exchange for third-party consumers. The mirror has its own connection and no
+//! confirms, so a slow or full third-party queue cannot stall the relay. When the buffer overflows, messages are
+//! dropped with a warning.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -18,10 +18,10 @@ use crate::broker::amqp::{Amqp, answer};
 use crate::broker::{BrokerError, Message, RECONNECT, WINDOW, explain};
 use crate::outage::Outage;
 
-/// Copies that wait to be sent: four windows of the relay, so that a short pause loses none.
+/// Buffer capacity: four relay windows, enough to absorb a short stall.
 const WAITING: usize = 4 * WINDOW;
 
-/// Sends copies while somebody waits for [`Copies::sent`].
+/// Mirrors messages to the topic exchange. Makes progress only while [`Copies::sent`] is polled.
 pub(super) struct Copies {
     waiting: mpsc::Sender<Message>,
     sending: Pin<Box<dyn Future<Output = Infallible> + Send>>,
@@ -35,24 +35,23 @@ impl fmt::Debug for Copies {
 }
 
 impl Copies {
-    /// Reads the copies that `broker` keeps.
     pub(super) fn new(broker: Amqp) -> Self {
         let (waiting, messages) = mpsc::channel(WAITING);
         Self { waiting, sending: Box::pin(send(broker, messages)), outage: Outage::default() }
     }
 
-    /// A copy of `message` is to be sent, if there is room.
+    /// Queues `message` for mirroring, or drops it if the buffer is full.
     pub(super) fn add(&mut self, message: Message) {
         if self.waiting.try_send(message).is_ok() {
             if let Some(line) = self.outage.over(Instant::now()) {
-                info!("[Broker] copies go to {FILES} again, {line}");
+                info!("[Broker] mirroring to {FILES} resumed {line}");
             }
-        } else if let Some(line) = self.outage.failed(&format!("{WAITING} copies wait"), Instant::now()) {
-            warn!("[Broker] copies for queues at {FILES} are left out, a queue there takes none: {line}");
+        } else if let Some(line) = self.outage.failed(&format!("buffer is full ({WAITING} messages)"), Instant::now()) {
+            warn!("[Broker] dropping events mirrored to {FILES} because a bound queue is not accepting them: {line}");
         }
     }
 
-    /// Never is all sent, for more may come. May be cancelled; nothing is lost by it.
+    /// Sends queued messages and never returns. Cancel safe.
     pub(super) async fn sent(&mut self) -> Infallible {
         (&mut self.sending).await
     }
@@ -63,7 +62,7 @@ async fn send(broker: Amqp, mut messages: mpsc::Receiver<Message>) -> Infallible
     loop {
         let Err(error) = send_on_one_connection(&broker, &mut messages).await;
         if let Some(line) = outage.failed(&explain(&error), Instant::now()) {
-            warn!("[Broker] copies can't be sent to {FILES}: {line}");
+            warn!("[Broker] failed to mirror events to {FILES}: {line}");
         }
         sleep(RECONNECT.longest).await;
     }
@@ -75,13 +74,13 @@ async fn send_on_one_connection(
 ) -> Result<Infallible, BrokerError> {
     let (_connection, channel) = broker.connect("grapevine copies").await?;
     loop {
-        // Whoever adds some is gone with this future.
+        // The sender is only dropped together with this future.
         let Some(message) = messages.recv().await else { pending().await };
         let key = key(&message)?;
         let properties = properties(&message, key.clone());
         let sending =
             channel.basic_publish(FILES.into(), key, BasicPublishOptions::default(), &message.body, properties);
-        // Not confirmed: there is nothing to wait for.
-        drop(answer("publishing a copy", sending).await?);
+        // The channel is not in confirm mode, so there is no confirm to await.
+        drop(answer("publishing a mirrored event", sending).await?);
     }
 }

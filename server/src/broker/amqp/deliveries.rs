@@ -1,4 +1,4 @@
-//! Receiving from RabbitMQ, each message acknowledged by itself.
+//! Consumes from RabbitMQ, acknowledging each message individually.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,12 +10,12 @@ use lapin::{Acker, Connection, Consumer};
 use crate::broker::amqp::{answer, failed, id_of_body, named_id};
 use crate::broker::{BrokerError, Deliveries, Delivery};
 
-/// Receives from RabbitMQ.
+/// A RabbitMQ consumer.
 pub struct AmqpDeliveries {
-    /// Dropping it gives back what isn't acknowledged.
+    /// Dropping the connection requeues unacknowledged messages.
     _connection: Connection,
     consumer: Consumer,
-    /// By tag; at most [`PREFETCH`](crate::broker::PREFETCH).
+    /// Keyed by delivery tag. At most [`PREFETCH`](crate::broker::PREFETCH) entries.
     unacked: BTreeMap<u64, Acker>,
 }
 
@@ -26,18 +26,16 @@ impl fmt::Debug for AmqpDeliveries {
 }
 
 impl AmqpDeliveries {
-    /// What comes to a consumer; they end with the connection.
     pub(super) fn new(connection: Connection, consumer: Consumer) -> Self {
         Self { _connection: connection, consumer, unacked: BTreeMap::new() }
     }
 }
 
 impl Deliveries for AmqpDeliveries {
-    /// Waits without limit for a message; that the broker is there is seen by its heartbeats. A queue that is deleted
-    /// ends it: RabbitMQ cancels its consumers.
+    /// Waits for a message with no timeout; heartbeats detect a dead broker. Fails if the queue is deleted.
     async fn next(&mut self) -> Result<Delivery, BrokerError> {
         let delivery = self.consumer.next().await.ok_or(BrokerError::Cancelled)?;
-        let delivery = delivery.map_err(|error| failed("receiving", error))?;
+        let delivery = delivery.map_err(|error| failed("receiving a message", error))?;
         let tag = delivery.delivery_tag;
         let id = named_id(&delivery.properties).unwrap_or_else(|| id_of_body(&delivery.data));
         self.unacked.insert(tag, delivery.acker);
@@ -46,13 +44,13 @@ impl Deliveries for AmqpDeliveries {
 
     async fn ack(&mut self, tag: u64) -> Result<(), BrokerError> {
         let Some(acker) = self.unacked.remove(&tag) else { return Ok(()) };
-        answer("acknowledging", acker.ack(BasicAckOptions::default())).await.map(drop)
+        answer("acknowledging a message", acker.ack(BasicAckOptions::default())).await.map(drop)
     }
 
-    /// AMQP has no room for the reason.
+    /// Ignores the reason, because AMQP cannot carry one.
     async fn reject(&mut self, tag: u64, _reason: &str) -> Result<(), BrokerError> {
         let Some(acker) = self.unacked.remove(&tag) else { return Ok(()) };
         let set_aside = BasicNackOptions { multiple: false, requeue: false };
-        answer("rejecting", acker.nack(set_aside)).await.map(drop)
+        answer("rejecting a message", acker.nack(set_aside)).await.map(drop)
     }
 }

@@ -1,4 +1,4 @@
-//! What RabbitMQ says of queues when it is asked, on a connection that is kept for it.
+//! Queries RabbitMQ queue depths over a dedicated connection.
 
 use lapin::options::QueueDeclareOptions;
 use lapin::types::{FieldTable, ShortString};
@@ -8,27 +8,24 @@ use crate::broker::BrokerError;
 use crate::broker::amqp::answer;
 use crate::broker::amqp::topology::{DEAD_QUEUE, NOT_FOUND, refusal};
 
-const ASKING: &str = "asking for a queue's depth";
+const ASKING: &str = "querying queue depth";
 
-/// How full a queue is.
+/// Message and consumer counts of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Depth {
-    /// Messages that wait; those that a consumer holds are not among them.
+    /// Ready messages, excluding unacknowledged deliveries.
     pub messages: u64,
-    /// How many read it.
     pub consumers: u32,
 }
 
-/// What lies in Grapevine's queues.
+/// Depths of the bridge queue and the dead-letter queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Depths {
-    /// The bridge's queue.
     pub bridge: Depth,
-    /// Messages that were set aside.
     pub dead_letters: u64,
 }
 
-/// Asks for the depths of queues. As with other connections: any error ends it, and another is asked for.
+/// Queries queue depths. Must be replaced after any error.
 pub struct Inspector {
     connection: Connection,
     channel: Channel,
@@ -42,25 +39,24 @@ impl std::fmt::Debug for Inspector {
 }
 
 impl Inspector {
-    /// Looks at `queue` on a channel of its own.
     pub(super) fn new(connection: Connection, channel: Channel, queue: ShortString) -> Self {
         Self { connection, channel, queue }
     }
 
-    /// How full Grapevine's own queues are.
+    /// Returns the depths of the bridge queue and the dead-letter queue.
     ///
     /// # Errors
-    /// When the broker can't be asked, or one of them is gone: the next connection declares it anew.
+    /// Fails if the broker is unreachable or a queue is missing. Reconnecting declares it again.
     pub async fn depths(&self) -> Result<Depths, BrokerError> {
         let bridge = self.ask(self.queue.clone()).await?;
         let dead_letters = self.ask(DEAD_QUEUE.into()).await?.messages;
         Ok(Depths { bridge, dead_letters })
     }
 
-    /// How full any queue is; `None` when there is none of this name.
+    /// Returns the depth of `queue`, or `None` if it does not exist.
     ///
     /// # Errors
-    /// When the broker can't be asked.
+    /// Fails if the broker is unreachable.
     pub async fn depth(&mut self, queue: &str) -> Result<Option<Depth>, BrokerError> {
         match self.ask(queue.into()).await {
             Ok(depth) => Ok(Some(depth)),
@@ -77,7 +73,7 @@ impl Inspector {
     }
 }
 
-/// How full a queue is that is there.
+/// Returns the depth of an existing queue.
 pub(super) async fn depth(channel: &Channel, queue: ShortString) -> Result<Depth, BrokerError> {
     let options = QueueDeclareOptions::durable().passive();
     let there = answer(ASKING, channel.queue_declare(queue, options, FieldTable::default())).await?;

@@ -1,5 +1,4 @@
-//! Publishing to RabbitMQ: a window of messages, confirmed, each into the bridge's queue itself. Copies for others are
-//! [`super::copies`]' business.
+//! Publishes directly to the bridge queue in RabbitMQ, with publisher confirms.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,13 +21,13 @@ use crate::broker::{BrokerError, Message, Outcome, Publisher};
 use crate::deadline::at;
 use crate::wall;
 
-/// Persistent, in AMQP's numbers.
+/// AMQP delivery mode for persistent messages.
 const PERSISTENT: u8 = 2;
 const PUBLISHING: &str = "publishing";
 
-/// Publishes to RabbitMQ, confirmed.
+/// A RabbitMQ publisher in confirm mode.
 pub struct AmqpPublisher {
-    /// Dropping it ends what is under way.
+    /// Dropping the connection aborts in-flight publishes.
     _connection: Connection,
     channel: Channel,
     queue: ShortString,
@@ -36,12 +35,12 @@ pub struct AmqpPublisher {
     alarm: Arc<watch::Sender<Option<String>>>,
     batch: Batch,
     copies: Copies,
-    /// Until when the next confirmation must have come.
+    /// Deadline for the next confirm.
     limit: Instant,
 }
 
-/// What was sent since the last time that everything was confirmed. A message that came back is reported by lapin with
-/// the confirmation of *some* message of the batch, so nothing is known before all of it is confirmed.
+/// Messages sent since nothing was last in flight. lapin attaches a returned message to an arbitrary confirm in the
+/// batch, so no outcome is certain until all confirms have arrived.
 #[derive(Default)]
 struct Batch {
     confirming: FuturesUnordered<Pin<Box<dyn Future<Output = Confirmed> + Send>>>,
@@ -49,12 +48,12 @@ struct Batch {
     returned: BTreeSet<Uuid>,
 }
 
-/// Which message, and what became of it.
+/// A message ID and its publisher confirm.
 type Confirmed = (Uuid, Result<Confirmation, lapin::Error>);
 
 impl fmt::Debug for AmqpPublisher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AmqpPublisher").field("under_way", &self.batch.confirming.len()).finish_non_exhaustive()
+        f.debug_struct("AmqpPublisher").field("in_flight", &self.batch.confirming.len()).finish_non_exhaustive()
     }
 }
 
@@ -63,8 +62,8 @@ impl Batch {
         let confirmation = confirmed.map_err(|error| failed(PUBLISHING, error))?;
         let outcome = match &confirmation {
             Confirmation::Ack(_) => Outcome::Taken,
-            Confirmation::Nack(_) => Outcome::NotTaken("the queue is full or can't be written".to_owned()),
-            Confirmation::NotRequested => Outcome::NotTaken("the broker doesn't confirm".to_owned()),
+            Confirmation::Nack(_) => Outcome::NotTaken("the queue is full or not writable".to_owned()),
+            Confirmation::NotRequested => Outcome::NotTaken("publisher confirms are not enabled".to_owned()),
         };
         self.outcomes.push((id, outcome));
         let returned = confirmation.take_message();
@@ -76,7 +75,7 @@ impl Batch {
         let Self { confirming: _, outcomes, returned } = std::mem::take(self);
         let reconcile = |(id, outcome)| {
             let outcome = if returned.contains(&id) {
-                Outcome::NotTaken("the bridge's queue is gone; it is declared anew".to_owned())
+                Outcome::NotTaken("the bridge queue no longer exists and will be redeclared".to_owned())
             } else {
                 outcome
             };
@@ -87,7 +86,7 @@ impl Batch {
 }
 
 impl AmqpPublisher {
-    /// Publishes on a channel that is in confirm mode.
+    /// Creates a publisher. `channel` must be in confirm mode.
     pub(super) fn new(broker: Amqp, connection: Connection, channel: Channel) -> Self {
         let events = Box::pin(connection.events_listener());
         let (queue, alarm) = (broker.queue.clone(), broker.alarm.clone());
@@ -95,8 +94,7 @@ impl AmqpPublisher {
         Self { _connection: connection, channel, queue, events, alarm, batch, copies, limit }
     }
 
-    /// Into the bridge's queue and nowhere else: its confirm says that it is there, or it comes back. Then a copy for
-    /// others, which nobody waits for.
+    /// Starts a mandatory publish to the bridge queue, and queues a best-effort copy for the mirror.
     fn start(&mut self, message: Message) -> Result<(), BrokerError> {
         let (id, properties) = (message.id, properties(&message, key(&message)?));
         let (channel, queue, body) = (self.channel.clone(), self.queue.clone(), message.body.clone());
@@ -115,7 +113,7 @@ impl AmqpPublisher {
 
     fn on_event(&mut self, event: Option<Event>) -> Result<(), BrokerError> {
         match event {
-            Some(Event::Error(error)) => return Err(failed("keeping the connection", error)),
+            Some(Event::Error(error)) => return Err(failed("broker connection", error)),
             Some(Event::ConnectionBlocked(reason)) => drop(self.alarm.send_replace(Some(reason))),
             Some(Event::ConnectionUnblocked) => {
                 self.alarm.send_replace(None);
@@ -127,7 +125,7 @@ impl AmqpPublisher {
         Ok(())
     }
 
-    /// While the broker is blocked there is no limit: it takes nothing, and says so.
+    /// Returns the confirm deadline, or `None` if nothing is in flight or a resource alarm is blocking publishers.
     fn limit(&self) -> Option<Instant> {
         (!self.batch.confirming.is_empty() && self.alarm.borrow().is_none()).then_some(self.limit)
     }
@@ -137,7 +135,7 @@ impl Publisher for AmqpPublisher {
     async fn send(&mut self, messages: Vec<Message>) -> Result<(), BrokerError> {
         self.limit = Instant::now() + ANSWER_LIMIT;
         messages.into_iter().try_for_each(|message| self.start(message))?;
-        // Begun now, whether anybody waits for what becomes of it or not.
+        // Poll now, so that publishing starts even if the caller never awaits the outcomes.
         while let Some(Some(confirmed)) = self.batch.confirming.next().now_or_never() {
             self.batch.take(confirmed)?;
         }
@@ -148,7 +146,7 @@ impl Publisher for AmqpPublisher {
         while !self.batch.confirming.is_empty() || self.batch.outcomes.is_empty() {
             let limit = self.limit();
             tokio::select! {
-                // Copies go out while confirmations are waited for.
+                // Drive the mirror while waiting for confirms.
                 biased;
                 never = self.copies.sent() => match never {},
                 Some(confirmed) = self.batch.confirming.next() => {
@@ -169,12 +167,12 @@ impl Drop for AmqpPublisher {
     }
 }
 
-/// What a message is about, as exchanges and consumers read it.
+/// Returns the message's AMQP routing key.
 pub(super) fn key(message: &Message) -> Result<ShortString, BrokerError> {
     ShortString::try_new(message.routing_key.as_str()).map_err(|error| failed(PUBLISHING, error))
 }
 
-/// What a message, which is about `key`, says of itself.
+/// Builds the message's AMQP properties, using the routing key as its type.
 pub(super) fn properties(message: &Message, key: ShortString) -> BasicProperties {
     BasicProperties::default()
         .with_delivery_mode(PERSISTENT)

@@ -1,4 +1,4 @@
-//! Dead letters go back to the queue that they came from.
+//! Moves dead letters back to their original queues.
 
 use std::io;
 
@@ -12,43 +12,45 @@ use crate::broker::amqp::inspector::depth;
 use crate::broker::amqp::topology::DEAD_QUEUE;
 use crate::broker::amqp::{Amqp, answer, failed};
 
-const REQUEUEING: &str = "delivering dead letters again";
-/// Where RabbitMQ notes from which queue a dead letter came.
+const REQUEUEING: &str = "requeueing dead letters";
+/// Header in which RabbitMQ records a dead letter's original queue.
 const FROM_QUEUE: &str = "x-first-death-queue";
 
 impl Amqp {
-    /// Has each of the dead letters that there are now delivered again, by the queue that it came from. Returns how many. One that
-    /// still can't be forwarded becomes a dead letter anew.
+    /// Moves the current dead letters back to their original queues and returns the count. Messages that still cannot
+    /// be forwarded are dead-lettered again.
     ///
     /// # Errors
-    /// When the broker can't be reached, or a queue doesn't take what came from it: that stays a dead letter.
+    /// Fails if the broker is unreachable or a queue refuses a message, which then remains a dead letter.
     pub async fn requeue(&self) -> Result<u64, BrokerError> {
         let (_connection, channel) = self.connect("grapevine requeue").await?;
         answer(REQUEUEING, channel.confirm_select(ConfirmSelectOptions::default())).await?;
         let (mut back, mut left) = (0, 0);
         for _ in 0..depth(&channel, DEAD_QUEUE.into()).await?.messages {
             let getting = channel.basic_get(DEAD_QUEUE.into(), BasicGetOptions::default());
-            // Somebody else may be at it, too.
+            // Another client may be draining the queue too.
             let Some(letter) = answer(REQUEUEING, getting).await? else { break };
             *if self.put_back(&channel, letter.delivery).await? { &mut back } else { &mut left } += 1;
         }
         if left > 0 {
-            let full =
-                io::Error::other(format!("{left} stay dead letters, since their queue is full; {back} are back"));
+            let full = io::Error::other(format!(
+                "{left} messages remain dead-lettered because their queue is full; {back} were requeued"
+            ));
             return Err(failed(REQUEUEING, full));
         }
         Ok(back)
     }
 
-    /// It is gone from its place only once another queue has it; who dies in between leaves it in both, which is harmless. Where its
-    /// queue is gone, this server's bridge gets it; where it is full, it becomes the last of the dead letters. Returns whether it is none
-    /// any more.
+    /// Requeues one dead letter, using this server's bridge queue if the original queue is gone. If the queue is full,
+    /// moves the message to the back of the dead-letter queue and returns `false`.
+    ///
+    /// The original is acknowledged only after the copy is confirmed, so a crash causes at worst a harmless duplicate.
     async fn put_back(&self, channel: &Channel, letter: Delivery) -> Result<bool, BrokerError> {
         let from = match letter.properties.headers().as_ref().and_then(|headers| headers.inner().get(FROM_QUEUE)) {
             Some(AMQPValue::LongString(queue)) => queue.to_string().into(),
             Some(_) | None => self.queue.clone(),
         };
-        // Without its history, by which it would still count as delivered in vain.
+        // Clear the headers to reset the delivery count.
         let fresh = letter.properties.clone().with_headers(FieldTable::default());
         let mut taken = offer(channel, from, &letter.data, fresh.clone()).await?;
         if matches!(taken, Confirmation::Ack(Some(_))) {
@@ -59,13 +61,16 @@ impl Amqp {
             taken = offer(channel, DEAD_QUEUE.into(), &letter.data, letter.properties).await?;
         }
         if !matches!(taken, Confirmation::Ack(None)) {
-            return Err(failed(REQUEUEING, io::Error::other("no queue takes anything")));
+            return Err(failed(
+                REQUEUEING,
+                io::Error::other("both the target queue and the dead-letter queue refused the message"),
+            ));
         }
         answer(REQUEUEING, letter.acker.ack(BasicAckOptions::default())).await.map(|_acknowledged| is_back)
     }
 }
 
-/// Whether a queue takes a message: it comes back where there is no such queue.
+/// Publishes to `queue` and waits for the confirm, which carries the returned message if the queue does not exist.
 async fn offer(
     channel: &Channel,
     queue: ShortString,

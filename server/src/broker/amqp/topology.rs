@@ -1,15 +1,15 @@
-//! What Grapevine declares in RabbitMQ, and how an earlier version's topology becomes this one.
+//! Declares the RabbitMQ exchanges and queues, and migrates the topology of earlier releases.
 //!
 //! ```text
-//! relay ──▶ "" (the default exchange), key = the bridge's queue, mandatory ──▶ grapevine.bridge ──▶ bridge
-//!   │                                                                               │ rejected, expired, delivered in vain
-//!   └─ copy ▶ grapevine.files (topic) ──▶ queues of others, if there are any        ▼
-//!                                                              grapevine.dlx ──▶ grapevine.dead
+//!   relay ──▶ default exchange (mandatory) ──▶ grapevine.bridge ──▶ bridge
+//!     │                                          │ rejected, expired or over the delivery limit
+//!     │                                          └─▶ grapevine.dlx ──▶ grapevine.dead
+//!     └─ mirror ─▶ grapevine.files (topic) ──▶ third-party queues
 //! ```
 //!
-//! A confirm says only that *some* queue has a message. Through the default exchange that is the queue of this name and no
-//! other; what it can't be put into comes back. `grapevine.files` is for queues of others: were the bridge's queue bound
-//! there among them, a message that only they got would count as delivered.
+//! A publisher confirm only proves that *some* queue has the message. The default exchange routes to exactly one queue
+//! and returns unroutable messages. If the bridge queue were fed by `grapevine.files`, a message that reached only
+//! third-party queues would count as delivered.
 
 use lapin::options::{
     ExchangeDeclareOptions, ExchangeDeleteOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions,
@@ -21,28 +21,26 @@ use tracing::{info, warn};
 use crate::broker::amqp::answer;
 use crate::broker::{BrokerError, REDELIVERY_LIMIT};
 
-/// Where copies are published for whoever else wants them; a topic exchange.
+/// Topic exchange that mirrors events for third-party consumers.
 pub(super) const FILES: &str = "grapevine.files";
-/// Every change of a file.
+/// Binding key that matches every file event.
 const EVERY_KEY: &str = "file.#";
-/// Where an earlier version kept what no queue wanted: an exchange and the queue behind it.
+/// Exchange and queue in which earlier releases collected unroutable messages.
 pub(super) const FORMER_UNROUTED: &str = "grapevine.unrouted";
-/// Takes what was set aside.
 const DEAD_EXCHANGE: &str = "grapevine.dlx";
-/// Where it lies then.
 pub(super) const DEAD_QUEUE: &str = "grapevine.dead";
 
-/// RabbitMQ's codes (AMQP 0-9-1, section 1.2, "constants").
+/// Reply codes (AMQP 0-9-1, section 1.2, "constants").
 pub(super) const NOT_FOUND: u16 = 404;
 const RESOURCE_LOCKED: u16 = 405;
 const PRECONDITION_FAILED: u16 = 406;
 
 const DECLARING: &str = "declaring exchanges and queues";
 
-/// Declares what is needed; what is there already stays as it is.
+/// Declares the exchanges and queues. Idempotent.
 ///
 /// # Errors
-/// [`BrokerError::Taken`] when somebody else has declared a queue of this name otherwise.
+/// Returns [`BrokerError::Taken`] if one already exists with different settings.
 pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost: &str) -> Result<(), BrokerError> {
     let channel = answer(DECLARING, connection.create_channel()).await?;
     declare_exchange(&channel, DEAD_EXCHANGE, ExchangeKind::Fanout).await?;
@@ -51,14 +49,14 @@ pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost:
     bind(&channel, &DEAD_QUEUE.into(), (DEAD_EXCHANGE, "")).await?;
     let mut arguments = quorum();
     arguments.insert("x-delivery-limit".into(), AMQPValue::LongLongInt(REDELIVERY_LIMIT.into()));
-    // At-least-once needs the other two: what can't be set aside at once stays, and a full queue refuses.
+    // At-least-once dead-lettering requires both a dead-letter exchange and `reject-publish` overflow.
     insert(&mut arguments, "x-dead-letter-exchange", DEAD_EXCHANGE);
     insert(&mut arguments, "x-dead-letter-strategy", "at-least-once");
     insert(&mut arguments, "x-overflow", "reject-publish");
     let declared = declare_queue(&channel, queue, arguments).await;
     declared.map_err(|error| taken(error, format!("the queue {queue}"), removal(queue.as_str(), vhost)))?;
     match declare_exchange(&channel, FILES, ExchangeKind::Topic).await {
-        // An earlier version bound the queue: each change would come twice.
+        // Remove the binding made by earlier releases, which would duplicate every event.
         Ok(()) => unbind(&channel, queue, (FILES, EVERY_KEY)).await,
         Err(BrokerError::Taken { reason, .. }) if reason.contains("alternate-exchange") => {
             replace_files(connection, queue).await
@@ -67,8 +65,9 @@ pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost:
     }
 }
 
-/// An earlier version gave `grapevine.files` an alternate exchange, which an exchange keeps for as long as it lives. It is
-/// made anew if nobody else's queue is bound to it. Meanwhile whatever would go astray comes to the bridge's queue.
+/// Recreates `grapevine.files` without the alternate exchange that earlier releases set, since exchange arguments are
+/// immutable. Skipped if third-party queues are bound. During the migration, unroutable messages go to the bridge
+/// queue.
 async fn replace_files(connection: &Connection, queue: &ShortString) -> Result<(), BrokerError> {
     let channel = answer(DECLARING, connection.create_channel()).await?;
     declare_exchange(&channel, FORMER_UNROUTED, ExchangeKind::Fanout).await?;
@@ -78,21 +77,21 @@ async fn replace_files(connection: &Connection, queue: &ShortString) -> Result<(
     let deleting = answer(DECLARING, channel.exchange_delete(FILES.into(), unused)).await;
     let channel = answer(DECLARING, connection.create_channel()).await?;
     if deleting.is_err() {
-        // Bound, so that its alternate exchange takes nothing. Each change comes twice, and counts once.
+        // Rebind so that the alternate exchange receives nothing. The bridge drops the resulting duplicates.
         bind(&channel, queue, (FILES, EVERY_KEY)).await?;
         warn!(
-            "[Broker] the exchange {FILES} of an earlier version is used by others' queues and stays as it is: \
-             each change comes to the bridge twice until somebody deletes it"
+            "[Broker] cannot migrate the legacy exchange {FILES} because other queues are bound to it; the \
+             bridge will receive each change twice until the exchange is deleted"
         );
         return Ok(());
     }
     declare_exchange(&channel, FILES, ExchangeKind::Topic).await?;
     answer(DECLARING, channel.exchange_delete(FORMER_UNROUTED.into(), ExchangeDeleteOptions::default())).await?;
-    info!("[Broker] the exchange {FILES} of an earlier version was made anew, without an alternate exchange");
+    info!("[Broker] recreated the legacy exchange {FILES} without an alternate exchange");
     remove_empty(&channel, FORMER_UNROUTED).await
 }
 
-/// Nothing comes to the queue any more; what lies in it is kept, and said by the lookout.
+/// Deletes a retired queue if it is empty. Otherwise the queue monitor reports it.
 async fn remove_empty(channel: &Channel, queue: &str) -> Result<(), BrokerError> {
     let asked = channel.queue_declare(queue.into(), QueueDeclareOptions::durable().passive(), FieldTable::default());
     match answer(DECLARING, asked).await {
@@ -100,7 +99,7 @@ async fn remove_empty(channel: &Channel, queue: &str) -> Result<(), BrokerError>
             let deleting = channel.queue_delete(queue.into(), QueueDeleteOptions::default());
             answer(DECLARING, deleting).await.map(drop)
         }
-        // With messages, or gone already.
+        // Not empty, or already deleted.
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -108,7 +107,7 @@ async fn remove_empty(channel: &Channel, queue: &str) -> Result<(), BrokerError>
 async fn declare_exchange(channel: &Channel, name: &str, kind: ExchangeKind) -> Result<(), BrokerError> {
     let options = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
     let declared = answer(DECLARING, channel.exchange_declare(name.into(), kind, options, FieldTable::default())).await;
-    declared.map_err(|error| taken(error, format!("the exchange {name}"), "RabbitMQ's management page".to_owned()))
+    declared.map_err(|error| taken(error, format!("the exchange {name}"), "the RabbitMQ management UI".to_owned()))
 }
 
 async fn declare_queue(channel: &Channel, name: &ShortString, arguments: FieldTable) -> Result<(), BrokerError> {
@@ -116,13 +115,13 @@ async fn declare_queue(channel: &Channel, name: &ShortString, arguments: FieldTa
     answer(DECLARING, declaring).await.map(drop)
 }
 
-/// The command that removes a queue.
+/// Returns the `rabbitmqctl` command that deletes a queue.
 pub(super) fn removal(queue: &str, vhost: &str) -> String {
     let elsewhere = if vhost == "/" { String::new() } else { format!(" --vhost {vhost}") };
     format!("`rabbitmqctl delete_queue {queue}{elsewhere}`")
 }
 
-/// Tells a name that is somebody else's from other failures.
+/// Converts a declaration conflict to [`BrokerError::Taken`] and passes other errors through.
 fn taken(error: BrokerError, what: String, removed_by: String) -> BrokerError {
     match refusal(&error) {
         Some((PRECONDITION_FAILED | RESOURCE_LOCKED, reason)) => BrokerError::Taken { what, reason, removed_by },
@@ -130,7 +129,7 @@ fn taken(error: BrokerError, what: String, removed_by: String) -> BrokerError {
     }
 }
 
-/// With which code and why RabbitMQ refused, if that is what failed. Only the channel is lost by it.
+/// Extracts the reply code and text if RabbitMQ refused an operation. A refusal closes only the channel.
 pub(super) fn refusal(error: &BrokerError) -> Option<(u16, String)> {
     let BrokerError::Failed { source, .. } = error else { return None };
     match source.downcast_ref::<lapin::Error>()?.kind() {

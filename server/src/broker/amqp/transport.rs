@@ -1,4 +1,4 @@
-//! How lapin reaches the broker: encrypted if the URL says so, and else not at all.
+//! TCP transport for lapin, with TLS for `amqps` URLs.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use crate::broker::amqp::CONNECT_LIMIT;
 use crate::dial::{self, HostPort, Resolver};
 use crate::tls::{self, Trust};
 
-/// A connection with the broker at `uri`. Its name is looked up now, and all its addresses are tried.
+/// Connects to the broker at `uri`, resolving its host name afresh and trying every address.
 pub(super) async fn connect(
     uri: AMQPUri,
     trust: Option<&Trust>,
@@ -20,7 +20,9 @@ pub(super) async fn connect(
     let connector = match (&uri.scheme, trust) {
         (AMQPScheme::AMQP, _) => None,
         (AMQPScheme::AMQPS, Some(trust)) => Some(RustlsConnector::from(trust.config())),
-        (AMQPScheme::AMQPS, None) => return Err(io::Error::other("no authority's certificates are trusted").into()),
+        (AMQPScheme::AMQPS, None) => {
+            return Err(io::Error::other("amqps requires trusted CA certificates, but none are configured").into());
+        }
     };
     let reach = async move |uri: AMQPUri, _runtime| {
         let stream = AsyncTcpStream::Plain(Compat::new(dial(&uri).await?));
@@ -32,7 +34,7 @@ pub(super) async fn connect(
     Connection::connector(uri, lapin::runtime::default_runtime()?, reach, properties).await
 }
 
-/// A bare connection with the broker at `uri`.
+/// Opens a plain TCP connection to the broker at `uri`.
 pub(super) async fn dial(uri: &AMQPUri) -> io::Result<tokio::net::TcpStream> {
     let authority = &uri.authority;
     let broker = HostPort::new(tls::bare(&authority.host), authority.port);
