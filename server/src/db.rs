@@ -319,7 +319,7 @@ fn write_all(connection: Connection, mut queue: Receiver<Job>, before_writing: i
         };
         before_writing();
         match refuse_displaced(anchor) {
-            Ok(()) => left_over = write_group(&connection, (first, alone), &mut queue),
+            Ok(()) => left_over = write_group(&connection, first, alone, &mut queue),
             Err(displaced) => first(Err(displaced))(Ok(())),
         }
     }
@@ -350,7 +350,7 @@ fn put_together(connection: &Connection, anchor: &Anchor) -> Result<(), DbError>
 }
 
 /// Runs and commits one group of jobs. Returns any dequeued job that could not join the group.
-fn write_group(connection: &Connection, (first, alone): (Work, bool), queue: &mut Receiver<Job>) -> Option<Job> {
+fn write_group(connection: &Connection, first: Work, alone: bool, queue: &mut Receiver<Job>) -> Option<Job> {
     if let Err(error) = connection.execute_batch("BEGIN IMMEDIATE") {
         complain(&error, "failed to begin a database transaction");
         first(Err(error.into()))(Ok(()));

@@ -448,7 +448,7 @@ impl Store {
         limit: u32,
     ) -> Result<Vec<FileRecord>, StoreError> {
         let find =
-            move |connection: &Connection| metadata::find(connection, &user, (&name, order), after.as_ref(), limit);
+            move |connection: &Connection| metadata::find(connection, &user, &name, order, after.as_ref(), limit);
         self.db.read(move |connection| Ok(find(connection)?)).await
     }
 
@@ -615,7 +615,7 @@ impl Keeper {
         let Some(key) = key else {
             return Ok(Created { file: self.create(connection, owner, new)?, is_repeated: false });
         };
-        if let Some(file) = idempotency::first_answer(connection, (&owner, key), &new)? {
+        if let Some(file) = idempotency::first_answer(connection, &owner, key, &new)? {
             if metadata::is_used(connection, new.received.hash)? {
                 // Prefer the freshly hashed copy; the stored one may have been damaged since.
                 self.keep(new.received)?;
@@ -720,7 +720,7 @@ impl Keeper {
         let known = self.overtaken().there(&former.id).filter(|known| known.0 < VERSION_STEP);
         let latest = known.map_or(former.version, |known| known.max(former.version));
         let version = latest.next().ok_or(StoreError::NoMoreVersions)?;
-        if !metadata::advance(connection, &former.id, former.version, (version, deleted))? {
+        if !metadata::advance(connection, &former.id, former.version, version, deleted)? {
             return Err(StoreError::VersionMismatch { current: former.version });
         }
         Ok(FileRecord { version, stored_ms: wall::now_ms(), ..former })

@@ -21,7 +21,8 @@ const KEYS_MAX: i64 = 100_000;
 /// Fails if that upload differs from `new`, if the file has been deleted, or on a database error.
 pub(super) fn first_answer(
     connection: &Connection,
-    (user, key): (&UserId, &str),
+    user: &UserId,
+    key: &str,
     new: &NewContent,
 ) -> Result<Option<FileRecord>, StoreError> {
     let select = "SELECT k.fingerprint, k.file, f.created_ms FROM idempotency k JOIN files f ON f.id = k.file

@@ -317,7 +317,8 @@ pub(super) fn list(
 pub(super) fn find(
     connection: &Connection,
     user: &UserId,
-    (name, order): (&str, FileOrder),
+    name: &str,
+    order: FileOrder,
     after: Option<&FileId>,
     limit: u32,
 ) -> Result<Vec<FileRecord>, DbError> {
@@ -409,7 +410,8 @@ pub(super) fn advance(
     connection: &Connection,
     file: &FileId,
     from: Version,
-    (to, deleted): (Version, bool),
+    to: Version,
+    deleted: bool,
 ) -> Result<bool, DbError> {
     let update = "UPDATE files SET version = ?3, deleted = ?4 WHERE id = ?1 AND version = ?2 AND deleted = 0";
     let parameters = params![file.as_str(), to_column(from.0), to_column(to.0), deleted];

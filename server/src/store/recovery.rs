@@ -71,7 +71,7 @@ impl Keeper {
         }
         match standing {
             Some(former) => {
-                metadata::advance(connection, &file.id, former.version, (file.version, update.deleted))?;
+                metadata::advance(connection, &file.id, former.version, file.version, update.deleted)?;
             }
             None => metadata::insert_file(connection, &file)?,
         }

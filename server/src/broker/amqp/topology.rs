@@ -46,7 +46,7 @@ pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost:
     declare_exchange(&channel, DEAD_EXCHANGE, ExchangeKind::Fanout).await?;
     let dead_letters = declare_queue(&channel, &DEAD_QUEUE.into(), quorum()).await;
     dead_letters.map_err(|error| taken(error, format!("the queue {DEAD_QUEUE}"), removal(DEAD_QUEUE, vhost)))?;
-    bind(&channel, &DEAD_QUEUE.into(), (DEAD_EXCHANGE, "")).await?;
+    bind(&channel, &DEAD_QUEUE.into(), DEAD_EXCHANGE, "").await?;
     let mut arguments = quorum();
     arguments.insert("x-delivery-limit".into(), AMQPValue::LongLongInt(REDELIVERY_LIMIT.into()));
     // At-least-once dead-lettering requires both a dead-letter exchange and `reject-publish` overflow.
@@ -57,7 +57,7 @@ pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost:
     declared.map_err(|error| taken(error, format!("the queue {queue}"), removal(queue.as_str(), vhost)))?;
     match declare_exchange(&channel, FILES, ExchangeKind::Topic).await {
         // Remove the binding made by earlier releases, which would duplicate every event.
-        Ok(()) => unbind(&channel, queue, (FILES, EVERY_KEY)).await,
+        Ok(()) => unbind(&channel, queue, FILES, EVERY_KEY).await,
         Err(BrokerError::Taken { reason, .. }) if reason.contains("alternate-exchange") => {
             replace_files(connection, queue).await
         }
@@ -71,14 +71,14 @@ pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost:
 async fn replace_files(connection: &Connection, queue: &ShortString) -> Result<(), BrokerError> {
     let channel = answer(DECLARING, connection.create_channel()).await?;
     declare_exchange(&channel, FORMER_UNROUTED, ExchangeKind::Fanout).await?;
-    bind(&channel, queue, (FORMER_UNROUTED, "")).await?;
-    unbind(&channel, queue, (FILES, EVERY_KEY)).await?;
+    bind(&channel, queue, FORMER_UNROUTED, "").await?;
+    unbind(&channel, queue, FILES, EVERY_KEY).await?;
     let unused = ExchangeDeleteOptions { if_unused: true, ..ExchangeDeleteOptions::default() };
     let deleting = answer(DECLARING, channel.exchange_delete(FILES.into(), unused)).await;
     let channel = answer(DECLARING, connection.create_channel()).await?;
     if deleting.is_err() {
         // Rebind so that the alternate exchange receives nothing. The bridge drops the resulting duplicates.
-        bind(&channel, queue, (FILES, EVERY_KEY)).await?;
+        bind(&channel, queue, FILES, EVERY_KEY).await?;
         warn!(
             "[Broker] cannot migrate the legacy exchange {FILES} because other queues are bound to it; the \
              bridge will receive each change twice until the exchange is deleted"
@@ -138,12 +138,12 @@ pub(super) fn refusal(error: &BrokerError) -> Option<(u16, String)> {
     }
 }
 
-async fn bind(channel: &Channel, queue: &ShortString, (exchange, key): (&str, &str)) -> Result<(), BrokerError> {
+async fn bind(channel: &Channel, queue: &ShortString, exchange: &str, key: &str) -> Result<(), BrokerError> {
     let (options, none) = (QueueBindOptions::default(), FieldTable::default());
     answer(DECLARING, channel.queue_bind(queue.clone(), exchange.into(), key.into(), options, none)).await
 }
 
-async fn unbind(channel: &Channel, queue: &ShortString, (exchange, key): (&str, &str)) -> Result<(), BrokerError> {
+async fn unbind(channel: &Channel, queue: &ShortString, exchange: &str, key: &str) -> Result<(), BrokerError> {
     let none = FieldTable::default();
     answer(DECLARING, channel.queue_unbind(queue.clone(), exchange.into(), key.into(), none)).await
 }
