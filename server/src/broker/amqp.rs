@@ -30,6 +30,7 @@ use crate::tls::Trust;
 mod copies;
 pub mod deliveries;
 pub mod inspector;
+mod message;
 pub mod publisher;
 mod requeue;
 mod topology;

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::broker::amqp::publisher::{key, properties};
+use crate::broker::amqp::message::{key, properties};
 use crate::broker::amqp::topology::FILES;
 use crate::broker::amqp::{Amqp, answer};
 use crate::broker::{BrokerError, Message, RECONNECT, WINDOW, explain};

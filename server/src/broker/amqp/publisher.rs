@@ -10,20 +10,16 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
 use lapin::options::BasicPublishOptions;
 use lapin::types::ShortString;
-use lapin::{BasicProperties, Channel, Confirmation, Connection, Event};
+use lapin::{Channel, Confirmation, Connection, Event};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::broker::amqp::copies::Copies;
+use crate::broker::amqp::message::{PUBLISHING, key, properties};
 use crate::broker::amqp::{ANSWER_LIMIT, Amqp, failed, named_id};
 use crate::broker::{BrokerError, Message, Outcome, Publisher};
 use crate::deadline::at;
-use crate::wall;
-
-/// AMQP delivery mode for persistent messages.
-const PERSISTENT: u8 = 2;
-const PUBLISHING: &str = "publishing";
 
 /// A RabbitMQ publisher in confirm mode.
 pub struct AmqpPublisher {
@@ -165,20 +161,4 @@ impl Drop for AmqpPublisher {
     fn drop(&mut self) {
         self.alarm.send_replace(None);
     }
-}
-
-/// Returns the message's AMQP routing key.
-pub(super) fn key(message: &Message) -> Result<ShortString, BrokerError> {
-    ShortString::try_new(message.routing_key.as_str()).map_err(|error| failed(PUBLISHING, error))
-}
-
-/// Builds the message's AMQP properties, using the routing key as its type.
-pub(super) fn properties(message: &Message, key: ShortString) -> BasicProperties {
-    BasicProperties::default()
-        .with_delivery_mode(PERSISTENT)
-        .with_message_id(message.id.to_string().into())
-        .with_type(key)
-        .with_app_id("grapevine".into())
-        .with_content_type("application/json".into())
-        .with_timestamp(wall::now_ms() / 1000)
 }
