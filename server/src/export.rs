@@ -1,8 +1,8 @@
-//! What a machine does with the files that it holds: it keeps a plain folder of them, and runs a program when a version is
-//! there, so that a new configuration reloads its service.
+//! Exports replicated files to an ordinary directory and runs a hook for each new version, for example to reload a
+//! service.
 //!
-//! What fails is tried again after a second, then after twice as long each time and at most 5 min, until it succeeds or there
-//! is a newer version; a version for which the program has succeeded is told again only where this process was killed before that was written down.
+//! Failures are retried with exponential backoff (1 s to 5 min) until they succeed or a newer version arrives. A
+//! successful hook runs again only if the process was killed before recording the success.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,57 +41,47 @@ mod names;
 pub mod program;
 mod replacing;
 
-/// Programs that run at once. A guess: they are to be short.
+/// Maximum concurrent hooks. Hooks are expected to be short.
 const PROGRAMS: usize = 4;
-/// Files that are worked on at once, those included that wait for their program's turn.
+/// Maximum concurrent exports, including those waiting to run their hook.
 const FILES: usize = 256;
-/// What fails is tried again so late.
+/// Backoff for failed exports.
 const AGAIN: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
-/// How long what is begun may take when the process stops, and then closing what is remembered.
+/// Shutdown timeout, applied first to running exports and then to closing the database.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
 
-/// What it is called where it is remembered what was exported, in a data directory.
+/// File name of the export state database in the data directory.
 pub const STATE: &str = "export.sqlite";
 
-/// Why files can't be exported.
+/// An error exporting files.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// The folder can't be used.
-    #[error("can't export to {}", path.display())]
-    Folder {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// What was exported can't be remembered.
-    #[error("can't remember what was exported")]
+    #[error("cannot export to {}", path.display())]
+    Folder { path: PathBuf, source: io::Error },
+    #[error("failed to access the export state database")]
     State(#[from] DbError),
-    /// A file can't be written.
-    #[error("can't write an exported file")]
+    #[error("failed to write an exported file")]
     Write(#[source] io::Error),
 }
 
-/// What to do with files.
 #[derive(Debug, Clone)]
 pub struct ExportConfig {
-    /// Where it is remembered what was done.
+    /// Path of the export state database.
     pub state: PathBuf,
-    /// The plain folder, if there is to be one.
+    /// Directory to export files to.
     pub folder: Option<PathBuf>,
-    /// What to run, if anything.
+    /// Hook to run for each new version.
     pub program: Option<Program>,
 }
 
-/// Hears which files a peer holds. Of each only the newest version waits.
+/// An observer that queues stored files for export, keeping only the newest version of each.
 #[derive(Debug, Default)]
 pub struct Exporter {
-    /// A lock is enough: it is held to put one in, or to take all out.
     news: Mutex<BTreeMap<FileId, Found>>,
     came: Notify,
 }
 
-/// A version, and in which folder its content is; absent where it has none.
+/// A file version to export and the directory that holds its blob, if any.
 #[derive(Debug, Clone)]
 struct Found {
     update: Arc<FileUpdate>,
@@ -99,7 +89,7 @@ struct Found {
 }
 
 impl Found {
-    /// Several peers tell of a file: the one who knows the latest version, and has it, is right.
+    /// Orders reports from different peers: the newer version wins, then the one whose blob is available.
     fn rank(&self) -> (Version, bool) {
         (self.update.version, self.contents.is_some())
     }
@@ -147,18 +137,19 @@ impl Observer for Exporter {
     }
 }
 
-/// Whether what is remembered at `path` can be read, while nobody exports. Changes nothing. Blocks.
+/// Checks the export state database without modifying it. No exporter may be running. Blocking.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Fails if the database is corrupt or unreadable.
 pub fn check(path: &Path) -> Result<(), DbError> {
     quick_check(&open_to_read(path)?)
 }
 
-/// Exports what `exporter` hears of, until `token` is cancelled. What is begun is ended.
+/// Returns a future that exports the files queued in `exporter` until `token` is cancelled. Running exports then get a
+/// short grace period.
 ///
 /// # Errors
-/// When the folder can't be used.
+/// Fails if the export directory or state database cannot be opened.
 pub async fn start(
     config: ExportConfig,
     exporter: Arc<Exporter>,
@@ -181,27 +172,26 @@ pub async fn start(
     Ok(work.run(exporter, token))
 }
 
-/// What is to be done, and what is being done.
+/// Schedules export jobs and their retries.
 struct Work {
     folder: Folder,
     program: Option<Program>,
-    /// Whose turn it is to run it: others are exported meanwhile.
+    /// Limits concurrent hooks without blocking other exports.
     turns: Arc<Semaphore>,
-    /// By file; each is done by one at a time.
+    /// Unfinished jobs, at most one per file.
     open: BTreeMap<FileId, Job>,
-    /// Those that are to be begun, by when.
+    /// Jobs waiting to start, ordered by due time.
     due: BTreeSet<(Instant, FileId)>,
     running: JoinSet<(FileId, Result<(), String>)>,
     rng: Rng,
 }
 
-/// What is to be done with a file.
+/// The pending export of one file.
 struct Job {
     found: Found,
-    /// Whether it is being done.
     runs: bool,
     failures: u32,
-    /// What comes after it.
+    /// A version that arrived while the job was running.
     next: Option<Found>,
 }
 
@@ -215,7 +205,7 @@ impl Work {
                 () = token.cancelled() => break,
                 news = exporter.next() => news.into_values().for_each(|found| self.take(found)),
                 Some(ended) = self.running.join_next() => {
-                    // A panic has been reported by the runtime.
+                    // The runtime has already reported any panic.
                     if let Ok((file, done)) = ended {
                         self.ended(&file, done);
                     }
@@ -223,7 +213,7 @@ impl Work {
                 () = at(wake_at) => {}
             }
         }
-        // What is begun has a while to end.
+        // Give running jobs a grace period.
         let ended = async { while self.running.join_next().await.is_some() {} };
         drop(timeout(CLOSE_LIMIT, ended).await);
         self.running.shutdown().await;
@@ -239,10 +229,10 @@ impl Work {
         let latest = job.next.as_ref().unwrap_or(&job.found);
         match latest.rank().cmp(&found.rank()) {
             Ordering::Greater => {}
-            // Several peers hold it.
+            // Another peer reported the same version.
             Ordering::Equal if job.runs && latest.update.content == found.update.content => {}
             Ordering::Equal | Ordering::Less if job.runs => job.next = Some(found),
-            // It may be elsewhere, too; when it is tried again stays.
+            // Use the latest blob location, but keep the retry time.
             Ordering::Equal => job.found = found,
             Ordering::Less => {
                 self.due.retain(|(_, other)| *other != file);
@@ -271,7 +261,7 @@ impl Work {
         }
         let Err(reason) = done else { return };
         let delay = AGAIN.delay(job.failures, &mut self.rng);
-        warn!("[Export] {file} v{}: {reason}; again in {delay:?}", job.found.update.version);
+        warn!("[Export] {file} v{}: {reason}; retrying in {delay:?}", job.found.update.version);
         job.failures = job.failures.saturating_add(1);
         job.runs = false;
         self.due.insert((Instant::now() + delay, file.clone()));
@@ -279,7 +269,7 @@ impl Work {
     }
 }
 
-/// Does all that is to be done with a version. What was done before isn't done again.
+/// Exports or removes one file version and runs the hook, skipping work that is already done.
 async fn export(folder: Folder, program: Option<(Program, Arc<Semaphore>)>, found: Found) -> Result<(), String> {
     let Found { update, contents } = found;
     let told = |error: ExportError| explain(&error);
@@ -301,7 +291,7 @@ async fn export(folder: Folder, program: Option<(Program, Arc<Semaphore>)>, foun
     }
     folder.done(update.file.clone(), update.version).await.map_err(told)?;
     if let Some((program, _)) = program {
-        info!("[Export] {} has run for {} v{}", program.path.display(), update.file, update.version);
+        info!("[Export] ran hook {} for {} v{}", program.path.display(), update.file, update.version);
     }
     Ok(())
 }

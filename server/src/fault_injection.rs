@@ -1,6 +1,7 @@
-//! Faults that somebody makes by hand between the peers of this process, to see what they do about them. They are real: a peer
-//! hears what comes on a slow link later, and on one that is cut not before that is healed; one that is frozen handles nothing.
-//! Each peer minds what it hears, so a fault holds both ways where both ends are here.
+//! Injects faults into the peers of this process: slow links, partitions and frozen peers.
+//!
+//! A slow link delays messages, a partition holds them until it is healed, and a frozen peer handles no events. Faults
+//! apply on receipt, so they affect both directions only if both peers are local.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -15,27 +16,23 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::hub::Hub;
 
-/// The most faults at a time. Each message on a link looks at all of them.
+/// Maximum number of active faults. Every message is checked against all of them.
 const MOST_FAULTS: usize = 100;
 
-/// Why no fault was made.
+/// An error injecting a fault.
 #[derive(Debug, thiserror::Error)]
 pub enum InjectionError {
-    /// It makes no sense.
     #[error(transparent)]
     Invalid(#[from] FaultError),
-    /// It is about a peer that isn't this server's, or that doesn't run.
-    #[error("peers: {0} isn't one of this server's peers that run")]
+    #[error("peers: {0} is not a running peer of this server")]
     NotOurs(PeerId),
-    /// It would freeze what isn't a member: the server's own peer, or one that stands by.
-    #[error("peers: {0} can't be frozen: it is this server itself, or stands by")]
+    #[error("peers: cannot freeze {0} because it is the origin peer or a standby peer")]
     Steady(PeerId),
-    /// There are too many already.
-    #[error("{MOST_FAULTS} faults are there already; heal some (DELETE /faults)")]
+    #[error("the limit of {MOST_FAULTS} injected faults has been reached; heal some with DELETE /faults")]
     TooMany,
 }
 
-/// The faults that aren't healed, by number, and the last number that one had: none is used twice.
+/// Active faults by number. Numbers are never reused.
 #[derive(Debug, Default)]
 struct Table {
     faults: BTreeMap<u32, Fault>,
@@ -48,7 +45,7 @@ impl Table {
     }
 }
 
-/// Makes and heals faults; clones do it to the same peers.
+/// Injects and heals faults. Clones share state.
 #[derive(Debug, Clone)]
 pub struct FaultInjection {
     table: Arc<watch::Sender<Table>>,
@@ -56,15 +53,15 @@ pub struct FaultInjection {
 }
 
 impl FaultInjection {
-    /// Nothing is wrong yet; `hub` hears of it once something is.
+    /// Creates an injector with no faults that reports changes to `hub`.
     pub fn new(hub: Hub) -> Self {
         Self { table: Arc::new(watch::Sender::default()), hub }
     }
 
-    /// Makes a fault. Returns its number.
+    /// Injects a fault and returns its number.
     ///
     /// # Errors
-    /// When it makes no sense, is about others than this server's peers, or there are too many.
+    /// Fails if the fault is invalid, targets an ineligible peer or exceeds the fault limit.
     pub fn make(&self, fault: Fault) -> Result<u32, InjectionError> {
         fault.check()?;
         let state = |peer: &PeerId| self.hub.read(|known| known.peers.get(peer).map(|view| view.state));
@@ -77,7 +74,7 @@ impl FaultInjection {
             }
         }
         let mut made = Err(InjectionError::TooMany);
-        // Whoever hears of it sees it in the order in which it happened.
+        // Emit under the lock, so that events have the same order as the changes.
         self.table.send_if_modified(|table| {
             if table.faults.len() < MOST_FAULTS {
                 table.last = table.last.wrapping_add(1);
@@ -91,7 +88,7 @@ impl FaultInjection {
         made
     }
 
-    /// Ends a fault. Returns whether there was one of that number.
+    /// Removes a fault. Returns whether it existed.
     pub fn heal(&self, number: u32) -> bool {
         self.table.send_if_modified(|table| {
             let was_there = table.faults.remove(&number).is_some();
@@ -102,55 +99,53 @@ impl FaultInjection {
         })
     }
 
-    /// Ends all faults.
     pub fn heal_all(&self) {
         for number in self.list().into_keys() {
             self.heal(number);
         }
     }
 
-    /// Returns the faults that aren't healed, by number.
+    /// Returns the active faults by number.
     pub fn list(&self) -> BTreeMap<u32, Fault> {
         self.table.borrow().faults.clone()
     }
 
-    /// What the peers are to mind.
+    /// Returns a read-only view of the faults for peers to apply.
     pub fn faults(&self) -> Faults {
         Faults(Some(self.table.subscribe()))
     }
 }
 
-/// The faults that a peer minds; by default there never are any.
+/// A peer's read-only view of the injected faults. The default value never has any.
 #[derive(Debug, Clone, Default)]
 pub struct Faults(Option<watch::Receiver<Table>>);
 
 impl Faults {
-    /// Whether a peer stands still.
     pub fn is_frozen(&self, peer: &PeerId) -> bool {
         self.0.as_ref().is_some_and(|table| table.borrow().freezes(peer))
     }
 
-    /// Returns when a peer doesn't stand still any more.
+    /// Waits until `peer` is no longer frozen.
     pub async fn thawed(&mut self, peer: &PeerId) {
         if let Some(table) = &mut self.0 {
             let is_thawed = table.wait_for(|table| !table.freezes(peer)).await.is_ok();
-            // Whoever could heal it is gone, and with it the server.
+            // The injector was dropped, so the server is shutting down.
             if !is_thawed {
                 pending::<()>().await;
             }
         }
     }
 
-    /// What is on the way from one peer to another; `None` where nothing ever is.
+    /// Returns the faults on the link between two peers, or `None` if fault injection is disabled.
     pub fn way(&self, ends: [PeerId; 2]) -> Option<Way> {
         let table = self.0.clone()?;
-        // How much is lost is nobody's secret.
+        // Simulated loss does not need an unpredictable seed.
         let seed = ends.iter().flat_map(|peer| peer.0).fold(0, |seed: u64, byte| seed.rotate_left(5) ^ u64::from(byte));
         Some(Way { table, ends, rng: Rng::from_seed(seed) })
     }
 }
 
-/// The way of what a peer hears from another one.
+/// Applies injected faults to one direction of a link.
 #[derive(Debug)]
 pub struct Way {
     table: watch::Receiver<Table>,
@@ -163,25 +158,24 @@ impl Way {
         Harm::between(faults.values(), a, b)
     }
 
-    /// Whether something is wrong on it.
+    /// Whether any fault affects this link.
     pub fn is_harmed(&self) -> bool {
         let faults = &self.table.borrow().faults;
         !faults.is_empty() && Self::harm(faults, &self.ends) != Harm::default()
     }
 
-    /// Returns when what came at `came_at` is to be heard: later on a slow way, and not before a cut one is healed. May be
-    /// cancelled.
+    /// Waits until any partition is healed and the injected latency has passed since `came_at`. Cancel safe.
     pub async fn pass(&mut self, came_at: Instant) {
         let delay = Self::harm(&self.table.borrow().faults, &self.ends).delay(&mut self.rng);
         self.open().await;
         sleep_until(came_at + delay).await;
     }
 
-    /// Returns when it isn't cut. May be cancelled.
+    /// Waits until the link is not partitioned. Cancel safe.
     pub async fn open(&mut self) {
         let ends = self.ends;
         let is_open = self.table.wait_for(|table| !Self::harm(&table.faults, &ends).is_cut).await.is_ok();
-        // Whoever could heal it is gone, and with it the server.
+        // The injector was dropped, so the server is shutting down.
         if !is_open {
             pending::<()>().await;
         }
@@ -200,7 +194,7 @@ mod tests {
         PeerId([n; 32])
     }
 
-    /// With two peers that run.
+    /// Creates an injector with two running peers.
     fn injection() -> FaultInjection {
         let hub = Hub::new(10, false);
         for n in [1, 2] {
@@ -215,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_comes_waits_until_a_cut_is_healed_and_on_a_slow_way_for_its_time() {
+    async fn messages_wait_for_latency_and_partitions() {
         let injection = injection();
         let mut way = injection.faults().way([peer(2), peer(1)]).unwrap();
         let begun = Instant::now();
@@ -232,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_frozen_peer_waits_to_be_thawed() {
+    async fn frozen_peer_resumes_when_healed() {
         let injection = injection();
         let mut faults = injection.faults();
         let number = injection.make(fault(FaultKind::Freeze, 0)).unwrap();
@@ -243,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_of_this_servers_peers_and_bounded() {
+    fn faults_are_validated_and_limited() {
         let injection = injection();
         let strange = Fault { peers: [peer(9)].into(), ..fault(FaultKind::Cut, 0) };
         assert!(matches!(injection.make(strange), Err(InjectionError::NotOurs(stranger)) if stranger == peer(9)));
@@ -253,7 +247,7 @@ mod tests {
         assert!(matches!(injection.make(server.clone()), Err(InjectionError::Steady(_))));
         let first = injection.make(Fault { kind: FaultKind::Cut, ..server }).unwrap();
         injection.heal_all();
-        assert_ne!(injection.make(fault(FaultKind::Cut, 0)).unwrap(), first, "somebody may heal the first late");
+        assert_ne!(injection.make(fault(FaultKind::Cut, 0)).unwrap(), first, "fault numbers must not be reused");
         injection.heal_all();
         for _ in 0..MOST_FAULTS {
             injection.make(fault(FaultKind::Cut, 0)).unwrap();

@@ -1,5 +1,4 @@
-//! Brings back contents of this server that are missing or damaged, from peers that hold them: verified, and kept as if they
-//! had been uploaded once more.
+//! Repairs the server's missing or corrupt blobs by downloading verified copies from peers.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,25 +20,23 @@ use crate::store::Store;
 use crate::store::error::StoreError;
 use crate::transfer::direct::{self, Direct, DirectError};
 
-/// How often it is looked whether a content is missing.
+/// Interval between checks for blobs that need repair.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// One that no peer has is asked for again after so long. A guess: somebody who has it may come.
+/// Backoff when no peer has a blob. A peer that has it may join later.
 const AGAIN: Backoff = Backoff { first: Duration::from_secs(5), longest: Duration::from_mins(10) };
-/// Who hasn't said by then what the content consists of, and that it has all of it, is passed over. A guess: 4 MiB at 140 kB/s.
+/// Time for a peer to send the manifest and confirm that it has the whole blob. Allows 4 MiB at 140 kB/s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
-/// Why a content doesn't come from a peer.
+/// An error repairing a blob from one peer.
 #[derive(Debug, thiserror::Error)]
 enum MendError {
-    /// The peer doesn't give it.
     #[error(transparent)]
     Peer(#[from] DirectError),
-    /// This server can't keep it.
-    #[error("it can't be kept")]
+    #[error("failed to store the downloaded blob")]
     Store(#[from] StoreError),
 }
 
-/// Mends until `token` is cancelled; the peers of this `cluster` that `hub` knows are asked.
+/// Repairs blobs from the peers known to `hub` until `token` is cancelled.
 pub async fn run(store: Store, hub: Hub, cluster: Cluster, token: CancellationToken) {
     let rng = Rng::from_seed(getrandom::u64().unwrap_or_default());
     let mender = Mender { store, hub, cluster, failed: BTreeMap::new(), rng };
@@ -50,7 +47,7 @@ struct Mender {
     store: Store,
     hub: Hub,
     cluster: Cluster,
-    /// Contents that nobody had, how often they were sought, and when they are again.
+    /// Attempt count and next retry time of each blob that could not be repaired.
     failed: BTreeMap<ContentHash, (u32, Instant)>,
     rng: Rng,
 }
@@ -71,17 +68,19 @@ impl Mender {
         }
     }
 
-    /// Whether a content came back.
+    /// Tries each reachable peer in turn. Returns whether the blob was repaired.
     async fn mend(&self, content: ContentHash) -> bool {
         let Ok(Some(manifest)) = self.store.manifest_of(content).await else { return false };
         let peers = self.hub.read(|overview| overview.reachable().collect::<Vec<_>>());
         for (peer, addr) in peers {
             match self.fetch(manifest, peer, addr).await {
                 Ok(()) => {
-                    info!(%content, "a content that was missing or damaged came back from peer {}", peer.short());
+                    info!(%content, "repaired a missing or corrupt blob from peer {}", peer.short());
                     return true;
                 }
-                Err(error) => debug!(%content, "peer {} doesn't give it: {}", peer.short(), explain(&error)),
+                Err(error) => {
+                    debug!(%content, "failed to repair a blob from peer {}: {}", peer.short(), explain(&error))
+                }
             }
         }
         false
@@ -94,7 +93,7 @@ impl Mender {
             let is_whole = direct.held_bytes(&manifest).await? == manifest.size_bytes();
             if is_whole { Ok((direct, manifest)) } else { Err(DirectError::Lacks) }
         };
-        let silent = |_elapsed| DirectError::Unreachable("it doesn't answer".to_owned());
+        let silent = |_elapsed| DirectError::Unreachable("timed out waiting for a response".to_owned());
         let (direct, manifest) = timeout(ANSWER_WITHIN, asked).await.map_err(silent)??;
         let mut incoming = self.store.receive(manifest.size_bytes()).await?;
         let chunks = direct.read(manifest);

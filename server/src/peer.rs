@@ -1,4 +1,4 @@
-//! A gossiping peer on real TCP: the face of [`actor`], which drives the protocol core.
+//! Starts and controls a gossip peer over TCP. [`actor`] drives the protocol core.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -44,75 +44,62 @@ pub mod send_buffers;
 pub mod state;
 pub mod teller;
 
-/// How long a peer that leaves may take to say its goodbyes and write what it knows.
+/// Time allowed for a graceful shutdown: notifying neighbours and flushing the journal.
 pub const LEAVE_LIMIT: Duration = Duration::from_secs(2);
-/// Commands that wait for a busy peer. A full queue holds up who publishes.
+/// Capacity of the command queue. A full queue applies backpressure to publishers.
 const COMMAND_QUEUE: usize = 64;
 
-/// What a peer starts with.
+/// Startup configuration of a peer.
 #[derive(Debug, Clone, Default)]
 pub struct PeerConfig {
-    /// How others reach it, where that differs from what it is bound to.
+    /// Address that other peers should dial, if it differs from the bound address.
     pub advertise: Option<SocketAddr>,
-    /// Peers to join through.
+    /// Bootstrap peers used to join the overlay.
     pub contacts: Vec<HostPort>,
-    /// How the names among them are looked up.
+    /// Resolves host names in `contacts`.
     pub resolver: Resolver,
-    /// Versions to announce by hand.
+    /// File versions to announce at startup, without content.
     pub inject: Vec<(FileId, Version)>,
-    /// Where it keeps its id and its catalogue; without, it keeps nothing.
+    /// Directory for the peer's key and catalogue. With `None`, nothing is persisted.
     pub data_dir: Option<PathBuf>,
-    /// Whether it takes a new id, although its directory has one.
+    /// Generates a new peer ID even if `data_dir` already contains a key.
     pub new_identity: bool,
-    /// The protocol's numbers.
+    /// Gossip protocol parameters.
     pub gossip: Config,
-    /// Where it counts what it writes.
+    /// Counters for outgoing traffic.
     pub traffic: Arc<Traffic>,
-    /// What it shares with other peers of its process.
+    /// Deduplicates updates and census records in memory across the peers of this process.
     pub pool: Option<Pool>,
-    /// How it keeps and fetches contents; without, it has the news only.
+    /// Blob transfer settings. With `None`, the peer replicates metadata only.
     pub transfer: Option<TransferConfig>,
-    /// Its key, where that isn't its own affair.
+    /// Identity key to use instead of loading or generating one.
     pub key: Option<Key>,
-    /// The cluster that it takes part in.
     pub cluster: Cluster,
-    /// What somebody does to it and its links by hand.
+    /// Injected faults that apply to this peer and its links.
     pub faults: Faults,
 }
 
-/// Why a peer can't start.
+/// An error starting a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
-    /// Its address is of no use.
-    #[error("can't tell the listening address")]
+    #[error("failed to get the peer's listening address")]
     Listen(#[source] std::io::Error),
-    /// Its directory can't be made.
-    #[error("can't make the data directory {path}")]
-    Directory {
-        /// The directory.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// What it kept can't be read.
-    #[error("can't read the peer's state")]
+    #[error("failed to create the data directory {path}")]
+    Directory { path: PathBuf, source: std::io::Error },
+    #[error("failed to read the peer's state")]
     State(#[from] DbError),
-    /// What it kept isn't what it wrote.
     #[error("the peer's state is damaged: {0}")]
     Damaged(String),
-    /// The system has no random numbers.
-    #[error("no random numbers")]
+    #[error("failed to get random numbers from the operating system")]
     Random(#[from] getrandom::Error),
-    /// Its key can't be used.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// It can't show who it is.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
 }
 
 impl PeerError {
-    /// Whether what it kept is of no use any more.
+    /// Whether the error indicates corrupt peer state on disk.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::State(error) => error.is_damaged(),
@@ -121,7 +108,6 @@ impl PeerError {
         }
     }
 
-    /// Whether there is no room on the disk.
     pub fn is_disk_full(&self) -> bool {
         match self {
             Self::State(error) => error.is_disk_full(),
@@ -133,7 +119,7 @@ impl PeerError {
     }
 }
 
-/// A running peer.
+/// Handle to a running peer.
 #[derive(Debug)]
 pub struct PeerHandle {
     id: PeerId,
@@ -141,34 +127,33 @@ pub struct PeerHandle {
     commands: mpsc::Sender<Command>,
     tasks: Tasks,
     actor: JoinHandle<()>,
-    /// Ends when nothing is written to its contents any more.
+    /// The blob transfer task. Completes after its last disk write.
     transfer: Option<JoinHandle<()>>,
-    /// What is on disk; it ends when the journal is closed.
+    /// Last persisted journal sequence number. The channel closes with the journal.
     stored: Option<watch::Receiver<JournalSeq>>,
 }
 
 impl PeerHandle {
-    /// Who it is.
     pub fn id(&self) -> PeerId {
         self.id
     }
 
-    /// Where it listens.
+    /// Returns the address at which the peer can be dialled.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// It publishes a change. A peer that has stopped doesn't.
+    /// Broadcasts a file update. Does nothing if the peer has stopped.
     pub async fn publish(&self, update: FileUpdate) {
         drop(self.commands.send(Command::Publish(update.into())).await);
     }
 
-    /// Asks it what it has to say of itself; `None` where it is so busy, or frozen, that it can't be asked.
+    /// Requests the peer's links and counters. Returns `None` if its command queue is full or closed.
     pub fn describe(&self) -> Option<oneshot::Receiver<PeerSaysOut>> {
         self.ask(Command::Describe)
     }
 
-    /// Asks it for the latest version that it knows of each file, tombstones included; `None` as [`PeerHandle::describe`].
+    /// Requests the peer's catalogue, including tombstones. Returns `None` if its command queue is full or closed.
     pub fn known(&self) -> Option<oneshot::Receiver<Vec<Arc<FileUpdate>>>> {
         self.ask(Command::Known)
     }
@@ -178,9 +163,9 @@ impl PeerHandle {
         self.commands.try_send(question(answer)).ok().map(|()| answered)
     }
 
-    /// It says goodbye, writes what it knows, and stops, within [`LEAVE_LIMIT`].
+    /// Shuts the peer down gracefully. Kills it if that takes longer than [`LEAVE_LIMIT`].
     pub async fn leave(mut self) {
-        // An actor that is gone has stopped already.
+        // The actor has already stopped.
         if let Err(SendError(_)) = self.commands.send(Command::Leave).await {
             return self.kill().await;
         }
@@ -192,11 +177,12 @@ impl PeerHandle {
         end_of(self.transfer).await;
     }
 
-    /// It stops at once: no goodbye, and what isn't on disk is lost. Returns when its journal is closed, so that it can be
-    /// opened again; a disk that takes nothing doesn't hold that up for longer than [`LEAVE_LIMIT`].
+    /// Stops the peer without notifying neighbours. Unwritten changes are lost.
+    ///
+    /// Waits up to [`LEAVE_LIMIT`] for the journal to close, so that it can be reopened.
     pub async fn kill(self) {
         self.tasks.cancel();
-        // A panic of the actor has been reported by the runtime; the peer is stopped either way.
+        // The runtime has already reported any panic.
         drop(self.actor.await);
         end_of(self.transfer).await;
         if let Some(stored) = self.stored {
@@ -205,17 +191,17 @@ impl PeerHandle {
     }
 }
 
-/// Waits for the transfers, for as long as a peer may take to leave.
+/// Waits up to [`LEAVE_LIMIT`] for the transfer task to finish.
 async fn end_of(transfer: Option<JoinHandle<()>>) {
     if let Some(transfer) = transfer {
         drop(tokio::time::timeout(LEAVE_LIMIT, transfer).await);
     }
 }
 
-/// Starts a peer that accepts links on `listener`, and tells `observers` what happens at it.
+/// Loads the persisted state and starts a peer on `listener`. Corrupt state is quarantined.
 ///
 /// # Errors
-/// When what it kept can't be read; what is damaged is set aside.
+/// Fails if the state cannot be read or [`start`] fails.
 pub async fn spawn(
     listener: TcpListener,
     config: PeerConfig,
@@ -235,10 +221,10 @@ pub async fn spawn(
     start(listener, config, kept, observers, tasks)
 }
 
-/// Starts a peer that knows what it is given, whatever its directory holds. It ends with `tasks`.
+/// Starts a peer from already loaded state. It runs until `tasks` is cancelled.
 ///
 /// # Errors
-/// When the system has no random numbers, or the listener no address.
+/// Fails if the listener's address, credentials or system randomness are unavailable.
 pub fn start(
     listener: TcpListener,
     config: PeerConfig,
@@ -248,7 +234,7 @@ pub fn start(
 ) -> Result<PeerHandle, PeerError> {
     let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
     let stored = kept.journal.as_ref().map(|journal| journal.stored.clone());
-    // A future has room for each place that what it is given is moved to: unboxed, four times 4 KiB.
+    // Boxed because a future reserves space for every move of the actor: four times 4 KiB.
     let mut actor = Box::new(Actor::new(listener, config, kept, observers, tasks.clone())?);
     let transfer = actor.begin_transfers()?;
     let Place { peer: id, addr, bound: _ } = actor.place();

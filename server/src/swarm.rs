@@ -1,7 +1,5 @@
-//! The local peers of `serve`: start, leave, kill, rejoin. One actor owns them; commands are carried out in order. The
-//! server's own peer, from which others fetch what is uploaded, is beside them.
-//!
-//! Long because each command, its call and what is done for it stand together.
+//! Supervises the local peers of `serve` and the origin peer, which serves uploaded files to other peers. One actor
+//! owns them and handles commands in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,95 +39,77 @@ use crate::transfer::{Follow, Rules, TransferConfig};
 
 mod beginning;
 
-/// Commands that wait; each sender waits for its answer.
+/// Capacity of the command queue. Each sender waits for its reply.
 const COMMAND_QUEUE: usize = 16;
-/// How many ports are tried before a peer can't be started.
+/// Number of ports to try before giving up on starting a peer.
 const PORTS_TRIED: u16 = 100;
 
-/// How long a peer may take to say something of itself. One that is frozen doesn't answer.
+/// Timeout for a peer's status reply. A frozen peer never replies.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
-/// How long the server's own peer may take to say what it knows. A guess: it copies a million files within a second, and may have other
-/// things to do first.
+/// Timeout for copying the origin peer's catalogue. A million entries take under a second, but the peer may be busy.
 const CATALOGUE_LIMIT: Duration = Duration::from_secs(10);
-/// How many stopped peers are kept for their return. A guess: far more than anybody looks at.
+/// Maximum number of stopped peers retained for a restart.
 const STOPPED_LIMIT: usize = 1000;
 
-/// Why nothing was done to a peer.
+/// An error managing a local peer.
 #[derive(Debug, thiserror::Error)]
 pub enum SwarmError {
-    /// There is no local peer of that id.
     #[error("there is no local peer {0}")]
     NotFound(PeerId),
-    /// The peer isn't in the state that the action needs.
+    /// The operation is not valid in the peer's current state.
     #[error("the peer {0}")]
     WrongState(&'static str),
-    /// As many peers as allowed run already.
-    #[error("{0} peers run already, as many as allowed (--max-peers)")]
+    #[error("the limit of {0} running peers has been reached (--max-peers)")]
     Full(u32),
-    /// Too many that are stopped are kept.
-    #[error("{0} stopped peers are kept; have some forgotten (DELETE /peers/ID?forget=true)")]
+    #[error("the limit of {0} stopped peers has been reached; remove some with DELETE /peers/ID?forget=true")]
     Crowded(usize),
-    /// What it kept can't be removed; it isn't forgotten.
-    #[error("can't remove what the peer kept in {dir}")]
-    Forget {
-        /// Its directory.
-        dir: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// Its address can't be bound.
-    #[error("can't listen on {addr}")]
-    Bind {
-        /// The address.
-        addr: SocketAddr,
-        /// Why.
-        source: io::Error,
-    },
-    /// The peer couldn't be started.
-    #[error("the peer could not be started")]
+    /// The peer's data directory could not be removed, so the peer stays registered.
+    #[error("failed to remove the peer's data directory {dir}")]
+    Forget { dir: PathBuf, source: io::Error },
+    #[error("failed to listen on {addr}")]
+    Bind { addr: SocketAddr, source: io::Error },
+    #[error("failed to start the peer")]
     Start(#[from] PeerError),
-    /// The server is shutting down.
     #[error("the server is shutting down")]
     ShuttingDown,
 }
 
-/// What the swarm is made of.
+/// Configuration for the server's local peers.
 #[derive(Debug, Clone)]
 pub struct SwarmConfig {
-    /// Where peers listen.
+    /// IP address on which the peers listen.
     pub host: IpAddr,
-    /// The first peer's port; the others follow. 0: any free port.
+    /// Port of the first peer; later peers use the following ports. 0 selects any free port.
     pub first_port: u16,
-    /// The most peers that run at once.
+    /// Maximum number of running peers.
     pub limit: u32,
-    /// Where the peers keep their state, each in a directory of its own; without, they keep nothing.
+    /// Parent of the per-peer data directories. With `None`, nothing is persisted.
     pub data_dir: Option<PathBuf>,
-    /// Whether peers that are started get new ids, whatever they kept; who comes back keeps it.
+    /// Gives newly started peers a new ID, ignoring stored keys. Rejoining peers keep their ID.
     pub new_identity: bool,
-    /// Peers of other machines to join through.
+    /// Bootstrap peers on other machines.
     pub contacts: Vec<HostPort>,
-    /// The cluster that they take part in.
     pub cluster: Cluster,
-    /// The protocol's numbers.
+    /// Gossip protocol parameters.
     pub gossip: Config,
-    /// How contents are kept; without, the peers have the news only, and there is no origin.
+    /// Blob storage settings. With `None`, peers replicate metadata only and there is no origin peer.
     pub contents: Option<Contents>,
 }
 
-/// How the local peers keep contents.
+/// Blob storage settings for local peers.
 #[derive(Debug, Clone)]
 pub struct Contents {
-    /// Where what is uploaded is kept.
+    /// The server's store of uploaded files.
     pub store: Store,
-    /// Whether each peer has the bytes on the disk for itself.
+    /// Stores a separate copy of each blob per peer instead of hard-linking.
     pub own_copies: bool,
-    /// What the peers fetch, and how much of it.
+    /// Download filter, bandwidth limits and quota.
     pub rules: Rules,
-    /// The threads that do it.
+    /// Runtime for blob transfers.
     pub runtime: Handle,
 }
 
-/// The local peers; clones are the same swarm.
+/// Handle to the supervisor of the local peers. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Swarm {
     commands: mpsc::Sender<Command>,
@@ -155,7 +135,7 @@ enum Command {
 }
 
 impl Swarm {
-    /// A swarm without peers; `exporter` hears of what they hold, too.
+    /// Starts a supervisor with no peers. `exporter` is notified of the files that its peers store.
     pub fn new(config: SwarmConfig, exporter: Option<Arc<Exporter>>, hub: Hub, tasks: &Tasks) -> Self {
         let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
         let (running, entries) = watch::channel(Vec::new());
@@ -188,96 +168,94 @@ impl Swarm {
         Self { commands, entries, content_at, cluster, faults }
     }
 
-    /// The cluster that they take part in.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// What can be done to them and their links by hand.
+    /// Returns the fault injector for the local peers.
     pub fn faults(&self) -> &FaultInjection {
         &self.faults
     }
 
-    /// The addresses of the peers that run, the server's own first.
+    /// Watches the addresses of all running peers, origin peer first.
     pub fn entries(&self) -> watch::Receiver<Vec<HostPort>> {
         self.entries.clone()
     }
 
-    /// Where the server's own peer listens, which has what is uploaded here; `None` while it doesn't run, or others can't dial it.
+    /// Watches the origin peer's address. `None` while it is not running or is bound to a wildcard address.
     pub fn content_at(&self) -> watch::Receiver<Option<SocketAddr>> {
         self.content_at.clone()
     }
 
-    /// Starts one more peer, which joins through one of those that run.
+    /// Starts another local peer, which joins through a running one.
     ///
     /// # Errors
-    /// When there is no room for it or it can't be started.
+    /// Fails if a peer limit is reached or the peer cannot start.
     pub async fn start_peer(&self) -> Result<PeerId, SwarmError> {
         self.ask(Command::Start).await
     }
 
-    /// Starts the server's own peer, from which others fetch what is uploaded here. It can't be stopped, and isn't among the
-    /// local peers. Where peers keep no contents there is none.
+    /// Starts the origin peer, which serves uploaded files. It cannot be stopped individually and does not count as a
+    /// local peer. Does nothing if blob storage is disabled.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// Fails if the peer cannot start.
     pub async fn start_origin(&self) -> Result<(), SwarmError> {
         self.ask(Command::StartOrigin).await
     }
 
-    /// A peer that runs says goodbye and stops.
+    /// Shuts a peer down gracefully.
     ///
     /// # Errors
-    /// When no such peer runs.
+    /// Fails if the peer is unknown, stopped or frozen.
     pub async fn leave(&self, peer: PeerId) -> Result<(), SwarmError> {
         self.ask(|answer| Command::Leave(peer, answer)).await
     }
 
-    /// A peer that is stopped is forgotten, with all that it kept.
+    /// Removes a stopped peer and deletes its data directory.
     ///
     /// # Errors
-    /// When there is no such peer, or it runs, or its directory can't be removed.
+    /// Fails if the peer is unknown or running, or the directory cannot be removed.
     pub async fn forget(&self, peer: PeerId) -> Result<(), SwarmError> {
         self.ask(|answer| Command::Forget(peer, answer)).await
     }
 
-    /// The peer stops at once, without goodbye and without writing what it hasn't written.
+    /// Stops a peer without notifying its neighbours or flushing its state.
     ///
     /// # Errors
-    /// When no such peer runs.
+    /// Fails if the peer is unknown or stopped.
     pub async fn kill(&self, peer: PeerId) -> Result<(), SwarmError> {
         self.ask(|answer| Command::Kill(peer, answer)).await
     }
 
-    /// A peer that left or was killed starts again at its address, with what it kept. Returns its id, which is a new
-    /// one where its key was damaged.
+    /// Restarts a stopped peer with its previous address and state. Returns its ID, which changes if its key was
+    /// corrupt.
     ///
     /// # Errors
-    /// When there is no such peer, or it runs, or it can't be started.
+    /// Fails if the peer is unknown, is running or cannot start.
     pub async fn rejoin(&self, peer: PeerId) -> Result<PeerId, SwarmError> {
         self.ask(|answer| Command::Rejoin(peer, answer)).await
     }
 
-    /// What a peer says of itself; `None` where it doesn't run here, or doesn't answer.
+    /// Returns a peer's links and counters, or `None` if it is not running here or does not reply.
     ///
     /// # Errors
-    /// When the server is shutting down.
+    /// Fails if the server is shutting down.
     pub async fn describe(&self, peer: PeerId) -> Result<Option<PeerSaysOut>, SwarmError> {
         Ok(heard(self.ask(|answer| Command::Describe(peer, answer)).await?, ANSWER_LIMIT).await)
     }
 
-    /// The latest version of each file that the server's own peer knows, tombstones included; `None` where it doesn't run, or
-    /// doesn't answer.
+    /// Returns the origin peer's catalogue, including tombstones, or `None` if it is not running or does not reply.
     ///
     /// # Errors
-    /// When the server is shutting down.
+    /// Fails if the server is shutting down.
     pub async fn known(&self) -> Result<Option<Vec<Arc<FileUpdate>>>, SwarmError> {
         Ok(heard(self.ask(Command::Known).await?, CATALOGUE_LIMIT).await)
     }
 
-    /// All peers say goodbye and stop; no more can be started.
+    /// Shuts down all peers gracefully and stops the supervisor.
     pub async fn close(&self) {
-        // A swarm that is gone is closed.
+        // An error means that the supervisor has already stopped.
         drop(self.ask(Command::Close).await);
     }
 
@@ -288,7 +266,7 @@ impl Swarm {
     }
 }
 
-/// What a peer answers, if it does within `limit`.
+/// Waits up to `limit` for a peer's reply.
 async fn heard<T>(asked: Option<oneshot::Receiver<T>>, limit: Duration) -> Option<T> {
     timeout(limit, asked?).await.ok()?.ok()
 }
@@ -302,9 +280,9 @@ struct Actor {
     logs: Logs,
     teller: Arc<Teller>,
     tasks: Tasks,
-    /// The peers by id; one that is stopped keeps its address and its number.
+    /// Running and stopped peers. A stopped peer keeps its address and slot number.
     peers: BTreeMap<PeerId, Slot>,
-    /// The server's own peer, and where it listens.
+    /// The origin peer and its listening address.
     origin: Option<(SocketAddr, PeerHandle)>,
     running: watch::Sender<Vec<HostPort>>,
     origin_at: watch::Sender<Option<SocketAddr>>,
@@ -321,10 +299,10 @@ struct Slot {
 }
 
 impl Actor {
-    /// Ends when the swarm is closed, or nobody holds it any more.
+    /// Handles commands until the supervisor is closed or all handles are dropped.
     async fn run(mut self, mut inbox: mpsc::Receiver<Command>) {
         while let Some(command) = inbox.recv().await {
-            // Nobody waits for an answer whose asker is gone.
+            // Ignore send errors: the requester may have gone.
             match command {
                 Command::Start(answer) => drop(answer.send(self.start().await)),
                 Command::StartOrigin(answer) => drop(answer.send(self.start_origin().await)),
@@ -365,7 +343,7 @@ impl Actor {
         let number = (1..=self.peers.len()).find(|number| !taken.contains(number)).unwrap_or(self.peers.len() + 1);
         let started = self.spawn(number, listener, self.config.new_identity).await;
         if started.is_err() {
-            // Others may know the port; the next attempt gets it.
+            // Reuse the port on the next attempt, since other peers may know it.
             self.next_port = first;
         }
         started
@@ -380,7 +358,7 @@ impl Actor {
         self.peers.values().filter(|slot| slot.handle.is_some()).count()
     }
 
-    /// The next free port: one that somebody else uses is passed over.
+    /// Binds the next port, skipping ports that are in use.
     fn bind_next(&mut self) -> Result<TcpListener, SwarmError> {
         let mut tried = 0;
         loop {
@@ -419,7 +397,7 @@ impl Actor {
         Ok(())
     }
 
-    /// What a peer starts with that keeps its state in the folder `name`.
+    /// Builds the configuration of the peer whose data directory is `name`.
     fn peer_config(&self, name: &str) -> PeerConfig {
         let running = self.peers.values().filter(|slot| slot.handle.is_some()).map(|slot| slot.addr);
         let first_running = running.chain(self.origin.as_ref().map(|(addr, _)| *addr)).next();
@@ -435,7 +413,7 @@ impl Actor {
         }
     }
 
-    /// How the peer whose folder is `name` keeps contents.
+    /// Builds the transfer configuration of the peer whose data directory is `name`.
     fn transfer(&self, name: &str) -> Option<TransferConfig> {
         let (contents, dir) = (self.config.contents.as_ref()?, self.config.data_dir.as_ref()?);
         let depot = if contents.own_copies { Depot::default() } else { self.depot.clone() };
@@ -443,7 +421,7 @@ impl Actor {
         Some(TransferConfig { dir: dir.join(name).join("contents"), depot, rules, runtime })
     }
 
-    /// Starts the peer in place `number`. What it keeps goes by that number, so that it finds it again at any port.
+    /// Starts the peer in slot `number`. The slot names its data directory, so its state survives a port change.
     async fn spawn(&mut self, number: usize, listener: TcpListener, new_identity: bool) -> Result<PeerId, SwarmError> {
         let addr = listener.local_addr().map_err(PeerError::Listen)?;
         let name = number.to_string();
@@ -455,7 +433,7 @@ impl Actor {
         Ok(id)
     }
 
-    /// Those of one more peer.
+    /// Builds the observers for a new peer.
     fn observers(&self, teller: Arc<dyn Observer>) -> Observers {
         let observers = Observers::default().and(self.logs.of_a_peer()).and(teller).and(Arc::new(Counts::default()));
         match &self.exporter {
@@ -467,11 +445,14 @@ impl Actor {
     async fn leave(&mut self, peer: PeerId) -> Result<(), SwarmError> {
         let slot = self.peers.get_mut(&peer).ok_or(SwarmError::NotFound(peer))?;
         if slot.handle.is_some() && self.faults.faults().is_frozen(&peer) {
-            return Err(SwarmError::WrongState("is frozen and can't say goodbye; heal that first, or kill it"));
+            return Err(SwarmError::WrongState(
+                "is frozen and cannot shut down gracefully; heal the fault first, or kill the peer",
+            ));
         }
-        let handle = slot.handle.take().ok_or(SwarmError::WrongState(
-            "is stopped already; add ?forget=true to have it forgotten, with all that it kept",
-        ))?;
+        let handle = slot
+            .handle
+            .take()
+            .ok_or(SwarmError::WrongState("is already stopped; add ?forget=true to remove it and its data"))?;
         handle.leave().await;
         Ok(())
     }
@@ -479,7 +460,7 @@ impl Actor {
     async fn forget(&mut self, peer: PeerId) -> Result<(), SwarmError> {
         let slot = self.peers.get(&peer).ok_or(SwarmError::NotFound(peer))?;
         if slot.handle.is_some() {
-            return Err(SwarmError::WrongState("runs; make it leave before it is forgotten"));
+            return Err(SwarmError::WrongState("is running; stop it before removing it"));
         }
         if let Some(dir) = self.config.data_dir.as_deref().map(|peers| peers.join(slot.number.to_string())) {
             let removed = dir.clone();
@@ -499,7 +480,7 @@ impl Actor {
     async fn rejoin(&mut self, peer: PeerId) -> Result<PeerId, SwarmError> {
         let slot = self.peers.get(&peer).ok_or(SwarmError::NotFound(peer))?;
         if slot.handle.is_some() {
-            return Err(SwarmError::WrongState("runs already"));
+            return Err(SwarmError::WrongState("is already running"));
         }
         self.check_room()?;
         let (number, addr) = (slot.number, slot.addr);
@@ -508,27 +489,27 @@ impl Actor {
     }
 
     async fn close(&mut self) {
-        // Who is frozen couldn't say goodbye.
+        // Frozen peers cannot shut down gracefully.
         self.faults.heal_all();
-        // All at once: none looks for the others after they have gone.
+        // Stop them concurrently, so that none tries to reconnect to the others.
         let origin = self.origin.take().map(|(_, handle)| handle);
         let handles: Vec<PeerHandle> =
             self.peers.values_mut().filter_map(|slot| slot.handle.take()).chain(origin).collect();
         let leaving: Vec<_> = handles.into_iter().map(|handle| self.tasks.spawn(handle.leave())).collect();
         for left in leaving {
-            // A panic has been reported by the runtime; the others leave all the same.
+            // The runtime has already reported any panic.
             drop(left.await);
         }
     }
 
     fn take(&mut self, peer: PeerId) -> Result<PeerHandle, SwarmError> {
         let slot = self.peers.get_mut(&peer).ok_or(SwarmError::NotFound(peer))?;
-        slot.handle.take().ok_or(SwarmError::WrongState("doesn't run"))
+        slot.handle.take().ok_or(SwarmError::WrongState("is not running"))
     }
 
     fn announce(&self) {
         let running = self.peers.values().filter(|slot| slot.handle.is_some()).map(|slot| slot.addr);
-        // What is uploaded enters the overlay through the server's own, if it can: the others may be cut off, or die with it.
+        // Prefer the origin peer for publishing uploads: the others may be partitioned or killed.
         let origin = self.origin.iter().map(|(addr, _)| *addr);
         self.running.send_replace(origin.chain(running).map(|addr| seen_from_here(addr).into()).collect());
         let at = self.origin.as_ref().map(|(addr, _)| *addr).filter(|addr| !addr.ip().is_unspecified());
@@ -536,12 +517,12 @@ impl Actor {
     }
 }
 
-/// What is removed is gone at once, whatever happens meanwhile: its name goes first.
+/// Removes a directory atomically by renaming it before deleting its files.
 fn remove_for_good(dir: &Path) -> io::Result<()> {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".forgotten");
     let away = dir.with_file_name(name);
-    // Of an earlier attempt that was cut short.
+    // Left over from an interrupted removal.
     if away.try_exists()? {
         fs::remove_dir_all(&away)?;
     }

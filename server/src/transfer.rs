@@ -1,13 +1,9 @@
-//! Brings the bytes of files from peer to peer: the driver of [`shared::content::fetch`], which decides what is asked of
-//! whom. It has threads of its own, since it reads and writes files, and connections of its own, so that contents never
-//! hold up the news.
+//! Transfers blobs between peers. Performs the I/O for [`shared::content::fetch`], which schedules requests.
 //!
-//! ```text
-//! peer/actor ── files, neighbours ──▶ mailbox ──▶ actor ── AskChunks ──▶ connection ═══════ another peer
-//! peer/door  ── connections ────────▶               ▲ ◀─ chunks have come ─┘   └─ answers what others ask for
-//!                                                   └── fetcher: what next?         │
-//!                                    shelf (files of this peer) ◀── holdings ◀──────┘
-//! ```
+//! Transfers use their own threads and connections, so that disk I/O and bulk data never delay gossip. The gossip actor
+//! posts file updates, peer addresses and incoming connections to a mailbox. The transfer actor feeds them to the
+//! fetcher and sends its requests. Each connection's task verifies and writes received chunks, and serves remote
+//! requests from the peer's blob inventory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -52,54 +48,52 @@ mod telling;
 pub mod throttle;
 mod writer;
 
-/// Connections for contents that others have to a peer at once. One more is closed: who dialled it asks others, and comes back. A guess:
-/// several times what a peer has as neighbours, so that who seeks a content finds a place, too.
+/// Maximum incoming transfer connections per peer. Further ones are closed, and their peers try elsewhere or retry.
+/// Several times the neighbour count, to leave capacity for non-neighbours searching for a blob.
 pub const MOST_GUESTS: usize = 256;
 
-/// How a peer keeps and fetches contents.
+/// A peer's blob storage and transfer settings.
 #[derive(Debug, Clone)]
 pub struct TransferConfig {
-    /// The folder of its contents.
+    /// The peer's blob directory.
     pub dir: PathBuf,
-    /// What the peers of its process have on the same disk.
+    /// Blobs of other peers in this process that can be hard-linked.
     pub depot: Depot,
-    /// What it fetches, and how much of it.
     pub rules: Rules,
-    /// The threads that do it.
+    /// Runtime for transfer tasks.
     pub runtime: Handle,
 }
 
-/// What a peer fetches and how much of it; what is counted here is counted for all that have the same.
+/// Download filter and resource limits. Clones share the bandwidth limits.
 #[derive(Debug, Clone, Default)]
 pub struct Rules {
-    /// Which contents it fetches.
+    /// Selects the files to download.
     pub follow: Follow,
-    /// What may be sent.
+    /// Upload bandwidth limit.
     pub up: Arc<Throttle>,
-    /// What may come.
+    /// Download bandwidth limit.
     pub down: Arc<Throttle>,
-    /// The most bytes that a peer's contents may have.
+    /// Maximum total size of one peer's blobs.
     pub quota_bytes: Option<u64>,
-    /// What is left free on the disk, where it isn't the usual.
+    /// Disk space to leave free. Defaults to 1% of the disk, at most 1 GiB.
     pub keep_free_bytes: Option<u64>,
 }
 
-/// Which contents a peer fetches.
+/// Selects the files whose content a peer downloads.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Follow {
-    /// Those of all files.
     #[default]
     All,
-    /// Those of files whose names match.
+    /// Downloads files whose names match the pattern.
     Matching(Pattern),
-    /// None: it has the news only.
+    /// Replicates metadata only.
     Nothing,
-    /// None, for what is in its folder somebody else puts there: it serves that.
+    /// Downloads nothing and serves the blobs that the server's store writes to the directory.
     Origin,
 }
 
 impl Follow {
-    /// Whether the content of a file of this name is fetched.
+    /// Whether a file with this name should be downloaded.
     fn wants(&self, name: &str) -> bool {
         match self {
             Self::All => true,
@@ -109,31 +103,31 @@ impl Follow {
     }
 }
 
-/// The transfers of one peer, for whoever tells them what is new. Clones are the same.
+/// Handle to a peer's transfer task. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Transfer {
     mailbox: Arc<Mailbox>,
 }
 
-/// Somebody has dialled a peer for contents that has none, and hears so.
+/// Rejects a transfer connection to a metadata-only peer with a goodbye message.
 pub async fn decline(connection: Connection) {
     let decline = async {
         let bulk = connection.detach()?.attach()?;
-        // What has come and isn't read would have the answer thrown away.
+        // Unread input would cause a reset that discards the reply.
         bulk.read(&mut [0; 1024]).await?;
-        let reason = "it keeps no contents".to_owned();
+        let reason = "this peer does not store file content".to_owned();
         Ok::<_, LinkError>(bulk.write_all(&encode(&ContentMessage::Goodbye { reason })?).await?)
     };
-    // Whoever is gone by then needs no answer.
+    // The remote peer may have disconnected.
     drop(timeout(HELLO_LIMIT, decline).await);
 }
 
 impl Transfer {
-    /// Begins to serve and to fetch for a peer of a cluster, which minds these faults and knows these files, until `tasks` are told to stop. Returns
-    /// also what ends when nothing is written any more.
+    /// Starts serving and downloading blobs, beginning with the files in `known`, until `tasks` is cancelled. The
+    /// returned task completes after its last disk write.
     ///
     /// # Errors
-    /// When the system has no random numbers.
+    /// Fails if system randomness is unavailable.
     pub fn start(
         (me, cluster, faults): (Credentials, &ClusterName, Faults),
         config: TransferConfig,
@@ -147,15 +141,15 @@ impl Transfer {
         Ok((Self { mailbox }, tasks.spawn_on(&runtime, actor.run(known))))
     }
 
-    /// Somebody has dialled this peer for contents.
+    /// Hands an incoming connection to the transfer task.
     pub fn take(&self, connection: Connection) {
-        // One that can't be moved is closed.
+        // A connection that cannot move to the transfer runtime is closed.
         if let Ok(connection) = connection.detach() {
             self.mailbox.connected(connection);
         }
     }
 
-    /// What is new, for the transfers to find.
+    /// Returns the mailbox for notifying the transfer task of file and peer changes.
     pub fn news(&self) -> &Mailbox {
         &self.mailbox
     }

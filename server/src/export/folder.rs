@@ -1,5 +1,5 @@
-//! The plain folder, `OWNER/NAME`, and what was put there. Whatever a name or a link says, nothing outside is touched. What a
-//! person has changed is neither overwritten nor removed: it is kept beside, as `NAME.mine`.
+//! The export directory, laid out as `OWNER/NAME`. File names and symlinks cannot escape it. Locally modified files are
+//! preserved as `NAME.mine`.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -25,25 +25,25 @@ use crate::export::memory::{self, Exported, NO_VERSION};
 use crate::export::names;
 use crate::export::replacing::{self, MINE, NEW, has_any, has_content, hash_of, replace, settle};
 
-/// The folder, if there is one, and what is remembered of it.
+/// The optional export directory and its state database.
 #[derive(Debug, Clone)]
 pub(super) struct Folder {
     root: Option<Arc<Dir>>,
-    /// Keeps others out of it.
+    /// Prevents other processes from exporting to the same directory.
     _lock: Option<Arc<File>>,
-    /// Where that is, for people.
+    /// Path of the directory, used to build the paths passed to hooks.
     path: PathBuf,
     db: Db,
-    /// Files are put there one after the other: which name one gets depends on those that are there.
+    /// Serialises exports, because a file's name depends on the files already exported.
     turn: Arc<Semaphore>,
 }
 
 impl Folder {
-    /// The folder `path`; `state`: the database that remembers what was put there. Where `task`, all that is to be done with a
-    /// version, isn't what it was, nothing counts as done. Blocks.
+    /// Opens the directory `path` and the database `state`. `task` identifies the export configuration; if it has
+    /// changed, all files are exported again. Blocking.
     ///
     /// # Errors
-    /// When one of them can't be used.
+    /// Fails if either cannot be opened, or another process has locked the directory.
     pub(super) fn open(path: Option<&Path>, state: &Path, task: &str) -> Result<Self, ExportError> {
         let unusable = |path: &Path| {
             let path = path.to_owned();
@@ -59,24 +59,25 @@ impl Folder {
         Ok(Self { root, _lock: lock, path, db, turn: Arc::new(Semaphore::new(1)) })
     }
 
-    /// Closes what is remembered, within `limit`.
+    /// Closes the state database, waiting at most `limit`.
     pub(super) async fn close(&self, limit: Duration) {
         self.db.close(limit).await;
     }
 
-    /// What is known of a file.
+    /// Looks up a file's export record.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub(super) async fn exported(&self, file: &FileId) -> Result<Option<Exported>, ExportError> {
         let file = file.clone();
         Ok(self.db.read(move |connection| memory::find(connection, &file)).await?)
     }
 
-    /// Puts a file's version into the folder; its bytes are in that of `contents`. Returns where it is: there, if nothing is exported.
+    /// Exports a version from the blob directory `contents`. Returns the exported path, or the blob's path if there is
+    /// no export directory.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O or database error.
     pub(super) async fn put(&self, update: Arc<FileUpdate>, contents: Arc<Path>) -> Result<PathBuf, ExportError> {
         let _turn = self.turn.acquire().await;
         let owner = update.owner.as_ref().map_or_else(|| "_".to_owned(), |owner| names::component(owner.as_str()));
@@ -87,7 +88,7 @@ impl Folder {
         };
         let (former, rivals) = self.db.read(rivals).await?;
         let former = former.filter(Exported::is_there);
-        // The oldest file has the plain name, on each machine alike: ids are made in the order of time.
+        // The oldest file gets the unsuffixed name. IDs are time-ordered, so all machines agree.
         let is_first = rivals.first().is_none_or(|(file, _)| *file > update.file);
         if is_first {
             for (file, exported) in
@@ -114,10 +115,10 @@ impl Folder {
         Ok(place)
     }
 
-    /// Puts a version back that was exported and that somebody has removed.
+    /// Restores an exported file if it was deleted from the export directory.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O or database error.
     pub(super) async fn put_back(&self, update: Arc<FileUpdate>, contents: Arc<Path>) -> Result<(), ExportError> {
         let Some(known) = self.exported(&update.file).await?.filter(Exported::is_there) else { return Ok(()) };
         let folder = self.clone();
@@ -129,10 +130,10 @@ impl Folder {
         Ok(())
     }
 
-    /// A file's version isn't here: so isn't what was exported of an earlier one.
+    /// Removes earlier exports of a file whose latest version is deleted or not stored locally.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O or database error.
     pub(super) async fn remove(&self, update: &FileUpdate) -> Result<(), ExportError> {
         let _turn = self.turn.acquire().await;
         let file = update.file.clone();
@@ -146,28 +147,28 @@ impl Folder {
         }
         let folder = self.clone();
         aside(move || folder.take_away(&former)).await?;
-        // The version is remembered, so that no earlier one comes back.
+        // Record the version, so that an older one cannot be exported later.
         let (file, version) = (update.file.clone(), update.version);
         let none =
             Exported { version, is_done: false, content: String::new(), owner: String::new(), name: String::new() };
         Ok(self.db.write(move |connection| memory::remember(connection, &file, &none, "")).await?)
     }
 
-    /// All is done for a file's version.
+    /// Records that a version was exported and its hook succeeded.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub(super) async fn done(&self, file: FileId, version: Version) -> Result<(), ExportError> {
         Ok(self.db.write(move |connection| memory::done(connection, &file, version)).await?)
     }
 
-    /// Whether another file has this name: it may have been made up to tell it from others, or be just that.
+    /// Whether another exported file uses `name`, either as its own name or through a collision suffix.
     async fn is_taken(&self, owner: &str, name: &str, but: &FileId) -> Result<bool, ExportError> {
         let (owner, name, but) = (owner.to_owned(), name.to_owned(), but.clone());
         Ok(self.db.read(move |connection| memory::is_taken(connection, &owner, &name, &but)).await?)
     }
 
-    /// An older file wants the plain name that this one has.
+    /// Adds an ID suffix to an exported file, to free its name for an older file.
     async fn give_way(&self, file: FileId, exported: Exported, contents: &Arc<Path>) -> Result<(), ExportError> {
         let name = names::with_id(&exported.name, &file);
         let (folder, former, now) = (self.clone(), exported.clone(), Exported { name: name.clone(), ..exported });
@@ -176,9 +177,10 @@ impl Folder {
         Ok(self.db.write(move |connection| memory::rename(connection, &file, &name)).await?)
     }
 
-    // --- on the disk: all of this blocks --------------------------------------------------------------------------
+    // Blocking file system operations.
 
-    /// Puts a file there, whose bytes are in the folder `contents`; `former`: what was there, or may be there, of this file.
+    /// Copies a blob into the export directory and removes the file's previous exports and interrupted attempts, listed
+    /// in `former`.
     fn write(&self, contents: &Path, now: &Exported, former: &[Exported]) -> io::Result<()> {
         let Some(root) = &self.root else {
             return check(contents, &now.content);
@@ -188,10 +190,10 @@ impl Folder {
         settle(&dir, &now.name, &ours)?;
         if !has_content(&dir, &now.name, &now.content)? {
             copy(&contents.join(&now.content), &dir, &now.name)?;
-            // What lay on the disk may have changed since it came.
+            // The blob may have been corrupted since it was downloaded.
             if !has_content(&dir, NEW, &now.content)? {
                 check(contents, &now.content)?;
-                return Err(io::Error::other(format!("the copy of {} isn't what was written", now.name)));
+                return Err(io::Error::other(format!("the exported copy of {} failed verification", now.name)));
             }
             replace(&dir, &now.name, &ours)?;
             sync(&dir)?;
@@ -200,8 +202,7 @@ impl Folder {
         self.take_away(&elsewhere)
     }
 
-    /// Has an exported file be where `now` says. What a person has changed stays, and the file is copied anew from the folder
-    /// `contents`.
+    /// Renames an exported file. If it was modified locally, leaves it and exports a fresh copy under the new name.
     fn rename(&self, contents: &Path, former: &Exported, now: &Exported) -> io::Result<()> {
         match self.dir_of(former)? {
             Some(dir) if has_content(&dir, &former.name, &former.content)? => {
@@ -209,23 +210,23 @@ impl Folder {
                 replace(&dir, &now.name, &[])
             }
             Some(_) | None => match self.write(contents, now, &[]) {
-                // Another folder has it; it is put there at the next start.
+                // The blob is in another peer's directory and will be exported at the next start.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 written => written,
             },
         }
     }
 
-    /// Takes away what there is of a file in any of these places, but for what a person has changed.
+    /// Removes the listed exports, preserving local modifications.
     fn take_away(&self, former: &[Exported]) -> io::Result<()> {
         for place in former.iter().filter(|former| former.is_there()) {
             let Some(dir) = self.dir_of(place)? else { continue };
             let ours = contents_at(place, former);
-            // Of an attempt nobody knows whether it came that far: the name may be another file's by now.
+            // An interrupted attempt may not have written anything, and another file may own the name by now.
             if place.version > NO_VERSION || has_any(&dir, &place.name, &ours)? {
                 replacing::take_away(&dir, &place.name, &ours)?;
             }
-            // One that has other things in it stays.
+            // Fails harmlessly if the directory is not empty.
             if let Some(root) = &self.root {
                 drop(root.remove_dir(&place.owner));
             }
@@ -233,7 +234,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Whether an exported file is gone, with its folder or alone.
+    /// Whether an exported file or its parent directory was deleted.
     fn is_gone(&self, exported: &Exported) -> io::Result<bool> {
         let is_gone = |dir: &Dir| dir.symlink_metadata(&exported.name).is_err();
         Ok(self.root.is_some() && self.dir_of(exported)?.as_ref().is_none_or(is_gone))
@@ -248,20 +249,16 @@ impl Folder {
     }
 }
 
-/// The contents that were exported to the place of `here`, or may have been.
+/// Returns the content hashes that may have been exported to the same path as `here`.
 fn contents_at(here: &Exported, all: &[Exported]) -> Vec<String> {
     all.iter().filter(|other| other.same_place(here)).map(|other| other.content.clone()).collect()
 }
 
-/// Opens what is remembered. If that is damaged it is begun anew: all is exported once more.
+/// Opens the state database. A corrupt one is quarantined, which causes all files to be exported again.
 fn open_memory(path: &Path, task: &str) -> Result<Db, ExportError> {
     let clear_way = || {
         let aside = set_aside(path).map_err(|source| ExportError::Folder { path: path.to_owned(), source })?;
-        warn!(
-            "[Export] {} was damaged; it is {} now, and all files are exported anew",
-            path.display(),
-            aside.display()
-        );
+        warn!("[Export] {} is corrupt and was moved to {}; exporting all files again", path.display(), aside.display());
         Ok::<_, ExportError>(())
     };
     if !is_usable(path) {
@@ -278,22 +275,24 @@ fn open_memory(path: &Path, task: &str) -> Result<Db, ExportError> {
     Ok(opened?.0)
 }
 
-/// Two that export to one folder would each take the other's files for a person's.
+/// Locks the export directory. Two exporters would mistake each other's files for local modifications.
 fn lock(folder: &Path) -> io::Result<File> {
     let folder = File::open(folder)?;
     match folder.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(io::Error::other("another grapevine exports there")),
-        // Some file systems can't lock a folder.
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::other("another grapevine process is exporting to this directory"))
+        }
+        // Some file systems cannot lock directories.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(folder),
     }
 }
 
-/// The folder of this name, which is made where there is none. What is in its place and leads to none is a person's.
+/// Opens or creates a subdirectory. A non-directory of that name is preserved as `NAME.mine`.
 fn make_dir(root: &Dir, name: &str) -> io::Result<Dir> {
     let is_other = root.symlink_metadata(name).is_ok_and(|found| !found.is_dir());
     if is_other && !root.metadata(name).is_ok_and(|found| found.is_dir()) {
         replacing::take_away(root, name, &[])?;
-        warn!("[Export] {name} wasn't a folder; it is kept beside it, as {name}{MINE}");
+        warn!("[Export] {name} is not a directory; renamed it to {name}{MINE}");
     }
     if !root.exists(name) {
         root.create_dir_all(name)?;
@@ -302,12 +301,12 @@ fn make_dir(root: &Dir, name: &str) -> io::Result<Dir> {
     root.open_dir(name)
 }
 
-/// Puts the names in a folder on stable storage.
+/// Syncs a directory's entries to disk.
 fn sync(dir: &Dir) -> io::Result<()> {
     dir.open(".")?.sync_all()
 }
 
-/// Copies a file to [`NEW`], with the permissions that `name` has by now.
+/// Copies `from` to the temporary file [`NEW`], with the permissions of the existing file `name`.
 fn copy(from: &Path, dir: &Dir, name: &str) -> io::Result<()> {
     let mut from = File::open(from)?;
     let mut to = dir.open_with(NEW, OpenOptions::new().write(true).create(true).truncate(true))?.into_std();
@@ -320,7 +319,7 @@ fn copy(from: &Path, dir: &Dir, name: &str) -> io::Result<()> {
     to.sync_all()
 }
 
-/// Checks a content. One that is damaged is moved away, so that whoever keeps it there notices and has it fetched again.
+/// Verifies a blob's hash. A corrupt blob is quarantined, which makes its owner download it again.
 fn check(contents: &Path, content: &str) -> io::Result<()> {
     let path = contents.join(content);
     if hash_of(File::open(&path)?)? == content {
@@ -329,7 +328,7 @@ fn check(contents: &Path, content: &str) -> io::Result<()> {
     if let Ok(hash) = content.parse() {
         Contents::at(contents.to_owned()).set_aside(hash, DAMAGED);
     }
-    Err(io::Error::other(format!("{} was damaged; it is fetched again", path.display())))
+    Err(io::Error::other(format!("{} is corrupt and will be downloaded again", path.display())))
 }
 
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, ExportError> {
@@ -351,7 +350,7 @@ mod tests {
         ContentHash(*blake3::hash(bytes.as_bytes()).as_bytes())
     }
 
-    /// A folder, and contents beside it.
+    /// An export directory inside a temporary blob directory.
     struct Place {
         dir: TempDir,
         folder: Folder,
@@ -364,7 +363,7 @@ mod tests {
             Self { dir, folder }
         }
 
-        /// The version of a file called `a` that has these bytes, which are there.
+        /// Stores `bytes` as a blob and returns an update for a file named `a`.
         fn version(&self, file: &str, version: u64, bytes: &str) -> Arc<FileUpdate> {
             let update = FileUpdate::injected(file.parse().unwrap(), Version(version), Stamp(version), PeerId([1; 32]));
             std::fs::write(self.dir.path().join(hash(bytes).to_string()), bytes).unwrap();
@@ -380,7 +379,7 @@ mod tests {
             self.dir.path().join("out/_").join(name)
         }
 
-        /// What is there, by name.
+        /// Returns the name and content of each exported file, sorted by name.
         fn all(&self) -> Vec<(String, String)> {
             let entries = std::fs::read_dir(self.path("")).unwrap().map(|entry| entry.unwrap());
             let read = |entry: std::fs::DirEntry| {
@@ -397,10 +396,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_an_attempt_that_was_killed_has_left_isnt_taken_for_a_persons() {
+    async fn interrupted_export_is_not_mistaken_for_local_edit() {
         let place = Place::new();
         place.put("f", 1, "one").await;
-        // Killed once the second version had its name, and before it was looked at the first.
+        // Simulate a crash after version 2 was swapped in, before version 1 was cleaned up.
         let attempt = |content: &str, name: &str| {
             let (owner, name) = ("_".to_owned(), name.to_owned());
             Exported { version: Version(2), is_done: false, content: hash(content).to_string(), owner, name }
@@ -414,11 +413,11 @@ mod tests {
         place.folder.db.write(begins).await.unwrap();
         std::fs::rename(place.path("a"), place.path(".grapevine-former a")).unwrap();
         std::fs::write(place.path("a"), "two").unwrap();
-        // A person keeps a copy.
+        // The user keeps a copy.
         std::fs::write(place.path("a.mine"), "one").unwrap();
         place.put("f", 3, "three").await;
         assert_eq!(place.all(), pairs(&[("a", "three"), ("a.mine", "one")]));
-        // And where the file is deleted then, nothing of it stays.
+        // Deleting the file also removes its interrupted exports.
         let four = attempt("four", "c");
         std::fs::write(place.path("c"), "four").unwrap();
         let begins = move |connection: &Connection| memory::begins(connection, &"f".parse().unwrap(), &four);
@@ -428,34 +427,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_person_did_before_an_attempt_was_killed_is_kept() {
+    async fn local_edits_survive_interrupted_export() {
         let place = Place::new();
         place.put("f", 1, "one").await;
-        std::fs::write(place.path(".grapevine-former a"), "a person's").unwrap();
+        std::fs::write(place.path(".grapevine-former a"), "local edit").unwrap();
         place.put("f", 2, "two").await;
         std::fs::write(place.path("a"), "another").unwrap();
         place.put("f", 3, "three").await;
-        assert_eq!(place.all(), pairs(&[("a", "three"), ("a.mine", "a person's"), ("a.mine.1", "another")]));
+        assert_eq!(place.all(), pairs(&[("a", "three"), ("a.mine", "local edit"), ("a.mine.1", "another")]));
     }
 
     #[tokio::test]
-    async fn of_two_files_of_one_name_both_are_there_whatever_a_person_changed() {
+    async fn name_collision_keeps_both_files_and_local_edits() {
         for is_changed in [false, true] {
             let place = Place::new();
-            // The older one comes later.
+            // The older file arrives second.
             place.put("f2", 1, "younger").await;
             if is_changed {
-                std::fs::write(place.path("a"), "a person's").unwrap();
+                std::fs::write(place.path("a"), "local edit").unwrap();
             }
             place.put("f1", 1, "older").await;
-            let mine = is_changed.then_some(("a.mine", "a person's"));
+            let mine = is_changed.then_some(("a.mine", "local edit"));
             let both = [("a", "older"), ("a (f2)", "younger")].into_iter().chain(mine);
             assert_eq!(place.all(), pairs(&both.collect::<Vec<_>>()));
         }
     }
 
     #[tokio::test]
-    async fn the_older_file_has_the_plain_name_in_whatever_order_they_come() {
+    async fn older_file_gets_plain_name_in_any_order() {
         for order in [["f1", "f2"], ["f2", "f1"]] {
             let place = Place::new();
             for file in order {
@@ -468,7 +467,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_removed_is_put_back_and_permissions_stay() {
+    async fn deleted_export_is_restored_and_updates_keep_permissions() {
         let place = Place::new();
         place.put("f", 1, "one").await;
         std::fs::set_permissions(place.path("a"), Permissions::from_mode(0o750)).unwrap();
@@ -481,13 +480,13 @@ mod tests {
         };
         std::fs::remove_dir_all(place.path("")).unwrap();
         assert_eq!(put_back().await, pairs(&[("a", "two")]));
-        // What is there stays as it is.
-        std::fs::write(place.path("a"), "a person's").unwrap();
-        assert_eq!(put_back().await, pairs(&[("a", "a person's")]));
+        // An existing file is left alone.
+        std::fs::write(place.path("a"), "local edit").unwrap();
+        assert_eq!(put_back().await, pairs(&[("a", "local edit")]));
     }
 
     #[tokio::test]
-    async fn damage_of_what_is_remembered_has_all_exported_anew() {
+    async fn corrupt_state_triggers_full_export() {
         let place = Place::new();
         place.put("f", 1, "one").await;
         let Place { dir, folder } = place;

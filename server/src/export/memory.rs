@@ -1,4 +1,4 @@
-//! What is remembered of what was put into the folder.
+//! The SQLite tables that record exported files and interrupted export attempts.
 
 use rusqlite::{Connection, OptionalExtension as _, Row, params};
 use shared::ids::{FileId, Version};
@@ -19,42 +19,41 @@ const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS task (one INTEGER PRIMARY KEY CHECK (one = 1), task TEXT NOT NULL) WITHOUT ROWID;
 ";
 
-/// What an attempt has instead of a version.
+/// Placeholder version of an unfinished export attempt.
 pub(super) const NO_VERSION: Version = Version(0);
 
-/// A file as it was exported.
+/// The export record of one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Exported {
-    /// Its version.
     pub(super) version: Version,
-    /// Whether all is done for it: the program has succeeded, too.
+    /// Whether the export is complete and its hook has succeeded.
     pub(super) is_done: bool,
-    /// Its content's hash; empty where it isn't here.
+    /// Content hash. Empty if the export was removed.
     pub(super) content: String,
-    /// The folder that it is in, and what it is called there; empty likewise.
+    /// Subdirectory that holds the file. Like `name`, empty if the export was removed.
     pub(super) owner: String,
     pub(super) name: String,
 }
 
 impl Exported {
-    /// Whether anything is there: of a version that isn't here, only that is remembered.
+    /// Whether the record refers to a file on disk, as opposed to a removed export.
     pub(super) fn is_there(&self) -> bool {
         !self.name.is_empty()
     }
 
-    /// Whether nothing is to be done with a version: all has been, or there is a later one.
+    /// Whether `update` can be skipped because it, or a later version, has already been handled.
     pub(super) fn covers(&self, update: &FileUpdate, is_held: bool) -> bool {
         let is_same = self.is_done && update.content.is_some_and(|content| content.to_string() == self.content);
         self.version > update.version || (self.version == update.version && (is_same || !is_held))
     }
 
-    /// Whether both are one file of the folder.
+    /// Whether both records refer to the same path.
     pub(super) fn same_place(&self, other: &Self) -> bool {
         (&self.owner, &self.name) == (&other.owner, &other.name)
     }
 }
 
-/// Makes the tables. Where `task`, all that is to be done with a version, isn't what it was, nothing counts as done.
+/// Creates the tables. If the export configuration `task` has changed, marks all exports as incomplete.
 pub(super) fn begin(connection: &Connection, task: &str) -> Result<(), DbError> {
     quick_check(connection)?;
     connection.execute_batch(SCHEMA)?;
@@ -66,13 +65,13 @@ pub(super) fn begin(connection: &Connection, task: &str) -> Result<(), DbError> 
     Ok(())
 }
 
-/// What is known of a file.
+/// Looks up a file's export record.
 pub(super) fn find(connection: &Connection, file: &FileId) -> Result<Option<Exported>, DbError> {
     let select = "SELECT file, version, done, content, owner, name FROM exported WHERE file = ?1";
     Ok(connection.prepare_cached(select)?.query_row([file.as_str()], exported).optional()?)
 }
 
-/// Other files that would have the same name, the oldest first.
+/// Returns the owner's other files with the same normalised name, oldest first.
 pub(super) fn rivals(
     connection: &Connection,
     owner: &str,
@@ -98,14 +97,14 @@ fn exported(row: &Row<'_>) -> rusqlite::Result<Exported> {
     })
 }
 
-/// What earlier attempts to export a file may have put there, and where: they didn't end. Each has [`NO_VERSION`].
+/// Returns a file's unfinished export attempts, which may have left files behind. Each has [`NO_VERSION`].
 pub(super) fn attempts(connection: &Connection, file: &FileId) -> Result<Vec<Exported>, DbError> {
     let select = "SELECT file, 0, 0, content, owner, name FROM attempts WHERE file = ?1";
     let mut select = connection.prepare_cached(select)?;
     Ok(select.query_map([file.as_str()], exported)?.collect::<Result<_, _>>()?)
 }
 
-/// A file is about to be put there. Returns the earlier [`attempts`].
+/// Records the start of an export attempt and returns the earlier [`attempts`].
 pub(super) fn begins(connection: &Connection, file: &FileId, now: &Exported) -> Result<Vec<Exported>, DbError> {
     let earlier = attempts(connection, file)?;
     let Exported { content, owner, name, .. } = now;
@@ -118,7 +117,7 @@ pub(super) fn begins(connection: &Connection, file: &FileId, now: &Exported) -> 
     Ok(earlier)
 }
 
-/// A file is there as it is to be.
+/// Saves a file's export record and clears its unfinished attempts.
 pub(super) fn remember(connection: &Connection, file: &FileId, exported: &Exported, key: &str) -> Result<(), DbError> {
     let insert =
         "INSERT OR REPLACE INTO exported (file, version, content, owner, name, key) VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
@@ -129,7 +128,7 @@ pub(super) fn remember(connection: &Connection, file: &FileId, exported: &Export
     Ok(())
 }
 
-/// All is done for a file's version.
+/// Records that a version was exported and its hook succeeded.
 pub(super) fn done(connection: &Connection, file: &FileId, version: Version) -> Result<(), DbError> {
     let version = i64::try_from(version.0).unwrap_or(i64::MAX);
     let update = "UPDATE exported SET done = 1 WHERE file = ?1 AND version = ?2";
@@ -137,13 +136,13 @@ pub(super) fn done(connection: &Connection, file: &FileId, version: Version) -> 
     Ok(())
 }
 
-/// Whether another file than `but` has this name.
+/// Whether another file of this owner is exported as `name`, ignoring case.
 pub(super) fn is_taken(connection: &Connection, owner: &str, name: &str, but: &FileId) -> Result<bool, DbError> {
     let exists = "SELECT EXISTS (SELECT 1 FROM exported WHERE owner = ?1 AND name = ?2 COLLATE NOCASE AND file <> ?3)";
     Ok(connection.query_row(exists, [owner, name, but.as_str()], |row| row.get(0))?)
 }
 
-/// A file has another name.
+/// Updates the name in a file's export record.
 pub(super) fn rename(connection: &Connection, file: &FileId, name: &str) -> Result<(), DbError> {
     connection.execute("UPDATE exported SET name = ?2 WHERE file = ?1", [file.as_str(), name])?;
     Ok(())

@@ -1,16 +1,17 @@
-//! Under which names files are exported: data becomes one component of a path, never a path.
+//! Converts untrusted file and owner names into safe path components.
 
 use shared::ids::FileId;
 use unicode_normalization::UnicodeNormalization as _;
 
-/// The longest name in bytes. File systems allow 255; what is added to tell files apart needs the rest.
+/// Maximum name length in bytes. The rest of the file system's 255 is reserved for prefixes and suffixes.
 const MAX_BYTES: usize = 200;
 
-/// A text as a name in a folder: on every system one that stays in it.
+/// Sanitises `text` into one path component that cannot escape its directory.
 pub(super) fn component(text: &str) -> String {
     let is_special = |c: char| c == '/' || c == '\\' || c.is_control();
     let mut name: String = text.chars().map(|c| if is_special(c) { '_' } else { c }).collect();
-    // Neither a way out nor hidden, nor one of ours; and what some systems cut off stays.
+    // A leading dot could mean `..`, a hidden file or one of our temporary files. Some systems strip trailing dots and
+    // spaces.
     if name.is_empty() || name.starts_with('.') {
         name.insert(0, '_');
     }
@@ -20,7 +21,7 @@ pub(super) fn component(text: &str) -> String {
     shorten(name, MAX_BYTES)
 }
 
-/// The same where another file has that name: told apart by the end of the file's id.
+/// Resolves a name collision by inserting the end of the file ID before the extension.
 pub(super) fn with_id(name: &str, file: &FileId) -> String {
     let id = component(file.as_str());
     let start = id.len().saturating_sub(12);
@@ -31,12 +32,12 @@ pub(super) fn with_id(name: &str, file: &FileId) -> String {
     }
 }
 
-/// What names have in common that are one to some file systems: they differ in case or normal form.
+/// Returns a key for detecting collisions on file systems that ignore case or Unicode normalisation.
 pub(super) fn key(name: &str) -> String {
     name.nfc().flat_map(char::to_lowercase).collect()
 }
 
-/// Cuts the stem, so that the extension stays.
+/// Truncates a name to `bytes`, keeping its extension.
 fn shorten(name: String, bytes: usize) -> String {
     if name.len() <= bytes {
         return name;
@@ -57,7 +58,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_becomes_one_name_that_stays_in_its_folder(text in any::<String>()) {
+        fn any_text_becomes_one_safe_component(text in any::<String>()) {
             let name = component(&text);
             prop_assert!(!name.is_empty() && name.len() <= MAX_BYTES + 1, "{name:?}");
             prop_assert!(!name.contains(['/', '\\', '\0']) && !name.starts_with('.'), "{name:?}");
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_names_stay_as_they_are() {
+    fn only_unsafe_names_are_changed() {
         for name in ["README.md", "CON", "Zürich 2026.pdf", "a:b"] {
             assert_eq!(component(name), name);
         }
@@ -79,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_one_name_are_told_apart() {
+    fn colliding_names_get_id_suffix() {
         let id = "0198c0de-0000-7000-8000-00000000beef".parse().unwrap();
         assert_eq!(with_id("a.txt", &id), "a (00000000beef).txt");
         assert_eq!(with_id("Makefile", &id), "Makefile (00000000beef)");

@@ -1,4 +1,4 @@
-//! Runs a person's program for a version that a machine has: without a shell, the version told in arguments and environment.
+//! Runs the user's export hook without a shell, passing the file's details as arguments and environment variables.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -10,56 +10,52 @@ use shared::wire::update::FileUpdate;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// What to run.
+/// A program to run for each exported version.
 #[derive(Debug, Clone)]
 pub struct Program {
-    /// The program's file.
+    /// Path of the executable.
     pub path: PathBuf,
-    /// How long it may run.
+    /// Time after which the hook is killed.
     pub limit: Duration,
 }
 
-/// A version that is there, and where.
+/// The file details passed to a hook.
 #[derive(Debug, Clone)]
 pub(super) struct There {
-    /// The file.
     pub(super) file: FileId,
-    /// Its version.
     pub(super) version: Version,
-    /// Its name: data.
+    /// The file name as uploaded. Untrusted input.
     pub(super) name: String,
-    /// Where its bytes are.
+    /// Path of the file's content on disk.
     pub(super) path: PathBuf,
-    /// What they hash to.
     pub(super) content: ContentHash,
 }
 
 impl There {
-    /// A file's version whose content is at `path`.
     pub(super) fn new(update: &FileUpdate, content: ContentHash, path: PathBuf) -> Self {
-        // No argument has a NUL in it.
+        // Arguments cannot contain NUL.
         let (file, version, name) = (update.file.clone(), update.version, update.name.replace('\0', "\u{FFFD}"));
         Self { file, version, name, path, content }
     }
 }
 
-/// A program that runs, and what it has started: all are killed when this is dropped, unless it has ended.
+/// Kills the hook's process group on drop, unless the hook has exited.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
-            // One that has ended meanwhile needs no end.
+            // The process may already have exited.
             let _ended = kill_process_group(leader, Signal::KILL);
         }
     }
 }
 
 impl Program {
-    /// Runs it to its end.
+    /// Runs the hook to completion.
     ///
     /// # Errors
-    /// Why it didn't succeed, for people.
+    /// Returns a message if the hook cannot start, fails or times out.
     pub(super) async fn run(&self, there: &There) -> Result<(), String> {
         let There { file, version, name, path, content } = there;
         let (version, content) = (version.0.to_string(), content.to_string());
@@ -72,7 +68,7 @@ impl Program {
         ];
         let mut command = Command::new(&self.path);
         command.args(told.iter().map(|(_, value)| value)).envs(told).stdin(Stdio::null()).process_group(0);
-        let mut child = command.spawn().map_err(|error| format!("it can't be started: {error}"))?;
+        let mut child = command.spawn().map_err(|error| format!("failed to start the hook: {error}"))?;
         let mut group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
         let ended = timeout(self.limit, child.wait()).await;
         if ended.is_ok() {
@@ -80,9 +76,9 @@ impl Program {
         }
         match ended {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(format!("it ended with {status}")),
-            Ok(Err(error)) => Err(format!("its end isn't known: {error}")),
-            Err(_elapsed) => Err(format!("it was killed after {:?}", self.limit)),
+            Ok(Ok(status)) => Err(format!("the hook failed with {status}")),
+            Ok(Err(error)) => Err(format!("failed to wait for the hook: {error}")),
+            Err(_elapsed) => Err(format!("the hook timed out and was killed after {:?}", self.limit)),
         }
     }
 }

@@ -1,10 +1,8 @@
-//! Puts files in the places of others, in a folder that people use, too: whatever they have there, or put there meanwhile, is
-//! kept as `NAME.mine`. All of this blocks.
+//! Atomically replaces exported files. Local modifications, including concurrent ones, are preserved as `NAME.mine`.
+//! All functions block.
 //!
-//! ```text
-//! .grapevine-new             what is being written
-//! .grapevine-former NAME     what was in the place of NAME, until it is known whose it is
-//! ```
+//! - `.grapevine-new`: the file being written.
+//! - `.grapevine-former NAME`: the replaced file, until it has been checked for local modifications.
 
 use std::fs::File;
 use std::io;
@@ -13,25 +11,25 @@ use cap_std::fs::Dir;
 use rustix::fs::{RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-/// What is written before it has its name. Names that begin with a point are nobody else's.
+/// Name of the temporary file. Exported names never start with a dot, so it cannot collide.
 pub(super) const NEW: &str = ".grapevine-new";
-/// Precedes the name in whose place something was.
+/// Name prefix of a replaced file that has not yet been checked for local modifications.
 const FORMER: &str = ".grapevine-former ";
-/// What a person has changed is kept under this name beside what replaces it.
+/// Name suffix under which a locally modified file is preserved.
 pub(super) const MINE: &str = ".mine";
 
-/// Puts [`NEW`] in the place of `name`. What was there is removed if it is one of `ours`, contents that were exported, and else kept.
+/// Replaces `name` with [`NEW`]. The old file is deleted if its hash is in `ours`, and preserved otherwise.
 ///
 /// # Errors
-/// When the disk fails, or somebody puts something there at the same time.
+/// Fails on an I/O error or if another process creates `name` concurrently.
 pub(super) fn replace(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> {
     settle(dir, name, ours)?;
     let former = former(name);
     dir.rename(NEW, dir, &former)?;
     match renameat_with(dir, &former, dir, name, RenameFlags::EXCHANGE) {
-        // Nothing was there.
+        // There is no file to replace.
         Err(Errno::NOENT) => give_free_name(dir, &former, name),
-        // Some file systems can't exchange two names: there this one is free for a moment.
+        // Without atomic exchange, the file is briefly absent.
         Err(error) if is_unsupported(error) => {
             dir.rename(&former, dir, NEW)?;
             take_away(dir, name, ours)?;
@@ -44,28 +42,28 @@ pub(super) fn replace(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> 
     }
 }
 
-/// Has what is called `from` be called `name`, unless somebody has given that name to something else.
+/// Renames `from` to `name`, failing if `name` exists.
 fn give_free_name(dir: &Dir, from: &str, name: &str) -> io::Result<()> {
     match renameat_with(dir, from, dir, name, RenameFlags::NOREPLACE) {
         Err(error) if is_unsupported(error) => match dir.hard_link(from, dir, name) {
             Ok(()) => dir.remove_file(from),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
-            // A folder, or a file system without hard links.
+            // `from` is a directory, or the file system has no hard links.
             Err(_) => dir.rename(from, dir, name),
         },
         renamed => Ok(renamed?),
     }
 }
 
-/// Whether a file system can't do what only some can.
+/// Whether the error means that the file system does not support a rename flag.
 fn is_unsupported(error: Errno) -> bool {
     matches!(error, Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP)
 }
 
-/// Takes what is called `name` out of its place: it is removed if it is one of `ours`, and else kept.
+/// Deletes `name` if its hash is in `ours`, and renames it to `NAME.mine` otherwise.
 ///
 /// # Errors
-/// When the disk fails.
+/// Fails on an I/O error.
 pub(super) fn take_away(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> {
     settle(dir, name, ours)?;
     match dir.rename(name, dir, former(name)) {
@@ -74,10 +72,11 @@ pub(super) fn take_away(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()
     }
 }
 
-/// Looks whose it is that was in the place of `name`, of an attempt that was cut short, too.
+/// Cleans up the file displaced from `name`, possibly by an interrupted export: deletes it if its hash is in `ours`,
+/// and renames it to `NAME.mine` otherwise.
 ///
 /// # Errors
-/// When the disk fails.
+/// Fails on an I/O error.
 pub(super) fn settle(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> {
     let former = former(name);
     if dir.symlink_metadata(&former).is_err() {
@@ -96,10 +95,10 @@ pub(super) fn settle(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a file has one of these contents.
+/// Whether the file's hash is one of `contents`.
 ///
 /// # Errors
-/// When it can't be read.
+/// Fails if the file cannot be read.
 pub(super) fn has_any(dir: &Dir, name: &str, contents: &[String]) -> io::Result<bool> {
     for content in contents {
         if has_content(dir, name, content)? {
@@ -109,10 +108,10 @@ pub(super) fn has_any(dir: &Dir, name: &str, contents: &[String]) -> io::Result<
     Ok(false)
 }
 
-/// Whether a file has this content. One that is gone, or something else, hasn't.
+/// Whether `name` is a regular file with the hash `content`.
 ///
 /// # Errors
-/// When it can't be read.
+/// Fails if the file cannot be read.
 pub(super) fn has_content(dir: &Dir, name: &str, content: &str) -> io::Result<bool> {
     let found = dir.symlink_metadata(name);
     if !found.is_ok_and(|found| found.is_file()) {
@@ -121,10 +120,10 @@ pub(super) fn has_content(dir: &Dir, name: &str, content: &str) -> io::Result<bo
     Ok(hash_of(dir.open(name)?.into_std())? == content)
 }
 
-/// The hash of all that is in a file.
+/// Returns the file's BLAKE3 hash in hex.
 ///
 /// # Errors
-/// When it can't be read.
+/// Fails if the file cannot be read.
 pub(super) fn hash_of(file: File) -> io::Result<String> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(file)?;

@@ -1,7 +1,5 @@
-//! The loop of a peer: next event -> [`Node::handle`] -> carry out the outputs. Everything that needs deciding is
-//! decided by the node.
-//!
-//! Long because every kind of event has its arm here.
+//! A peer's event loop. It passes events to [`Node::handle`], which makes all protocol decisions, and performs the
+//! resulting I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -44,35 +42,34 @@ use crate::transfer::Transfer;
 use crate::transfer::news::Reporter;
 use crate::wall;
 
-/// Events of all links that wait for the peer, each at most one read of 16 KiB. A full queue holds up the readers, and
-/// so the other ends.
+/// Capacity of the connection event queue; an event holds at most one 16 KiB read. A full queue applies backpressure to
+/// remote peers.
 const EVENT_QUEUE: usize = 128;
-/// How many messages may be handled before what they lead to is written: one write for many where much comes, and no
-/// wait where little does.
+/// Maximum messages handled between flushes. Batches writes under load without adding latency when idle.
 const TURN_MESSAGES: usize = 256;
-/// How soon after a change the known addresses are written.
+/// Delay before changes to the known peer addresses are persisted.
 const KEEP_KNOWN_AFTER: Duration = Duration::from_secs(1);
-/// How soon it is seen that links aren't busy any more. What a link takes in that time is far below what is queued.
+/// Polling interval while links are backlogged. Far shorter than the time needed to drain their queues.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(1);
-/// How old what was read of wall time may be. A guess: far below what clocks differ by before it is said.
+/// Interval between wall clock readings. Well below the threshold for reporting clock skew.
 const CLOCK_EVERY: Duration = Duration::from_secs(1);
-/// The pause after a connection couldn't be accepted: no file descriptor is free, and none will be at once.
+/// Backoff after `accept` fails, usually because file descriptors are exhausted.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// What a peer can be told.
+/// A request to the peer actor.
 #[derive(Debug)]
 pub enum Command {
-    /// Publish a change.
+    /// Broadcasts a file update.
     Publish(Arc<FileUpdate>),
-    /// Say how it is linked, and what has happened to it.
+    /// Returns the peer's links and counters.
     Describe(oneshot::Sender<PeerSaysOut>),
-    /// Say which files it knows.
+    /// Returns all catalogue entries.
     Known(oneshot::Sender<Vec<Arc<FileUpdate>>>),
-    /// Say goodbye and stop.
+    /// Shuts down gracefully.
     Leave,
 }
 
-/// A peer's state and everything that it owns.
+/// Owns a peer's protocol state, connections and journal.
 #[derive(Debug)]
 pub struct Actor {
     place: Place,
@@ -81,29 +78,29 @@ pub struct Actor {
     began: tokio::time::Instant,
     listener: TcpListener,
     door: Door,
-    /// When connections may be accepted again, where that had failed.
+    /// End of the backoff after a failed `accept`.
     accept_after: Option<tokio::time::Instant>,
-    /// The names among the contacts.
+    /// Bootstrap contacts given as host names.
     names: BTreeMap<HostName, HostPort>,
     links: SendBuffers,
     opened: u64,
     context: ConnContext,
     inbox: mpsc::Receiver<ConnEvent>,
-    /// Closed when no connection has anything left to say.
+    /// Closes once every connection has sent its queued data.
     drained: mpsc::Receiver<Infallible>,
     journal: Option<Journal>,
-    /// What the journal gets at the end of the turn.
+    /// Updates to send to the journal at the next flush.
     changes: Vec<(JournalSeq, Arc<FileUpdate>)>,
-    /// The last change of the turn, where there is no journal.
+    /// Without a journal: the sequence number to acknowledge as persisted at the next flush.
     unkept: Option<JournalSeq>,
-    /// The addresses that were written last, and when to look whether they are others.
+    /// The peer addresses most recently persisted.
     known: Vec<SocketAddr>,
     keep_known_at: Option<tokio::time::Instant>,
-    /// When wall time was read.
+    /// When the wall clock was last read.
     clock_read: tokio::time::Instant,
-    /// The machines that don't belong to the cluster any more.
+    /// The cluster's current revocation list.
     revoked: Option<watch::Receiver<Option<Arc<RevocationList>>>>,
-    /// Where the machine gets its certificates: somebody to join through, too.
+    /// Addresses used for certificate renewal, which also serve as bootstrap contacts.
     contacts: Option<watch::Receiver<Vec<HostPort>>>,
     observers: Observers,
     tasks: Tasks,
@@ -115,17 +112,17 @@ enum Next {
     Command(Option<Command>),
     Stored(JournalSeq),
     Revoked(Arc<RevocationList>),
-    /// The machine gets its certificates elsewhere now.
+    /// The certificate renewal addresses changed.
     Contacts(Vec<HostPort>),
     Wake,
     Killed,
 }
 
 impl Actor {
-    /// A peer that hasn't begun to run.
+    /// Creates the actor without starting it.
     ///
     /// # Errors
-    /// When the system has no random numbers, or the listener no address.
+    /// Fails if the listener's address, credentials or system randomness are unavailable.
     pub fn new(
         listener: TcpListener,
         config: PeerConfig,
@@ -185,10 +182,10 @@ impl Actor {
         })
     }
 
-    /// Begins to fetch and to serve contents, if it is to. Returns what ends when nothing is written there any more.
+    /// Starts the blob transfer task, if configured, and returns its handle.
     ///
     /// # Errors
-    /// When the system has no random numbers.
+    /// Fails if system randomness is unavailable.
     pub fn begin_transfers(&mut self) -> Result<Option<JoinHandle<()>>, PeerError> {
         let Some(config) = self.config.transfer.take() else { return Ok(None) };
         let (observers, place) = (self.observers.clone(), self.place);
@@ -201,12 +198,12 @@ impl Actor {
         Ok(Some(end))
     }
 
-    /// Who it is, and where others reach it.
+    /// Returns the peer's ID and addresses.
     pub fn place(&self) -> Place {
         self.place
     }
 
-    /// Runs until it is told to leave, or its token is cancelled (then it stops at once).
+    /// Runs until [`Command::Leave`] (graceful shutdown) or cancellation (immediate stop).
     pub async fn run(mut self: Box<Self>, mut commands: mpsc::Receiver<Command>) {
         self.begin();
         let mut timer = pin!(tokio::time::sleep_until(self.began));
@@ -248,7 +245,7 @@ impl Actor {
         }
     }
 
-    /// It may have been set, as at a machine's start when it hears from others what time it is.
+    /// Rereads the wall clock, which can jump, for example when NTP synchronises after boot.
     fn look_at_the_clock(&mut self) {
         if self.clock_read.elapsed() >= CLOCK_EVERY {
             self.clock_read = tokio::time::Instant::now();
@@ -304,7 +301,7 @@ impl Actor {
                     Next::Accepted(guest)
                 }
                 Err(error) => {
-                    warn!(%error, "[P2P] can't accept a connection; trying again in {ACCEPT_AGAIN_AFTER:?}");
+                    warn!(%error, "[P2P] failed to accept a connection; retrying in {ACCEPT_AGAIN_AFTER:?}");
                     self.accept_after = Some(tokio::time::Instant::now() + ACCEPT_AGAIN_AFTER);
                     Next::Wake
                 }
@@ -312,14 +309,14 @@ impl Actor {
         }
     }
 
-    /// Does what it is told, and what else it is told already. Returns whether the peer is to leave.
+    /// Handles `command` and a batch of queued commands. Returns `true` if the peer should shut down.
     fn obey(&mut self, command: Command, commands: &mut mpsc::Receiver<Command>) -> bool {
         let (mut next, mut handled) = (Some(command), 0);
         while let Some(command) = next {
             match command {
                 Command::Publish(update) => self.feed(Input::Publish { update }),
                 Command::Describe(answer) => {
-                    // Whoever asked may be gone.
+                    // The requester may have gone.
                     drop(answer.send(describe(&self.node)));
                     self.feed(Input::Measure);
                 }
@@ -332,7 +329,7 @@ impl Actor {
         false
     }
 
-    /// Handles an event, and others that have come already.
+    /// Handles `event` and a batch of queued connection events.
     fn take_turn(&mut self, event: ConnEvent) {
         let mut handled = self.conn_event(event);
         while handled < TURN_MESSAGES
@@ -342,7 +339,7 @@ impl Actor {
         }
     }
 
-    /// Returns how much there was to do.
+    /// Handles one connection event and returns the number of messages it counts as.
     fn conn_event(&mut self, event: ConnEvent) -> usize {
         match event {
             ConnEvent::Dialled { addr, connection: Ok(connection) } => {
@@ -403,17 +400,17 @@ impl Actor {
         link
     }
 
-    /// Says which machines don't belong to the cluster any more. That it can't be said is found out with the next message.
+    /// Sends the revocation list. A send failure is detected with the next message.
     fn tell_revoked(&mut self, to: &[LinkId], list: Arc<RevocationList>) {
         self.say(to, &PeerMessage::Revocations(list));
     }
 
-    /// A connection on which nothing has been said yet.
+    /// Returns the codec for a connection whose protocol is not yet known.
     fn unheard(&self) -> Codec {
         Codec::Unknown { original: self.context.original }
     }
 
-    /// Hands one input to the node and does what it wants; what that leads to at once, too.
+    /// Passes an input to the node and executes its outputs, feeding back any inputs they produce.
     fn feed(&mut self, input: Input) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
@@ -438,7 +435,7 @@ impl Actor {
     fn say(&mut self, to: &[LinkId], message: &PeerMessage) -> Vec<Input> {
         let said = self.links.append(to, message);
         said.unwrap_or_else(|error| {
-            error!(%error, peer.addr = %self.place.addr, "[P2P] a message can't be sent");
+            error!(%error, peer.addr = %self.place.addr, "[P2P] failed to encode a peer message");
             Vec::new()
         })
     }
@@ -446,7 +443,7 @@ impl Actor {
     fn say_lines(&mut self, to: &[LinkId], lines: &[Line]) -> Vec<Input> {
         let said = self.links.append_lines(to, lines);
         said.unwrap_or_else(|error| {
-            error!(%error, peer.addr = %self.place.addr, "[P2P] a line can't be sent");
+            error!(%error, peer.addr = %self.place.addr, "[P2P] failed to encode a legacy JSON-lines message");
             Vec::new()
         })
     }
@@ -465,7 +462,7 @@ impl Actor {
         }
     }
 
-    /// Has a change put on disk at the end of the turn; a peer that keeps nothing says then that it is stored.
+    /// Queues an update for the journal. Without a journal, it is acknowledged at the next flush.
     fn store(&mut self, seq: JournalSeq, update: Arc<FileUpdate>) {
         if let Some(transfer) = self.context.transfer.as_ref().filter(|_| has_content(&update)) {
             transfer.news().changed(&update);
@@ -487,7 +484,7 @@ impl Actor {
         self.observers.observe(self.place, event);
     }
 
-    /// Writes what the turn has brought: to the links first, then to the disk, which may hold the peer up.
+    /// Flushes the links first, then the journal, which may have to wait for the disk.
     async fn end_turn(&mut self) {
         if let Some(seq) = self.unkept.take() {
             self.feed(Input::Persisted { seq });
@@ -502,7 +499,7 @@ impl Actor {
 
     async fn journal_all(&mut self) {
         let Some(journal) = &self.journal else { return };
-        // The journal only ends with the peer.
+        // The journal outlives the peer, so sending cannot fail.
         if !self.changes.is_empty() {
             drop(journal.changes.send(Change::Updates(std::mem::take(&mut self.changes))).await);
         }
@@ -518,7 +515,7 @@ impl Actor {
     }
 
     async fn leave(mut self: Box<Self>) {
-        // With the goodbye it forgets its neighbours, which it wants to find again if it comes back.
+        // Save the neighbours' addresses for the next start, because leaving clears them.
         self.keep_known_at = Some(tokio::time::Instant::now());
         self.journal_all().await;
         self.feed(Input::Leave);
@@ -529,7 +526,7 @@ impl Actor {
         while drained.recv().await.is_some() {}
         if let Some(Journal { changes, stored }) = journal.take() {
             drop(changes);
-            // A disk that takes nothing doesn't hold up the end: then the journal gives up, too.
+            // Cancellable, so that a failing disk cannot block shutdown.
             tasks.token().run_until_cancelled(flushed(stored)).await;
         }
         self.stopped(PeerState::Left);
@@ -540,12 +537,12 @@ impl Actor {
     }
 }
 
-/// Whether a change says something of a content: that there is one, or no longer. What was injected by hand has none.
+/// Whether an update adds or removes a blob. Injected updates do neither.
 fn has_content(update: &FileUpdate) -> bool {
     update.manifest.is_some() || update.deleted || update.owner.is_some()
 }
 
-/// Where contents can be had.
+/// Forwards membership changes to the transfer task, which uses them to find blob sources.
 fn tell_transfers(transfer: &Transfer, event: &NodeEvent) {
     match event {
         NodeEvent::NeighbourUp { peer, addr, content: true } => transfer.news().neighbour(*peer, Some(*addr)),
@@ -563,7 +560,7 @@ async fn accept(door: &Door, listener: &TcpListener, after: Option<tokio::time::
     door.accept(listener).await
 }
 
-/// What is told to who wants to know more of a peer.
+/// Summarises the node's links and counters for the API.
 fn describe(node: &Node) -> PeerSaysOut {
     let link = |(peer, round_trip, is_eager): (PeerId, Option<Duration>, bool)| LinkOut {
         peer_id: peer.to_string(),
@@ -577,12 +574,12 @@ fn describe(node: &Node) -> PeerSaysOut {
     }
 }
 
-/// Returns when the journal's task has ended, and with it the channel: everything is written then.
+/// Waits until the journal task has written everything and exited.
 pub(super) async fn flushed(mut stored: watch::Receiver<JournalSeq>) {
     while stored.changed().await.is_ok() {}
 }
 
-/// The next list of revoked machines; for ever where there will be none.
+/// Waits for the next revocation list. Never completes if the channel is absent or closed.
 async fn next_revoked(revoked: Option<&mut watch::Receiver<Option<Arc<RevocationList>>>>) -> Arc<RevocationList> {
     let Some(revoked) = revoked else { return pending().await };
     loop {
@@ -595,7 +592,7 @@ async fn next_revoked(revoked: Option<&mut watch::Receiver<Option<Arc<Revocation
     }
 }
 
-/// The next value; for ever where there will be none.
+/// Waits for the next value. Never completes if the channel is absent or closed.
 async fn next_of<T: Clone>(values: Option<&mut watch::Receiver<T>>) -> T {
     let Some(values) = values else { return pending().await };
     match values.changed().await {

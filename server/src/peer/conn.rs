@@ -1,14 +1,11 @@
-//! One TCP connection: bytes in and out; what they mean is in [`super::codec`]. One task reads; what is said is
-//! written by the peer itself, without a detour, and by a task of its own only while the other end doesn't keep up.
+//! I/O for one gossip connection. A dedicated task reads. The peer actor writes directly, and spawns a drain task only
+//! when the socket would block.
 //!
-//! ```text
-//! queued bytes   0 ──────────── BUSY ──────────────── CONGESTED ──────────── FULL
-//!                written as     if the last update    told to the node,      cut off: it didn't take even
-//!                it comes       went to such links    which says no more     what the node can't hold back
-//!                               only: publishers wait
-//! ```
+//! Backpressure grows with the send queue:
 //!
-//! Long because reading, queueing and writing of one socket are told together.
+//! - Busy: publishers wait if every link that carried the last update is busy.
+//! - Congested: the node withholds all messages that can be postponed.
+//! - Full: the connection is aborted.
 
 use std::convert::Infallible;
 use std::io;
@@ -35,140 +32,120 @@ use crate::peer::pool::Pool;
 use crate::shutdown::Tasks;
 use crate::transfer::Transfer;
 
-/// Bytes that wait for one neighbour before its link counts as busy.
+/// Send queue size above which a link is busy.
 const BUSY_BYTES: usize = 128 * 1024;
-/// Bytes that wait for one neighbour before its link counts as congested. A stopped neighbour
-/// may cost the others 8 MiB each (docs/BENCHMARKS.md).
+/// Send queue size above which a link is congested. A stalled neighbour may cost each peer up to 8 MiB
+/// (docs/BENCHMARKS.md).
 const CONGESTED_BYTES: usize = 4 << 20;
-/// Bytes that may wait for one neighbour at most: what was congested, and the largest answers to what it asked for.
+/// Send queue limit: the congestion threshold plus the largest outstanding responses.
 const FULL_BYTES: usize = 8 << 20;
-/// How long what still comes is taken off a link that this side closed. Closing a socket with unread bytes resets the
-/// connection, and the reset may overtake the goodbye.
+/// How long input is discarded after a local close. Closing a socket with unread data sends a reset, which could
+/// overtake the goodbye message.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// What was written to sockets, for measurements.
+/// Outgoing traffic counters, used by benchmarks.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    /// Writes.
+    /// Number of socket writes.
     pub writes: AtomicU64,
-    /// Their bytes.
+    /// Total bytes written.
     pub bytes: AtomicU64,
-    /// Messages that carry no update.
+    /// Number of messages other than update broadcasts.
     pub control: AtomicU64,
 }
 
 impl Traffic {
-    /// One write happened.
+    /// Records one socket write.
     pub fn wrote(&self, bytes: usize) {
         self.writes.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(u64::try_from(bytes).unwrap_or(0), Ordering::Relaxed);
     }
 }
 
-/// What connections tell their peer.
+/// An event sent from a connection task to the peer actor.
 #[derive(Debug)]
 pub enum ConnEvent {
-    /// A dial ended.
+    /// A connection attempt to an address completed.
     Dialled {
-        /// The address.
         addr: SocketAddr,
-        /// The connection.
         connection: io::Result<Connection>,
     },
-    /// A dial of a name ended.
+    /// A connection attempt to a host name completed.
     Named {
-        /// The name.
         name: HostName,
-        /// The connection.
         connection: io::Result<Connection>,
     },
-    /// Somebody dialled this peer, and speaks frames, or lines for longer than for some news.
+    /// An incoming connection is ready to become a link: it uses binary frames or is a long-lived legacy connection.
     Came {
-        /// The connection.
         connection: Connection,
-        /// What was read of it and not told yet.
+        /// Holds input that was read during protocol detection but not yet delivered.
         codec: Codec,
     },
-    /// Lines came on a connection that isn't a link.
+    /// Legacy JSON lines arrived on a connection that is not a link.
     Brought {
-        /// Where it comes from.
         remote: SocketAddr,
-        /// What came with one read.
         lines: Vec<Line>,
     },
-    /// A connection was closed before it was a link.
+    /// An incoming connection was rejected before it became a link.
     TurnedAway {
-        /// Where it came from.
         remote: SocketAddr,
-        /// Why.
         reason: String,
     },
-    /// The other side said something.
+    /// Messages were decoded from one socket read.
     Received {
-        /// The link.
         link: LinkId,
-        /// What came with one read.
         decoded: Decoded,
     },
-    /// Everything that waited on a link is written.
+    /// A congested link's send queue is empty again.
     Drained {
-        /// The link.
         link: LinkId,
     },
-    /// The connection is over.
     Closed {
-        /// The link.
         link: LinkId,
-        /// Why.
         reason: String,
     },
-    /// The connection is over because what came breaks the format.
+    /// The connection was closed because of invalid input.
     Unreadable {
-        /// The link.
         link: LinkId,
-        /// What is wrong.
         reason: String,
     },
 }
 
-/// What all connections of a peer share.
+/// State shared by all connections of a peer.
 #[derive(Debug, Clone)]
 pub struct ConnContext {
-    /// Whose connections they are, and what shows it.
+    /// The local peer's credentials.
     pub me: Credentials,
-    /// What somebody does to them by hand.
+    /// Injected faults that apply to the connections.
     pub faults: Faults,
-    /// Where they tell what happens.
     pub events: mpsc::Sender<ConnEvent>,
-    /// Held by each until its last byte is out.
+    /// Each connection holds a clone until its last byte is sent, so that shutdown can wait for it.
     pub open: mpsc::Sender<Infallible>,
-    /// Where their tasks run.
     pub tasks: Tasks,
-    /// Where they count.
     pub traffic: Arc<Traffic>,
-    /// Whether the other side may speak the original's lines.
+    /// Whether the legacy JSON-lines protocol is accepted.
     pub original: bool,
-    /// What the peer shares with others of its process.
+    /// Interner shared with the other peers of this process.
     pub pool: Option<Pool>,
-    /// Who takes connections for contents.
+    /// Receives blob transfer connections.
     pub transfer: Option<Transfer>,
 }
 
-/// The sending side of a connection. Dropping it closes the connection once everything queued is out.
+/// The sending half of a connection. Dropping it closes the connection once the send queue is empty.
 #[derive(Debug)]
 pub struct Conn {
     sink: Arc<Sink>,
     tasks: Tasks,
 }
 
-/// How much waits for the other side.
+/// State of the send queue after a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Backlog {
-    /// Little or nothing.
+    /// No action is needed.
     Low,
-    /// So much that nothing more should be said; told once until it is [`ConnEvent::Drained`].
+    /// The sender should pause. Returned only once until [`ConnEvent::Drained`].
     Congested,
-    /// More than there is room for. What was said last is lost: the connection is of no use any more.
+    /// The queue overflowed and data was lost. The connection must be closed.
     Full,
 }
 
@@ -178,9 +155,9 @@ struct Sink {
     output: Output,
     queue: Mutex<Queue>,
     events: mpsc::Sender<ConnEvent>,
-    /// Ends everything at once.
+    /// Aborts the connection.
     cut: CancellationToken,
-    /// Cancelled when everything is said.
+    /// Cancelled once the connection is dropped and its queue is drained.
     finished: CancellationToken,
     traffic: Arc<Traffic>,
     _open: mpsc::Sender<Infallible>,
@@ -189,9 +166,9 @@ struct Sink {
 #[derive(Debug, Default)]
 struct Queue {
     bytes: Vec<u8>,
-    /// How much of what was taken out isn't written yet.
+    /// Bytes that the drain task has taken but not yet written.
     writing: usize,
-    /// Whether a task writes; only this side starts one, and only the task ends itself.
+    /// Whether a drain task is running. Set by the sender and cleared by the task.
     draining: bool,
     congested: bool,
 }
@@ -209,7 +186,7 @@ impl Drop for Sink {
 }
 
 impl Conn {
-    /// Starts the reading task of a connection, of which `codec` was read already.
+    /// Spawns the connection's reader task. `codec` holds any input already read.
     pub fn open(link: LinkId, connection: Connection, codec: Codec, context: &ConnContext) -> Self {
         let (me, member) = (context.me.clone(), connection.member());
         let (input, output) = connection.split();
@@ -234,8 +211,8 @@ impl Conn {
         Self { sink: Arc::new(sink), tasks: context.tasks.clone() }
     }
 
-    /// Writes `bytes`, or queues them behind what waits already. A connection that is over takes and forgets them: its
-    /// end is reported anyway.
+    /// Writes `bytes`, queueing any that the socket does not accept. A broken connection discards them; its reader
+    /// reports the failure.
     pub fn send(&self, bytes: &[u8]) -> Backlog {
         let Ok(bytes) = self.sink.output.seal(bytes) else {
             self.cut();
@@ -274,26 +251,26 @@ impl Conn {
         }
     }
 
-    /// Whether much waits for the other side, which takes it.
+    /// Whether the send queue is above the busy threshold but not congested.
     pub fn is_busy(&self) -> bool {
         let queue = self.sink.lock();
         queue.waiting() > BUSY_BYTES && !queue.congested
     }
 
-    /// Closes it without waiting for what is queued.
+    /// Aborts the connection, discarding queued data.
     pub fn cut(&self) {
         self.sink.cut.cancel();
     }
 }
 
 impl Sink {
-    /// A lock is enough: it is held to add to the queue or to take it, never across an await or a write.
+    /// Never hold this lock across an await or a write.
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What waits; if nothing does, the task that asks has ended its work. Returns also whether the queue was
-    /// congested.
+    /// Takes the queued bytes; if there are none, the drain task must exit. The flag is set when congestion has just
+    /// ended.
     fn take(&self) -> (Vec<u8>, bool) {
         let mut queue = self.lock();
         let bytes = std::mem::take(&mut queue.bytes);
@@ -305,12 +282,12 @@ impl Sink {
     }
 }
 
-/// Writes what waits until nothing does.
+/// Writes queued data until the queue is empty.
 async fn drain(sink: Arc<Sink>) {
     loop {
         let (bytes, was_congested) = sink.take();
         if was_congested {
-            // A peer that is gone needs no word.
+            // The peer may have stopped.
             drop(sink.events.send(ConnEvent::Drained { link: sink.link }).await);
         }
         if bytes.is_empty() {
@@ -341,7 +318,7 @@ struct Reader {
     input: Input,
     codec: Codec,
     me: Credentials,
-    /// Who has to be at the other end, where it has shown that.
+    /// The remote end's authenticated identity, which its hello must match.
     member: Option<Member>,
     events: mpsc::Sender<ConnEvent>,
     delivery: Delivery<ConnEvent>,
@@ -352,7 +329,7 @@ impl Reader {
     async fn run(mut self, cut: CancellationToken, finished: CancellationToken) {
         let over = tokio::select! {
             () = cut.cancelled() => self.closed(&"cut off"),
-            // Nobody waits for a report on a link that was closed from here.
+            // A locally closed link needs no event.
             () = finished.cancelled() => return self.linger(cut).await,
             over = self.read_to_the_end() => over,
         };
@@ -365,11 +342,11 @@ impl Reader {
     }
 
     async fn linger(&mut self, cut: CancellationToken) {
-        // Both ways the socket is closed next.
+        // The socket closes next, whether or not this times out.
         drop(timeout(LINGER, cut.run_until_cancelled(self.input.ignore())).await);
     }
 
-    /// Returns how it ended, once the peer has all that came before.
+    /// Reads until the connection ends and all messages are delivered, then returns the closing event.
     async fn read_to_the_end(&mut self) -> ConnEvent {
         let over = self.read().await;
         self.delivery.finish().await;
@@ -415,7 +392,7 @@ impl Reader {
     }
 }
 
-/// Takes the lists of revoked machines out of what came.
+/// Removes and returns the revocation lists among the decoded messages.
 fn lists(decoded: &mut Decoded) -> Vec<Arc<RevocationList>> {
     let Decoded::Messages(messages) = decoded else { return Vec::new() };
     let is_list = |message: &mut PeerMessage| matches!(message, PeerMessage::Revocations(_));
@@ -426,7 +403,7 @@ fn lists(decoded: &mut Decoded) -> Vec<Arc<RevocationList>> {
     lists.collect()
 }
 
-/// What the other end says of itself, which it does first.
+/// Returns the remote peer's hello, if it is the first message.
 fn hello(decoded: &Decoded) -> Option<&Hello> {
     let Decoded::Messages(messages) = decoded else { return None };
     match messages.first()? {

@@ -1,5 +1,4 @@
-//! Counts what happens at a peer, by kind and reason, but for changes, which the peer counts itself. All of it is logged when
-//! the peer stops.
+//! Counts a peer's events by kind and reason, and logs the totals at shutdown. The node counts file updates itself.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,16 +13,14 @@ use tracing::info;
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, Place};
 
-/// How often each kind of event happened at one peer.
+/// Event counters of one peer.
 #[derive(Debug, Default)]
 pub struct Counts {
-    /// A lock is enough: it is held to add one.
     events: Mutex<BTreeMap<(&'static str, Option<&'static str>), u64>>,
 }
 
 impl Counts {
-    /// All that was counted, as `name number`, or `name.reason number`; what never happened isn't named. What the peer
-    /// counts, and not its events, stands behind the semicolon.
+    /// Formats non-zero counters as `name[.reason] count`: event counters, a semicolon, then the node's statistics.
     fn words(&self, stats: &Stats) -> String {
         let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         let events = events.iter().map(|((name, reason), count)| match reason {
@@ -49,7 +46,7 @@ impl Observer for Counts {
     fn stopped(&self, at: Place, _state: PeerState, stats: &Stats) {
         let words = self.words(stats);
         if words != "; " {
-            info!(peer.addr = %at.addr, "[P2P] counted {words}");
+            info!(peer.addr = %at.addr, "[P2P] counters: {words}");
         }
     }
 
@@ -64,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happens_is_counted_by_kind_and_reason_and_what_the_peer_counts_stands_beside_it() {
+    fn summary_lists_event_counts_and_node_stats() {
         let (counts, addr, peer) = (Counts::default(), ([127, 0, 0, 1], 9001).into(), PeerId([1; 32]));
         let down = |reason| NodeEvent::NeighbourDown { peer, addr, reason };
         let rejected = NodeEvent::Rejected { file: "f".parse().unwrap(), reason: Refusal::LongName };

@@ -1,4 +1,4 @@
-//! From the reader of a link to its peer: at once, but for what comes on a link that somebody harms by hand.
+//! Delivers messages from a link's reader to the peer actor, applying injected delays and partitions.
 
 use shared::ids::PeerId;
 use tokio::sync::mpsc;
@@ -9,10 +9,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::fault_injection::{Faults, Way};
 use crate::shutdown::Tasks;
 
-/// What is on a slow way at most. When that is full, what comes isn't read: the other end has to wait, as with a real one.
+/// Maximum delayed messages. When the queue is full, reading stops and the sender sees backpressure.
 const ON_THE_WAY: usize = 1024;
 
-/// Hands a peer what came on one link.
+/// Forwards the messages of one link to the peer actor, in order.
 #[derive(Debug)]
 pub(super) struct Delivery<T> {
     to: mpsc::Sender<T>,
@@ -23,28 +23,27 @@ pub(super) struct Delivery<T> {
     tasks: Tasks,
 }
 
-/// Where things are while they take longer. Once there is one, all take it, so that none overtakes another.
+/// Queue for delayed messages. Once it exists, all messages pass through it to preserve their order.
 #[derive(Debug)]
 struct Detour<T> {
-    /// `None` is the end of the link.
+    /// Messages with their arrival times. `None` marks the end of the link.
     queue: mpsc::Sender<(Instant, Option<T>)>,
     empty: JoinHandle<()>,
-    /// What is on the way when the link is over comes nowhere.
+    /// Discards delayed messages when the link is dropped.
     _end: DropGuard,
 }
 
 impl<T: Send + 'static> Delivery<T> {
-    /// Hands `me` what comes on a link, by way of `to`.
     pub(super) fn new(to: mpsc::Sender<T>, me: PeerId, faults: Faults, tasks: Tasks) -> Self {
         Self { to, me, faults, way: None, detour: None, tasks }
     }
 
-    /// Says which peer is at the other end. Others than peers suffer no faults.
+    /// Sets the remote peer. Only links between peers are subject to injected faults.
     pub(super) fn comes_from(&mut self, neighbour: PeerId) {
         self.way = self.faults.way([neighbour, self.me]);
     }
 
-    /// Hands over what came. Returns whether the peer is there still.
+    /// Delivers or queues a message. Returns `false` if the receiver has stopped.
     pub(super) async fn send(&mut self, came: T) -> bool {
         if self.detour.is_none() && self.way.as_ref().is_some_and(Way::is_harmed) {
             self.detour = self.way.take().map(|way| self.detour(way));
@@ -64,7 +63,7 @@ impl<T: Send + 'static> Delivery<T> {
                 while let Some((came_at, came)) = on_the_way.recv().await {
                     way.pass(came_at).await;
                     if let Some(came) = came {
-                        // A peer that is gone needs nothing.
+                        // The peer may have stopped.
                         drop(to.send(came).await);
                     }
                 }
@@ -74,13 +73,13 @@ impl<T: Send + 'static> Delivery<T> {
         Detour { queue, empty, _end: end }
     }
 
-    /// Returns when all is delivered, and the peer may hear that the other end is gone.
+    /// Waits until all messages are delivered and injected faults allow the close to be reported.
     pub(super) async fn finish(&mut self) {
         if let Some(way) = &mut self.way {
             way.pass(Instant::now()).await;
         }
         if let Some(Detour { queue, empty, _end }) = self.detour.take() {
-            // It takes all before it is gone; a panic has been reported by the runtime.
+            // The task drains the queue before exiting. The runtime has already reported any panic.
             drop(queue.send((Instant::now(), None)).await);
             drop(queue);
             drop(empty.await);
@@ -101,7 +100,7 @@ mod tests {
     use crate::hub::Hub;
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_overtakes_what_is_on_a_slow_way_nor_does_the_end_of_the_link() {
+    async fn delayed_messages_and_close_stay_in_order() {
         let (hub, [near, far]) = (Hub::new(10, false), [1, 2].map(|n| PeerId([n; 32])));
         hub.emit(Event::PeerStarted { peer: near, addr: ([127, 0, 0, 1], 9001).into(), files: 0 });
         let (injection, (to, mut heard)) = (FaultInjection::new(hub), mpsc::channel(10));

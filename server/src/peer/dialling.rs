@@ -1,4 +1,4 @@
-//! Connections to other peers, as the node wants them.
+//! Opens outgoing gossip connections.
 
 use std::net::SocketAddr;
 
@@ -11,16 +11,16 @@ use crate::connection::Connection;
 use crate::dial::{HostPort, Resolver};
 use crate::peer::conn::ConnEvent;
 
-/// Opens a connection, and reports how that went.
+/// Connects to `addr` and sends the result to `events`.
 pub(super) async fn dial(addr: SocketAddr, me: Credentials, events: mpsc::Sender<ConnEvent>, token: CancellationToken) {
     let (place, resolver) = (addr.into(), Resolver::System);
     let dialling = Connection::dial(&place, &resolver, &me);
     let Some(connection) = token.run_until_cancelled(dialling).await else { return };
-    // A peer that is gone needs no answer.
+    // The peer may have stopped.
     drop(events.send(ConnEvent::Dialled { addr, connection }).await);
 }
 
-/// Looks a name up and opens a connection, and reports how that went.
+/// Resolves a host name, connects and sends the result to `events`.
 pub(super) async fn dial_name(
     (name, place): (HostName, HostPort),
     (me, resolver): (Credentials, Resolver),

@@ -1,16 +1,13 @@
-//! What comes in at a peer's port before it is a link: the first bytes of a connection tell what it is.
+//! Accepts connections on the peer port and detects their protocol from the first byte.
 //!
-//! ```text
-//! first byte   22          encrypted: a member of the cluster shows who it is, and begins anew; or somebody wants to join
-//!              0           frames: a link from now on
-//!              C           contents: handed over as it came, a byte read or not; the node doesn't hear of it
-//!              { or blank  the original's lines: what a connection brings is taken as it comes. It becomes a link when it
-//!                          stays; most bring one event and close
-//!              other       turned away with a reason
-//! ```
+//! - `22`: TLS. A member authenticates and detection restarts, or a machine asks to enrol.
+//! - `0`: binary frames. The connection becomes a gossip link.
+//! - `C`: blob transfer. The connection goes to the transfer task, bypassing the node.
+//! - `{` or whitespace: legacy JSON lines, delivered as they arrive. Becomes a link only if it stays open.
+//! - Anything else is rejected with a reason.
 //!
-//! Only so many connections are looked at at once, for so long. The others aren't accepted meanwhile: they wait in the
-//! listener's backlog with what they have sent, and nothing of it is lost.
+//! Detection is limited in concurrency and duration. Further connections wait in the listen backlog without losing
+//! data.
 
 use std::collections::HashMap;
 use std::io;
@@ -36,60 +33,58 @@ use crate::peer::conn::{ConnContext, ConnEvent};
 use crate::tally::Tally;
 use crate::transfer::{self, Transfer};
 
-/// Connections that are looked at at once. As many as a node has links.
+/// Maximum connections in protocol detection at once. Equals a node's link limit.
 const MOST: usize = 64;
-/// How long a connection may take to show what it is, instead of [`HELLO_LIMIT`], while others wait at the door. A
-/// guess: a few round trips of the longest ways.
+/// Replaces [`HELLO_LIMIT`] while all handshake slots are taken. Allows a few intercontinental round trips.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
-/// As many guests from one address have that time. With twice as many each of them has half of it, and so on: who fills the place with
-/// connections that say nothing holds up nobody else for long.
+/// Pending connections per address that get the full timeout. Beyond this the timeout shrinks proportionally, so that
+/// one address cannot hold all slots with idle connections.
 const FAIR_SHARE: u32 = 8;
-/// So many handshakes from one address may fail within [`PERIOD`]; after that nobody from there is looked at until it is over. Each takes
-/// half a millisecond of CPU. A guess: as many as a machine with dozens of peers begins at once that hasn't its new certificate yet.
+/// Failed handshakes allowed per address and [`PERIOD`]; each costs 0.5 ms of CPU. Further connections are dropped
+/// until the period ends. Sized for a machine with dozens of peers and an outdated certificate.
 const FAILURES: u32 = 100;
-/// What they are counted in.
+/// Window for counting failed handshakes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Where a member has come from within this time, everybody is looked at: others may share its address.
+/// How long an address is exempt from the failure limit after a member authenticates from it, since other hosts may
+/// share that address.
 const SEEN: Duration = Duration::from_hours(24);
-/// Bytes of lines after which a connection becomes a link, so that what it says counts against a link's rate.
+/// Bytes after which a legacy connection becomes a link, so that link rate limits apply.
 const MOST_LINE_BYTES: usize = 64 * 1024;
 
-/// Why somebody is turned away who says nothing.
+/// Rejection reason when the handshake times out.
 const NO_HELLO: &str = "no hello";
 
-/// Connections that wait in the listener's backlog at most. More than 128, which is usual: a peer that is held up for
-/// some seconds loses nothing of what is brought meanwhile.
+/// Listen backlog. Larger than the usual 128, so that a stall of a few seconds loses no connections.
 const BACKLOG: u32 = 1024;
 
-/// Listens at an address.
+/// Binds a peer listener to `addr`.
 ///
 /// # Errors
-/// When somebody else does, or the address isn't this machine's.
+/// Fails if the address is in use or not local.
 pub fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // A peer that comes back at its address doesn't wait for what its former connections may still bring.
+    // Lets a restarted peer bind while old connections are in `TIME_WAIT`.
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;
     socket.listen(BACKLOG)
 }
 
-/// The door of one peer.
+/// Admission control for a peer's incoming connections.
 #[derive(Debug)]
 pub struct Door {
     room: Arc<Semaphore>,
-    /// How many guests there are, by address. A lock is enough: it is held to count one.
+    /// Number of pending connections per address.
     guests: Arc<Mutex<HashMap<IpAddr, u32>>>,
-    /// Whether nobody else can come in now.
+    /// Whether all handshake slots are taken.
     crowded: watch::Sender<bool>,
     callers: Arc<Callers>,
 }
 
-/// What has come from where.
+/// Recent handshake outcomes per remote address.
 #[derive(Debug)]
 struct Callers {
-    /// Handshakes that failed.
     failures: Tally,
-    /// Members of the cluster.
+    /// Addresses from which a cluster member has authenticated.
     members: Tally,
 }
 
@@ -99,14 +94,14 @@ impl Callers {
     }
 }
 
-/// A connection that was let in.
+/// An accepted connection whose protocol is not yet known.
 #[derive(Debug)]
 pub struct Guest {
     connection: Connection,
     place: Place,
 }
 
-/// A guest's place at the door.
+/// A handshake slot, released on drop.
 #[derive(Debug)]
 struct Place {
     address: IpAddr,
@@ -121,7 +116,7 @@ impl Place {
         Self { address, guests, _room: room }
     }
 
-    /// How long a guest may stay there without showing what it is, while others wait.
+    /// Returns this connection's handshake timeout while all slots are taken.
     fn time(&self) -> Duration {
         let guests = lock(&self.guests).get(&self.address).copied().unwrap_or(1);
         LEAST_PATIENCE * FAIR_SHARE / guests.max(FAIR_SHARE)
@@ -144,7 +139,7 @@ fn lock(guests: &Mutex<HashMap<IpAddr, u32>>) -> MutexGuard<'_, HashMap<IpAddr, 
     guests.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What becomes of a guest.
+/// The result of protocol detection.
 enum Fate {
     Link,
     Gone,
@@ -163,14 +158,14 @@ impl Default for Door {
 }
 
 impl Door {
-    /// Lets the next one in, once there is room. May be cancelled.
+    /// Waits for a free handshake slot and accepts a connection. Cancel safe.
     ///
     /// # Errors
-    /// When the system can't accept a connection now.
+    /// Fails if the `accept` system call fails.
     pub async fn accept(&self, listener: &TcpListener) -> io::Result<Guest> {
         let full = self.room.available_permits() == 0;
         self.crowded.send_if_modified(|crowded| std::mem::replace(crowded, full) != full);
-        // It is never closed.
+        // The semaphore is never closed.
         let room = self.room.clone().acquire_owned().await.map_err(io::Error::other)?;
         self.crowded.send_if_modified(std::mem::take);
         let connection = loop {
@@ -183,7 +178,7 @@ impl Door {
         Ok(Guest { connection, place })
     }
 
-    /// Looks at a guest, and tells the peer what it turns out to be.
+    /// Spawns a task that detects the connection's protocol and reports the result to the peer.
     pub fn look_at(&self, guest: Guest, context: &ConnContext) {
         let host = Host {
             me: context.me.clone(),
@@ -193,24 +188,23 @@ impl Door {
             crowded: self.crowded.subscribe(),
             callers: Arc::clone(&self.callers),
         };
-        context.tasks.spawn(context.tasks.token().clone().run_until_cancelled_owned(look_at(guest, host)));
+        context.tasks.spawn(context.tasks.token().clone().run_until_cancelled_owned(detect_protocol(guest, host)));
     }
 }
 
-/// What whoever looks at a guest needs.
+/// State needed by a protocol detection task.
 struct Host {
-    /// Who they come to, and what shows that.
     me: Credentials,
-    /// Whether the guest may speak lines.
+    /// Whether the legacy JSON-lines protocol is accepted.
     original: bool,
-    /// Who takes connections for contents.
+    /// Receives blob transfer connections.
     transfer: Option<Transfer>,
     events: mpsc::Sender<ConnEvent>,
     crowded: watch::Receiver<bool>,
     callers: Arc<Callers>,
 }
 
-async fn look_at(guest: Guest, host: Host) {
+async fn detect_protocol(guest: Guest, host: Host) {
     let Guest { connection, place } = guest;
     let Host { me, original, transfer, events, crowded, callers } = host;
     let remote = connection.remote();
@@ -236,7 +230,7 @@ async fn look_at(guest: Guest, host: Host) {
             }
             return;
         }
-        // A peer that is gone needs no word.
+        // The peer may have stopped.
         Err(reason) => return drop(events.send(ConnEvent::TurnedAway { remote, reason }).await),
     };
     if first == Some(FIRST_BYTE) {
@@ -250,7 +244,7 @@ async fn look_at(guest: Guest, host: Host) {
         let Some(read) = read(&mut connection, &mut codec, patience.as_mut()).await else { break unheard(&codec) };
         bytes += read;
         let (lines, fate) = hear(&mut codec, read, bytes);
-        // However long the peer takes to hear them: they are nowhere else any more.
+        // No timeout: these lines have left the socket and would be lost.
         if !lines.is_empty() && events.send(ConnEvent::Brought { remote, lines }).await.is_err() {
             return;
         }
@@ -263,11 +257,12 @@ async fn look_at(guest: Guest, host: Host) {
         Fate::TurnedAway(reason) => ConnEvent::TurnedAway { remote, reason },
         Fate::Gone => return,
     };
-    // A peer that is gone needs no guests.
+    // The peer may have stopped.
     drop(events.send(event).await);
 }
 
-/// Who is there, and the first byte that it says, `None` where it has gone without a word; or why nobody is let in.
+/// Authenticates the remote end and peeks at its first application byte. Returns `None` if it closed without sending
+/// anything, or the rejection reason as an error.
 async fn identify(
     connection: Connection,
     me: &Credentials,
@@ -275,7 +270,7 @@ async fn identify(
 ) -> Result<Option<(Arrival, Option<u8>)>, String> {
     let (remote, Some(first)) = (connection.remote().ip(), connection.first_byte().await) else { return Ok(None) };
     let arrival = connection.identify(me).await.map_err(|error| {
-        // Nothing else costs more than it takes to say it.
+        // Only TLS handshakes are expensive enough to rate-limit.
         if first == HANDSHAKE {
             callers.failures.count(remote);
         }
@@ -293,26 +288,28 @@ async fn identify(
     Ok(Some((arrival, first)))
 }
 
-/// Sees to somebody who wants to belong to the cluster. Returns whether it does now.
+/// Handles an enrolment or certificate renewal request. Returns whether it succeeded.
 async fn admit(remote: SocketAddr, applicant: Applicant) -> bool {
     match applicant.admit().await {
-        Ok((machine, Ok(true))) => info!("[Cluster] {} at {remote} is a member now", machine.short()),
-        Ok((machine, Ok(false))) => debug!("[Cluster] {} at {remote} has a new certificate", machine.short()),
+        Ok((machine, Ok(true))) => info!("[Cluster] enrolled machine {} at {remote}", machine.short()),
+        Ok((machine, Ok(false))) => {
+            debug!("[Cluster] renewed the certificate of machine {} at {remote}", machine.short())
+        }
         Ok((machine, Err(error))) => {
-            warn!("[Cluster] {} at {remote} isn't let in: {}", machine.short(), explain(&error));
+            warn!("[Cluster] refused to enrol machine {} at {remote}: {}", machine.short(), explain(&error));
             return false;
         }
-        // Another machine with the authority has only looked at its key, or somebody means no good.
+        // Either another CA holder was only checking this machine's key, or the client is hostile.
         Err(error) => {
-            debug!("[Cluster] {remote} wanted to join, and broke off: {error}");
+            debug!("[Cluster] {remote} aborted enrolment: {error}");
             return false;
         }
     }
     true
 }
 
-/// How many bytes came, 0 at the end; `None` when the guest's time is over and nothing more is there. After a stop of
-/// this process both are so at once: what has come counts.
+/// Returns the number of bytes read, 0 at EOF, or `None` on timeout. Available data wins over the timeout, since both
+/// are ready after the process was suspended.
 async fn read(
     connection: &mut Connection,
     codec: &mut Codec,
@@ -325,8 +322,7 @@ async fn read(
     }
 }
 
-/// The lines that came with a read of `read` bytes, the last of `bytes`, and what becomes of the guest, if it is known
-/// now.
+/// Decodes legacy lines after a read of `read` bytes (`bytes` in total). Also returns the detection result, once known.
 fn hear(codec: &mut Codec, read: usize, bytes: usize) -> (Vec<Line>, Option<Fate>) {
     if matches!(codec, Codec::Frames(_)) {
         return (Vec::new(), Some(Fate::Link));
@@ -345,7 +341,7 @@ fn hear(codec: &mut Codec, read: usize, bytes: usize) -> (Vec<Line>, Option<Fate
     (lines, fate)
 }
 
-/// What becomes of a guest whose time is over.
+/// Returns the detection result for a connection that timed out.
 fn unheard(codec: &Codec) -> Fate {
     match codec {
         Codec::Lines(_) => Fate::Link,
@@ -353,7 +349,7 @@ fn unheard(codec: &Codec) -> Fate {
     }
 }
 
-/// Ends when a guest has had its time, which is short while others wait.
+/// Completes when the handshake times out, which is sooner while all slots are taken.
 async fn patience(mut crowded: watch::Receiver<bool>, place: &Place) {
     let came = Instant::now();
     let others_wait = async {
@@ -376,7 +372,7 @@ mod tests {
 
     const LINE: &[u8] = b"{\"type\":\"event\",\"file_id\":\"f\",\"version\":1,\"from\":\"127.0.0.1:9001\",\"ts\":1}\n";
 
-    /// Guests that are being looked at, and their own ends.
+    /// Opens `count` connections and returns their detection tasks and client sockets.
     async fn look_at_some(count: usize, events: &mpsc::Sender<ConnEvent>) -> (JoinSet<()>, Vec<Client>) {
         let listener = bind(([127, 0, 0, 1], 0).into()).unwrap();
         let (door, mut guests, mut clients) = (Door::default(), Vec::new(), Vec::new());
@@ -392,16 +388,16 @@ mod tests {
             crowded: door.crowded.subscribe(),
             callers: Arc::clone(&door.callers),
         };
-        let look_at = |guest| look_at(guest, host());
-        let looking = guests.into_iter().map(look_at).collect();
-        // Each is waited for now.
+        let detect = |guest| detect_protocol(guest, host());
+        let looking = guests.into_iter().map(detect).collect();
+        // Let every task start waiting.
         yield_now().await;
         (looking, clients)
     }
 
-    /// As for a process that is stopped: bytes come and time passes before it can see either.
+    /// Simulates a suspended process: data arrives and the timeout expires before either is polled.
     #[tokio::test(start_paused = true)]
-    async fn what_has_come_is_heard_though_its_time_is_over_before_it_is_read() {
+    async fn available_data_wins_over_expired_timeout() {
         const COUNT: usize = 32;
         let (events, mut inbox) = mpsc::channel(2 * COUNT);
         let (looking, clients) = look_at_some(COUNT, &events).await;
@@ -419,7 +415,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_read_is_heard_however_long_the_peer_is_busy() {
+    async fn lines_are_delivered_when_the_peer_is_busy() {
         let (events, mut inbox) = mpsc::channel(1);
         events.send(ConnEvent::Drained { link: LinkId(1) }).await.unwrap();
         let (looking, mut clients) = look_at_some(1, &events).await;
@@ -427,7 +423,7 @@ mod tests {
         tokio::time::sleep(HELLO_LIMIT * 2).await;
         assert!(matches!(inbox.recv().await, Some(ConnEvent::Drained { .. })));
         assert!(matches!(inbox.recv().await, Some(ConnEvent::Brought { .. })));
-        assert!(matches!(inbox.recv().await, Some(ConnEvent::Came { .. })), "it stays, so it becomes a link");
+        assert!(matches!(inbox.recv().await, Some(ConnEvent::Came { .. })), "an open connection becomes a link");
         looking.join_all().await;
     }
 }

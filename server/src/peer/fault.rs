@@ -1,5 +1,4 @@
-//! What is wrong with a peer for as long as it lasts, in words: which event begins it and which ends it. The log and the
-//! page say the same.
+//! Maps peer events to health conditions, so that the log and the dashboard use the same messages.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,16 +9,16 @@ use shared::wire::condition::Condition;
 
 use crate::peer::observer::Place;
 
-/// What an event means for the faults of its peer.
+/// The effect of an event on a peer's health conditions.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// This is wrong from now on.
+    /// Raises a condition with a message.
     Begins(Condition, String),
-    /// This isn't wrong any more.
+    /// Clears these conditions.
     Ends(&'static [Condition]),
 }
 
-/// Returns what follows from something that happened at a peer.
+/// Returns the condition change that `event` causes, if any.
 pub(super) fn change(at: Place, event: &NodeEvent) -> Option<Change> {
     let (who, me) = (at.peer.short(), at.addr);
     Some(match event {
@@ -30,24 +29,26 @@ pub(super) fn change(at: Place, event: &NodeEvent) -> Option<Change> {
         NodeEvent::Twin { addr, stays_out: true } => Change::Begins(
             Condition::SameIdentity,
             format!(
-                "peer {who} at {me} stays out, since the one at {addr} has the same identity: was its data directory \
-                 copied? Stop one of them. Started once with --new-identity it gets one of its own; in a cluster, `grapevine cluster leave` and \
-                 another invitation give it one"
+                "peer {who} at {me} will not join because the peer at {addr} has the same identity: was its \
+                 data directory copied? Stop one of them. To get a new identity, start once with \
+                 --new-identity or, in a cluster, run `grapevine cluster leave` and join with a new \
+                 invitation"
             ),
         ),
         NodeEvent::Twin { addr, stays_out: false } => Change::Begins(
             Condition::SameIdentity,
             format!(
-                "peer {who} at {me} goes on, but the one at {addr} has the same identity and stays out: was a data \
-                 directory copied? Stop one of them. The other one, started once with --new-identity, gets one of its own; in a cluster, with `grapevine \
-                 cluster leave` and another invitation"
+                "peer {who} at {me} keeps running, but the peer at {addr} has the same identity and will not \
+                 join: was a data directory copied? Stop one of them. To give the other peer a new identity, \
+                 start it once with --new-identity or, in a cluster, run `grapevine cluster leave` there and \
+                 join with a new invitation"
             ),
         ),
         NodeEvent::ClockWrong { file, origin, ahead } => Change::Begins(
             Condition::ClockWrong,
             format!(
-                "a change of {file} that {} made came to peer {who} at {me} stamped {} s ahead of this machine's clock: \
-                 one of the two clocks is wrong",
+                "an update to {file} from peer {} reached peer {who} at {me} with a timestamp {} s ahead of \
+                 this machine's clock: one of the two clocks is wrong",
                 origin.short(),
                 ahead.as_secs()
             ),
@@ -73,22 +74,22 @@ pub(super) fn change(at: Place, event: &NodeEvent) -> Option<Change> {
     })
 }
 
-/// What isn't wrong any more with a peer that has stopped.
+/// Conditions that are cleared when a peer stops.
 pub(super) const ENDS_WITH_THE_PEER: Change =
     Change::Ends(&[Condition::PeerAlone, Condition::SameIdentity, Condition::ClockWrong]);
 
-/// That a peer's state was damaged; nothing ends it.
+/// Returns the message of the `DamagedPeerState` condition, which is never cleared.
 pub(super) fn damaged(aside: &Path) -> String {
-    format!("the state of a peer was set aside as {}; it began anew and learns all from others", aside.display())
+    format!("corrupt peer state was moved to {}; the peer will resynchronise from its neighbours", aside.display())
 }
 
-/// What is wrong with which peers.
+/// The active health conditions of each peer, with their messages.
 #[derive(Debug, Default)]
 pub(super) struct Faults(BTreeMap<(Condition, PeerId), String>);
 
 impl Faults {
-    /// Takes over a change at one peer. Returns the conditions for which that is news, each with what is wrong now at any
-    /// of the peers; `None` where nothing is any more. A fault that goes on keeps its first words.
+    /// Applies a change for one peer. Returns each affected condition with the combined message of all peers, or `None`
+    /// if no peer has it any more. Raising an active condition keeps its first message.
     pub(super) fn take(&mut self, peer: PeerId, change: Change) -> Vec<(Condition, Option<String>)> {
         match change {
             Change::Begins(condition, fault) => {
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_around_a_peer_lasts_from_one_event_to_another() {
+    fn events_raise_and_clear_conditions() {
         let (here, mut faults) = (at(1), Faults::default());
         let (peer, addr, file) = (here.peer, here.addr, "f".parse().unwrap());
         let ahead = Duration::from_hours(24);
@@ -144,14 +145,14 @@ mod tests {
             ),
         ] {
             assert_eq!(news(&mut faults, here, &begins), [(condition, true)]);
-            assert_eq!(news(&mut faults, here, &begins), [], "it is known");
+            assert_eq!(news(&mut faults, here, &begins), [], "already raised");
             assert_eq!(news(&mut faults, here, &ends), [(condition, false)]);
             assert_eq!(news(&mut faults, here, &ends), []);
         }
     }
 
     #[test]
-    fn a_fault_of_two_peers_lasts_until_it_is_over_at_both() {
+    fn condition_lasts_until_cleared_at_every_peer() {
         let (mut faults, alone) = (Faults::default(), NodeEvent::Alone { time: Duration::from_secs(30) });
         news(&mut faults, at(1), &alone);
         assert_eq!(news(&mut faults, at(2), &alone), [(Condition::PeerAlone, true)]);

@@ -1,4 +1,4 @@
-//! The files that one peer knows, for its own page.
+//! Tracks a peer's catalogue for its own dashboard.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,15 +14,14 @@ use shared::wire::update::FileUpdate;
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, Place};
 
-/// The latest version of each file that isn't deleted.
+/// The latest version of each file that is not deleted.
 #[derive(Debug, Default)]
 pub struct KnownFiles {
-    /// A lock is enough: it is held to put one in, or to read them.
     files: Mutex<BTreeMap<FileId, Arc<FileUpdate>>>,
 }
 
 impl KnownFiles {
-    /// Returns those that `takes` takes, the newest first: ids grow with time.
+    /// Returns the files that match the predicate, newest first (file IDs are time-ordered).
     pub fn which(&self, takes: impl Fn(&FileUpdate) -> bool) -> Vec<Arc<FileUpdate>> {
         self.lock().values().rev().filter(|update| takes(update)).cloned().collect()
     }

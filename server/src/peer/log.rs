@@ -1,5 +1,5 @@
-//! Logs what happens at a peer. What the peers of one process say to each other is no news: each address is told once,
-//! and their links aren't. What repeats is in [`repeated`].
+//! Logs peer events. Links between peers of this process and already logged addresses use debug level. [`repeated`]
+//! throttles recurring warnings.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,26 +25,25 @@ use crate::transfer::news::ContentEvent;
 
 mod repeated;
 
-/// How many learned addresses are remembered: more than are told in a lifetime, but for somebody who makes them up.
+/// Maximum addresses remembered for log deduplication. Only fabricated addresses should reach this limit.
 const ADDRS: usize = 16_384;
 
-/// What the logs of a process's peers share.
+/// Logging state shared by all peers of a process.
 #[derive(Debug, Clone, Default)]
 pub struct Logs {
-    /// A lock is enough: it is held for one look or one insertion.
     process: Arc<Mutex<Process>>,
 }
 
 #[derive(Debug, Default)]
 struct Process {
-    /// The peers that run here, or have run.
+    /// Peers that run or have run in this process.
     ours: BTreeSet<PeerId>,
-    /// At most [`ADDRS`] addresses that any of them has learned.
+    /// Addresses already logged, at most [`ADDRS`].
     learned: BTreeSet<SocketAddr>,
 }
 
 impl Logs {
-    /// The log of one more peer.
+    /// Creates a logger for one peer.
     pub fn of_a_peer(&self) -> Arc<Log> {
         Arc::new(Log { logs: self.clone(), state: Mutex::default() })
     }
@@ -53,7 +52,7 @@ impl Logs {
         self.lock().ours.contains(peer)
     }
 
-    /// Whether no peer of this process has learned this address before, as far as is remembered.
+    /// Records `addr` and returns whether it is new to this process.
     fn first_learns(&self, addr: SocketAddr) -> bool {
         let learned = &mut self.lock().learned;
         if learned.len() >= ADDRS {
@@ -67,11 +66,10 @@ impl Logs {
     }
 }
 
-/// The log of one peer.
+/// An observer that logs the events of one peer.
 #[derive(Debug)]
 pub struct Log {
     logs: Logs,
-    /// A lock is enough: it is held to count one fault.
     state: Mutex<State>,
 }
 
@@ -85,11 +83,11 @@ impl Observer for Log {
     fn started(&self, at: Place, _kept: &Catalogue) {
         self.logs.lock().ours.insert(at.peer);
         let known = if at.bound.ip().is_unspecified() && at.addr.ip().is_loopback() {
-            ", known by the address at which neighbours see it".to_owned()
+            ", advertised at the address that neighbours observe".to_owned()
         } else if at.bound == at.addr {
             String::new()
         } else {
-            format!(", known as {}", at.addr)
+            format!(", advertised as {}", at.addr)
         };
         info!(peer.id = %at.peer.short(), "{}{known}", Line::Listening(at.bound));
     }
@@ -119,16 +117,16 @@ impl Observer for Log {
                 info!(peer.addr = %me, size_bytes, fetched_bytes, duration_ms, "{}", Line::Holds(file, *version));
             }
             ContentEvent::Waits { update, reason } | ContentEvent::Failed { update, reason } => {
-                warn!(peer.addr = %me, "[P2P] no content of {} v{}: {reason}", update.file, update.version);
+                warn!(peer.addr = %me, "[P2P] cannot download {} v{}: {reason}", update.file, update.version);
             }
             ContentEvent::Left { peer, fault: Fault::Lied } => {
-                warn!(peer.addr = %me, "[P2P] {} sends contents that aren't right; it isn't asked for a while", peer.short());
+                warn!(peer.addr = %me, "[P2P] peer {} sent corrupt data; temporarily excluded from downloads", peer.short());
             }
             ContentEvent::Left { peer, fault } => {
-                debug!(peer.addr = %me, "[P2P] {} isn't asked: {fault}", peer.short());
+                debug!(peer.addr = %me, "[P2P] stopped downloading from peer {}: {fault}", peer.short());
             }
             ContentEvent::Kept(files, _) => {
-                debug!(peer.addr = %me, files = files.len(), "[P2P] contents were here already");
+                debug!(peer.addr = %me, files = files.len(), "[P2P] file content is already on disk");
             }
             ContentEvent::Came { .. }
             | ContentEvent::Stored(..)
@@ -144,7 +142,7 @@ impl Log {
             if let Some(fault) = fault {
                 warn!(peer.addr = %at.addr, "{condition}: {fault}");
             } else {
-                info!(peer.addr = %at.addr, "no more {condition}");
+                info!(peer.addr = %at.addr, "condition cleared: {condition}");
             }
         }
     }
@@ -156,9 +154,9 @@ impl Log {
                 info!(peer.addr = %me, "{}", Line::Applied(&update.file, update.version));
             }
             NodeEvent::Learned { addr } if self.logs.first_learns(*addr) => {
-                info!(peer.addr = %me, "{}, of whom {me} was told", Line::Learned(*addr));
+                info!(peer.addr = %me, "{}, discovered by {me}", Line::Learned(*addr));
             }
-            NodeEvent::Learned { addr } => debug!(peer.addr = %me, "{}, of whom {me} was told", Line::Learned(*addr)),
+            NodeEvent::Learned { addr } => debug!(peer.addr = %me, "{}, discovered by {me}", Line::Learned(*addr)),
             NodeEvent::NeighbourUp { peer, addr, content: _ } => {
                 self.log_link(at, *peer, &Line::Connected(*addr));
                 if let Some(text) = self.lock().repeats.joined(*peer, Instant::now()) {
@@ -170,14 +168,14 @@ impl Log {
                 self.log_link(at, *peer, &Line::Lost(&peer.short(), *addr, &reason.to_string()));
             }
             NodeEvent::Suspected { peer, addr } => {
-                warn!(peer.addr = %me, "[P2P] neighbour {} at {addr} doesn't answer", peer.short());
+                warn!(peer.addr = %me, "[P2P] neighbour {} at {addr} is not responding", peer.short());
             }
-            NodeEvent::Slow { peer } => warn!(peer.addr = %me, "[P2P] neighbour {} doesn't keep up", peer.short()),
+            NodeEvent::Slow { peer } => warn!(peer.addr = %me, "[P2P] neighbour {} is falling behind", peer.short()),
             NodeEvent::KeepsUp { peer, withheld } => {
-                info!(peer.addr = %me, withheld, "[P2P] neighbour {} keeps up again; it catches up now", peer.short());
+                info!(peer.addr = %me, withheld, "[P2P] neighbour {} is no longer congested and is catching up", peer.short());
             }
             NodeEvent::Rejected { file, reason } => {
-                warn!(peer.addr = %me, "[P2P] rejected a change of {file}: {reason}");
+                warn!(peer.addr = %me, "[P2P] rejected an update to {file}: {reason}");
             }
             NodeEvent::SeenAt { addr } => info!(peer.addr = %me, "[P2P] neighbours see this peer at {addr}"),
             NodeEvent::Unreached { .. }
@@ -185,7 +183,7 @@ impl Log {
             | NodeEvent::NotUnderstood { .. }
             | NodeEvent::Twin { .. }
             | NodeEvent::Twins { .. } => self.log_what_repeats(at, event),
-            // What is told only to who watches; and what is a fault that lasts.
+            // These appear only in the event stream, or are logged as conditions.
             NodeEvent::Received { .. }
             | NodeEvent::Recorded { .. }
             | NodeEvent::Unrecorded { .. }
@@ -211,7 +209,7 @@ impl Log {
                 warn!(peer.addr = %me, offences, "{}", Line::Refused(*remote, &text));
             }
             (Some(text), NodeEvent::NotUnderstood { lines, .. }) => {
-                warn!(peer.addr = %me, lines, "[P2P] not understood: {text}");
+                warn!(peer.addr = %me, lines, "[P2P] invalid legacy message: {text}");
             }
             (Some(text), _) => warn!(peer.addr = %me, "[P2P] {text}"),
             (None, NodeEvent::Unreached { place, reason, .. }) => {

@@ -1,5 +1,4 @@
-//! Who is told what happens at a peer: one observer logs ([`super::log`]), one tells the hub ([`super::teller`]), one
-//! counts ([`super::counts`]).
+//! The callback interface for peer events, used for logging, the event hub, counters and export.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -15,37 +14,36 @@ use shared::wire::event::PeerState;
 use crate::peer::PeerError;
 use crate::transfer::news::ContentEvent;
 
-/// Which peer something happens at.
+/// The ID and addresses of the local peer that emitted an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// Who it is.
     pub peer: PeerId,
-    /// Where others dial it; from this machine, if it listens everywhere.
+    /// Address at which to dial the peer. Loopback if it listens on all interfaces.
     pub addr: SocketAddr,
-    /// Where it listens.
+    /// Address that the listener is bound to.
     pub bound: SocketAddr,
 }
 
-/// Hears of everything that happens at peers, for each in order, from the peer's own loop: it must not take long.
+/// Receives each peer's events in order. Callbacks run on the peer's event loop and must not block.
 pub trait Observer: Debug + Send + Sync {
-    /// A peer starts with what it kept.
+    /// Called when a peer starts, with the catalogue it loaded.
     fn started(&self, at: Place, kept: &Catalogue);
-    /// Something happened at a peer.
+    /// Called for each gossip protocol event.
     fn observe(&self, at: Place, event: &NodeEvent);
-    /// A peer has stopped, after all this had happened to it.
+    /// Called when a peer has stopped, with its final statistics.
     fn stopped(&self, at: Place, state: PeerState, counted: &Stats);
-    /// What a peer had kept was damaged; it is at `aside` now, and the peer begins anew.
+    /// Called after a peer's corrupt state has been quarantined. The peer starts with an empty catalogue.
     fn state_was_damaged(&self, aside: &Path, why: &PeerError);
-    /// Something happened to contents at a peer. Told by the threads of its transfers.
+    /// Called for each blob transfer event, from the transfer threads.
     fn content(&self, _at: Place, _event: &ContentEvent) {}
 }
 
-/// All who hear of a peer: each of everything, in their order.
+/// Forwards every event to a list of observers, in order.
 #[derive(Debug, Clone, Default)]
 pub struct Observers(Vec<Arc<dyn Observer>>);
 
 impl Observers {
-    /// The same and one more.
+    /// Appends an observer.
     #[must_use]
     pub fn and(mut self, observer: Arc<dyn Observer>) -> Self {
         self.0.push(observer);

@@ -1,5 +1,4 @@
-//! One copy of what several peers of a process hear alike: a thousand of them would keep a thousand copies of each
-//! change and of each record.
+//! Interns file updates and census records, so that the peers of one process share one allocation for each.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,16 +9,14 @@ use shared::wire::update::FileUpdate;
 
 use crate::connection::codec::Decoded;
 
-/// Bits of a place's number: for 16,384 of the last things of each kind. Where two fall into one place the newer stays,
-/// and whoever hears the other again keeps a copy of its own.
+/// Log2 of the slots per table (16,384). A collision evicts the older value, which is then no longer deduplicated.
 const PLACE_BITS: u32 = 14;
-/// 2^64 by the golden ratio (Knuth, "The Art of Computer Programming", volume 3, section 6.4): spreads what is alike.
+/// Fibonacci hashing multiplier: 2^64 divided by the golden ratio (Knuth, TAOCP volume 3, section 6.4).
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// What the peers of a process share; clones are the same pool.
+/// A fixed-size interner for file updates and census records. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Pool {
-    /// A lock is enough: it is held for what came with one read.
     places: Arc<Mutex<Places>>,
 }
 
@@ -37,7 +34,7 @@ impl Default for Pool {
 }
 
 impl Pool {
-    /// Puts what is known already in the place of its copies.
+    /// Replaces decoded updates and records with their interned copies.
     pub fn share(&self, decoded: &mut Decoded) {
         let Decoded::Messages(messages) = decoded else { return };
         let Places { updates, records } = &mut *self.lock();
@@ -106,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_two_peers_hear_alike_is_there_once() {
+    fn equal_updates_share_one_allocation() {
         let pool = Pool::default();
         let first = heard(1, &pool);
         assert!(Arc::ptr_eq(&first, &heard(1, &pool)));

@@ -1,4 +1,4 @@
-//! What is said on the links of a peer: encoded once, gathered for a turn, written at its end.
+//! Per-link output buffers. Messages are encoded once and flushed at the end of each actor loop iteration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use shared::wire::peer::{Payload, PeerMessage};
 
 use crate::peer::conn::{Backlog, Conn, Traffic};
 
-/// Bytes for one link that are written at once, whatever else the turn brings.
+/// Buffer size at which a link is flushed immediately.
 const WRITE_BYTES: usize = 64 * 1024;
-/// What a link's buffer keeps of its room between two turns: a few messages' worth, since most links are idle.
+/// Capacity retained after a flush. Small because most links are idle.
 const KEPT_BYTES: usize = 512;
 
-/// The open links.
+/// The output buffers of a peer's open links.
 #[derive(Debug)]
 pub struct SendBuffers {
     open: BTreeMap<LinkId, SendBuffer>,
-    /// Those with something to write.
+    /// Links with unflushed data.
     dirty: BTreeSet<LinkId>,
-    /// Those that the last update went to.
+    /// Links to which the most recent update was pushed.
     pushed: Vec<LinkId>,
     traffic: Arc<Traffic>,
 }
@@ -34,43 +34,40 @@ struct SendBuffer {
 }
 
 impl SendBuffers {
-    /// No links yet. What is said on them is counted in `traffic`.
     pub fn new(traffic: Arc<Traffic>) -> Self {
         Self { open: BTreeMap::new(), dirty: BTreeSet::new(), pushed: Vec::new(), traffic }
     }
 
-    /// A link is open.
     pub fn open(&mut self, link: LinkId, conn: Conn) {
         self.open.insert(link, SendBuffer { conn, bytes: Vec::new() });
     }
 
-    /// A link is closed, or is to be once everything said on it is out.
+    /// Removes a link. Its connection closes once already flushed data has been sent.
     pub fn close(&mut self, link: LinkId) {
         self.open.remove(&link);
     }
 
-    /// All that are open.
+    /// Returns the IDs of all open links.
     pub fn all(&self) -> Vec<LinkId> {
         self.open.keys().copied().collect()
     }
 
-    /// Closes all.
+    /// Closes all links.
     pub fn clear(&mut self) {
         self.open.clear();
     }
 
-    /// Whether everybody whom the last update was pushed to has much to take already: then nothing is gained by
-    /// publishing more. All other links tell nothing of that: a client's, or one outside of the tree, is idle whatever
-    /// goes on.
+    /// Whether every link that carried the last update is backlogged, so publishers should wait. Other links (clients,
+    /// and peers outside the broadcast tree) are idle regardless of load.
     pub fn are_busy(&self) -> bool {
         let mut pushed = self.pushed.iter().filter_map(|link| self.open.get(link)).peekable();
         pushed.peek().is_some() && pushed.all(|buffer| buffer.conn.is_busy())
     }
 
-    /// Puts one message down for several links. Returns what follows from it for them.
+    /// Buffers a message for several links. Returns any resulting congestion or link-down inputs for the node.
     ///
     /// # Errors
-    /// When no link can carry it.
+    /// Fails if the message cannot be encoded.
     pub fn append(&mut self, to: &[LinkId], message: &PeerMessage) -> Result<Vec<Input>, FrameError> {
         let frame = frame::encode(message)?;
         if matches!(message, PeerMessage::Broadcast { payload: Payload::Update(_), .. }) {
@@ -82,10 +79,10 @@ impl SendBuffers {
         Ok(self.append_bytes(to, &frame))
     }
 
-    /// The same for lines.
+    /// Like [`Self::append`], for the legacy JSON-lines protocol.
     ///
     /// # Errors
-    /// When a link can't carry one of them: then none is said.
+    /// Fails without buffering anything if a line cannot be encoded.
     pub fn append_lines(&mut self, to: &[LinkId], lines: &[Line]) -> Result<Vec<Input>, LineError> {
         let encoded: Vec<Vec<u8>> = lines.iter().map(lines::encode).collect::<Result<_, _>>()?;
         Ok(self.append_bytes(to, &encoded.concat()))
@@ -104,7 +101,7 @@ impl SendBuffers {
         consequences
     }
 
-    /// Writes what was said on a link. Returns what follows from it.
+    /// Flushes one link. Returns an input for the node if the link became congested or overflowed.
     pub fn write(&mut self, link: LinkId) -> Option<Input> {
         if !self.dirty.remove(&link) {
             return None;
@@ -124,7 +121,7 @@ impl SendBuffers {
         }
     }
 
-    /// Writes on the links until nothing is left or something follows from it.
+    /// Flushes all links, stopping early when one produces an input for the node.
     pub fn write_all(&mut self) -> Option<Input> {
         while let Some(link) = self.dirty.first().copied() {
             if let Some(consequence) = self.write(link) {
@@ -154,7 +151,7 @@ mod tests {
     use crate::peer::conn::ConnContext;
     use crate::shutdown::Tasks;
 
-    /// More than a link takes before it is busy, at once.
+    /// More messages than are needed to make a link busy.
     const MANY: usize = 10_000;
 
     fn update() -> PeerMessage {
@@ -165,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn publishers_wait_for_the_links_in_use_whatever_others_are_open() {
+    async fn backpressure_considers_only_links_that_carry_updates() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (events, _inbox) = mpsc::channel(1);
@@ -191,7 +188,7 @@ mod tests {
         }
         assert!(!buffers.are_busy(), "nothing was pushed");
 
-        // Nobody reads, and the task that writes what is queued has no turn before the next await.
+        // The remote end does not read, and the drain task cannot run before the next await.
         let mut said = 0;
         while !buffers.are_busy() {
             said += 1;
@@ -201,12 +198,12 @@ mod tests {
         }
         let ping = PeerMessage::Ping { nonce: 1, catalogue: Fingerprint::default(), partner: Partner::You };
         buffers.append(&[idle], &ping).unwrap();
-        assert!(buffers.are_busy(), "a ping is no update");
+        assert!(buffers.are_busy(), "a ping is not an update");
         buffers.append(&[pushed, other], &update()).unwrap();
-        assert!(!buffers.are_busy(), "the other has room");
+        assert!(!buffers.are_busy(), "the other link has capacity");
         buffers.close(other);
         assert!(buffers.are_busy());
         buffers.close(pushed);
-        assert!(!buffers.are_busy(), "nobody is left to wait for");
+        assert!(!buffers.are_busy(), "all pushed links are closed");
     }
 }

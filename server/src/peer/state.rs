@@ -1,6 +1,6 @@
-//! What a peer keeps across a crash: its key, its catalogue and the addresses that it knows. Changes are written in
-//! groups, one sync for all that came while the last was under way. A state that is damaged is set aside, for the peer
-//! can have its catalogue from its neighbours.
+//! Persists a peer's key, catalogue and known addresses, using group commit.
+//!
+//! Corrupt state is quarantined, since the catalogue can be restored from neighbours.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,15 +23,14 @@ use crate::peer::PeerError;
 use crate::private_file;
 use crate::shutdown::Tasks;
 
-/// Turns of the peer whose changes wait for the disk. A full queue holds up the peer: the network is faster than the
-/// disk.
+/// Batches queued for the disk. A full queue blocks the peer, because the network can outpace the disk.
 const WRITE_QUEUE: usize = 64;
-/// The pause before a failed commit (a full disk) is tried again.
+/// Delay before retrying a failed commit, for example on a full disk.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// How long closing may take: less than a peer that leaves has.
+/// Timeout for closing the database. Must be shorter than the peer's shutdown timeout.
 const CLOSE_LIMIT: Duration = Duration::from_millis(1500);
-/// What the file is called.
+/// File name of the peer's database.
 pub const FILE: &str = "peer.sqlite";
 
 const SCHEMA: &str = "
@@ -39,55 +38,54 @@ const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS known (addr TEXT PRIMARY KEY) WITHOUT ROWID;
 ";
 
-/// What a peer starts with.
+/// Peer state loaded at startup.
 #[derive(Debug)]
 pub struct Kept {
-    /// By what it is known.
+    /// The peer's identity key.
     pub key: Key,
-    /// What it knew.
     pub catalogue: Catalogue,
-    /// The addresses that it knew.
+    /// Addresses of other peers saved by the previous run.
     pub known: Vec<SocketAddr>,
-    /// Where it writes; absent for a peer that keeps nothing.
+    /// `None` if the peer has no data directory.
     pub journal: Option<Journal>,
-    /// Where the state that it had is now, and what is wrong with it; absent where it wasn't damaged.
+    /// Quarantine path and cause, if the previous state was corrupt.
     pub set_aside: Option<(PathBuf, PeerError)>,
 }
 
-/// Where changes are written.
+/// Channels to the task that persists peer state.
 #[derive(Debug)]
 pub struct Journal {
-    /// Changes to be written, in the order of their sequence numbers.
+    /// Changes to persist, in sequence order.
     pub changes: mpsc::Sender<Change>,
-    /// The last seq that is on disk.
+    /// Sequence number of the last persisted update.
     pub stored: watch::Receiver<JournalSeq>,
 }
 
-/// What is written.
+/// A change to the persisted peer state.
 #[derive(Debug)]
 pub enum Change {
-    /// Changes of files.
+    /// File updates to store in the catalogue.
     Updates(Vec<(JournalSeq, Arc<FileUpdate>)>),
-    /// All addresses that are known now.
+    /// Replaces the list of known peer addresses.
     Known(Vec<SocketAddr>),
 }
 
-/// Who a peer is that starts.
+/// Selects the identity key of a starting peer.
 #[derive(Debug, Clone)]
 pub enum Identity {
-    /// Who it was; a new one the first time.
+    /// Uses the stored key, generating one on first start.
     Kept,
-    /// A new one, so that a copied directory makes no second peer of one id.
+    /// Generates a new key, so that a copied data directory does not duplicate a peer ID.
     New,
-    /// Whoever has this key.
+    /// Uses the supplied key.
     Given(Key),
 }
 
-/// Reads what was kept under `dir`, and starts the task that writes there. Without a directory, or where what is in it
-/// is damaged, the peer is new.
+/// Loads the state in `dir` and starts the journal task. The catalogue is empty if `dir` is `None` or the database is
+/// corrupt.
 ///
 /// # Errors
-/// When the directory can't be used.
+/// Fails if the directory, key or database is inaccessible.
 pub async fn load(dir: Option<&Path>, identity: Identity, tasks: &Tasks) -> Result<Kept, PeerError> {
     let Some(dir) = dir else {
         let key = match identity {
@@ -126,8 +124,9 @@ fn open(dir: &Path, identity: Identity) -> Result<Opened, PeerError> {
     if !is_usable(&path) {
         cleared = Some(set_aside(&path).map_err(failed)?);
     }
-    let cleared = cleared.map(|aside| (aside, PeerError::Damaged("it isn't a file in a folder".to_owned())));
-    // Room is made by whoever keeps a reserve of it: a write that fails is tried again.
+    let cleared = cleared
+        .map(|aside| (aside, PeerError::Damaged("the database or its directory has the wrong file type".to_owned())));
+    // No disk-full callback: the store owns the disk reserve, and failed writes are retried.
     let open = || Db::open(&path, || (), read);
     match open() {
         Ok((db, read)) => Ok((key, db, read, cleared)),
@@ -139,7 +138,7 @@ fn open(dir: &Path, identity: Identity) -> Result<Opened, PeerError> {
     }
 }
 
-/// Moves away what isn't a folder in the place of `dir` or the folder that it is in; says where it is now. Blocks.
+/// Quarantines a non-directory found at `dir` or its parent and returns its new path. Blocking.
 fn clear_way(dir: &Path) -> std::io::Result<Option<PathBuf>> {
     let mut folders = dir.parent().into_iter().chain([dir]);
     let Some(obstacle) = folders.find(|folder| folder.symlink_metadata().is_ok() && !folder.is_dir()) else {
@@ -150,13 +149,13 @@ fn clear_way(dir: &Path) -> std::io::Result<Option<PathBuf>> {
     Ok(Some(aside))
 }
 
-/// Whether the state at `path`, which no peer uses, can be read. Changes nothing. Blocks.
+/// Checks a stopped peer's database without modifying it. Blocking.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Fails if the database is corrupt or unreadable.
 pub fn check(path: &Path) -> Result<(), PeerError> {
     if !is_usable(path) {
-        return Err(PeerError::Damaged("it isn't a file".to_owned()));
+        return Err(PeerError::Damaged("not a regular file".to_owned()));
     }
     let db = open_to_read(path)?;
     quick_check(&db)?;
@@ -191,7 +190,7 @@ fn read_known(db: &Connection) -> Result<Vec<SocketAddr>, PeerError> {
     .collect()
 }
 
-/// Ends when nobody can send changes any more and all are written, in a file that can be copied.
+/// Commits changes until the channel closes, then closes the database so that its file is safe to copy.
 async fn write(db: Db, mut queue: mpsc::Receiver<Change>, done: watch::Sender<JournalSeq>) {
     let mut changes = Vec::new();
     while queue.recv_many(&mut changes, WRITE_QUEUE).await > 0 {
@@ -206,12 +205,12 @@ async fn write(db: Db, mut queue: mpsc::Receiver<Change>, done: watch::Sender<Jo
     db.close(CLOSE_LIMIT).await;
 }
 
-/// Tries until it succeeds, or the peer is gone. Whether it did.
+/// Retries a commit until it succeeds. Returns `false` if the peer stopped first.
 async fn commit_at_last(db: &Db, group: &Arc<Group>, done: &watch::Sender<JournalSeq>) -> bool {
     let mut failures = 0_u64;
     while let Err(failure) = commit(db, Arc::clone(group)).await {
         if failures == 0 {
-            error!(error = &failure as &dyn std::error::Error, "a peer can't write its state; trying on");
+            error!(error = &failure as &dyn std::error::Error, "failed to write peer state; retrying");
         }
         failures += 1;
         tokio::select! {
@@ -220,12 +219,12 @@ async fn commit_at_last(db: &Db, group: &Arc<Group>, done: &watch::Sender<Journa
         }
     }
     if failures > 0 {
-        info!(failures, "a peer can write its state again");
+        info!(failures, "peer state is writable again");
     }
     true
 }
 
-/// What goes into one commit.
+/// Changes written in one transaction.
 #[derive(Debug, Default)]
 struct Group {
     updates: Vec<(JournalSeq, Arc<FileUpdate>)>,
@@ -273,7 +272,7 @@ mod tests {
 
     type Harm = fn(&Path);
 
-    /// What is loaded from a directory in which something was done to the file.
+    /// Creates a database, applies `harm` to its file and reloads it.
     async fn load_after(harm: impl FnOnce(&Path)) -> (PeerId, Kept) {
         let dir = tempfile::tempdir().unwrap();
         let tasks = Tasks::default();
@@ -283,20 +282,20 @@ mod tests {
         journal.changes.send(Change::Updates(vec![(JournalSeq::default(), Arc::new(update))])).await.unwrap();
         drop(journal.changes);
         while journal.stored.changed().await.is_ok() {}
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "a closed state is one file, beside the key");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "only the database and key remain after closing");
         harm(&dir.path().join(FILE));
         (peer, load(Some(dir.path()), Identity::Kept, &tasks).await.unwrap())
     }
 
     #[tokio::test]
-    async fn a_state_that_is_whole_is_kept() {
+    async fn intact_state_is_loaded() {
         let (peer, kept) = load_after(|_file| {}).await;
         assert_eq!((kept.key.peer(), kept.catalogue.len()), (peer, 1));
         assert!(kept.set_aside.is_none());
     }
 
     #[tokio::test]
-    async fn a_damaged_state_is_set_aside_and_the_peer_begins_anew() {
+    async fn corrupt_state_is_quarantined() {
         let damage: [(&str, Harm); 3] = [
             ("garbage", |file| std::fs::write(file, vec![7; 20_000]).unwrap()),
             ("a zeroed page", |file| {
@@ -304,7 +303,7 @@ mod tests {
                 bytes[4096..8192].fill(0);
                 std::fs::write(file, bytes).unwrap();
             }),
-            ("a row that is none", |file| {
+            ("an invalid row", |file| {
                 let change = "UPDATE catalogue SET body = 'nonsense'";
                 Connection::open(file).unwrap().execute(change, []).unwrap();
             }),
@@ -318,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whatever_is_in_the_way_is_set_aside_and_the_peer_begins_anew() {
+    async fn wrong_file_types_are_quarantined() {
         let obstacles: [(&str, Harm); 4] = [
             ("peers.damaged-1", |peers| std::fs::write(peers, "").unwrap()),
             ("peers/1.damaged-1", |peers| {

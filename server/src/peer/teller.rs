@@ -1,4 +1,4 @@
-//! Feeds the hub: what happens at the peers of this process, for the page, and what is wrong with them.
+//! Publishes the events and health conditions of local peers to the event hub.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,14 +19,13 @@ use crate::peer::observer::{Observer, Place};
 use crate::store::Store;
 use crate::transfer::news::ContentEvent;
 
-/// So many contents that were there already are told one by one; of more, who watches gets everything anew.
+/// Maximum already stored blobs reported as individual events. Above this, subscribers get a new snapshot.
 const FEW: usize = 64;
 
-/// Tells the hub of the peers of a process; one for all of them.
+/// An observer that publishes peer events to the hub. Shared by all peers of a process.
 #[derive(Debug)]
 pub struct Teller {
     hub: Hub,
-    /// A lock is enough: it is held to change an entry and to tell the hub.
     told: Mutex<Told>,
 }
 
@@ -37,7 +36,6 @@ struct Told {
 }
 
 impl Teller {
-    /// Of whose peers `hub` hears.
     pub fn new(hub: Hub) -> Self {
         Self { hub, told: Mutex::default() }
     }
@@ -45,7 +43,7 @@ impl Teller {
     fn set(&self, at: Place, change: Change) {
         let mut told = self.lock();
         for (condition, fault) in told.faults.take(at.peer, change) {
-            // Of each peer the log says it.
+            // Each peer's logger already logs the condition.
             match fault {
                 Some(fault) => drop(self.hub.begin(condition, fault)),
                 None => drop(self.hub.end(condition)),
@@ -69,7 +67,7 @@ impl Observer for Teller {
         if let Some(change) = fault::change(at, event) {
             self.set(at, change);
         }
-        // In the order of the story: what one peer hears can depend on what another has heard.
+        // Emit under the lock to preserve causal order between peers.
         let mut told = self.lock();
         if let Some(event) = told.story.heard(at.peer, event) {
             self.hub.emit(event);
@@ -125,8 +123,8 @@ impl Observer for Teller {
     }
 }
 
-/// Tells the hub of the server's own peer: of its links only, for its catalogue is the server's; and the store of what it
-/// hears that the catalogue must have, and of what others found to be damaged there.
+/// Observer for the origin peer. Publishes link events only, since its catalogue is the server's. Reports received
+/// updates and corrupt blobs to the store.
 #[derive(Debug)]
 pub struct OriginTeller(pub Arc<Teller>, pub Store);
 

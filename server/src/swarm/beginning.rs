@@ -1,4 +1,4 @@
-//! The peers that a server begins with. Those that find no room on the disk for their state start once there is some.
+//! Starts a server's initial peers, retrying while the disk is full.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::hub::Hub;
 use crate::shutdown::Tasks;
 use crate::swarm::{Swarm, SwarmError};
 
-/// Who found no room tries again after so long. A guess: who has made some looks whether it helps.
+/// Retry interval. Short, so that an operator who frees space sees the effect quickly.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// What is to be started still.
+/// Peers that have not been started yet.
 struct Missing {
     swarm: Swarm,
     locals: u32,
@@ -22,16 +22,16 @@ struct Missing {
 }
 
 impl Swarm {
-    /// Starts as many local peers as a server begins with, and the server's own. While some have no room on the disk, `hub` hears of
-    /// the fault, and they are tried again.
+    /// Starts `locals` local peers and the origin peer. If the disk is full, raises a condition and retries in the
+    /// background.
     ///
     /// # Errors
-    /// When one can't be started for another reason.
+    /// Fails if a peer cannot start for any other reason.
     pub async fn begin(&self, locals: u32, hub: &Hub, tasks: &Tasks) -> Result<(), SwarmError> {
         let mut missing = Missing { swarm: self.clone(), locals, is_origin: true };
         missing.start().await?;
         if missing.is_any() {
-            hub.raise(Condition::PeersNotStarted, missing.explain("there is no room on the disk for their state"));
+            hub.raise(Condition::PeersNotStarted, missing.explain("not enough disk space for peer state"));
             let (hub, token) = (hub.clone(), tasks.token().clone());
             tasks.spawn(async move { token.run_until_cancelled_owned(missing.start_later(hub)).await });
         }
@@ -44,7 +44,7 @@ impl Missing {
         self.locals > 0 || self.is_origin
     }
 
-    /// Starts those for which there is room.
+    /// Starts as many pending peers as disk space allows.
     async fn start(&mut self) -> Result<(), SwarmError> {
         for _ in 0..self.locals {
             self.locals -= u32::from(has_room(self.swarm.start_peer().await)?);
@@ -67,16 +67,16 @@ impl Missing {
 
     fn explain(&self, reason: &str) -> String {
         let locals = (self.locals > 0).then(|| counted(self.locals.into(), "local peer"));
-        let own = self.is_origin.then(|| "the server's own, from which others fetch what is uploaded".to_owned());
+        let own = self.is_origin.then(|| "the origin peer, which serves uploaded files".to_owned());
         let who: Vec<String> = locals.into_iter().chain(own).collect();
-        format!("{reason}; so these aren't started, until that is over: {}", who.join(", and "))
+        format!("{reason}; waiting to start {}", who.join(" and "))
     }
 }
 
-/// Whether a peer has started.
+/// Maps a successful start to `true` and a disk-full error to `false`.
 ///
 /// # Errors
-/// When it hasn't for another reason than a full disk.
+/// Returns any other startup error.
 fn has_room<T>(started: Result<T, SwarmError>) -> Result<bool, SwarmError> {
     match started {
         Err(SwarmError::Start(error)) if error.is_disk_full() => Ok(false),

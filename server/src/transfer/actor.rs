@@ -1,7 +1,5 @@
-//! The loop of a peer's transfers: what is new -> [`Fetcher::handle`] -> carry out the outputs. What becomes of contents on
-//! the disk is in [`contents`].
-//!
-//! Long because every kind of event and every output has its arm here.
+//! The transfer event loop. It passes events to [`Fetcher::handle`] and performs the resulting I/O. Disk operations are
+//! in [`contents`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,20 +38,20 @@ mod removal;
 mod reports;
 mod upkeep;
 
-/// Events of all connections that wait. A full queue holds up the readers, and so the other ends.
+/// Capacity of the connection event queue. A full queue applies backpressure to remote peers.
 const EVENT_QUEUE: usize = 1024;
-/// How many events are handled before others have their turn.
+/// Maximum connection events handled per loop iteration.
 const TURN_EVENTS: usize = 256;
-/// How often it is looked at what isn't told by itself: the room on the disk, what is noted of partial contents.
+/// Interval of periodic work such as free space checks and checkpoints.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The loop turns at least each [`LOOK_EVERY`]: if it hasn't for so long, this process didn't run. A guess.
+/// The loop runs at least every [`LOOK_EVERY`], so a gap this long means that the process was suspended.
 const PAUSE: Duration = Duration::from_millis(1500);
-/// A connection that nobody needs is closed after so long. A guess: the next change comes soon, or late.
+/// Idle time after which unused outgoing connections are closed.
 const IDLE: Duration = Duration::from_mins(1);
-/// That a content waits is told when it does so for longer: connections take a moment.
+/// Delay before a download is reported as stalled, to allow time for connecting.
 const WAITS_AFTER: Duration = Duration::from_secs(2);
 
-/// The transfers of one peer.
+/// Owns a peer's downloads and transfer connections.
 #[derive(Debug)]
 pub(super) struct Actor {
     me: PeerId,
@@ -63,9 +61,9 @@ pub(super) struct Actor {
     mailbox: Arc<Mailbox>,
     reporter: Reporter,
     tasks: Tasks,
-    /// When the fetcher's time began, without the time in which this process didn't run.
+    /// Origin of the fetcher's clock. Moved forward to exclude time during which the process was suspended.
     began: tokio::time::Instant,
-    /// When it was last seen to run.
+    /// When the loop last ran.
     ran_at: tokio::time::Instant,
     rng: Rng,
     fetcher: Fetcher,
@@ -77,40 +75,40 @@ pub(super) struct Actor {
     last_source: u64,
     telling: Telling,
     progress: Progress,
-    /// Contents that don't go on, since when, and why; without the time once that was told.
+    /// Start time and reason of each stalled download. The time is cleared once the stall is reported.
     waiting: BTreeMap<ManifestHash, (Option<tokio::time::Instant>, String)>,
-    /// What the next version's content is made from, until that is here.
+    /// Previous versions whose chunks each download can reuse.
     former: BTreeMap<ManifestHash, Vec<ManifestHash>>,
-    /// Contents with former versions of which somebody has said that it has some.
+    /// Pending downloads for which a peer has offered at least one chunk.
     offered: BTreeSet<ManifestHash>,
-    /// Contents that somebody else is to put here; with the file that is there and is damaged.
+    /// Origin blobs that the store has yet to provide, with the inode of any corrupt copy.
     lacking: BTreeMap<ManifestHash, Option<Inode>>,
-    /// Files whose contents turned out to be here already.
+    /// Files whose blobs were found on disk and have not been reported yet.
     kept: Vec<Arc<FileUpdate>>,
-    /// What is done on the disk.
+    /// Disk jobs running on the blocking pool.
     jobs: JoinSet<Done>,
-    /// Contents that are whole and wait for their names.
+    /// Complete blobs waiting to be synced and renamed.
     to_keep: Vec<ManifestHash>,
-    /// Contents that are right, and are whole once fewer wait for their names.
+    /// Verified blobs held back because the commit queue is full.
     right: Vec<ManifestHash>,
     is_keeping: bool,
-    /// When a manifest that was lost may be made anew; `None` while one is.
+    /// Earliest time for the next manifest rebuild. `None` while one is running.
     cut_at: Option<tokio::time::Instant>,
     noting: BTreeSet<ManifestHash>,
-    /// Contents that the disk didn't take, and when that is tried again.
+    /// Retry times of downloads suspended by a disk error.
     again: BTreeMap<ManifestHash, tokio::time::Instant>,
     look_at: tokio::time::Instant,
     busy_at: tokio::time::Instant,
-    /// When it was last looked how much room there is.
+    /// When free space was last checked.
     room_at: Option<tokio::time::Instant>,
-    /// The whole content that was looked for last.
+    /// Position of the periodic scan over complete blobs.
     looked_for: ManifestHash,
-    /// The same of those that are lacking.
+    /// Position of the periodic scan over missing origin blobs.
     lacked: ManifestHash,
 }
 
 impl Actor {
-    /// One that hasn't begun; `seed`: of all chance.
+    /// Creates the actor without starting it. `seed` determines all its random choices.
     pub(super) fn new(
         (hello, credentials, faults): (ContentHello, Credentials, Faults),
         config: TransferConfig,
@@ -164,7 +162,7 @@ impl Actor {
         }
     }
 
-    /// Runs until the peer stops, and what is being done on its disk is done.
+    /// Runs until the peer stops, then waits for running disk jobs.
     pub(super) async fn run(mut self, known: Vec<Arc<FileUpdate>>) {
         let token = self.tasks.token().clone();
         token.run_until_cancelled(self.work(known)).await;
@@ -179,7 +177,7 @@ impl Actor {
                 news = self.mailbox.next() => self.take_news(news),
                 Some(event) = self.inbox.recv() => self.take_turn(event),
                 Some(done) = self.jobs.join_next() => {
-                    // A panic has been reported by the runtime.
+                    // The runtime has already reported any panic.
                     if let Ok(done) = done {
                         self.done(done);
                     }
@@ -203,7 +201,7 @@ impl Actor {
         due.into_iter().flatten().chain([self.look_at]).min().unwrap_or(self.look_at)
     }
 
-    /// What follows whatever has happened, and what time has brought.
+    /// Runs after every event: performs any dials, announcements, reports and maintenance that are due.
     fn see_to_the_rest(&mut self) {
         let now = tokio::time::Instant::now();
         self.excuse_pause(now);
@@ -223,7 +221,7 @@ impl Actor {
         }
     }
 
-    /// Where this process was stopped, or had no CPU, others weren't silent: that time doesn't count.
+    /// Excludes time when this process was suspended or starved of CPU, so that sources do not time out because of it.
     fn excuse_pause(&mut self, now: tokio::time::Instant) {
         let pause = now - self.ran_at;
         self.ran_at = now;
@@ -231,8 +229,6 @@ impl Actor {
             self.began += pause;
         }
     }
-
-    // --- connections ----------------------------------------------------------------------------------------------
 
     fn take_news(&mut self, news: News) {
         for (peer, addr) in news.neighbours {
@@ -262,7 +258,7 @@ impl Actor {
 
     fn dial(&mut self, peer: PeerId, addr: std::net::SocketAddr) {
         let source = self.next_source();
-        debug!(%peer, %addr, "dialled for contents");
+        debug!(%peer, %addr, "opening a transfer connection");
         self.tasks.spawn(self.context.clone().dial(source, peer, addr));
     }
 
@@ -272,11 +268,11 @@ impl Actor {
         }
     }
 
-    /// Of two connections with one peer both sides keep the one that was dialled by the smaller id, or the newer one: who dials
-    /// again has lost the other.
+    /// Registers a connection. Of two connections to one peer, both sides keep the one dialled by the smaller ID. If
+    /// the same peer dialled both, it has lost the older one, so the newer wins.
     fn linked(&mut self, source: SourceId, link: Link) {
         let peer = link.peer;
-        debug!(%peer, "a content connection is open");
+        debug!(%peer, "transfer connection opened");
         if link.dialled.is_some() {
             self.contacts.dialled(peer, true, &mut self.rng);
         }
@@ -284,9 +280,9 @@ impl Actor {
         let other = self.links.iter().find(|(_, other)| other.peer == peer);
         if let Some((other, is_better)) = other.map(|(other, old)| (*other, dialler(&link) <= dialler(old))) {
             if !is_better {
-                return link.part("there is another connection");
+                return link.part("duplicate connection");
             }
-            self.close(other, "there is another connection");
+            self.close(other, "duplicate connection");
         }
         self.links.insert(source, link);
         self.feed(Input::SourceUp { source, peer });
@@ -300,7 +296,7 @@ impl Actor {
         }
     }
 
-    /// Closes what nobody needs.
+    /// Closes outgoing connections that neither side is using.
     fn close_idle(&mut self, now: tokio::time::Instant) {
         if now < self.busy_at + IDLE {
             return;
@@ -308,11 +304,9 @@ impl Actor {
         let idle =
             self.links.iter().filter(|(source, link)| link.dialled.is_some() && !self.telling.is_interested(**source));
         for source in idle.map(|(source, _)| *source).collect::<Vec<_>>() {
-            self.close(source, "there is nothing to fetch");
+            self.close(source, "no downloads pending");
         }
     }
-
-    // --- events ---------------------------------------------------------------------------------------------------
 
     fn take_turn(&mut self, event: Event) {
         self.on(event);
@@ -326,7 +320,7 @@ impl Actor {
         match event {
             Event::Up { source, link } => self.linked(source, link),
             Event::Unreached { peer, reason } => {
-                debug!(%peer, reason, "no content connection");
+                debug!(%peer, reason, "failed to open a transfer connection");
                 self.contacts.dialled(peer, false, &mut self.rng);
             }
             Event::Said { source, message } => self.said(source, message),
@@ -335,7 +329,7 @@ impl Actor {
                 let Some(came) = chunk else { return };
                 if came.is_right {
                     let (run, now) = (Run { first: came.number, count: 1 }, tokio::time::Instant::now());
-                    // A late one may come of a content that isn't on its way any more.
+                    // A late chunk may belong to a download that has ended.
                     if self.holdings.coming(came.manifest).is_some() {
                         self.telling.came(came.manifest, run, now);
                     }
@@ -350,7 +344,7 @@ impl Actor {
             Event::DiskFailed { manifest, error } => self.disk_failed(manifest, &error),
             Event::Down { source, reason } => {
                 if let Some(link) = self.links.remove(&source) {
-                    debug!(peer = %link.peer, reason = explain(&reason), "a content connection ended");
+                    debug!(peer = %link.peer, reason = explain(&reason), "transfer connection closed");
                     self.contacts.dialled(link.peer, false, &mut self.rng);
                     self.telling.closed(source);
                     self.feed(Input::SourceDown { source });
@@ -394,7 +388,7 @@ impl Actor {
                 self.feed(Input::Refused { source, request: RequestId(request), why });
             }
             ContentMessage::Damaged { manifest, chunk } => self.look_at_damage(manifest, chunk),
-            // The reader answers these, or ends the connection.
+            // The reader handles these messages itself.
             ContentMessage::Hello(_)
             | ContentMessage::Goodbye { .. }
             | ContentMessage::AskRoot { .. }
@@ -409,9 +403,7 @@ impl Actor {
         }
     }
 
-    // --- the fetcher ----------------------------------------------------------------------------------------------
-
-    /// Hands one input to the fetcher and does what it wants; what that leads to at once, too.
+    /// Passes an input to the fetcher and executes its outputs, feeding back any inputs they produce.
     fn feed(&mut self, input: Input) {
         self.excuse_pause(tokio::time::Instant::now());
         let mut inputs = VecDeque::from([input]);
@@ -449,12 +441,12 @@ impl Actor {
             Output::Seek { manifest } => self.seek(manifest),
             Output::Rest { manifest } => self.close_empty(manifest),
             Output::State { manifest, state } => self.stands(manifest, state),
-            Output::Slow { source, time } => debug!(source = source.0, ?time, "a source is slow"),
+            Output::Slow { source, time } => debug!(source = source.0, ?time, "a download source is slow"),
         }
         None
     }
 
-    /// The fetcher has forgotten a source already.
+    /// Disconnects a source that the fetcher has dropped.
     fn leave(&mut self, source: SourceId, peer: PeerId, fault: Fault) {
         self.contacts.dialled(peer, false, &mut self.rng);
         if let Some(link) = self.links.remove(&source) {
@@ -464,7 +456,8 @@ impl Actor {
         self.report(ContentEvent::Left { peer, fault });
     }
 
-    /// Nobody who is connected has a content: its origin may, or others. Neighbours come first.
+    /// Dials the origin and other peers when no connected peer has a blob. Does nothing while neighbours are being
+    /// dialled.
     fn seek(&mut self, manifest: ManifestHash) {
         let Some(origin) = self.files.with(manifest).next().map(|update| update.origin) else { return };
         if self.contacts.is_dialling_neighbours() {
@@ -481,7 +474,7 @@ impl Actor {
         let now = tokio::time::Instant::now();
         let reason = match state {
             State::Waiting | State::Checking | State::Fetching => None,
-            State::NoRoom => Some("there is no room on the disk, or within the quota".to_owned()),
+            State::NoRoom => Some("not enough disk space or quota".to_owned()),
             State::NoSource(lack) => Some(lack.to_string()),
             State::Done => return self.is_whole(manifest),
             State::Failed(failure) => return self.failed(manifest, &explain(&failure)),
@@ -496,7 +489,7 @@ impl Actor {
     }
 }
 
-/// Whether a peer needs no connection, or shall have none.
+/// Whether a peer should not be dialled, because it is already connected or the fetcher avoids it.
 fn is_out(links: &BTreeMap<SourceId, Link>, fetcher: &Fetcher, peer: PeerId) -> bool {
     links.values().any(|link| link.peer == peer) || fetcher.avoids(peer)
 }

@@ -1,4 +1,4 @@
-//! What a content has in common with its former versions: chunks that needn't be fetched, and places that may be nearly the same.
+//! Reuses data from a blob's previous versions: copies identical chunks and finds delta bases for changed ones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,14 +11,14 @@ use shared::ids::ChunkHash;
 use crate::transfer::body::Body;
 use crate::transfer::holding::{Former, Holding};
 
-/// Between chunks that a former version has, too, so many others at most are compared with what it has in their places. A
-/// guess: more of them are new all through.
+/// Longest run of changed chunks for which deltas are attempted. Longer runs are probably entirely new data.
 const NEAR_CHUNKS: usize = 16;
 
-/// The chunks that former contents have, too, are taken from there. Returns what is there in the places of the others.
+/// Copies the chunks that also occur in previous versions and adds them to `have`. Returns delta bases for the
+/// remaining chunks.
 ///
 /// # Errors
-/// When the disk fails.
+/// Fails on an I/O error.
 pub(super) fn take_alike(
     manifest: &Manifest,
     former: &[Arc<Holding>],
@@ -52,26 +52,27 @@ pub(super) fn take_alike(
     Ok(near.found)
 }
 
-/// A chunk of a former content.
+/// The location of a chunk in a previous version.
 struct Alike<'a> {
     holding: &'a Holding,
     offset: u64,
-    /// Whether it is there once: of one that is there often, as zeros, it isn't known which it was.
+    /// Whether the chunk occurs only once. Repeated chunks, such as zeros, cannot be used to align versions.
     is_only: bool,
 }
 
-/// Looks for what is in the places of chunks that no former content has.
+/// Finds delta bases for changed chunks by aligning the new version with a previous one.
 #[derive(Default)]
 struct Near<'a> {
-    /// A former content, and two places that belong to each other: in the new one, and there.
+    /// The current alignment: a previous version's file, an offset in the new blob and the matching offset in that
+    /// file.
     beside: Option<(&'a Arc<Body>, u64, u64)>,
-    /// The chunks since the last that is alike, and where they begin.
+    /// Index and offset of each changed chunk since the last identical one.
     others: Vec<(u32, u64)>,
     found: BTreeMap<u32, Former>,
 }
 
 impl<'a> Near<'a> {
-    /// Nothing yet. What begins anew is compared with the beginning of the latest.
+    /// Starts aligned with the beginning of the most recent previous version.
     fn of(former: &'a [Arc<Holding>]) -> Self {
         Self { beside: former.last().map(|holding| (&holding.body, 0, 0)), ..Self::default() }
     }

@@ -1,5 +1,6 @@
-//! Answers what the other side of a content connection asks for: what may be answered waits for the writer, within the
-//! limits of the protocol; the rest is refused.
+//! Validates a remote peer's transfer requests and queues responses for the writer.
+//!
+//! Requests beyond the protocol's limits are refused.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,46 +16,42 @@ use crate::transfer::holding::Holding;
 use crate::transfer::holdings::Holdings;
 use crate::transfer::talk::LinkError;
 
-/// Answers that wait at most: one for each request, and as many refusals.
+/// Capacity of the response queue: one response per open request, and as many refusals.
 pub(super) const ANSWER_QUEUE: usize = 2 * MAX_OPEN_REQUESTS;
 
-/// What the writer is to send.
+/// A queued response. The first field is the request ID.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// That a request isn't answered.
     Refused(u32, Refusal),
     /// The root of a manifest.
     Root(u32, Arc<Holding>),
-    /// Pages of one.
+    /// A range of manifest pages.
     Pages(u32, Arc<Holding>, Run),
-    /// Chunks; of those that who asks has something near of, what is different.
+    /// A range of chunks. Chunks for which the requester sent base checksums are sent as deltas.
     Chunks(u32, Arc<Holding>, Run, Vec<Near>),
-    /// That a content is here.
+    /// A signed statement that this peer stores the blob.
     Receipt(u32, Receipt),
 }
 
-/// The requests of the other side that aren't answered yet.
+/// The remote peer's requests that have not been answered yet.
 #[derive(Debug, Default)]
 pub(super) struct Open {
-    /// The bytes of each. A lock is enough: it is held to add one or to take one out.
+    /// Size in bytes by request ID.
     requests: Mutex<BTreeMap<u32, u64>>,
 }
 
-/// Takes questions.
+/// Handles the requests received on one transfer connection.
 #[derive(Debug)]
 pub(super) struct Answering {
-    /// What this peer has.
     pub(super) holdings: Arc<Holdings>,
-    /// What it signs with.
+    /// Used to sign receipts.
     pub(super) credentials: Credentials,
-    /// What is to be sent.
     pub(super) answers: mpsc::Sender<Answer>,
-    /// What isn't sent yet.
     pub(super) open: Arc<Open>,
 }
 
 impl Open {
-    /// A request has its turn. Whether it is still to be answered.
+    /// Removes a request. Returns `false` if it was already cancelled or answered.
     pub(super) fn take(&self, request: u32) -> bool {
         self.lock().remove(&request).is_some()
     }
@@ -76,18 +73,18 @@ impl Open {
 }
 
 impl Answering {
-    /// The root of a manifest is asked for.
+    /// Handles a request for a manifest's root.
     ///
     /// # Errors
-    /// When more is asked for than may be.
+    /// Fails if the response queue is full.
     pub(super) fn root(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
         self.answer(request, manifest, |holding| Ok((0, Answer::Root(request, holding))))
     }
 
-    /// Pages are.
+    /// Handles a request for manifest pages.
     ///
     /// # Errors
-    /// When more is asked for than may be.
+    /// Fails if the response queue is full.
     pub(super) fn pages(&self, request: u32, manifest: ManifestHash, pages: Run) -> Result<(), LinkError> {
         self.answer(request, manifest, |holding| {
             let are_there = pages.end() <= holding.manifest.pages();
@@ -95,10 +92,10 @@ impl Answering {
         })
     }
 
-    /// Chunks are.
+    /// Handles a request for chunks.
     ///
     /// # Errors
-    /// When more is asked for than may be.
+    /// Fails if the response queue is full.
     pub(super) fn chunks(
         &self,
         request: u32,
@@ -113,17 +110,17 @@ impl Answering {
             if !(chunks.first..chunks.end()).all(|chunk| holding.gives(chunk)) {
                 return Err(Refusal::Lacks);
             }
-            // What is near them waits here, too.
+            // Queued delta base checksums also count towards the limit.
             let near_bytes: usize = near.iter().map(|near| near.sums.0.len()).sum();
             let bytes = holding.len_bytes(chunks) + u64::try_from(near_bytes).unwrap_or(u64::MAX);
             Ok((bytes, Answer::Chunks(request, holding, chunks, near)))
         })
     }
 
-    /// Somebody wants it signed that a content is here.
+    /// Handles a request for a signed receipt that this peer stores a complete blob.
     ///
     /// # Errors
-    /// When more is asked for than may be.
+    /// Fails if the response queue is full.
     pub(super) fn receipt(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
         self.answer(request, manifest, |holding| {
             if holding.given().is_some() {
@@ -134,7 +131,7 @@ impl Answering {
         })
     }
 
-    /// A request is of no use any more.
+    /// Cancels a request whose response has not been sent yet.
     pub(super) fn cancel(&self, request: u32) {
         self.open.take(request);
     }
@@ -153,7 +150,7 @@ impl Answering {
 }
 
 impl Answer {
-    /// Which open request it answers: none, where one was refused.
+    /// Returns the ID of the open request that this answers, or `None` for a refusal.
     pub(super) fn request(&self) -> Option<u32> {
         match self {
             Self::Refused(..) => None,
@@ -164,7 +161,7 @@ impl Answer {
         }
     }
 
-    /// What is said for it, but for chunks, whose bytes come from the disk.
+    /// Builds the response's messages. Empty for chunks, which the writer streams from disk.
     pub(super) fn messages(&self) -> Vec<ContentMessage> {
         let or_refused = |request: u32, message: Option<ContentMessage>| {
             message.unwrap_or(ContentMessage::Refused { request, why: Refusal::Lacks })

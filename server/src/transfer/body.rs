@@ -1,4 +1,4 @@
-//! The bytes of one content on the disk, as far as they are there. Peers of a process that fetch the same write them once.
+//! The file that stores a blob. Peers in one process that download the same blob write each chunk only once.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,22 +16,22 @@ use shared::wire::content::Run;
 
 use crate::contents::fault::Inode;
 
-/// How much is read at once to be checked. A guess.
+/// Read buffer size for hashing.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A file with the bytes of a content.
+/// An open blob file, complete or partial.
 #[derive(Debug)]
 pub(super) struct Body {
     file: File,
-    /// The chunks whose right bytes are in it. A lock is enough: it is held to look or to add one.
+    /// Chunks that have been written to the file.
     written: Mutex<Written>,
-    /// Whether all of it was read and is right. Held while it is read, so that it is read once, however many ask.
+    /// Whether the whole file has been verified. Locked while hashing, so that concurrent callers hash it once.
     checked: Mutex<bool>,
-    /// Whether something was written that may not be on stable storage.
+    /// Whether the file has unsynced writes.
     dirty: AtomicBool,
-    /// Held while that is put there, so that nobody believes that it is done before it is.
+    /// Held while syncing, so that a concurrent caller cannot return before the data is durable.
     syncing: Mutex<()>,
-    /// Whether that has failed once. The system says so once only, and what it has lost nobody knows.
+    /// Set once a sync fails. The kernel reports the failure only once, and any write may have been lost.
     failed: AtomicBool,
 }
 
@@ -42,22 +42,22 @@ enum Written {
 }
 
 impl Body {
-    /// That of a whole content, which is on stable storage.
+    /// Wraps the file of a complete, durable blob.
     pub(super) fn whole(file: File) -> Self {
         Self::new(file, Written::All)
     }
 
-    /// A new one in a file at `path`, for so many bytes, of which none is there. Blocks.
+    /// Creates a sparse file of `size_bytes` at `path`. Blocking.
     ///
     /// # Errors
-    /// When the file can't be made.
+    /// Fails on an I/O error.
     pub(super) fn make(path: &Path, size_bytes: u64) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
         file.set_len(size_bytes)?;
         Ok(Self::new(file, Written::Chunks(Bits::default())))
     }
 
-    /// One of which an earlier run has left these chunks.
+    /// Wraps a partial file in which an earlier run stored `chunks`.
     pub(super) fn part(file: File, chunks: Bits) -> Self {
         Self::new(file, Written::Chunks(chunks))
     }
@@ -67,12 +67,11 @@ impl Body {
         Self { file, written, checked, dirty: AtomicBool::default(), syncing, failed: AtomicBool::default() }
     }
 
-    /// The file, to be read from.
     pub(super) fn file(&self) -> &File {
         &self.file
     }
 
-    /// Whether a chunk's bytes are there.
+    /// Whether a chunk has been written.
     pub(super) fn has(&self, chunk: u32) -> bool {
         match &*self.lock() {
             Written::All => true,
@@ -80,20 +79,20 @@ impl Body {
         }
     }
 
-    /// So many bytes from `offset` on. Blocks.
+    /// Reads exactly `len_bytes` bytes at `offset`. Blocking.
     ///
     /// # Errors
-    /// When they aren't there, or the disk fails.
+    /// Fails on an I/O error or an early end of file.
     pub(super) fn read(&self, offset: u64, len_bytes: u32) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(len_bytes).unwrap_or_default()];
         self.file.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
     }
 
-    /// Writes the bytes of a chunk, which are right, unless they are there. Blocks.
+    /// Writes a verified chunk unless it is already present. Blocking.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn write(&self, chunk: u32, place: &Place, bytes: &[u8]) -> io::Result<()> {
         if !self.has(chunk) {
             self.file.write_all_at(bytes, place.offset)?;
@@ -102,11 +101,11 @@ impl Body {
         Ok(())
     }
 
-    /// Takes the bytes of a chunk from another file, where they begin at `from`, unless they are there. A file system that
-    /// can lets both have the same blocks. Blocks.
+    /// Copies a chunk from offset `from` of `other` unless it is already present. File systems with reflinks share the
+    /// blocks. Blocking.
     ///
     /// # Errors
-    /// When the disk fails, or the other file ends before.
+    /// Fails on an I/O error or an early end of file.
     pub(super) fn copy(&self, chunk: u32, place: &Place, (other, mut from): (&File, u64)) -> io::Result<()> {
         if self.has(chunk) {
             return Ok(());
@@ -131,26 +130,26 @@ impl Body {
         }
     }
 
-    /// Gives the file one more name. Blocks.
+    /// Creates a hard link to the file at `path`. Blocking.
     ///
     /// # Errors
-    /// When the file system can't.
+    /// Fails if the file system cannot create the link.
     pub(super) fn link(&self, path: &Path) -> io::Result<()> {
         let open = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         Ok(linkat(CWD, open, CWD, path, AtFlags::SYMLINK_FOLLOW)?)
     }
 
-    /// Whether the file has this name. Blocks.
+    /// Whether `path` refers to this file's inode. Blocking.
     pub(super) fn is_at(&self, path: &Path) -> bool {
         let id = |found: std::fs::Metadata| (found.dev(), found.ino());
         let (Ok(own), Ok(there)) = (self.file.metadata(), path.symlink_metadata()) else { return false };
         id(own) == id(there)
     }
 
-    /// Whether all bytes together have this hash. Blocks.
+    /// Whether the whole file has the hash `content`. Blocking.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn is_right(&self, content: ContentHash) -> io::Result<bool> {
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
         if !*checked {
@@ -168,10 +167,10 @@ impl Body {
         Ok(*checked)
     }
 
-    /// The chunks whose bytes aren't right. Blocks.
+    /// Returns the chunks that do not match their hashes. Blocking.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn wrong_chunks(&self, manifest: &Manifest) -> io::Result<Vec<Run>> {
         let mut wrong = Bits::default();
         for chunk in 0..manifest.chunks() {
@@ -182,10 +181,10 @@ impl Body {
         Ok(wrong.runs().collect())
     }
 
-    /// Whether a chunk's bytes are right. Blocks.
+    /// Whether a chunk matches its hash. Blocking.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn is_chunk_right(&self, manifest: &Manifest, chunk: u32) -> io::Result<bool> {
         let Some(place) = manifest.chunk(chunk) else { return Ok(false) };
         match self.read(place.offset, place.len_bytes) {
@@ -194,10 +193,10 @@ impl Body {
         }
     }
 
-    /// Puts everything that was written on stable storage. Blocks.
+    /// Syncs all writes to disk. Blocking.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn sync(&self) -> io::Result<()> {
         let _turn = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_sound()?;
@@ -210,17 +209,18 @@ impl Body {
         Ok(())
     }
 
+    /// Checks that the file is still usable.
+    ///
     /// # Errors
-    /// When something that was written never reached stable storage, or somebody has removed the file: then it is to be written
-    /// anew, to another one.
+    /// Fails if a sync has failed or the file was deleted. The blob must then be written to a new file.
     pub(super) fn is_sound(&self) -> io::Result<()> {
         if self.failed.load(Ordering::Acquire) {
-            return Err(io::Error::other("the disk failed before"));
+            return Err(io::Error::other("an earlier sync of the blob file failed"));
         }
-        if self.file.metadata()?.nlink() == 0 { Err(io::Error::other("the file was removed")) } else { Ok(()) }
+        if self.file.metadata()?.nlink() == 0 { Err(io::Error::other("the blob file was removed")) } else { Ok(()) }
     }
 
-    /// Which file it is, if the system says.
+    /// Returns the file's inode, or `None` if `fstat` fails.
     pub(super) fn inode(&self) -> Option<Inode> {
         self.file.metadata().ok().as_ref().map(Inode::of)
     }

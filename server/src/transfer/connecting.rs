@@ -1,4 +1,4 @@
-//! How content connections begin: whom to dial and when, and what both sides say first.
+//! Establishes transfer connections: peer selection, dial backoff and the hello exchange.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -30,29 +30,29 @@ use crate::transfer::talk::{Asked, Event, Link, LinkError, TALK_QUEUE};
 use crate::transfer::throttle::Throttle;
 use crate::transfer::writer::Writer;
 
-/// Who couldn't be reached is dialled again after so long. A guess.
+/// Backoff for redialling an unreachable peer.
 const AGAIN: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_secs(30) };
-/// How many of those who aren't neighbours are dialled at once to find a content.
+/// Number of non-neighbours dialled at once when searching for a blob.
 const SOUGHT: usize = 3;
 
-/// Where others are, and who of them is being dialled.
+/// Addresses and dial state of potential blob sources.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     neighbours: BTreeMap<PeerId, SocketAddr>,
     others: BTreeMap<PeerId, SocketAddr>,
     dialling: BTreeSet<PeerId>,
-    /// Who wasn't reached, how often, and when it may be dialled again.
+    /// Failure count and next retry time of each unreachable peer.
     failed: BTreeMap<PeerId, (u32, Instant)>,
 }
 
 impl Contacts {
-    /// Where a neighbour is; absent where it is none any more.
+    /// Sets a neighbour's address, or removes the neighbour if `addr` is `None`.
     pub(super) fn neighbour(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
         self.failed.remove(&peer);
         put(&mut self.neighbours, peer, addr);
     }
 
-    /// Where another peer is; absent where it is gone.
+    /// Sets the address of a peer from the census, or removes the peer if `addr` is `None`.
     pub(super) fn other(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
         put(&mut self.others, peer, addr);
         if addr.is_none() {
@@ -60,12 +60,11 @@ impl Contacts {
         }
     }
 
-    /// Whether a neighbour is being dialled.
     pub(super) fn is_dialling_neighbours(&self) -> bool {
         self.dialling.iter().any(|peer| self.neighbours.contains_key(peer))
     }
 
-    /// The neighbours that may be dialled now, but for whoever `is_out` of the question; they are being dialled from now on.
+    /// Returns the neighbours to dial now and marks them as being dialled. Skips peers that match `is_out`.
     pub(super) fn due(&mut self, now: Instant, is_out: impl Fn(PeerId) -> bool) -> Vec<(PeerId, SocketAddr)> {
         let may_be = |peer: &PeerId| {
             let waits = self.failed.get(peer).is_some_and(|(_, at)| *at > now);
@@ -76,14 +75,14 @@ impl Contacts {
         due
     }
 
-    /// When the next neighbour may be dialled that couldn't be reached.
+    /// Returns the earliest time at which an unreachable neighbour may be redialled.
     pub(super) fn next_due(&self, is_out: impl Fn(PeerId) -> bool) -> Option<Instant> {
         let may_be = |peer: &PeerId| self.neighbours.contains_key(peer) && !self.dialling.contains(peer);
         let waiting = self.failed.iter().filter(|(peer, _)| may_be(peer) && !is_out(**peer));
         waiting.map(|(_, (_, at))| *at).min()
     }
 
-    /// Who may have what no neighbour has: its origin, and some others by chance.
+    /// Selects peers to dial for a blob that no neighbour has: its origin, then random peers.
     pub(super) fn seek(
         &mut self,
         origin: PeerId,
@@ -103,7 +102,7 @@ impl Contacts {
         found
     }
 
-    /// A dial has ended.
+    /// Records the result of a dial and updates the peer's backoff.
     pub(super) fn dialled(&mut self, peer: PeerId, is_reached: bool, rng: &mut Rng) {
         self.dialling.remove(&peer);
         if is_reached {
@@ -123,29 +122,24 @@ fn put(places: &mut BTreeMap<PeerId, SocketAddr>, peer: PeerId, addr: Option<Soc
     }
 }
 
-/// What every connection of a peer needs.
+/// State shared by all transfer connections of a peer.
 #[derive(Debug, Clone)]
 pub(super) struct Context {
-    /// What it says first.
     pub(super) hello: ContentHello,
-    /// What shows that.
     pub(super) credentials: Credentials,
-    /// What somebody does to it by hand.
     pub(super) faults: Faults,
-    /// What it has.
     pub(super) holdings: Arc<Holdings>,
-    /// Who hears what happens.
     pub(super) events: mpsc::Sender<Event>,
-    /// What may be sent.
+    /// Upload bandwidth limit.
     pub(super) up: Arc<Throttle>,
-    /// What may come.
+    /// Download bandwidth limit.
     pub(super) down: Arc<Throttle>,
-    /// Cancelled when all connections shall end.
+    /// Closes all connections when cancelled.
     pub(super) token: CancellationToken,
 }
 
 impl Context {
-    /// Dials a peer, and serves the connection to its end.
+    /// Dials a peer and runs the connection until it closes.
     pub(super) async fn dial(self, source: SourceId, peer: PeerId, addr: SocketAddr) {
         let opened = async {
             let connection = Connection::dial(&addr.into(), &Resolver::System, &self.credentials).await?;
@@ -157,9 +151,9 @@ impl Context {
         }
     }
 
-    /// Serves a connection that somebody else has opened to its end.
+    /// Runs an incoming connection until it closes.
     pub(super) async fn accept(self, source: SourceId, connection: Detached) {
-        // One that can't be taken is closed.
+        // A connection that cannot be registered with this runtime is closed.
         if let Ok(bulk) = connection.attach() {
             self.serve(source, Arc::new(bulk), None).await;
         }
@@ -182,7 +176,7 @@ impl Context {
         };
         let greeted = timeout(HELLO_LIMIT, greet(&self.hello, &bulk, &mut reader.incoming, dialled.is_some())).await;
         let greeted = match greeted.unwrap_or(Err(LinkError::NoHello)) {
-            // An address may have passed on to somebody else.
+            // The address may belong to a different peer by now.
             Ok(peer) if dialled.is_some_and(|(dialled, _)| dialled != peer) => Err(LinkError::Another),
             greeted => greeted,
         };
@@ -214,7 +208,7 @@ impl Context {
     }
 }
 
-/// Both sides say who they are. Returns who the other one is.
+/// Exchanges and validates hello messages. Returns the remote peer's ID.
 pub(super) async fn greet(
     own: &ContentHello,
     bulk: &Bulk,

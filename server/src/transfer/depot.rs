@@ -1,7 +1,7 @@
-//! What the peers of one process, and its API, have on one disk: each has a folder of its own, but the bytes of a content
-//! are there once. A content that one of them has, another links into its folder, chunk by chunk as it fetches them: it says
-//! that it has a chunk, and serves it, only once that has come over the network. When the last of them drops the content
-//! its bytes are gone: the file system counts.
+//! Shares blob files between the peers and the store of one process through hard links.
+//!
+//! Each peer has its own directory, and still announces and serves a chunk only after receiving it over the network.
+//! The file system frees a blob when its last link is removed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,22 +12,21 @@ use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::body::Body;
 
-/// The folders of one process; clones are the same.
+/// Registry of the blob directories and active downloads in this process. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct Depot {
-    /// A lock is enough: it is held to look something up, or to add it.
     known: Arc<Mutex<Known>>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
     folders: Vec<PathBuf>,
-    /// Contents that somebody fetches now.
+    /// Files of downloads in progress.
     coming: BTreeMap<ManifestHash, Weak<Body>>,
 }
 
 impl Depot {
-    /// Contents in this folder can be linked by others.
+    /// Registers a directory whose blobs other peers may hard-link.
     pub fn add(&self, folder: &Path) {
         let mut known = self.lock();
         if !known.folders.iter().any(|other| other == folder) {
@@ -35,22 +34,22 @@ impl Depot {
         }
     }
 
-    /// Where a whole content of so many bytes is, in any folder. Blocks.
+    /// Finds a complete blob with this hash and size in any registered directory. Blocking.
     pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<PathBuf> {
         let folders = self.lock().folders.clone();
         let mut places = folders.into_iter().map(|folder| folder.join(content.to_string()));
         places.find(|place| place.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() == size_bytes))
     }
 
-    /// The bytes of a content that somebody fetches.
+    /// Returns the blob's file if a peer in this process is downloading it.
     pub(super) fn coming(&self, name: ManifestHash) -> Option<Arc<Body>> {
         self.lock().coming.get(&name).and_then(Weak::upgrade).filter(|body| body.is_sound().is_ok())
     }
 
-    /// The bytes of a content that somebody begins to fetch: another may have begun already, else `make` makes them. Blocks.
+    /// Returns the file of a download in progress, or creates it with `make`. Blocking.
     ///
     /// # Errors
-    /// What `make` says.
+    /// Fails if the file cannot be created.
     pub(super) fn share(&self, name: ManifestHash, make: impl FnOnce() -> io::Result<Body>) -> io::Result<Arc<Body>> {
         let mut known = self.lock();
         known.coming.retain(|_, body| body.strong_count() > 0);
@@ -58,7 +57,7 @@ impl Depot {
         if let Some(body) = known.coming.get(&name).and_then(Weak::upgrade).filter(sound) {
             return Ok(body);
         }
-        // Short: a file is opened or made.
+        // Acceptable under the lock: this only opens or creates a file.
         let body = Arc::new(make()?);
         known.coming.insert(name, Arc::downgrade(&body));
         Ok(body)

@@ -1,5 +1,4 @@
-//! Asks one certain peer how much of a content it has, or for the content itself: nobody else is asked, so that people see what
-//! is there.
+//! A client that queries or downloads a blob from one specific peer, without falling back to others.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,26 +27,22 @@ use crate::transfer::incoming::Incoming;
 use crate::transfer::talk::{LinkError, hello};
 use crate::transfer::throttle::Throttle;
 
-/// Chunks are asked for until they have so many bytes together: below what a peer answers at a time.
+/// Target size of one chunk request. Below a peer's limit on outstanding bytes.
 const ASKED_BYTES: u32 = 2 << 20;
 
-/// How long a chunk may take. A guess: 1 MiB at 35 kB/s.
+/// Timeout for one chunk. Allows 1 MiB at 35 kB/s.
 const CHUNK_LIMIT: Duration = Duration::from_secs(30);
 
-/// Why a peer doesn't tell or send anything.
+/// An error querying or downloading from a specific peer.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectError {
-    /// There is no speaking with it.
-    #[error("the peer can't be asked: {0}")]
+    #[error("failed to query the peer: {0}")]
     Unreachable(String),
-    /// Another peer is at its address.
-    #[error("another peer is at its address")]
+    #[error("a different peer is listening at this address")]
     Another,
-    /// It doesn't have all of it.
     #[error("the peer doesn't hold this version")]
     Lacks,
-    /// What it sends isn't the content.
-    #[error("what the peer sends isn't right")]
+    #[error("the peer sent corrupt data")]
     Wrong,
 }
 
@@ -63,19 +58,19 @@ impl From<LinkError> for DirectError {
     }
 }
 
-/// In which cluster somebody asks, and as whom: it has no contents, and so no id that others could know.
+/// The cluster name and temporary credentials of a client that stores no blobs itself.
 pub type Asking = (ClusterName, Credentials);
 
-/// Somebody who asks peers of `cluster`.
+/// Creates a temporary identity for querying the peers of `cluster`.
 ///
 /// # Errors
-/// When it can't show that it may.
+/// Fails if credentials cannot be created.
 pub fn asking(cluster: &Cluster) -> Result<Asking, DirectError> {
     let nobody = cluster.passing(Speaker::Peer).map_err(|error| DirectError::Unreachable(explain(&error)))?;
     Ok((cluster.name().clone(), nobody))
 }
 
-/// A connection to the peer that is asked.
+/// A client connection for reading blobs from one peer.
 #[derive(Debug)]
 pub struct Direct {
     bulk: Arc<Bulk>,
@@ -83,10 +78,10 @@ pub struct Direct {
 }
 
 impl Direct {
-    /// Connects to the peer at `addr`.
+    /// Connects to `peer` at `addr`.
     ///
     /// # Errors
-    /// When it isn't there.
+    /// Fails if the peer is unreachable, stores no blobs or has a different ID.
     pub async fn open(addr: SocketAddr, peer: PeerId, (cluster, nobody): &Asking) -> Result<Self, DirectError> {
         let opened = async {
             let connection = Connection::dial(&addr.into(), &Resolver::System, nobody).await?;
@@ -96,17 +91,17 @@ impl Direct {
             Ok::<_, LinkError>((Self { bulk, incoming }, found))
         };
         let (direct, found) = match timeout(HELLO_LIMIT, opened).await.unwrap_or(Err(LinkError::NoHello)) {
-            // It keeps no contents.
+            // The peer replicates metadata only.
             Err(LinkError::Goodbye(_)) => return Err(DirectError::Lacks),
             opened => opened?,
         };
         if found == peer { Ok(direct) } else { Err(DirectError::Another) }
     }
 
-    /// The manifest of this name, verified.
+    /// Downloads and verifies a manifest.
     ///
     /// # Errors
-    /// When it doesn't have it.
+    /// Fails if the manifest is missing or invalid, or the connection ends.
     pub async fn manifest(&mut self, name: ManifestHash) -> Result<Manifest, DirectError> {
         self.say(&ContentMessage::AskRoot { request: 0, manifest: name }).await?;
         let mut manifest = loop {
@@ -130,10 +125,10 @@ impl Direct {
         Ok(manifest)
     }
 
-    /// How many bytes of a content it has, verified.
+    /// Returns how many verified bytes of a blob the peer reports having.
     ///
     /// # Errors
-    /// When it doesn't tell.
+    /// Fails if the connection ends.
     pub async fn held_bytes(&mut self, manifest: &Manifest) -> Result<u64, DirectError> {
         self.say(&ContentMessage::Interest { manifest: manifest.name() }).await?;
         let mut held_bytes = 0;
@@ -154,10 +149,10 @@ impl Direct {
         }
     }
 
-    /// Its signature that it holds a content.
+    /// Requests a signed receipt that the peer stores a blob.
     ///
     /// # Errors
-    /// When it doesn't, or signs nothing.
+    /// Fails if the peer lacks the blob or cannot sign, or the connection ends.
     pub async fn receipt(&mut self, manifest: ManifestHash) -> Result<Receipt, DirectError> {
         self.say(&ContentMessage::AskReceipt { request: 0, manifest }).await?;
         loop {
@@ -169,17 +164,17 @@ impl Direct {
         }
     }
 
-    /// The content, verified chunk by chunk.
+    /// Streams a blob, verifying each chunk.
     pub fn read(self, manifest: Manifest) -> impl Stream<Item = Result<Bytes, DirectError>> + Send {
         let reading = Reading { direct: self, manifest, next: 0, asked_to: 0, announced_to: 0 };
         stream::try_unfold(reading, async |mut reading| {
-            let silent = |_elapsed| DirectError::Unreachable("it sends nothing any more".to_owned());
+            let silent = |_elapsed| DirectError::Unreachable("timed out waiting for a chunk".to_owned());
             let chunk = timeout(CHUNK_LIMIT, reading.chunk()).await.map_err(silent)??;
             Ok(chunk.map(|chunk| (chunk, reading)))
         })
     }
 
-    /// Nothing that was asked: only that it ends matters.
+    /// Skips an unrelated message and its payload. A goodbye becomes an error.
     async fn pass_by(&mut self, message: ContentMessage) -> Result<(), LinkError> {
         match message {
             ContentMessage::Goodbye { reason } => Err(LinkError::Goodbye(reason)),
@@ -196,15 +191,15 @@ fn len_bytes(manifest: &Manifest, run: Run) -> u64 {
     (run.first..run.end().min(manifest.chunks())).map(|chunk| u64::from(manifest.len_bytes(chunk))).sum()
 }
 
-/// A content on its way.
+/// State of a sequential blob download.
 struct Reading {
     direct: Direct,
     manifest: Manifest,
-    /// The chunk that comes next.
+    /// Index of the next chunk to read.
     next: u32,
-    /// The one after the last that was asked for.
+    /// Exclusive end of the chunks requested so far.
     asked_to: u32,
-    /// The one after the last whose bytes were announced.
+    /// Exclusive end of the chunks covered by the response headers received so far.
     announced_to: u32,
 }
 
@@ -224,7 +219,7 @@ impl Reading {
         let bytes = Bytes::copy_from_slice(incoming.get().get(..len).unwrap_or_default());
         incoming.use_up(len);
         if place.hash != ChunkHash(*blake3::hash(&bytes).as_bytes()) {
-            // It looks at what it has.
+            // Prompt the peer to recheck its copy.
             self.direct.say(&ContentMessage::Damaged { manifest: self.manifest.name(), chunk: self.next }).await?;
             return Err(DirectError::Wrong);
         }
@@ -244,7 +239,7 @@ impl Reading {
         Ok(self.direct.say(&ask).await?)
     }
 
-    /// Waits until chunks follow.
+    /// Waits for the header of the next chunk response.
     async fn announced(&mut self) -> Result<(), DirectError> {
         loop {
             match self.direct.incoming.message().await? {

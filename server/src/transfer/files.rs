@@ -1,4 +1,4 @@
-//! Which contents the files have now: a content is wanted as long as the newest version of any file has it.
+//! Tracks which files refer to each blob. A blob is needed while it is the latest version of any file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,25 +6,25 @@ use std::sync::Arc;
 use shared::ids::{FileId, ManifestHash};
 use shared::wire::update::FileUpdate;
 
-/// The newest version of each file that has a content.
+/// The latest version of each file with content, indexed by file and by blob.
 #[derive(Debug, Default)]
 pub(super) struct Files {
     newest: BTreeMap<FileId, Arc<FileUpdate>>,
-    /// Of each content, by its manifest, the files that have it.
+    /// The files that refer to each blob.
     users: BTreeMap<ManifestHash, BTreeSet<FileId>>,
 }
 
-/// What follows from a change.
+/// The effect of a file update on blob references.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Turn {
-    /// A content that no file had before.
+    /// A blob that gained its first reference.
     pub(super) begun: Option<ManifestHash>,
-    /// One that no file has any more.
+    /// A blob that lost its last reference.
     pub(super) ended: Option<ManifestHash>,
 }
 
 impl Files {
-    /// A file has a newer version, or is gone.
+    /// Applies a new version or the deletion of a file.
     pub(super) fn take(&mut self, update: Arc<FileUpdate>) -> Turn {
         let file = update.file.clone();
         let content = update.manifest.filter(|_| !update.deleted && update.content.is_some());
@@ -54,7 +54,7 @@ impl Files {
         turn
     }
 
-    /// The files that have a content now.
+    /// Returns the files that refer to a blob.
     pub(super) fn with(&self, name: ManifestHash) -> impl Iterator<Item = &Arc<FileUpdate>> {
         self.users.get(&name).into_iter().flatten().filter_map(|file| self.newest.get(file))
     }
@@ -78,12 +78,12 @@ mod tests {
     }
 
     #[test]
-    fn a_content_is_wanted_while_a_file_has_it() {
+    fn blob_is_needed_while_a_file_refers_to_it() {
         let mut files = Files::default();
         let turn = |begun: Option<u8>, ended: Option<u8>| Turn { begun: begun.map(name), ended: ended.map(name) };
         assert_eq!(files.take(update("a", 1, Some(1))), turn(Some(1), None));
-        assert_eq!(files.take(update("b", 1, Some(1))), turn(None, None), "another file has it already");
-        assert_eq!(files.take(update("a", 2, Some(2))), turn(Some(2), None), "b has the former one still");
+        assert_eq!(files.take(update("b", 1, Some(1))), turn(None, None), "already referenced");
+        assert_eq!(files.take(update("a", 2, Some(2))), turn(Some(2), None), "b still refers to blob 1");
         assert_eq!(files.take(update("b", 2, Some(2))), turn(None, Some(1)));
         assert_eq!(files.take(update("b", 3, Some(2))), turn(None, None), "a new name");
         assert_eq!(files.with(name(2)).count(), 2);

@@ -1,4 +1,4 @@
-//! What one peer has of one content: its manifest, and the chunks that it may serve.
+//! A peer's copy of one blob: its manifest, file and available chunks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,63 +11,60 @@ use shared::wire::content::{Blob, Near, Run};
 
 use crate::transfer::body::Body;
 
-/// A content at a peer.
+/// A complete or partially downloaded blob at one peer.
 #[derive(Debug)]
 pub(super) struct Holding {
-    /// Its manifest, of which all is known.
+    /// The complete manifest.
     pub(super) manifest: Manifest,
-    /// Its bytes, which others of the process may have, too.
+    /// The blob's file, which may be shared with other peers in this process.
     pub(super) body: Arc<Body>,
-    /// A lock is enough: it is held to look or to add one.
     here: Mutex<Here>,
-    /// Where bytes are that are like chunks which aren't here.
+    /// For each missing chunk, similar data in a previous version to use as a delta base.
     former: BTreeMap<u32, Former>,
 }
 
-/// A place in a former version.
+/// The region of a previous version that serves as the delta base for a chunk.
 #[derive(Debug, Clone)]
 pub(super) struct Former {
-    /// Its bytes.
     pub(super) body: Arc<Body>,
-    /// Where they begin that are in the place of a chunk.
     pub(super) offset: u64,
 }
 
 #[derive(Debug)]
 enum Here {
-    /// All chunks; they were checked.
+    /// All chunks are present and verified.
     All,
-    /// Some. What an earlier run or a former version has left is only checked with the whole, and not given before.
+    /// Only `checked` chunks may be served. Chunks from an earlier run or a previous version are not verified until the
+    /// blob is complete.
     Some { chunks: Bits, checked: Bits },
 }
 
 impl Holding {
-    /// A content that is whole.
     pub(super) fn whole(manifest: Manifest, body: Arc<Body>) -> Self {
         Self { manifest, body, here: Mutex::new(Here::All), former: BTreeMap::new() }
     }
 
-    /// One of which these chunks are here, and of others a former version has what is like them.
+    /// Creates a partial blob with the unverified `chunks` present and delta bases for others.
     pub(super) fn part(manifest: Manifest, body: Arc<Body>, chunks: Bits, former: BTreeMap<u32, Former>) -> Self {
         let here = Mutex::new(Here::Some { chunks, checked: Bits::default() });
         Self { manifest, body, here, former }
     }
 
-    /// What a former version has in the place of a chunk; `None` where it has nothing there. Blocks.
+    /// Returns the leaf checksums of a chunk's delta base, if it has one. Blocking.
     pub(super) fn near(&self, chunk: u32) -> Option<Near> {
         Some(Near { chunk, sums: Blob(leaves::sums(&self.former_bytes(chunk).ok()?)) })
     }
 
-    /// The bytes that a former version has in the place of a chunk. Blocks.
+    /// Reads a chunk's delta base. Blocking.
     ///
     /// # Errors
-    /// When it has none there, or the disk fails.
+    /// Fails if the chunk has no delta base or the read fails.
     pub(super) fn former_bytes(&self, chunk: u32) -> io::Result<Vec<u8>> {
         let Former { body, offset } = self.former.get(&chunk).ok_or(io::ErrorKind::NotFound)?;
         body.read(*offset, self.manifest.len_bytes(chunk))
     }
 
-    /// A chunk has come, and is right.
+    /// Marks a chunk as present and verified.
     pub(super) fn add(&self, chunk: u32) {
         if let Here::Some { chunks, checked } = &mut *self.lock() {
             chunks.insert(chunk);
@@ -75,12 +72,12 @@ impl Holding {
         }
     }
 
-    /// All of it is here, and was checked.
+    /// Marks the whole blob as present and verified.
     pub(super) fn is_whole_now(&self) {
         *self.lock() = Here::All;
     }
 
-    /// Whether a chunk is here.
+    /// Whether a chunk is present, verified or not.
     pub(super) fn has(&self, chunk: u32) -> bool {
         match &*self.lock() {
             Here::All => chunk < self.manifest.chunks(),
@@ -88,7 +85,7 @@ impl Holding {
         }
     }
 
-    /// Whether a chunk is here and may be given to others.
+    /// Whether a chunk is verified and may be served.
     pub(super) fn gives(&self, chunk: u32) -> bool {
         match &*self.lock() {
             Here::All => chunk < self.manifest.chunks(),
@@ -96,7 +93,7 @@ impl Holding {
         }
     }
 
-    /// The chunks that are here.
+    /// Returns the chunks that are present.
     pub(super) fn runs(&self) -> Vec<Run> {
         match &*self.lock() {
             Here::All => all_of(&self.manifest),
@@ -104,7 +101,7 @@ impl Holding {
         }
     }
 
-    /// Those that may be given to others; `None` if all may.
+    /// Returns the chunks that may be served, or `None` if the blob is complete.
     pub(super) fn given(&self) -> Option<Vec<Run>> {
         match &*self.lock() {
             Here::All => None,
@@ -112,7 +109,7 @@ impl Holding {
         }
     }
 
-    /// The bytes of some chunks together.
+    /// Returns the total size of a run of chunks.
     pub(super) fn len_bytes(&self, chunks: Run) -> u64 {
         (chunks.first..chunks.end()).map(|chunk| u64::from(self.manifest.len_bytes(chunk))).sum()
     }
@@ -123,7 +120,7 @@ impl Holding {
 }
 
 fn all_of(manifest: &Manifest) -> Vec<Run> {
-    // There is no run of no chunks.
+    // Runs must not be empty.
     let all = Run { first: 0, count: manifest.chunks() };
     if all.count > 0 { vec![all] } else { Vec::new() }
 }

@@ -1,4 +1,4 @@
-//! All that one peer has, for those who answer others. What is whole is opened when somebody asks for it.
+//! The index of a peer's blobs, used to serve requests. Complete blobs are opened on demand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -9,47 +9,42 @@ use shared::ids::{ContentHash, ManifestHash};
 use crate::transfer::holding::Holding;
 use crate::transfer::shelf::Shelf;
 
-/// How many whole contents stay open after somebody asked for them. A guess: more than are asked for at a time.
+/// Number of complete blobs kept open. Should exceed the number requested concurrently.
 const OPEN: usize = 16;
 
-/// What a peer has.
+/// Index of a peer's complete and partial blobs.
 #[derive(Debug)]
 pub(super) struct Holdings {
-    /// Where it is.
     pub(super) shelf: Shelf,
-    /// A lock is enough: it is held to look something up, or to change an entry.
     known: Mutex<Known>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
     whole: BTreeMap<ManifestHash, Whole>,
-    /// How many manifests a whole content has: others may cut otherwise.
+    /// Number of manifests per complete blob. Other peers may chunk the same content differently.
     names: BTreeMap<ContentHash, u32>,
-    /// The bytes of all that is whole.
+    /// Total size of the complete blobs.
     size_bytes: u64,
-    /// Those that are on their way.
+    /// Downloads in progress.
     coming: BTreeMap<ManifestHash, Arc<Holding>>,
-    /// Whole ones that were asked for, the last one last.
+    /// Cache of open complete blobs, oldest first.
     open: VecDeque<Arc<Holding>>,
 }
 
-/// A whole content.
+/// The hash and size of a complete blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Whole {
-    /// Its hash.
     pub(super) content: ContentHash,
-    /// Its size.
     pub(super) size_bytes: u64,
 }
 
 impl Holdings {
-    /// Nothing yet.
     pub(super) fn new(shelf: Shelf) -> Self {
         Self { shelf, known: Mutex::default() }
     }
 
-    /// A content is whole, and in its place.
+    /// Registers a complete blob that is stored under its final name.
     pub(super) fn put(&self, name: ManifestHash, whole: Whole) {
         let mut known = self.lock();
         known.coming.remove(&name);
@@ -62,27 +57,27 @@ impl Holdings {
         }
     }
 
-    /// A content is on its way.
+    /// Registers a download in progress.
     pub(super) fn begin(&self, holding: Arc<Holding>) {
         self.lock().coming.insert(holding.manifest.name(), holding);
     }
 
-    /// A content that is on its way.
+    /// Returns the blob if it is being downloaded.
     pub(super) fn coming(&self, name: ManifestHash) -> Option<Arc<Holding>> {
         self.lock().coming.get(&name).cloned()
     }
 
-    /// How many bytes the whole contents have together.
+    /// Returns the total size of the complete blobs.
     pub(super) fn size_bytes(&self) -> u64 {
         self.lock().size_bytes
     }
 
-    /// All contents that are on their way.
+    /// Returns all downloads in progress.
     pub(super) fn all_coming(&self) -> Vec<Arc<Holding>> {
         self.lock().coming.values().cloned().collect()
     }
 
-    /// A content isn't here any more. Returns it if it was whole, and isn't here under another manifest.
+    /// Unregisters a blob. Returns it if it was complete and no other manifest refers to it.
     pub(super) fn remove(&self, name: ManifestHash) -> Option<Whole> {
         let mut known = self.lock();
         known.coming.remove(&name);
@@ -97,18 +92,18 @@ impl Holdings {
         })
     }
 
-    /// The next `count` whole contents in the order of their names.
+    /// Returns up to `count` complete blobs after `name`, ordered by manifest hash.
     pub(super) fn whole_after(&self, name: ManifestHash, count: usize) -> Vec<(ManifestHash, Whole)> {
         let behind = (Bound::Excluded(name), Bound::Unbounded);
         self.lock().whole.range(behind).take(count).map(|(name, whole)| (*name, *whole)).collect()
     }
 
-    /// What is whole.
+    /// Looks up a complete blob by manifest hash.
     pub(super) fn whole(&self, name: ManifestHash) -> Option<Whole> {
         self.lock().whole.get(&name).copied()
     }
 
-    /// What is here of a content, to be read from. Blocks for as long as it takes to open a file.
+    /// Returns a complete or partial blob for reading. May block to open its file.
     pub(super) fn find(&self, name: ManifestHash) -> Option<Arc<Holding>> {
         let whole = {
             let known = self.lock();

@@ -1,4 +1,4 @@
-//! What comes on a connection: as messages, and as the bytes behind them, in one piece.
+//! Buffered input of a transfer connection: framed messages and the chunk data that follows them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,46 +12,46 @@ use crate::fault_injection::{Faults, Way};
 use crate::transfer::talk::LinkError;
 use crate::transfer::throttle::Throttle;
 
-/// How much there is room for while only messages come.
+/// Buffer size while only control messages arrive.
 const SMALL_BYTES: usize = 16 * 1024;
-/// How much may come beyond what is waited for, so that few reads bring much. A guess.
+/// Read-ahead beyond the requested bytes, to reduce system calls.
 const AHEAD_BYTES: usize = 256 * 1024;
-/// How long there is room for much after the last of it came: to make it anew for each answer costs a sixth of a transfer.
+/// Idle time before a large buffer is freed. Reallocating it for every response costs a sixth of the transfer time.
 const KEEP_ROOM: Duration = Duration::from_secs(1);
-/// Who waits no longer than this for bytes reads what had come before. A guess: far below what is called slow.
+/// A read faster than this is assumed to return data already buffered by the socket. Well below typical injected
+/// latency.
 const AT_ONCE: Duration = Duration::from_millis(1);
 
-/// What has come and isn't used yet.
+/// A contiguous receive buffer that applies the bandwidth limit and injected faults.
 #[derive(Debug)]
 pub(super) struct Incoming {
     from: Arc<Bulk>,
-    /// What may come.
+    /// Download bandwidth limit.
     down: Arc<Throttle>,
     bytes: Vec<u8>,
     start: usize,
     end: usize,
     faults: Faults,
     way: Option<Way>,
-    /// When that came which is on a slow way still.
+    /// Arrival time of data that is still subject to injected latency.
     came_at: Option<Instant>,
 }
 
 impl Incoming {
-    /// What comes on `from`, as fast as `down` and `faults` allow.
     pub(super) fn new(from: Arc<Bulk>, down: Arc<Throttle>, faults: Faults) -> Self {
         Self { from, down, bytes: Vec::new(), start: 0, end: 0, faults, way: None, came_at: None }
     }
 
-    /// Says which peer it comes from, and to which. Returns when that one may have been heard.
+    /// Sets the link's endpoints for fault injection and waits out any delay on the hello.
     pub(super) async fn comes_from(&mut self, other: PeerId, me: PeerId) {
         self.way = self.faults.way([other, me]);
         self.came_at = Some(Instant::now());
         self.arrive().await;
     }
 
-    /// Returns when what was read is there for the peer. May be cancelled.
+    /// Waits until injected faults allow the buffered data to be delivered. Cancel safe.
     async fn arrive(&mut self) {
-        // Boxed, so that what seldom happens needs no room in what always runs.
+        // Boxed to keep this rare path from enlarging the future.
         match (&mut self.way, self.came_at) {
             (Some(way), Some(came_at)) if way.is_harmed() => Box::pin(way.pass(came_at)).await,
             (Some(way), None) if way.is_harmed() => Box::pin(way.open()).await,
@@ -60,10 +60,10 @@ impl Incoming {
         self.came_at = None;
     }
 
-    /// The next message. May be cancelled.
+    /// Reads the next message. Cancel safe.
     ///
     /// # Errors
-    /// When there will be none.
+    /// Fails if the connection ends or the frame is invalid.
     pub(super) async fn message(&mut self) -> Result<ContentMessage, LinkError> {
         loop {
             self.arrive().await;
@@ -75,17 +75,17 @@ impl Incoming {
         }
     }
 
-    /// What is there.
+    /// Returns the unconsumed bytes.
     pub(super) fn get(&self) -> &[u8] {
         self.bytes.get(self.start..self.end).unwrap_or_default()
     }
 
-    /// The first so many bytes of it.
+    /// Returns the first `len_bytes` unconsumed bytes, or an empty slice if there are fewer.
     pub(super) fn first(&self, len_bytes: u32) -> &[u8] {
         self.get().get(..usize::try_from(len_bytes).unwrap_or(usize::MAX)).unwrap_or_default()
     }
 
-    /// The first so many bytes are used.
+    /// Discards the first `count` buffered bytes.
     pub(super) fn use_up(&mut self, count: usize) {
         self.start = self.start.saturating_add(count).min(self.end);
         if self.start == self.end {
@@ -93,18 +93,18 @@ impl Incoming {
         }
     }
 
-    /// Reads what has come, with room for `wanted` bytes in all. May be cancelled.
+    /// Reads once from the socket, after growing the buffer to hold `wanted` bytes. Cancel safe.
     ///
     /// # Errors
-    /// When the connection is closed or broken.
+    /// Fails if the connection is closed or broken.
     pub(super) async fn more(&mut self, wanted: usize) -> Result<(), LinkError> {
         self.make_room(wanted);
-        // In pieces that are soon paid for: whoever sends isn't to seem silent.
+        // Keep throttled reads small, so that the sender does not appear stalled.
         let room = u64::try_from(self.bytes.len() - self.end).unwrap_or(u64::MAX);
         let piece = usize::try_from(self.down.piece(room)).unwrap_or(usize::MAX);
         let asked_at = Instant::now();
         let count = self.from.read(self.bytes.get_mut(self.end..self.end + piece).unwrap_or_default()).await?;
-        // What was there already has been on its way while what came before it was.
+        // Data already in the socket was delayed together with the preceding data.
         if self.way.is_some() && asked_at.elapsed() >= AT_ONCE {
             self.came_at = Some(Instant::now());
         }
@@ -117,7 +117,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Reads what has come. Whoever hears nothing for a while needs little room, and gives the rest back.
+    /// Reads once from the socket, freeing a large buffer if the connection is idle.
     async fn more_or_rest(&mut self) -> Result<(), LinkError> {
         let wanted = self.get().len() + 1;
         if self.bytes.len() <= SMALL_BYTES {
@@ -130,10 +130,10 @@ impl Incoming {
         read.unwrap_or(Ok(()))
     }
 
-    /// Passes over so many bytes.
+    /// Reads and discards `len_bytes` bytes.
     ///
     /// # Errors
-    /// When they don't all come.
+    /// Fails if the connection ends first.
     pub(super) async fn pass_over(&mut self, len_bytes: u32) -> Result<(), LinkError> {
         let mut left = usize::try_from(len_bytes).unwrap_or(usize::MAX);
         loop {

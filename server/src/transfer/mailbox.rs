@@ -1,5 +1,5 @@
-//! What a peer's gossip tells its transfers. The peer never waits for them: of each file and each peer only the newest is
-//! kept until they look, so what is here is bounded by how many there are.
+//! Passes changes from the gossip actor to the transfer actor without blocking. Only the latest change per file and
+//! peer is kept, which bounds memory use.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,51 +11,50 @@ use tokio::sync::Notify;
 
 use crate::connection::bulk::Detached;
 
-/// Connections that wait to be taken. More are closed. A guess: as many as the door looks at.
+/// Maximum queued connections; further ones are closed. Matches the listener's handshake limit.
 const CONNECTIONS: usize = 64;
 
-/// What hasn't been looked at.
+/// Coalesces changes until the transfer actor collects them.
 #[derive(Debug, Default)]
 pub struct Mailbox {
-    /// A lock is enough: it is held to put something in, or to take all out.
     news: Mutex<News>,
     came: Notify,
 }
 
-/// What is new.
+/// The changes accumulated since the mailbox was last read.
 #[derive(Debug, Default)]
 pub(super) struct News {
-    /// The newest version of each file of which there is one.
+    /// The latest version of each changed file.
     pub(super) files: BTreeMap<FileId, Arc<FileUpdate>>,
-    /// Where the neighbours are that take connections for contents; absent where one is none any more.
+    /// Addresses of neighbours that serve blobs. `None` marks a removal.
     pub(super) neighbours: BTreeMap<PeerId, Option<SocketAddr>>,
-    /// Where other peers are; absent where one is gone.
+    /// Addresses of peers from the census. `None` marks a removal.
     pub(super) others: BTreeMap<PeerId, Option<SocketAddr>>,
-    /// Who has dialled.
+    /// Incoming transfer connections.
     pub(super) connections: Vec<Detached>,
 }
 
 impl Mailbox {
-    /// A file has a newer version.
+    /// Posts a new version of a file.
     pub fn changed(&self, update: &Arc<FileUpdate>) {
         self.put(|news| drop(news.files.insert(update.file.clone(), Arc::clone(update))));
     }
 
-    /// A neighbour takes connections for contents at an address; or it is gone.
+    /// Posts the address of a neighbour that serves blobs, or `None` if it disconnected.
     pub fn neighbour(&self, peer: PeerId, addr: Option<SocketAddr>) {
         self.put(|news| {
             news.neighbours.insert(peer, addr);
         });
     }
 
-    /// Somebody of the overlay listens at an address; or it is gone.
+    /// Posts the address of a peer from the census, or `None` if it left.
     pub fn told(&self, peer: PeerId, addr: Option<SocketAddr>) {
         self.put(|news| {
             news.others.insert(peer, addr);
         });
     }
 
-    /// Somebody has dialled.
+    /// Queues an incoming connection, or closes it if the queue is full.
     pub(super) fn connected(&self, connection: Detached) {
         self.put(|news| {
             if news.connections.len() < CONNECTIONS {
@@ -64,7 +63,7 @@ impl Mailbox {
         });
     }
 
-    /// All that is new, once there is something. May be cancelled; nothing is lost by it.
+    /// Waits for changes and takes all of them. Cancel safe.
     pub(super) async fn next(&self) -> News {
         self.came.notified().await;
         std::mem::take(&mut *self.lock())

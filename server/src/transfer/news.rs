@@ -1,4 +1,4 @@
-//! What transfers tell people: how far each content is, how fast, and from whom.
+//! Transfer events for observers, and download progress tracking.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,69 +13,52 @@ use tokio::time::Instant;
 
 use crate::contents::fault::Inode;
 
-/// Of each content it is told at most so often how far it is. From the requirement: five times a second.
+/// Minimum interval between progress events for one blob.
 const TELL_EVERY: Duration = Duration::from_millis(200);
 
-/// What people want to know of a peer's contents.
+/// An event about a peer's blob downloads or storage.
 #[derive(Debug, Clone)]
 pub enum ContentEvent {
-    /// Some of a file's content has come.
+    /// A download made progress.
     Came {
-        /// The file's version.
         update: Arc<FileUpdate>,
-        /// How many of its bytes are here.
+        /// Bytes available locally so far.
         held_bytes: u64,
-        /// How many came a second since this was last told.
+        /// Throughput since the previous progress event.
         bytes_per_second: u64,
-        /// From whom.
+        /// Peers that sent data since the previous progress event.
         from: Vec<PeerId>,
     },
-    /// All of it is here, and has its hash.
+    /// A download is complete and verified, but may not be synced yet.
     Held {
-        /// The file's version.
         update: Arc<FileUpdate>,
-        /// How long it took since it was wanted.
+        /// Time since the download was queued.
         took: Duration,
-        /// How many bytes came from others: the rest was here, as a part of former versions.
+        /// Bytes received from peers. The rest was reused from local data.
         fetched_bytes: u64,
     },
-    /// The contents of these versions are on stable storage, by their hashes in this folder.
+    /// The blobs of these versions are now durable in this directory, named by their hashes.
     Stored(Vec<Arc<FileUpdate>>, Arc<Path>),
-    /// A file has no content any more.
+    /// A file was deleted, has no content or is excluded by the download filter.
     Gone(Arc<FileUpdate>),
-    /// The contents of these versions were there already.
+    /// The blobs of these versions were already in this directory.
     Kept(Vec<Arc<FileUpdate>>, Arc<Path>),
-    /// It doesn't go on for now.
-    Waits {
-        /// The file's version.
-        update: Arc<FileUpdate>,
-        /// Why.
-        reason: String,
-    },
-    /// It can't be had.
-    Failed {
-        /// The file's version.
-        update: Arc<FileUpdate>,
-        /// Why.
-        reason: String,
-    },
-    /// What was put here for others to fetch isn't right on the disk.
+    /// A download is stalled and will be retried.
+    Waits { update: Arc<FileUpdate>, reason: String },
+    /// A download failed permanently.
+    Failed { update: Arc<FileUpdate>, reason: String },
+    /// A blob served by the origin peer is corrupt on disk.
     Damaged {
-        /// The versions that have it.
+        /// File versions that refer to the blob.
         updates: Vec<Arc<FileUpdate>>,
-        /// Which file was read.
+        /// Inode of the corrupt file.
         read: Inode,
     },
-    /// A peer isn't asked any more.
-    Left {
-        /// Who.
-        peer: PeerId,
-        /// Why.
-        fault: Fault,
-    },
+    /// A peer was dropped as a download source.
+    Left { peer: PeerId, fault: Fault },
 }
 
-/// Who is told.
+/// Callback that receives transfer events.
 #[derive(Clone)]
 pub struct Reporter(pub Arc<dyn Fn(ContentEvent) + Send + Sync>);
 
@@ -85,11 +68,11 @@ impl fmt::Debug for Reporter {
     }
 }
 
-/// How far the contents are that are on their way.
+/// Tracks the progress of active downloads.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     ways: BTreeMap<ManifestHash, Way>,
-    /// Those of which something has come that wasn't told: few of many.
+    /// Downloads with unreported progress, usually a small subset.
     untold: BTreeSet<ManifestHash>,
 }
 
@@ -102,25 +85,23 @@ struct Way {
     from: BTreeSet<PeerId>,
 }
 
-/// What came since it was last told.
+/// A download's progress since the previous report.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Step {
-    /// Of which content.
     pub(super) manifest: ManifestHash,
-    /// How much a second.
     pub(super) bytes_per_second: u64,
-    /// From whom.
+    /// Peers that sent data.
     pub(super) from: Vec<PeerId>,
 }
 
 impl Progress {
-    /// A content is wanted.
+    /// Starts tracking a download.
     pub(super) fn begin(&mut self, manifest: ManifestHash, now: Instant) {
         let way = Way { began: now, told_at: now, new_bytes: 0, all_bytes: 0, from: BTreeSet::new() };
         self.ways.entry(manifest).or_insert(way);
     }
 
-    /// Bytes of it have come.
+    /// Records bytes received from a peer.
     pub(super) fn came(&mut self, manifest: ManifestHash, from: PeerId, bytes: u32) {
         if let Some(way) = self.ways.get_mut(&manifest) {
             self.untold.insert(manifest);
@@ -130,18 +111,18 @@ impl Progress {
         }
     }
 
-    /// It is on its way no more. Returns how long it was, and how many bytes have come.
+    /// Stops tracking a download. Returns its duration and the total bytes received.
     pub(super) fn end(&mut self, manifest: ManifestHash, now: Instant) -> (Duration, u64) {
         self.untold.remove(&manifest);
         self.ways.remove(&manifest).map_or((Duration::ZERO, 0), |way| (now - way.began, way.all_bytes))
     }
 
-    /// When there is something to tell.
+    /// Returns the time of the next progress report.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.untold.iter().filter_map(|name| self.ways.get(name)).map(|way| way.told_at + TELL_EVERY).min()
     }
 
-    /// What is to be told now.
+    /// Takes the progress reports that are due.
     pub(super) fn due(&mut self, now: Instant) -> Vec<Step> {
         let is_due = |name: &ManifestHash| self.ways.get(name).is_some_and(|way| way.told_at + TELL_EVERY <= now);
         let due: Vec<_> = self.untold.extract_if(.., is_due).collect();

@@ -1,5 +1,5 @@
-//! What comes on a content connection: bytes of chunks are verified and written here, questions are answered
-//! ([`super::answering`]), and the rest is told to the transfers.
+//! Reads a transfer connection. Verifies and stores chunks, passes requests to the responder and forwards other
+//! messages to the transfer actor.
 
 use std::io;
 use std::sync::Arc;
@@ -18,29 +18,24 @@ use crate::transfer::holding::Holding;
 use crate::transfer::incoming::Incoming;
 use crate::transfer::talk::{Asked, Came, Coming, Event, LinkError};
 
-/// While a chunk is long in coming, that some of it came is told so often: far below what counts as silence.
+/// Interval between progress events while a chunk arrives slowly. Well below the fetcher's stall timeout.
 const TELL_EVERY: Duration = Duration::from_millis(200);
-/// Who says nothing for so long is left, and its place is free: it may be gone without a word. Whoever needs the other dials
-/// again. A guess.
+/// Idle time after which a connection is closed, to free the slots of vanished peers. Either side can reconnect.
 const QUIET: Duration = Duration::from_mins(10);
 
-/// The reading side of a connection.
+/// The reading half of a transfer connection.
 #[derive(Debug)]
 pub(super) struct Reader {
-    /// Its name.
+    /// Identifies this connection to the fetcher.
     pub(super) source: SourceId,
-    /// What comes.
     pub(super) incoming: Incoming,
-    /// What was asked for.
     pub(super) asked: Arc<Asked>,
-    /// Who answers.
     pub(super) answering: Answering,
-    /// Who hears of the rest.
     pub(super) events: mpsc::Sender<Event>,
 }
 
 impl Reader {
-    /// Reads until the connection ends. Returns why it does.
+    /// Reads until the connection ends and returns the reason.
     pub(super) async fn run(mut self) -> LinkError {
         loop {
             let done = match timeout(QUIET, self.incoming.message()).await {
@@ -98,7 +93,7 @@ impl Reader {
     }
 
     async fn tell(&self, event: Event) -> Result<(), LinkError> {
-        // Transfers that are gone need no connection.
+        // Close the connection if the transfer actor has stopped.
         self.events.send(event).await.map_err(|_gone| LinkError::Closed)
     }
 
@@ -114,7 +109,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Of a chunk only those leaves come that a former version doesn't have.
+    /// Receives a chunk as a delta: only the leaves that differ from the previous version.
     async fn leaves(
         &mut self,
         request: RequestId,
@@ -130,18 +125,18 @@ impl Reader {
         let kept = holding.former_bytes(number).and_then(|mut bytes| {
             leaves::put(&mut bytes, leaves, new);
             let is_right = keep(holding, number, &place, &bytes)?;
-            // Whose fault is it?
+            // Do not blame the sender if the local delta base has changed.
             if !is_right && holding.near(number) != coming.near {
-                return Err(io::Error::other("a former version's bytes aren't what they were"));
+                return Err(io::Error::other("the previous version changed on disk during a delta transfer"));
             }
             Ok(is_right)
         });
         self.incoming.use_up(new.len());
-        // For its pace, and what it may be asked for, a source has brought the whole chunk.
+        // Credit the source with the whole chunk, for its throughput estimate and request window.
         self.came((request, place.len_bytes - told), (holding, number), len_bytes, kept).await
     }
 
-    /// Tells of a chunk that was `kept`, if it was right.
+    /// Reports the result of verifying and storing a chunk to the transfer actor.
     async fn came(
         &self,
         (request, bytes): (RequestId, u32),
@@ -162,7 +157,7 @@ impl Reader {
         }
     }
 
-    /// Waits until so many bytes have come. Returns how many of them were told of already.
+    /// Waits until `len_bytes` bytes are buffered. Returns how many were already reported as progress.
     async fn gather(&mut self, request: RequestId, len_bytes: u32) -> Result<u32, LinkError> {
         let wanted = usize::try_from(len_bytes).unwrap_or(usize::MAX);
         let (mut told, mut told_at) = (0, Instant::now());
@@ -178,7 +173,7 @@ impl Reader {
     }
 }
 
-/// Keeps the bytes of a chunk if they are right. Returns whether they are. Blocks.
+/// Stores a chunk if it matches its hash, and returns whether it did. Blocking.
 fn keep(holding: &Holding, number: u32, place: &Place, bytes: &[u8]) -> io::Result<bool> {
     let is_right = place.hash == ChunkHash(*blake3::hash(bytes).as_bytes());
     if is_right {

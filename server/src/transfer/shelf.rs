@@ -1,13 +1,10 @@
-//! The folder of one peer's contents. All that is done there blocks.
+//! A peer's blob directory. All operations block.
 //!
-//! ```text
-//! CONTENT              a whole content, by its hash: synced before it gets this name
-//! manifests/CONTENT    its manifest (see contents/manifests.rs)
-//! partial/MANIFEST     a content on its way
-//! partial/MANIFEST.former the former versions that stay until it is here: a manifest, a content and a size in bytes a line
-//! partial/MANIFEST.have   the chunks of it that are on stable storage: runs of first and count, 32 bits each. What it says is
-//!                      checked when the content is whole
-//! ```
+//! - `CONTENT`: a complete blob, named by its hash and synced before it gets this name.
+//! - `manifests/CONTENT`: the blob's manifest.
+//! - `partial/MANIFEST`: a download in progress.
+//! - `partial/MANIFEST.former`: previous versions to retain. Each line has manifest hash, content hash and size.
+//! - `partial/MANIFEST.have`: synced chunks, as 32-bit (first, count) pairs. Verified once the blob is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -32,19 +29,19 @@ use crate::transfer::depot::Depot;
 use crate::transfer::holding::Holding;
 use crate::transfer::holdings::Whole;
 
-/// The folder of what is on its way.
+/// Subdirectory for downloads in progress.
 const PARTIAL: &str = "partial";
-/// How the list of former versions is called that stay until a content on its way is here.
+/// Extension of the file that lists the previous versions retained for a download.
 const FORMER: &str = "former";
-/// What is left free on a disk at most. From the requirement.
+/// Upper bound of the default amount of disk space left free.
 const KEPT_FREE_BYTES: u64 = 1 << 30;
-/// From so many files on one sync of the file system takes less than one of each. A guess.
+/// Batch size from which one `syncfs` is assumed to be cheaper than syncing each file.
 const SYNC_ALL: usize = 8;
 
-/// Of contents on their way, the former versions that stay until these are here.
+/// The previous versions retained for each download in progress.
 pub(super) type Formers = BTreeMap<ManifestHash, Vec<(ManifestHash, Whole)>>;
 
-/// The folder of a peer.
+/// A peer's blob directory.
 #[derive(Debug, Clone)]
 pub(super) struct Shelf {
     dir: Arc<Path>,
@@ -52,37 +49,36 @@ pub(super) struct Shelf {
 }
 
 impl Shelf {
-    /// The folder `dir`, whose contents others of the process may link.
+    /// Registers `dir` so that other peers in this process can hard-link its blobs.
     pub(super) fn new(dir: PathBuf, depot: Depot) -> Self {
         depot.add(&dir);
         Self { dir: dir.into(), depot }
     }
 
-    /// The folder.
     pub(super) fn dir(&self) -> Arc<Path> {
         Arc::clone(&self.dir)
     }
 
-    /// Makes the folders.
+    /// Creates the directory and its `partial` subdirectory.
     ///
     /// # Errors
-    /// When they can't be made.
+    /// Fails on an I/O error.
     pub(super) fn make(&self) -> io::Result<()> {
         fs::create_dir_all(self.dir.join(PARTIAL))
     }
 
-    /// The file of a whole content of so many bytes, if it is there.
+    /// Returns the inode of a complete blob if its file exists and has the expected size.
     pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<Inode> {
         let found = self.whole(content).symlink_metadata().ok()?;
         (found.is_file() && found.len() == size_bytes).then(|| Inode::of(&found))
     }
 
-    /// Whether the bytes of a content are on this disk already, whoever of the process has them.
+    /// Whether any peer in this process stores or is downloading the blob.
     pub(super) fn is_near(&self, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
         self.depot.coming(name).is_some() || self.depot.find(content, size_bytes).is_some()
     }
 
-    /// A whole content; `None` where it isn't there, or can't be read.
+    /// Opens a complete blob. Returns `None` if it or its manifest is missing or unreadable.
     pub(super) fn open(&self, name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<Holding> {
         let (file, found) = open_file(&self.whole(content)).ok()?;
         if found.len() != size_bytes {
@@ -92,27 +88,26 @@ impl Shelf {
         Some(Holding::whole(manifest, Arc::new(Body::whole(file))))
     }
 
-    /// Whether the manifest of a whole content is lost, with which others ask for it.
+    /// Whether the manifest needed to serve a complete blob is missing.
     pub(super) fn lacks_manifest(&self, name: ManifestHash, whole: Whole) -> bool {
         !manifests::is_kept(&self.dir, name, whole.content, whole.size_bytes)
     }
 
-    /// Makes it anew. Reads all of the content.
+    /// Rebuilds a manifest by reading the whole blob.
     ///
     /// # Errors
-    /// When that can't be read, or isn't right.
+    /// Fails if the blob is unreadable or corrupt.
     pub(super) fn make_manifest(&self, content: ContentHash) -> Result<(), ContentsError> {
         manifests::make(&self.dir, content).map(drop)
     }
 
-    /// Begins with a content, or goes on with it: of an earlier run there may be some, and of `former` contents what is alike.
-    /// Returns it with what is there.
+    /// Starts or resumes a download, reusing chunks from an earlier run and from the versions in `former`.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn begin(&self, manifest: Manifest, former: &[Arc<Holding>]) -> io::Result<Holding> {
         let (name, path) = (manifest.name(), self.partial(manifest.name()));
-        // Somebody may have removed the folders.
+        // The directories may have been deleted.
         self.make()?;
         let left = left_of(&path, &manifest);
         let near = self.depot.find(manifest.content(), manifest.size_bytes());
@@ -133,14 +128,14 @@ impl Shelf {
         let near = take_alike(&manifest, former, &body, &mut have)?;
         let is_named = name_it(&body, &path);
         let holding = Holding::part(manifest, body, have, near);
-        // Bytes on another mount have no name here, nor those whose last name somebody has removed: it gets its own.
+        // Linking fails across mounts or if the file was deleted. Fall back to a private copy.
         if is_named.is_ok() { Ok(holding) } else { self.mend(&holding, &[]) }
     }
 
-    /// Begins anew with a content of which some chunks aren't right: the others are taken over into a file of its own.
+    /// Copies a partial blob to a new, unshared file, omitting the chunks in `wrong`.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn mend(&self, damaged: &Holding, wrong: &[Run]) -> io::Result<Holding> {
         let (manifest, path) = (damaged.manifest.clone(), self.partial(damaged.manifest.name()));
         let body = Body::make(&path.with_extension("new"), manifest.size_bytes())?;
@@ -156,10 +151,10 @@ impl Shelf {
         Ok(Holding::part(manifest, Arc::new(body), have, BTreeMap::new()))
     }
 
-    /// Gives whole contents their names, once they are on stable storage. Returns for each why it hasn't, if so.
+    /// Syncs complete blobs and renames them to their final names. Returns a result for each.
     pub(super) fn keep(&self, contents: &[Arc<Holding>]) -> Vec<io::Result<()>> {
         let dir = File::open(&*self.dir);
-        // What this doesn't reach is put there one by one.
+        // Without a successful `syncfs`, each file is synced separately.
         let all = dir.as_ref().is_ok_and(|dir| contents.len() >= SYNC_ALL && syncfs(dir).is_ok());
         let kept = contents.iter().map(|holding| {
             if all { holding.body.is_sound() } else { holding.body.sync() }.and_then(|()| self.put(holding))
@@ -176,16 +171,16 @@ impl Shelf {
         let (name, bytes) = (manifest.name(), manifest.to_bytes().unwrap_or_default());
         manifests::keep(&self.dir, manifest.content(), manifest.size_bytes(), &Scanned { name, bytes })?;
         fs::rename(&path, self.whole(manifest.content()))?;
-        // Where both were names of one file, both still are.
+        // `rename` does nothing if both paths link to the same file.
         remove(&path)?;
         remove(&path.with_extension(FORMER))?;
         remove(&path.with_extension("have"))
     }
 
-    /// A whole content has a damaged chunk: it is on its way again, and has all others.
+    /// Turns a complete blob back into a partial download that lacks only the corrupt `chunk`.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn take_back(&self, damaged: &Holding, chunk: u32) -> io::Result<()> {
         let (manifest, path) = (&damaged.manifest, self.partial(damaged.manifest.name()));
         fs::rename(self.whole(manifest.content()), &path)?;
@@ -195,21 +190,21 @@ impl Shelf {
         write_runs(&path, &runs)
     }
 
-    /// Notes which chunks of a content on its way are on stable storage, after it has put them there.
+    /// Syncs a partial blob and records which chunks it contains.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn note(&self, holding: &Holding) -> io::Result<()> {
         let runs = holding.runs();
         holding.body.sync()?;
         write_runs(&self.partial(holding.manifest.name()), &runs)
     }
 
-    /// Takes a content that isn't wanted any more, whole or not, out of its place. Returns what is to be removed: that may
-    /// take long, and the content may be wanted again meanwhile.
+    /// Renames a blob's files and returns the paths for the caller to delete. Deletion can be slow, and the blob may be
+    /// downloaded again in the meantime.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn take_out(&self, name: ManifestHash, content: Option<ContentHash>) -> io::Result<Vec<PathBuf>> {
         let partial = self.partial(name);
         remove(&partial.with_extension("have"))?;
@@ -233,11 +228,11 @@ impl Shelf {
         }
     }
 
-    /// Removes what an earlier run has left of contents that aren't wanted any more. Returns how many these were, and the former
-    /// versions that stay until the wanted one is here.
+    /// Deletes blobs and partial files that are not in `wanted`. Returns the number of blobs deleted and the previous
+    /// versions retained for pending downloads.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn tidy(&self, wanted: &BTreeMap<ManifestHash, ContentHash>) -> io::Result<(u64, Formers)> {
         let mut contents: BTreeSet<ContentHash> = wanted.values().copied().collect();
         let mut formers = Formers::new();
@@ -267,21 +262,20 @@ impl Shelf {
         Ok((removed, formers))
     }
 
-    /// Remembers which whole contents stay until one that is on its way is here. Not put on stable storage: they would only go
+    /// Records the previous versions to retain during a download. Not synced, since losing the list only deletes them
     /// sooner.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on an I/O error.
     pub(super) fn note_former(&self, name: ManifestHash, former: &[(ManifestHash, Whole)]) -> io::Result<()> {
         let line = |(name, whole): &(ManifestHash, Whole)| format!("{name} {} {}\n", whole.content, whole.size_bytes);
         fs::write(self.partial(name).with_extension(FORMER), former.iter().map(line).collect::<String>())
     }
 
-    /// How many bytes contents may take on its disk, but for those that are left free: a hundredth of it and at most a GiB,
-    /// unless `kept` says otherwise.
+    /// Returns the free disk space minus a reserve, which defaults to 1% of the disk and at most 1 GiB.
     ///
     /// # Errors
-    /// When the file system doesn't say.
+    /// Fails if `statvfs` fails.
     pub(super) fn room_bytes(&self, kept: Option<u64>) -> io::Result<u64> {
         let disk = statvfs(&*self.dir)?;
         if disk.f_blocks == 0 {
@@ -301,7 +295,7 @@ impl Shelf {
     }
 }
 
-/// What [`Shelf::note_former`] wrote; lines that aren't whole are passed over.
+/// Parses the list written by [`Shelf::note_former`], skipping malformed lines.
 fn read_former(text: &str) -> Vec<(ManifestHash, Whole)> {
     let line = |line: &str| {
         let mut words = line.split(' ');
@@ -311,14 +305,14 @@ fn read_former(text: &str) -> Vec<(ManifestHash, Whole)> {
     text.lines().filter_map(line).collect()
 }
 
-/// Notes that these chunks of the content at `path` are there.
+/// Atomically writes the checkpoint of the partial blob at `path`.
 fn write_runs(path: &Path, runs: &[Run]) -> io::Result<()> {
     let bytes: Vec<u8> = runs.iter().flat_map(|run| [run.first, run.count]).flat_map(u32::to_be_bytes).collect();
     fs::write(path.with_extension("noted"), bytes)?;
     fs::rename(path.with_extension("noted"), path.with_extension("have"))
 }
 
-/// What an earlier run has left of a content, and which chunks that are.
+/// Opens a partial blob from an earlier run and returns it with its checkpointed chunks.
 fn left_of(path: &Path, manifest: &Manifest) -> Option<(File, Bits)> {
     let noted = fs::read(path.with_extension("have")).ok()?;
     let file = OpenOptions::new().read(true).write(true).open(path).ok()?;
@@ -334,13 +328,13 @@ fn left_of(path: &Path, manifest: &Manifest) -> Option<(File, Bits)> {
     Some((file, chunks))
 }
 
-/// Has a content on its way be at `path`, whatever was there.
+/// Links a blob file at `path`, replacing any other file.
 fn name_it(body: &Body, path: &Path) -> io::Result<()> {
     let new = path.with_extension("new");
     if !body.is_at(path) {
         remove(path)?;
         match body.link(path) {
-            // Some file systems can't give a file a second name.
+            // Some file systems do not support hard links.
             Err(_) if body.is_at(&new) => return fs::rename(&new, path),
             linked => linked?,
         }
@@ -348,7 +342,7 @@ fn name_it(body: &Body, path: &Path) -> io::Result<()> {
     remove(&new)
 }
 
-/// Removes a file, if it is there.
+/// Removes a file if it exists.
 fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,4 +1,4 @@
-//! One content connection as the transfers see it: what is said there, what was asked for, and what comes of it.
+//! The transfer actor's view of a connection: its handle, events, errors and outstanding requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,165 +16,149 @@ use tokio_util::sync::CancellationToken;
 
 use crate::transfer::holding::Holding;
 
-/// Messages that wait for a connection; one that takes no more is cut. More than both sides may have open at a time.
+/// Capacity of a connection's outgoing queue; overflow aborts the connection. Exceeds the requests that both sides may
+/// have outstanding.
 pub(super) const TALK_QUEUE: usize = 8192;
 
-/// What connections tell.
+/// An event sent from a connection task to the transfer actor.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// Both sides have said hello.
+    /// The hello exchange succeeded.
     Up { source: SourceId, link: Link },
-    /// Nobody was reached, or nobody to speak with.
+    /// Dialling or the hello exchange failed.
     Unreached { peer: PeerId, reason: String },
-    /// The other side said something.
+    /// A control message arrived.
     Said { source: SourceId, message: ContentMessage },
-    /// Bytes of chunks have come, and with them the last ones of a chunk, if one is named.
+    /// Chunk data arrived. `chunk` is set if the data completed a chunk.
     Came { source: SourceId, request: RequestId, bytes: u32, chunk: Option<Came> },
-    /// What has come can't be written.
+    /// Received data could not be written to disk.
     DiskFailed { manifest: ManifestHash, error: io::Error },
-    /// The connection is over.
+    /// The connection closed.
     Down { source: SourceId, reason: LinkError },
 }
 
-/// A chunk that has come.
+/// A fully received chunk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Came {
-    /// Of which content.
     pub(super) manifest: ManifestHash,
-    /// Its number.
+    /// Index of the chunk in the manifest.
     pub(super) number: u32,
-    /// How many bytes had to come for it.
+    /// Bytes transferred, which is less than the chunk size for a delta.
     pub(super) moved_bytes: u32,
-    /// Whether its bytes have its hash; then they are kept.
+    /// Whether the chunk matched its hash and was stored.
     pub(super) is_right: bool,
 }
 
-/// Why a content connection ended.
+/// The reason a transfer connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
-    /// It broke.
-    #[error("the connection broke")]
+    #[error("connection failed")]
     Io(#[from] io::Error),
-    /// The other side closed it.
-    #[error("the other side closed it")]
+    #[error("connection closed by the remote peer")]
     Closed,
-    /// The other side said why it ends.
-    #[error("the other side said goodbye: {0}")]
+    #[error("the remote peer disconnected: {0}")]
     Goodbye(String),
-    /// What came breaks the format.
-    #[error("bad frame")]
+    #[error("invalid transfer protocol frame")]
     Frame(#[from] ContentError),
-    /// It didn't begin with a hello.
-    #[error("no hello")]
+    #[error("missing or unexpected hello message")]
     NoHello,
-    /// It belongs to another cluster, or speaks another major version.
-    #[error("it is of another cluster or version")]
+    #[error("cluster name or protocol version mismatch")]
     Stranger,
-    /// It isn't the peer that was dialled.
-    #[error("another peer is at this address")]
+    #[error("a different peer is listening at this address")]
     Another,
-    /// It is this peer itself.
-    #[error("it is this peer itself")]
+    #[error("the peer connected to itself")]
     Myself,
-    /// Bytes came that nobody asked for, or others than were asked for.
-    #[error("it sends what wasn't asked for")]
+    #[error("the remote peer sent data that was not requested")]
     Unasked,
-    /// Its machine doesn't belong to the cluster any more, or this one.
-    #[error("its machine, or this one, was revoked from the cluster")]
+    #[error("the local or remote machine was revoked from the cluster")]
     Revoked,
-    /// It hasn't said anything for long.
-    #[error("it says nothing any more")]
+    #[error("the connection was idle for too long")]
     Quiet,
-    /// It asks for more at a time than it may.
-    #[error("it asks for too much at a time")]
+    #[error("the remote peer sent too many concurrent requests")]
     Greedy,
 }
 
-/// What this peer says first.
+/// Builds this peer's hello message.
 pub(super) fn hello(peer: PeerId, cluster: &ClusterName) -> ContentHello {
     ContentHello { major: MAJOR, minor: MINOR, cluster: cluster.to_string(), peer }
 }
 
-/// The near end of a connection. Dropping it closes the connection once all that was said is out.
+/// Handle to a transfer connection. Dropping it closes the connection once queued messages are sent.
 #[derive(Debug)]
 pub(super) struct Link {
-    /// Who is there.
+    /// The remote peer.
     pub(super) peer: PeerId,
-    /// Where, as far as it was dialled.
+    /// The dialled address, or `None` for an incoming connection.
     pub(super) dialled: Option<SocketAddr>,
-    /// What is to be said.
+    /// Queue of outgoing control messages.
     pub(super) talk: mpsc::Sender<ContentMessage>,
-    /// What was asked for.
     pub(super) asked: Arc<Asked>,
-    /// Ends it at once.
+    /// Aborts the connection.
     pub(super) cut: CancellationToken,
 }
 
 impl Link {
-    /// Says something. A connection that doesn't take it is cut.
+    /// Queues a message. Aborts the connection if the queue is full.
     pub(super) fn say(&self, message: ContentMessage) {
         if self.talk.try_send(message).is_err() {
             self.cut.cancel();
         }
     }
 
-    /// Asks for chunks of a content that is on its way.
+    /// Requests chunks of a blob that is being downloaded.
     pub(super) fn ask(&self, request: RequestId, holding: Arc<Holding>, chunks: Run) {
         let manifest = holding.manifest.name();
         self.asked.lock().open.insert(request, Wanted { holding, chunks, near: Vec::new() });
-        // The writer adds what is near them.
+        // The writer fills in the delta base checksums.
         self.say(ContentMessage::AskChunks { request: request.0, manifest, chunks, near: Vec::new() });
     }
 
-    /// What was asked for is of no use any more.
+    /// Cancels an outstanding request.
     pub(super) fn cancel(&self, request: RequestId) {
         self.asked.end(request);
         self.say(ContentMessage::Cancel { request: request.0 });
     }
 
-    /// Closes it, and says why.
+    /// Closes the connection with a goodbye message.
     pub(super) fn part(self, reason: &str) {
         let end = reason.floor_char_boundary(MAX_REASON_BYTES);
         self.say(ContentMessage::Goodbye { reason: reason.get(..end).unwrap_or_default().to_owned() });
     }
 }
 
-/// The chunks that were asked for on a connection and haven't come.
+/// The outstanding chunk requests that this peer sent on one connection.
 #[derive(Debug, Default)]
 pub(super) struct Asked {
-    /// A lock is enough: it is held to look at a request, or to change one.
     requests: Mutex<Requests>,
 }
 
 #[derive(Debug, Default)]
 struct Requests {
     open: BTreeMap<RequestId, Wanted>,
-    /// What may still come of requests that are over.
+    /// Bytes that may still arrive for cancelled or refused requests.
     late_bytes: u64,
 }
 
-/// What is left of a request.
+/// The unfulfilled part of a chunk request.
 #[derive(Debug, Clone)]
 pub(super) struct Wanted {
-    /// Of which content.
     pub(super) holding: Arc<Holding>,
-    /// The chunks that haven't come.
+    /// Chunks not yet received.
     pub(super) chunks: Run,
-    /// What was told to be like some of them.
+    /// Delta base checksums sent with the request.
     pub(super) near: Vec<Near>,
 }
 
-/// Where chunks belong that are about to come.
+/// The destination of chunks that are about to arrive.
 #[derive(Debug)]
 pub(super) struct Coming {
-    /// The content.
     pub(super) holding: Arc<Holding>,
-    /// What was told to be like the first of them.
+    /// Delta base checksums that were sent for the first chunk.
     pub(super) near: Option<Near>,
 }
 
 impl Asked {
-    /// What this peer has that is like chunks that are asked for, in the places of a former version. Blocks.
+    /// Computes and records the delta base checksums to send with a request. Blocking.
     pub(super) fn near(&self, request: RequestId) -> Vec<Near> {
         let Some(Wanted { holding, chunks, .. }) = self.lock().open.get(&request).cloned() else { return Vec::new() };
         let near: Vec<_> =
@@ -185,11 +169,11 @@ impl Asked {
         near
     }
 
-    /// Chunks are about to come, of so many bytes; or of one, only these `leaves`. Returns where they belong; `None` if they
-    /// were asked for once, and are to be passed over.
+    /// Matches a response header against its request; `leaves` is set for a delta. Returns the data's destination, or
+    /// `None` if the request has ended and the data should be skipped.
     ///
     /// # Errors
-    /// When they were never asked for, or not in this order.
+    /// Fails if the data was not requested or is out of order.
     pub(super) fn comes(
         &self,
         request: RequestId,
@@ -219,7 +203,7 @@ impl Asked {
         Ok(Some(coming))
     }
 
-    /// A request is over, though not all of it has come.
+    /// Abandons a request, tolerating any of its data that is still in flight.
     pub(super) fn end(&self, request: RequestId) {
         let mut requests = self.lock();
         if let Some(Wanted { holding, chunks, .. }) = requests.open.remove(&request) {

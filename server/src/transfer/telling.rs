@@ -1,5 +1,5 @@
-//! Who hears which chunks this peer has, and when: whoever is interested hears at once what is there, and then what comes,
-//! of one content at most every [`HAVE_EVERY_MS`].
+//! Announces available chunks to interested peers: the current set immediately, then new chunks at most every
+//! [`HAVE_EVERY_MS`] per blob.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,25 +11,25 @@ use tokio::time::Instant;
 
 use crate::transfer::holding::Holding;
 
-/// What is told to whom.
+/// Tracks which chunks have been announced on each connection.
 #[derive(Debug, Default)]
 pub(super) struct Telling {
-    /// How many of the chunks that came each has heard of.
+    /// Per connection and blob, the number of received chunks already announced.
     interested: BTreeMap<SourceId, BTreeMap<ManifestHash, usize>>,
     coming: BTreeMap<ManifestHash, Coming>,
 }
 
-/// The chunks of a content in the order in which they came.
+/// The received chunks of one download, in arrival order.
 #[derive(Debug, Default)]
 struct Coming {
     chunks: Vec<u32>,
-    /// When somebody is told of the last ones.
+    /// Time of the next announcement, if there are new chunks.
     due: Option<Instant>,
     told_at: Option<Instant>,
 }
 
 impl Telling {
-    /// Somebody wants to hear of a content. Whether it may: it wants to hear of too many else.
+    /// Subscribes a connection to a blob's announcements. Returns `false` if it exceeds [`MAX_INTERESTS`].
     pub(super) fn interest(&mut self, source: SourceId, manifest: ManifestHash) -> bool {
         let heard = self.coming.get(&manifest).map_or(0, |coming| coming.chunks.len());
         let interests = self.interested.entry(source).or_default();
@@ -37,24 +37,24 @@ impl Telling {
         interests.len() <= MAX_INTERESTS
     }
 
-    /// It doesn't any more.
+    /// Unsubscribes a connection from a blob's announcements.
     pub(super) fn no_interest(&mut self, source: SourceId, manifest: ManifestHash) {
         if let Some(interests) = self.interested.get_mut(&source) {
             interests.remove(&manifest);
         }
     }
 
-    /// A connection is closed.
+    /// Removes all subscriptions of a closed connection.
     pub(super) fn closed(&mut self, source: SourceId) {
         self.interested.remove(&source);
     }
 
-    /// Whether somebody wants to hear of anything.
+    /// Whether the connection has any subscriptions.
     pub(super) fn is_interested(&self, source: SourceId) -> bool {
         self.interested.get(&source).is_some_and(|interests| !interests.is_empty())
     }
 
-    /// Chunks of a content on its way are here.
+    /// Records received chunks and schedules their announcement.
     pub(super) fn came(&mut self, manifest: ManifestHash, run: Run, now: Instant) {
         let coming = self.coming.entry(manifest).or_default();
         coming.chunks.extend(run.first..run.end());
@@ -62,19 +62,19 @@ impl Telling {
         coming.due.get_or_insert(soonest.max(now));
     }
 
-    /// A content isn't on its way any more. Returns who wanted to hear of it, and hears no more.
+    /// Stops announcing a blob and returns its former subscribers.
     pub(super) fn ended(&mut self, manifest: ManifestHash) -> Vec<SourceId> {
         self.coming.remove(&manifest);
         let interested = self.interested.iter_mut();
         interested.filter_map(|(source, interests)| interests.remove(&manifest).map(|_heard| *source)).collect()
     }
 
-    /// When somebody is to be told of something.
+    /// Returns the time of the next announcement.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.coming.values().filter_map(|coming| coming.due).min()
     }
 
-    /// What is to be told now, and to whom.
+    /// Takes the announcements that are due, with their recipients.
     pub(super) fn due(&mut self, now: Instant) -> Vec<(SourceId, ContentMessage)> {
         let mut told = Vec::new();
         for (manifest, coming) in &mut self.coming {
@@ -93,13 +93,13 @@ impl Telling {
     }
 }
 
-/// What is said of what is here of a content: nothing of one that isn't known.
+/// Builds the `Have` messages that list all servable chunks of a blob. The list is empty for an unknown blob.
 pub(super) fn all_of(manifest: ManifestHash, holding: Option<&Holding>) -> Vec<ContentMessage> {
     match holding.map(Holding::given) {
         Some(None) => vec![ContentMessage::Have { manifest, held: Held::All }],
         Some(Some(runs)) => {
             let mut said = have(manifest, &runs);
-            // One that isn't full is the last.
+            // A message with fewer than `MAX_RUNS` runs terminates the list.
             if runs.len() % MAX_RUNS == 0 {
                 said.push(ContentMessage::Have { manifest, held: Held::Runs(Vec::new()) });
             }
@@ -114,7 +114,7 @@ fn have(manifest: ManifestHash, runs: &[Run]) -> Vec<ContentMessage> {
     said.collect()
 }
 
-/// Chunks in any order as runs.
+/// Merges unordered chunk indices into contiguous runs.
 fn runs_of(chunks: &[u32]) -> Vec<Run> {
     let mut chunks = chunks.to_vec();
     chunks.sort_unstable();
@@ -148,10 +148,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_hears_of_each_chunk_once_and_not_too_often() {
+    async fn chunks_are_announced_once_and_rate_limited() {
         let (mut telling, now) = (Telling::default(), Instant::now());
         telling.came(NAME, run(0, 2), now);
-        assert!(telling.interest(SourceId(1), NAME), "what is there it hears by itself");
+        assert!(telling.interest(SourceId(1), NAME), "the first subscription is accepted");
         assert_eq!(says(&mut telling, now), []);
         telling.came(NAME, run(5, 1), now);
         telling.came(NAME, run(4, 1), now);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_interested_in_too_much_is_told_apart() {
+    async fn subscriptions_are_limited() {
         let mut telling = Telling::default();
         let name = |number: usize| ManifestHash(*blake3::hash(&number.to_be_bytes()).as_bytes());
         assert!((0..MAX_INTERESTS).all(|number| telling.interest(SourceId(1), name(number))));

@@ -1,5 +1,4 @@
-//! How many bytes of contents may pass in a second: a token bucket, kept as the moment at which all that has passed is paid
-//! for (the generic cell rate algorithm, ITU-T I.371).
+//! Bandwidth limiting with the generic cell rate algorithm (ITU-T I.371): a token bucket stored as one timestamp.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -7,40 +6,39 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// After a pause so much time's worth may pass at once. A guess: short for people, long for a machine's turns.
+/// Burst allowance after an idle period, expressed as time at the configured rate.
 const BURST: Duration = Duration::from_millis(100);
 
-/// A limit on what passes. One without a rate lets everything pass.
+/// A bandwidth limiter. Unlimited by default.
 #[derive(Debug, Default)]
 pub struct Throttle {
     bytes_per_second: Option<u64>,
-    /// A lock is enough: it is held to add to it.
+    /// Time at which the next transfer may start.
     paid_at: Mutex<Option<Instant>>,
-    /// How many wait.
+    /// Number of waiting tasks.
     waiting: AtomicU64,
 }
 
-/// Somebody who waits.
+/// Counts a task as waiting until dropped.
 struct Turn<'a>(&'a AtomicU64);
 
 impl Throttle {
-    /// Lets so many bytes a second pass.
+    /// Creates a limiter. `None` means unlimited.
     pub fn new(bytes_per_second: Option<u64>) -> Self {
         Self { bytes_per_second, ..Self::default() }
     }
 
-    /// Whether there is a limit.
     pub(super) fn is_limited(&self) -> bool {
         self.bytes_per_second.is_some()
     }
 
-    /// How many bytes may go in one piece of at most `most`, so that the pauses between are short, however many wait.
+    /// Returns how many bytes to transfer at once, up to `most`. Shrinks as more tasks wait, to keep each wait short.
     pub(super) fn piece(&self, most: u64) -> u64 {
         let others = self.waiting.load(Ordering::Relaxed);
         self.bytes_per_second.map_or(most, |rate| (rate / 10 / (others + 1)).clamp(1, most))
     }
 
-    /// Waits until so many bytes may pass. Whoever is cancelled meanwhile has paid for them.
+    /// Waits until `bytes` may be transferred. Cancelling does not refund them.
     pub(super) async fn pass(&self, bytes: u64) {
         let Some(rate) = self.bytes_per_second else { return };
         let at = {
@@ -76,7 +74,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn so_much_passes_in_a_second_and_no_more() {
+    async fn throughput_is_limited_to_the_rate() {
         let throttle = Throttle::new(Some(1000));
         let begun = Instant::now();
         for _ in 0..51 {
@@ -89,7 +87,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_long_however_many_pass() {
+    async fn waits_stay_short_under_contention() {
         let throttle = Throttle::new(Some(100_000));
         let pass = async |_| {
             let mut longest = Duration::ZERO;

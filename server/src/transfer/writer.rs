@@ -1,5 +1,5 @@
-//! What goes out on a content connection: what this side has to say goes first, then what the other side asked for. Bytes of
-//! chunks go from the file to the socket without passing through this process, unless they are few.
+//! Writes to a transfer connection. Control messages take priority over responses. Large chunks are sent directly from
+//! the file to the socket.
 
 use std::fs::File;
 use std::ops::Range;
@@ -18,43 +18,41 @@ use crate::transfer::holding::Holding;
 use crate::transfer::talk::{Asked, LinkError};
 use crate::transfer::throttle::Throttle;
 
-/// Chunks of so few bytes are sent with what stands before them: one call of the system instead of two. A guess.
+/// Chunk data up to this size is buffered with its header, which saves a system call.
 const FEW_BYTES: u64 = 16 * 1024;
-/// So much is gathered before it is written.
+/// Buffer size at which output is flushed.
 const GATHERED_BYTES: usize = 64 * 1024;
-/// After so many bytes of chunks it is looked whether there is something to say. A guess: a millisecond.
+/// Chunk bytes sent between checks for control messages: about a millisecond's worth.
 const PART_BYTES: u64 = 1 << 20;
 
-/// The writing side of a connection.
+/// The writing half of a transfer connection.
 #[derive(Debug)]
 pub(super) struct Writer {
-    /// The connection.
     pub(super) bulk: Arc<Bulk>,
-    /// What this side says. Once that has ended, the connection does, too.
+    /// Outgoing control messages. Closing this channel closes the connection.
     pub(super) talk: mpsc::Receiver<ContentMessage>,
-    /// What it asked for.
     pub(super) asked: Arc<Asked>,
-    /// What the other side asked for.
+    /// Responses to the remote peer's requests.
     pub(super) answers: mpsc::Receiver<Answer>,
-    /// What of it is of use still.
+    /// Remote requests that are neither answered nor cancelled.
     pub(super) open: Arc<Open>,
-    /// What may be sent.
+    /// Upload bandwidth limit.
     pub(super) up: Arc<Throttle>,
-    /// What is gathered.
+    /// Output buffer.
     pub(super) out: Vec<u8>,
 }
 
 impl Writer {
-    /// Writes until there is nothing more to say.
+    /// Writes until the control message channel closes.
     ///
     /// # Errors
-    /// When the connection breaks.
+    /// Fails on a socket, disk or encoding error.
     pub(super) async fn run(mut self) -> Result<(), LinkError> {
         loop {
             tokio::select! {
                 biased;
                 message = self.talk.recv() => match message {
-                    Some(message) => self.talk(message)?,
+                    Some(message) => self.buffer_control(message)?,
                     None => return self.flush().await,
                 },
                 Some(answer) = self.answers.recv() => self.answer(answer).await?,
@@ -64,12 +62,12 @@ impl Writer {
         }
     }
 
-    /// Takes what else is there already.
+    /// Adds already queued messages and responses to the output buffer.
     async fn gather(&mut self) -> Result<(), LinkError> {
         while self.out.len() < GATHERED_BYTES {
             match self.talk.try_recv() {
-                Ok(message) => self.talk(message)?,
-                // Whoever has said goodbye answers nothing any more.
+                Ok(message) => self.buffer_control(message)?,
+                // Send no responses after a goodbye.
                 Err(TryRecvError::Disconnected) => break,
                 Err(TryRecvError::Empty) => match self.answers.try_recv() {
                     Ok(answer) => self.answer(answer).await?,
@@ -80,7 +78,7 @@ impl Writer {
         Ok(())
     }
 
-    fn talk(&mut self, mut message: ContentMessage) -> Result<(), LinkError> {
+    fn buffer_control(&mut self, mut message: ContentMessage) -> Result<(), LinkError> {
         if let ContentMessage::AskChunks { request, near, .. } = &mut message {
             *near = self.asked.near(RequestId(*request));
         }
@@ -116,7 +114,7 @@ impl Writer {
             let Some(offset) = holding.manifest.chunk(part.first).map(|place| place.offset) else { return Ok(()) };
             self.say(&ContentMessage::Chunks { len_bytes, request, chunks: part })?;
             let file = holding.body.file();
-            // Under a limit what is gathered would wait, and the other side hear nothing.
+            // When throttled, buffering would delay the data and make this peer appear stalled.
             if u64::from(len_bytes) <= FEW_BYTES && !self.up.is_limited() {
                 let start = self.out.len();
                 self.out.resize(start + usize::try_from(len_bytes).unwrap_or_default(), 0);
@@ -126,13 +124,13 @@ impl Writer {
             self.flush().await?;
             self.send(file, offset..offset + u64::from(len_bytes)).await?;
             while let Ok(message) = self.talk.try_recv() {
-                self.talk(message)?;
+                self.buffer_control(message)?;
             }
         }
         Ok(())
     }
 
-    /// Sends of a chunk what isn't as the other side has it.
+    /// Sends only the leaves of a chunk that differ from the requester's delta base.
     async fn leaves(&mut self, request: u32, holding: &Holding, near: &Near) -> Result<(), LinkError> {
         let Some(place) = holding.manifest.chunk(near.chunk) else { return Ok(()) };
         let bytes = holding.body.read(place.offset, place.len_bytes)?;
@@ -173,7 +171,7 @@ impl Writer {
     }
 }
 
-/// As many chunks from there on as are sent at once, and their bytes.
+/// Returns the next run of chunks to send in one message, and its size in bytes.
 fn part_from(holding: &Holding, first: u32, end: u32) -> (Run, u32) {
     let (mut count, mut bytes) = (0, 0);
     for chunk in first..end {

@@ -1,4 +1,4 @@
-//! What repeats around a peer: told at once, and then in sum.
+//! Throttles repeated peer warnings: logs the first occurrence, then periodic summaries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use crate::outage::{News, Outage};
 
-/// How long nobody may be refused before the next refusal is news. What is in a sum is at most a minute old.
+/// After this long without a repeat, a warning counts as new. Summaries cover at most a minute.
 const QUIET: Duration = Duration::from_mins(2);
 
-/// What has been told of it.
+/// Throttling state for each kind of recurring warning at one peer.
 #[derive(Debug, Default)]
 pub(super) struct Repeats {
     neighbours: BTreeSet<PeerId>,
@@ -22,7 +22,7 @@ pub(super) struct Repeats {
     twins: Repeated,
 }
 
-/// What nobody says the end of: it is over when it hasn't happened for a while.
+/// A recurring warning with no recovery event. It resets after [`QUIET`] without a repeat.
 #[derive(Debug, Default)]
 struct Repeated {
     outage: Outage,
@@ -39,25 +39,25 @@ impl Repeated {
 }
 
 impl Repeats {
-    /// The peer has a neighbour. Returns what is to be said if it had been unable to join.
+    /// Records a new neighbour. Returns a recovery message if earlier attempts to join had failed.
     pub(super) fn joined(&mut self, neighbour: PeerId, now: Instant) -> Option<String> {
         self.neighbours.insert(neighbour);
         self.unreached.over(now)
     }
 
-    /// It has lost one.
+    /// Records the loss of a neighbour.
     pub(super) fn lost(&mut self, neighbour: &PeerId) {
         self.neighbours.remove(neighbour);
     }
 
-    /// Returns what is to be warned of now, if anything, when something happened to `me`.
+    /// Returns the warning to log for `event`, unless it is throttled or needs none.
     pub(super) fn news(&mut self, me: PeerId, event: &NodeEvent, now: Instant) -> Option<String> {
         match event {
             NodeEvent::Unreached { place, reason, is_named } => {
                 self.unreached(&format!("{place}: {reason}"), *is_named, now)
             }
             NodeEvent::Misbehaved { remote, reason, offences: _ } => {
-                // The next attempt comes from another port.
+                // Ignore the port, which changes with every attempt.
                 let who = format!("{}: ", remote.ip());
                 let text = self.refused.happened(&format!("{who}{reason}"), now)?;
                 Some(text.strip_prefix(&who).map(ToOwned::to_owned).unwrap_or(text))
@@ -65,11 +65,10 @@ impl Repeats {
             NodeEvent::NotUnderstood { remote, reason, lines: _ } => {
                 self.lines.happened(&format!("{}: {reason}", remote.ip()), now)
             }
-            NodeEvent::Twin { addr, stays_out: _ } => {
-                self.same_identity(&format!("the peer at {addr} has this one's identity, {}", me.short()), now)
-            }
+            NodeEvent::Twin { addr, stays_out: _ } => self
+                .same_identity(&format!("the peer at {addr} has the same identity as this peer, {}", me.short()), now),
             NodeEvent::Twins { peer, addrs: [one, other] } => self
-                .same_identity(&format!("two peers say that they are {}, at {one} and at {other}", peer.short()), now),
+                .same_identity(&format!("two peers claim the identity {}, at {one} and at {other}", peer.short()), now),
             NodeEvent::Applied { .. }
             | NodeEvent::Received { .. }
             | NodeEvent::Learned { .. }
@@ -89,8 +88,8 @@ impl Repeats {
         }
     }
 
-    /// It matters to a peer without neighbours whose place a person named; whether those that are known from an earlier
-    /// life can be reached is told by the peer's being alone.
+    /// Warns of a failed dial only if the peer has no neighbours and the operator configured the address. The
+    /// `PeerAlone` condition covers addresses saved by an earlier run.
     fn unreached(&mut self, what: &str, is_named: bool, now: Instant) -> Option<String> {
         if !is_named || !self.neighbours.is_empty() {
             return None;
@@ -107,7 +106,7 @@ impl Repeats {
 
     fn same_identity(&mut self, text: &str, now: Instant) -> Option<String> {
         let text = self.twins.happened(text, now)?;
-        Some(format!("{text}: was a data directory copied? The younger one stays out"))
+        Some(format!("{text}: was a data directory copied? The newer peer will not join"))
     }
 }
 
@@ -116,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_that_cannot_be_reached_matters_to_who_has_no_neighbours_and_only_if_a_person_named_it() {
+    fn unreachable_contact_warns_only_if_configured_and_peer_is_alone() {
         let (begin, me) = (Instant::now(), PeerId([1; 32]));
         let mut repeats = Repeats::default();
         let unreached = |repeats: &mut Repeats, is_named, second| {
@@ -125,7 +124,7 @@ mod tests {
         };
         assert_eq!(unreached(&mut repeats, false, 0), None);
         assert_eq!(unreached(&mut repeats, true, 0).as_deref(), Some("can't join through 10.0.0.1:9: refused"));
-        assert_eq!(unreached(&mut repeats, true, 59), None, "it was told");
+        assert_eq!(unreached(&mut repeats, true, 59), None, "already logged");
         let still = "still can't join after 83 s and 3 attempts, through 10.0.0.1:9: refused";
         assert_eq!(unreached(&mut repeats, true, 83).as_deref(), Some(still));
         assert!(repeats.joined(PeerId([2; 32]), begin).is_some());
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_again_and_again_is_told_once_and_a_while_later_anew() {
+    fn repeated_refusals_warn_again_only_after_quiet_period() {
         let (begin, me) = (Instant::now(), PeerId([1; 32]));
         let mut repeats = Repeats::default();
         let mut refused = |port: u16, second| {
@@ -142,6 +141,6 @@ mod tests {
             repeats.news(me, &event, begin + Duration::from_secs(second)).is_some()
         };
         assert_eq!([refused(1, 0), refused(2, 1), refused(3, 2)], [true, false, false]);
-        assert!(refused(4, 200), "nobody was for a while");
+        assert!(refused(4, 200), "the quiet period has passed");
     }
 }

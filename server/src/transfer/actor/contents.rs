@@ -1,4 +1,4 @@
-//! What becomes of contents on the disk: begun, checked, kept under their names, and dropped. What takes long is done aside.
+//! The lifecycle of a download: prepare, verify and commit. Slow disk operations run on the blocking pool.
 
 use std::io;
 use std::sync::Arc;
@@ -21,44 +21,43 @@ use crate::transfer::holdings::Whole;
 use crate::transfer::news::ContentEvent;
 use crate::transfer::shelf::{Formers, Shelf};
 
-/// So many whole contents wait for their names at most: their files are open. A guess: enough for a sync of all at once.
+/// Maximum complete blobs waiting to be committed. Bounds open files while still allowing batched syncs.
 const MOST_TO_KEEP: usize = 256;
-/// What the disk didn't take is tried again after so long. A guess.
+/// Delay before retrying a download after a disk error.
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// What was done on the disk.
+/// The result of a background disk job.
 #[derive(Debug)]
 pub(super) enum Done {
-    /// It was looked what is there of a content.
+    /// A download's file was opened and filled with locally available chunks.
     Looked(ManifestHash, io::Result<Holding>),
-    /// All chunks of a content were looked at together.
+    /// A fully downloaded blob was checked against its content hash.
     Checked(ManifestHash, io::Result<Verdict>),
-    /// Whole contents have their names, or not.
+    /// A batch of blobs was committed, with a result for each.
     Kept(Vec<(Arc<Holding>, io::Result<()>)>),
-    /// What is there of a content was noted.
+    /// A download's progress was checkpointed.
     Noted(ManifestHash, io::Result<()>),
-    /// A chunk that somebody called damaged was read; with the content if it is.
+    /// A chunk reported as corrupt was rechecked. Contains the blob if the report was correct.
     Inspected(ManifestHash, u32, Option<Arc<Holding>>),
-    /// A manifest that was lost was made anew.
+    /// A missing manifest was rebuilt.
     Cut(ManifestHash, Result<(), ContentsError>),
-    /// What wasn't wanted is removed.
+    /// The files of an unreferenced blob were deleted.
     Removed,
 }
 
-/// What came of looking at a whole content.
+/// The result of verifying a fully downloaded blob.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// It is right.
     Right,
-    /// Its chunks are right, and aren't the content together.
+    /// Every chunk matches the manifest, but the blob does not match its content hash.
     WrongSum,
-    /// Some chunks aren't what they were; the others are in a new place.
+    /// The listed chunks are corrupt. The others were copied to a new file.
     Damaged(Arc<Holding>, Vec<Run>),
 }
 
 impl Actor {
-    /// Begins with the files that were known before. What an earlier run has left of others is removed, but for former versions of
-    /// what isn't here yet; not where nothing is known at all, for then it may be all that there is.
+    /// Loads the initial catalogue and deletes unreferenced blobs, except previous versions of pending downloads.
+    /// Deletes nothing if the catalogue is empty, since the blobs may be the only copies.
     pub(super) async fn open(&mut self, files: Vec<Arc<FileUpdate>>) {
         let wanted = files.iter().filter_map(|update| Some((update.manifest?, update.content?))).collect();
         if self.rules.follow != Follow::Origin {
@@ -70,7 +69,7 @@ impl Actor {
             match task::spawn_blocking(tidy).await {
                 Ok(Ok((removed, formers))) => {
                     if removed > 0 {
-                        info!(removed, "contents of files that have newer ones, or are gone, were removed");
+                        info!(removed, "removed blobs of superseded or deleted files");
                     }
                     for (name, former) in formers {
                         for (former, whole) in &former {
@@ -79,8 +78,8 @@ impl Actor {
                         self.former.insert(name, former.into_iter().map(|(former, _)| former).collect());
                     }
                 }
-                Ok(Err(error)) => warn!(%error, "the folder for contents can't be put in order"),
-                // A panic has been reported by the runtime.
+                Ok(Err(error)) => warn!(%error, "failed to clean up the blob directory"),
+                // The runtime has already reported the panic.
                 Err(_) => {}
             }
         }
@@ -90,7 +89,7 @@ impl Actor {
         self.report_kept();
     }
 
-    /// Tells which files' contents turned out to be here.
+    /// Reports the files whose blobs were found to be stored already.
     pub(super) fn report_kept(&mut self) {
         if !self.kept.is_empty() {
             let kept = std::mem::take(&mut self.kept);
@@ -98,15 +97,13 @@ impl Actor {
         }
     }
 
-    /// Does something on the disk that takes long.
+    /// Runs a disk job on the blocking pool.
     pub(super) fn run_aside(&mut self, job: impl FnOnce(&Shelf) -> Done + Send + 'static) {
         let holdings = Arc::clone(&self.holdings);
         self.jobs.spawn_blocking(move || job(&holdings.shelf));
     }
 
-    // --- files ----------------------------------------------------------------------------------------------------
-
-    /// A file has a newer version, or is gone.
+    /// Handles a new version or the deletion of a file.
     pub(super) fn changed(&mut self, update: Arc<FileUpdate>) {
         if update.deleted || update.manifest.is_none() {
             self.report(ContentEvent::Gone(Arc::clone(&update)));
@@ -128,14 +125,15 @@ impl Actor {
         }
     }
 
-    /// One more file has a content: it may be here already, or wasn't wanted for the names of the others.
+    /// Handles another file referring to a known blob. The blob may be stored already, or may only now match the
+    /// download filter.
     fn has_one_more_file(&mut self, name: ManifestHash, update: Arc<FileUpdate>) {
         if self.holdings.whole(name).is_some() {
             self.kept.push(update);
         } else if self.fetcher.rest_bytes(name).is_none() {
             match self.holdings.coming(name) {
                 None => self.begin(name, Vec::new()),
-                // It is whole, and about to get its name.
+                // Complete and waiting to be committed.
                 Some(holding) if holding.given().is_none() => {
                     self.report(ContentEvent::Held { update, took: Duration::ZERO, fetched_bytes: 0 });
                 }
@@ -144,7 +142,7 @@ impl Actor {
         }
     }
 
-    /// A content has a successor, which is made from it as far as they are alike. Returns what that is made from.
+    /// Stops downloading a superseded blob. Returns it and its predecessors, whose chunks the new version can reuse.
     fn supersede(&mut self, name: ManifestHash) -> Vec<ManifestHash> {
         let mut former = self.former.remove(&name).unwrap_or_default();
         self.feed(Input::Forget { manifest: name });
@@ -153,9 +151,10 @@ impl Actor {
         former
     }
 
-    /// Begins with a content that is wanted, as far as it isn't here; `former` ones are alike.
+    /// Starts downloading a blob unless it is already stored or filtered out. Chunks are reused from the versions in
+    /// `former`.
     pub(super) fn begin(&mut self, name: ManifestHash, mut former: Vec<ManifestHash>) {
-        // A file may have again what it had before.
+        // A file may have reverted to earlier content.
         former.retain(|former| *former != name);
         let Some(update) = self.files.with(name).next().cloned() else { return };
         let Some(content) = update.content else { return };
@@ -174,7 +173,7 @@ impl Actor {
         if self.rules.follow == Follow::Origin {
             self.lacking.entry(name).or_insert(None);
         }
-        // Files of several names may have it.
+        // Files with different names can share a blob.
         if !self.files.with(name).any(|update| self.rules.follow.wants(&update.name)) {
             if self.rules.follow != Follow::Origin {
                 self.report_files(name, ContentEvent::Gone);
@@ -190,7 +189,7 @@ impl Actor {
         self.former.entry(name).or_default();
         self.progress.begin(name, Instant::now());
         let is_near = self.holdings.shelf.is_near(name, content, size_bytes);
-        // While nothing is fetched nobody looks; of what begins meanwhile the fetcher keeps count.
+        // Free space is not polled while idle. Between polls, the fetcher accounts for new downloads.
         let now = Instant::now();
         if self.room_at.is_none_or(|at| now >= at + LOOK_EVERY) {
             self.look_for_room(now);
@@ -198,19 +197,17 @@ impl Actor {
         self.feed(Input::Want { manifest: name, content, size_bytes, is_near });
     }
 
-    /// These stay until a content is here, across a restart, too.
+    /// Retains previous versions until the blob is downloaded, even across a restart.
     fn keep_former(&mut self, name: ManifestHash, former: Vec<ManifestHash>) {
         let all = self.former.entry(name).or_default();
         all.extend(former);
         let whole = |name: &ManifestHash| Some((*name, self.holdings.whole(*name)?));
         if let Err(error) = self.holdings.shelf.note_former(name, &all.iter().filter_map(whole).collect::<Vec<_>>()) {
-            debug!(%error, manifest = %name, "a restart won't know of its former versions");
+            debug!(%error, manifest = %name, "failed to record a blob's previous versions; they will not be reused after a restart");
         }
     }
 
-    // --- the way of one -------------------------------------------------------------------------------------------
-
-    /// The manifest is known: what is there?
+    /// Opens a download's file and collects locally available chunks, once the manifest is known.
     pub(super) fn look(&mut self, name: ManifestHash) {
         let Some(manifest) = self.fetcher.manifest(name).cloned() else { return };
         let (former, holdings) = (self.former.get(&name).cloned().unwrap_or_default(), Arc::clone(&self.holdings));
@@ -220,20 +217,20 @@ impl Actor {
         });
     }
 
-    /// Nothing of a content is fetched for a while: unless some of it is here, its file needn't be open.
+    /// Closes the file of a paused download that has no chunks yet.
     pub(super) fn close_empty(&mut self, name: ManifestHash) {
         if self.holdings.coming(name).is_some_and(|holding| holding.runs().is_empty()) {
             self.holdings.remove(name);
         }
     }
 
-    /// All chunks are there: are they the content?
+    /// Verifies a fully downloaded blob in the background.
     pub(super) fn check(&mut self, name: ManifestHash) {
         let Some(holding) = self.holdings.coming(name) else { return };
         self.run_aside(move |shelf| Done::Checked(name, verdict(shelf, &holding)));
     }
 
-    /// A content is whole and right: it gets its name once it is on stable storage.
+    /// Announces a complete, verified blob and queues it to be committed.
     pub(super) fn is_whole(&mut self, name: ManifestHash) {
         let (took, fetched_bytes) = self.progress.end(name, Instant::now());
         self.waiting.remove(&name);
@@ -265,7 +262,7 @@ impl Actor {
         });
     }
 
-    /// Something was done on the disk.
+    /// Handles the result of a background disk job.
     pub(super) fn done(&mut self, done: Done) {
         match done {
             Done::Looked(name, Ok(holding)) => self.looked(name, holding),
@@ -275,7 +272,7 @@ impl Actor {
             Done::Noted(name, noted) => {
                 self.noting.remove(&name);
                 if let Err(error) = noted {
-                    warn!(%error, manifest = %name, "how far a content is can't be noted: after a crash it begins anew");
+                    warn!(%error, manifest = %name, "failed to checkpoint a download; its progress would be lost in a crash");
                 }
             }
             Done::Inspected(name, chunk, damaged) => self.inspected(name, chunk, damaged.as_deref()),
@@ -288,7 +285,7 @@ impl Actor {
         if self.fetcher.manifest(name).is_none() {
             return self.take_out(name, None);
         }
-        // It may have begun before: what came then is here still.
+        // When resuming, keep the chunks already received.
         let known = self.holdings.coming(name).filter(|known| Arc::ptr_eq(&known.body, &holding.body));
         let holding = known.unwrap_or_else(|| Arc::new(holding));
         let (runs, given) = (holding.runs(), holding.given().unwrap_or_default());
@@ -305,7 +302,7 @@ impl Actor {
             Verdict::Right => self.feed(Input::Checked { manifest: name, is_right: true }),
             Verdict::WrongSum => self.feed(Input::Checked { manifest: name, is_right: false }),
             Verdict::Damaged(holding, runs) => {
-                warn!(manifest = %name, "some of a content isn't on the disk as it was written; it is fetched again");
+                warn!(manifest = %name, "a blob has corrupt chunks on disk; downloading them again");
                 self.holdings.begin(holding);
                 self.feed(Input::Lost { manifest: name, runs });
             }
@@ -319,7 +316,7 @@ impl Actor {
             let files: Vec<_> = self.files.with(name).cloned().collect();
             match kept {
                 Ok(()) if !files.is_empty() => {
-                    // A file may have gone on from it and come back to it meanwhile.
+                    // A file may have changed and then reverted to this blob during the commit.
                     if self.fetcher.rest_bytes(name).is_some() {
                         self.feed(Input::Forget { manifest: name });
                         self.kept.extend(files.iter().cloned());
@@ -330,7 +327,7 @@ impl Actor {
                         self.drop_content(former);
                     }
                 }
-                // No file has it any more.
+                // No file refers to the blob any more.
                 Ok(()) => {
                     self.holdings.remove(name);
                     self.take_out(name, Some(content));
@@ -344,19 +341,19 @@ impl Actor {
         }
     }
 
-    /// A content can't be had, whoever has it.
+    /// Reports a download failure that no other source could resolve.
     pub(super) fn failed(&mut self, name: ManifestHash, reason: &str) {
         self.report_files(name, |update| ContentEvent::Failed { update, reason: reason.to_owned() });
         self.waiting.remove(&name);
         self.progress.end(name, Instant::now());
     }
 
-    /// The disk doesn't take a content, which is tried again after a while.
+    /// Suspends a download after a disk error and schedules a retry.
     pub(super) fn disk_failed(&mut self, name: ManifestHash, error: &io::Error) {
         if self.again.contains_key(&name) || self.files.with(name).next().is_none() {
             return;
         }
-        let reason = format!("the disk doesn't take it: {error}");
+        let reason = format!("failed to write to disk: {error}");
         self.feed(Input::Forget { manifest: name });
         if self.holdings.coming(name).is_some_and(|holding| holding.body.is_sound().is_err()) {
             self.holdings.remove(name);
@@ -375,6 +372,6 @@ fn verdict(shelf: &Shelf, holding: &Holding) -> io::Result<Verdict> {
     if wrong.is_empty() {
         return Ok(Verdict::WrongSum);
     }
-    info!(manifest = %holding.manifest.name(), chunks = wrong.len(), "chunks are damaged");
+    info!(manifest = %holding.manifest.name(), chunks = wrong.len(), "found corrupt chunks in a downloaded blob");
     Ok(Verdict::Damaged(Arc::new(shelf.mend(holding, &wrong)?), wrong))
 }

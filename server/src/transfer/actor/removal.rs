@@ -1,4 +1,4 @@
-//! Contents that aren't wanted any more: whatever is done with them ends, and they are removed from the disk.
+//! Cancels the transfers of unreferenced blobs and deletes their files.
 
 use shared::content::io::Input;
 use shared::ids::{ContentHash, ManifestHash};
@@ -11,7 +11,7 @@ use crate::transfer::actor::Actor;
 use crate::transfer::actor::contents::Done;
 
 impl Actor {
-    /// A content isn't wanted any more, unless a file has it.
+    /// Cancels and deletes a blob unless a file still refers to it.
     pub(super) fn drop_content(&mut self, name: ManifestHash) {
         if self.files.with(name).next().is_some() {
             return;
@@ -29,26 +29,26 @@ impl Actor {
         self.take_out(name, whole.map(|whole| whole.content));
     }
 
-    /// Removes what is on the disk of a content.
+    /// Deletes a blob's complete and partial files.
     pub(super) fn take_out(&mut self, name: ManifestHash, content: Option<ContentHash>) {
-        // The uploads are the API's.
+        // The server's store owns the origin peer's blobs.
         if self.rules.follow == Follow::Origin {
             return;
         }
         match self.holdings.shelf.take_out(name, content) {
             Ok(gone) if gone.is_empty() => {}
             Ok(gone) => self.run_aside(move |_shelf| {
-                // What stays goes at the next start.
+                // Leftovers are removed at the next start.
                 for path in gone {
                     drop(std::fs::remove_file(path));
                 }
                 Done::Removed
             }),
-            Err(error) => warn!(%error, manifest = %name, "a content that isn't wanted any more can't be removed"),
+            Err(error) => warn!(%error, manifest = %name, "failed to remove an unreferenced blob"),
         }
     }
 
-    /// Nothing is told of a content's way any more.
+    /// Clears a blob's progress, retry and pending commit state.
     pub(super) fn stops(&mut self, name: ManifestHash) {
         self.waiting.remove(&name);
         self.again.remove(&name);

@@ -1,4 +1,4 @@
-//! What the actor tells people of contents.
+//! Reports transfer progress to observers.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::transfer::actor::{Actor, WAITS_AFTER};
 use crate::transfer::news::{ContentEvent, Step};
 
 impl Actor {
-    /// Tells how far contents are, and which don't go on.
+    /// Emits the progress events that are due and reports stalled downloads.
     pub(super) fn report_progress(&mut self, now: Instant) {
         for Step { manifest, bytes_per_second, from } in self.progress.due(now) {
             self.report_step(manifest, bytes_per_second, &from);
@@ -34,12 +34,11 @@ impl Actor {
         });
     }
 
-    /// Says something of each file that has a content.
+    /// Emits an event for each file that refers to the blob.
     pub(super) fn report_files(&self, name: ManifestHash, event: impl Fn(Arc<FileUpdate>) -> ContentEvent) {
         self.files.with(name).for_each(|update| self.report(event(Arc::clone(update))));
     }
 
-    /// Says something to people.
     pub(super) fn report(&self, event: ContentEvent) {
         (self.reporter.0)(event);
     }

@@ -1,4 +1,4 @@
-//! What the actor looks after from time to time: damage, missing contents, room on the disk.
+//! Periodic transfer maintenance: corrupt and missing blobs, checkpoints and free space.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use crate::transfer::actor::contents::Done;
 use crate::transfer::holding::Holding;
 use crate::transfer::news::ContentEvent;
 
-/// What is noted of partial contents only helps large ones: smaller ones are fetched sooner than noted.
+/// Minimum blob size for checkpointing. Smaller blobs are cheaper to download again.
 const NOTED_FROM_BYTES: u64 = 8 << 20;
-/// After a manifest couldn't be made anew, no other is for so long: all of a content is read for it. A guess.
+/// Pause in manifest rebuilding after a failure, since each attempt reads a whole blob.
 const CUT_AGAIN: Duration = Duration::from_mins(1);
-/// Contents on whose disk is looked at once, since others call them damaged or to note how far they are. A guess.
+/// Corruption reports are ignored while this many blobs are being rechecked or checkpointed.
 const MOST_LOOKED_AT: usize = 64;
-/// Contents that are looked for each second, of those that are here and of those that aren't. A guess: that takes some milliseconds.
+/// Number of stored blobs, and of missing blobs, checked per second. A batch takes a few milliseconds.
 const LOOKED_FOR: usize = 1000;
 
 impl Actor {
-    /// Somebody got a chunk from here that isn't right: is it so on the disk?
+    /// Rechecks a chunk on disk after a peer reported it as corrupt.
     pub(super) fn look_at_damage(&mut self, name: ManifestHash, chunk: u32) {
         if self.noting.len() >= MOST_LOOKED_AT || !self.noting.insert(name) {
             return;
@@ -37,29 +37,29 @@ impl Actor {
         let holdings = Arc::clone(&self.holdings);
         self.run_aside(move |_shelf| {
             let holding = holdings.find(name).filter(|holding| holding.has(chunk));
-            // What can't be read is no better.
+            // An unreadable chunk counts as corrupt.
             let is_wrong =
                 |holding: &Arc<Holding>| !holding.body.is_chunk_right(&holding.manifest, chunk).unwrap_or(false);
             Done::Inspected(name, chunk, holding.filter(is_wrong))
         });
     }
 
-    /// A chunk that somebody called damaged was read; `damaged`: where it is, if that is so.
+    /// Handles the result of rechecking a chunk. `damaged` is set if the chunk is corrupt.
     pub(super) fn inspected(&mut self, name: ManifestHash, chunk: u32, damaged: Option<&Holding>) {
         self.noting.remove(&name);
         let Some(holding) = damaged.filter(|_| self.holdings.whole(name).is_some()) else { return };
-        warn!(manifest = %name, "a content that others asked for is damaged on the disk; it isn't given any more");
+        warn!(manifest = %name, "a requested blob is corrupt on disk and is no longer served");
         self.isnt_here(name);
         if self.rules.follow == Follow::Origin {
-            // What has come in its place since may be right.
+            // Record the inode, since a good copy may have replaced the file by now.
             self.is_lacking(name, holding.body.inode());
         } else if let Err(error) = self.holdings.shelf.take_back(holding, chunk) {
-            warn!(%error, manifest = %name, "what is right of a damaged content can't be kept");
+            warn!(%error, manifest = %name, "failed to salvage the intact chunks of a corrupt blob");
         }
         self.begin(name, Vec::new());
     }
 
-    /// What nobody tells.
+    /// Runs periodic work: retries, scans for missing blobs, the free space check and checkpoints.
     pub(super) fn look_around(&mut self, now: Instant) {
         let due: Vec<_> = self.again.iter().filter(|(_, at)| **at <= now).map(|(name, _)| *name).collect();
         for name in due {
@@ -67,7 +67,7 @@ impl Actor {
             self.again.remove(&name);
             self.begin(name, former);
         }
-        // Whoever puts contents here may have done so since.
+        // The store may have added these blobs since the last scan.
         let behind = (Bound::Excluded(self.lacked), Bound::Unbounded);
         let some: Vec<_> = self.lacking.range(behind).take(LOOKED_FOR).map(|(name, _)| *name).collect();
         self.lacked = some.last().copied().unwrap_or(ManifestHash([0; 32]));
@@ -91,10 +91,10 @@ impl Actor {
         }
     }
 
-    /// Says how much may be fetched.
+    /// Gives the fetcher its space budget, based on free disk space and the quota.
     pub(super) fn look_for_room(&mut self, now: Instant) {
         self.room_at = Some(now);
-        // Where the file system doesn't say, the write will.
+        // If free space is unknown, rely on write errors.
         if let Ok(free) = self.holdings.shelf.room_bytes(self.rules.keep_free_bytes) {
             let used = || self.holdings.size_bytes().saturating_add(self.partial_bytes());
             let left = self.rules.quota_bytes.map_or(u64::MAX, |quota| quota.saturating_sub(used()));
@@ -104,13 +104,13 @@ impl Actor {
         }
     }
 
-    /// Former versions go before the newer ones have come where there is no room for both; not before somebody has said that it has
-    /// some of these, for which all are asked.
+    /// Deletes previous versions early if they and the new version do not both fit. Queries all connected peers first,
+    /// and deletes only once one offers part of the new version.
     fn make_way(&mut self, mut room_bytes: u64) {
         let (offered, mut crowded) = (std::mem::take(&mut self.offered), Vec::new());
         for (name, former) in &self.former {
             let rest_bytes = self.fetcher.rest_bytes(*name).unwrap_or_default();
-            // Of one that has begun the former versions are open: their room would stay taken.
+            // A started download keeps previous versions open, so deleting them would free nothing.
             let gives_way = rest_bytes > room_bytes && self.holdings.coming(*name).is_none();
             let former = former.iter().filter(|_| gives_way).filter_map(|name| self.holdings.whole(*name));
             let freed_bytes: u64 = former.map(|whole| whole.size_bytes).sum();
@@ -130,21 +130,21 @@ impl Actor {
         }
     }
 
-    /// What is here of contents on their way.
+    /// Returns the bytes stored so far by downloads in progress.
     fn partial_bytes(&self) -> u64 {
         let here = |holding: Arc<Holding>| holding.runs().into_iter().map(|run| holding.len_bytes(run)).sum();
         self.holdings.all_coming().into_iter().map(here).fold(0, u64::saturating_add)
     }
 
-    /// Somebody may have taken contents away, or cut them off: a few are looked at each time, in turn.
+    /// Checks the next batch of blobs for deleted or truncated files and missing manifests.
     fn look_for_missing(&mut self, now: Instant) {
         let some = self.holdings.whole_after(self.looked_for, LOOKED_FOR);
         self.looked_for = some.last().map_or(ManifestHash([0; 32]), |(name, _)| *name);
         for (name, whole) in some {
             if self.holdings.shelf.find(whole.content, whole.size_bytes).is_none() {
-                // The API removes the contents of deleted files before the news of it is here.
+                // Expected at the origin: the store deletes blobs before the tombstone arrives.
                 if self.rules.follow != Follow::Origin {
-                    warn!(manifest = %name, "a content isn't on the disk any more as it was; it is fetched again");
+                    warn!(manifest = %name, "a stored blob is missing or has the wrong size; downloading it again");
                 }
                 self.isnt_here(name);
                 self.begin(name, Vec::new());
@@ -155,12 +155,12 @@ impl Actor {
         }
     }
 
-    /// A manifest that was lost was made anew, or not.
+    /// Handles the result of rebuilding a missing manifest.
     pub(super) fn cut(&mut self, name: ManifestHash, cut: &Result<(), ContentsError>) {
         let now = Instant::now();
         self.cut_at = Some(if cut.is_ok() { now } else { now + CUT_AGAIN });
         let Err(error) = cut else { return };
-        warn!(error = explain(error), manifest = %name, "a content's manifest was lost, and can't be made anew");
+        warn!(error = explain(error), manifest = %name, "failed to rebuild a blob's missing manifest");
         let damaged = self.holdings.whole(name).filter(|_| matches!(error, ContentsError::Bad(_)));
         let Some(whole) = damaged else { return };
         self.isnt_here(name);
@@ -172,7 +172,7 @@ impl Actor {
         self.begin(name, Vec::new());
     }
 
-    /// Somebody else is to put a content here anew: that in the file `read` is damaged.
+    /// Marks an origin blob as waiting for repair by the store. `read` identifies the corrupt file.
     fn is_lacking(&mut self, name: ManifestHash, read: Option<Inode>) {
         self.lacking.insert(name, read);
         if let Some(read) = read {
@@ -180,7 +180,7 @@ impl Actor {
         }
     }
 
-    /// A content isn't here any more, and who heard that it is hears so.
+    /// Removes a blob from the inventory and notifies subscribed peers.
     fn isnt_here(&mut self, name: ManifestHash) {
         self.holdings.remove(name);
         for source in self.telling.ended(name) {
