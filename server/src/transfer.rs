@@ -135,10 +135,10 @@ impl Transfer {
         reporter: Reporter,
         tasks: &Tasks,
     ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
-        let (mailbox, runtime) = (Arc::new(Mailbox::default()), config.runtime.clone());
-        let me = (talk::hello(me.peer(), cluster), me, faults);
-        let actor = Actor::new(me, config, Arc::clone(&mailbox), reporter, (getrandom::u64()?, tasks.clone()));
-        Ok((Self { mailbox }, tasks.spawn_on(&runtime, actor.run(known))))
+        let runtime = config.runtime.clone();
+        let hello = talk::hello(me.peer(), cluster);
+        let actor = Actor::new(hello, me, faults, config, reporter, getrandom::u64()?, tasks.clone());
+        Ok((Self { mailbox: actor.mailbox() }, tasks.spawn_on(&runtime, actor.run(known))))
     }
 
     /// Hands an incoming connection to the transfer task.

@@ -456,8 +456,8 @@ impl Actor {
     fn dial_name(&self, name: HostName) {
         if let Some(place) = self.names.get(&name) {
             let ConnContext { me, events, tasks, .. } = &self.context;
-            let how = (me.clone(), self.config.resolver.clone());
-            let dialling = dialling::dial_name((name, place.clone()), how, events.clone(), tasks.token().clone());
+            let (resolver, token) = (self.config.resolver.clone(), tasks.token().clone());
+            let dialling = dialling::dial_name(name, place.clone(), me.clone(), resolver, events.clone(), token);
             self.tasks.spawn(dialling);
         }
     }

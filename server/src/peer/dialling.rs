@@ -22,8 +22,10 @@ pub(super) async fn dial(addr: SocketAddr, me: Credentials, events: mpsc::Sender
 
 /// Resolves a host name, connects and sends the result to `events`.
 pub(super) async fn dial_name(
-    (name, place): (HostName, HostPort),
-    (me, resolver): (Credentials, Resolver),
+    name: HostName,
+    place: HostPort,
+    me: Credentials,
+    resolver: Resolver,
     events: mpsc::Sender<ConnEvent>,
     token: CancellationToken,
 ) {

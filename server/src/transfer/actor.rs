@@ -110,11 +110,13 @@ pub(super) struct Actor {
 impl Actor {
     /// Creates the actor without starting it. `seed` determines all its random choices.
     pub(super) fn new(
-        (hello, credentials, faults): (ContentHello, Credentials, Faults),
+        hello: ContentHello,
+        credentials: Credentials,
+        faults: Faults,
         config: TransferConfig,
-        mailbox: Arc<Mailbox>,
         reporter: Reporter,
-        (seed, tasks): (u64, Tasks),
+        seed: u64,
+        tasks: Tasks,
     ) -> Self {
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (me, now) = (hello.peer, tokio::time::Instant::now());
@@ -127,7 +129,7 @@ impl Actor {
             rules: config.rules,
             context,
             inbox,
-            mailbox,
+            mailbox: Arc::default(),
             reporter,
             tasks,
             began: now,
@@ -160,6 +162,10 @@ impl Actor {
             lacked: ManifestHash([0; 32]),
             busy_at: now,
         }
+    }
+
+    pub(super) fn mailbox(&self) -> Arc<Mailbox> {
+        Arc::clone(&self.mailbox)
     }
 
     /// Runs until the peer stops, then waits for running disk jobs.

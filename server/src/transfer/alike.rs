@@ -41,7 +41,7 @@ pub(super) fn take_alike(
             near.others.push((chunk, place.offset));
             continue;
         };
-        body.copy(chunk, &place, (alike.holding.body.file(), alike.offset))?;
+        body.copy(chunk, &place, alike.holding.body.file(), alike.offset)?;
         have.insert(chunk);
         near.end_others();
         if alike.is_only {

@@ -106,7 +106,7 @@ impl Body {
     ///
     /// # Errors
     /// Fails on an I/O error or an early end of file.
-    pub(super) fn copy(&self, chunk: u32, place: &Place, (other, mut from): (&File, u64)) -> io::Result<()> {
+    pub(super) fn copy(&self, chunk: u32, place: &Place, other: &File, mut from: u64) -> io::Result<()> {
         if self.has(chunk) {
             return Ok(());
         }

@@ -104,7 +104,7 @@ impl Reader {
             let bytes = self.incoming.first(place.len_bytes);
             let kept = keep(holding, number, &place, bytes);
             self.incoming.use_up(bytes.len());
-            self.came((request, place.len_bytes - told), (holding, number), place.len_bytes, kept).await?;
+            self.came(request, place.len_bytes - told, holding, number, place.len_bytes, kept).await?;
         }
         Ok(())
     }
@@ -133,14 +133,16 @@ impl Reader {
         });
         self.incoming.use_up(new.len());
         // Credit the source with the whole chunk, for its throughput estimate and request window.
-        self.came((request, place.len_bytes - told), (holding, number), len_bytes, kept).await
+        self.came(request, place.len_bytes - told, holding, number, len_bytes, kept).await
     }
 
     /// Reports the result of verifying and storing a chunk to the transfer actor.
     async fn came(
         &self,
-        (request, bytes): (RequestId, u32),
-        (holding, number): (&Holding, u32),
+        request: RequestId,
+        bytes: u32,
+        holding: &Holding,
+        number: u32,
         moved_bytes: u32,
         kept: io::Result<bool>,
     ) -> Result<(), LinkError> {

@@ -120,7 +120,7 @@ impl Shelf {
         if let Some((file, chunks)) = left {
             for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
                 if let Some(place) = manifest.chunk(chunk) {
-                    body.copy(chunk, &place, (&file, place.offset))?;
+                    body.copy(chunk, &place, &file, place.offset)?;
                     have.insert(chunk);
                 }
             }
@@ -143,7 +143,7 @@ impl Shelf {
         let mut have = Bits::default();
         for chunk in (0..manifest.chunks()).filter(|chunk| damaged.has(*chunk) && !is_wrong(*chunk)) {
             if let Some(place) = manifest.chunk(chunk) {
-                body.copy(chunk, &place, (damaged.body.file(), place.offset))?;
+                body.copy(chunk, &place, damaged.body.file(), place.offset)?;
                 have.insert(chunk);
             }
         }
