@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::holding::Holding;
-use crate::transfer::shelf::Shelf;
+use crate::transfer::shelf::{Shelf, Whole};
 
 /// Number of complete blobs kept open. Should exceed the number requested concurrently.
 const OPEN: usize = 16;
@@ -30,13 +30,6 @@ struct Known {
     coming: BTreeMap<ManifestHash, Arc<Holding>>,
     /// Cache of open complete blobs, oldest first.
     open: VecDeque<Arc<Holding>>,
-}
-
-/// The hash and size of a complete blob.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Whole {
-    pub(super) content: ContentHash,
-    pub(super) size_bytes: u64,
 }
 
 impl Holdings {

@@ -27,7 +27,6 @@ use crate::transfer::alike::take_alike;
 use crate::transfer::body::Body;
 use crate::transfer::depot::Depot;
 use crate::transfer::holding::Holding;
-use crate::transfer::holdings::Whole;
 
 /// Subdirectory for downloads in progress.
 const PARTIAL: &str = "partial";
@@ -37,6 +36,13 @@ const FORMER: &str = "former";
 const KEPT_FREE_BYTES: u64 = 1 << 30;
 /// Batch size from which one `syncfs` is assumed to be cheaper than syncing each file.
 const SYNC_ALL: usize = 8;
+
+/// The hash and size of a complete blob.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Whole {
+    pub(super) content: ContentHash,
+    pub(super) size_bytes: u64,
+}
 
 /// The previous versions retained for each download in progress.
 pub(super) type Formers = BTreeMap<ManifestHash, Vec<(ManifestHash, Whole)>>;

@@ -17,9 +17,8 @@ use crate::transfer::Follow;
 use crate::transfer::actor::{Actor, LOOK_EVERY};
 use crate::transfer::files::Turn;
 use crate::transfer::holding::Holding;
-use crate::transfer::holdings::Whole;
 use crate::transfer::news::ContentEvent;
-use crate::transfer::shelf::{Formers, Shelf};
+use crate::transfer::shelf::{Formers, Shelf, Whole};
 
 /// Maximum complete blobs waiting to be committed. Bounds open files while still allowing batched syncs.
 const MOST_TO_KEEP: usize = 256;
