@@ -155,7 +155,7 @@ pub fn peer(model: &Model, peer: &PeerId) -> String {
     let files = view.files.filter(|_| !matches!(view.state, PeerState::Remote | PeerState::Unknown));
     let files = files.map(|files| format!(", {}", format::counted(files.into(), "file"))).unwrap_or_default();
     let neighbours: Vec<String> = view.neighbours.iter().map(|neighbour| model.peer_label(neighbour)).collect();
-    let linked = if neighbours.is_empty() { "linked with nobody".to_owned() } else { neighbours.join(" ") };
+    let linked = if neighbours.is_empty() { "no neighbours".to_owned() } else { neighbours.join(" ") };
     format!(
         "<strong>{}</strong> <span data-tone=\"{tone}\"><span aria-hidden=\"true\">{glyph}</span> {}</span>{files}\
          <small class=\"muted\">{linked}</small>",
@@ -171,7 +171,7 @@ pub fn state_word(state: PeerState) -> &'static str {
         PeerState::Origin => "this server",
         PeerState::Left => "left",
         PeerState::Killed => "killed",
-        PeerState::StandsBy => "stands by",
+        PeerState::StandsBy => "standby",
         PeerState::Frozen => "frozen",
         PeerState::Remote => "remote",
         PeerState::Unknown => "unknown",
