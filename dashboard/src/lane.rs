@@ -1,6 +1,6 @@
 //! The propagation timeline of a file version: server stages, then metadata and content arriving at peers.
 
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use shared::ids::PeerId;
@@ -11,9 +11,8 @@ use shared::wire::peer_view::PeerView;
 use crate::format;
 use crate::layout::axis::Axis;
 
-/// Size of the SVG view box. The browser stretches it to fit.
-const WIDTH: u32 = 1000;
-const HEIGHT: usize = 100;
+/// Width of the SVG view box. The browser stretches it to fit.
+pub(crate) const WIDTH: u32 = 1000;
 
 /// Widths of the terminal chart and its row labels. With the last axis label they fit in 80 columns.
 const LAST_COLUMN: u32 = 53;
@@ -55,7 +54,7 @@ impl Lane {
         })
     }
 
-    fn axis(&self) -> Axis {
+    pub(crate) fn axis(&self) -> Axis {
         let last = [self.knows.last(), self.holds.last(), self.parts.last().map(|(ms, _)| ms)];
         Axis::until(last.into_iter().flatten().copied().max().unwrap_or(0))
     }
@@ -89,41 +88,12 @@ impl Lane {
         }
         text + "\n"
     }
-
-    /// Renders the timeline as HTML.
-    pub fn html(&self) -> String {
-        let axis = self.axis();
-        let (holds, knows) = (self.curve(axis, &self.holds), self.curve(axis, &self.knows));
-        let mut html = format!(
-            "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" preserveAspectRatio=\"none\"><path class=\"holds\" d=\"{holds}V{HEIGHT}Z\"/>\
-             <path class=\"knows\" d=\"{knows}\"/></svg>"
-        );
-        for ms in axis.marks() {
-            write!(html, "<i style=\"left:{}%\">{}</i>", place(axis, ms) / 10, format::millis(ms)).unwrap_or_default();
-        }
-        for (ms, name) in &self.parts {
-            write!(html, "<b style=\"left:{}%\"><span>{name}</span></b>", place(axis, *ms) / 10).unwrap_or_default();
-        }
-        html
-    }
-
-    /// Returns an SVG path that rises by one step at each of the given times.
-    fn curve(&self, axis: Axis, moments: &[u64]) -> String {
-        let mut path = format!("M0 {HEIGHT}");
-        let mut steps = moments.iter().map(|ms| place(axis, *ms)).enumerate().peekable();
-        while let Some((number, x)) = steps.next() {
-            // Of several steps at the same x, draw only the last, which is the highest.
-            if steps.peek().is_none_or(|(_, next)| *next != x) {
-                let height = HEIGHT * (number + 1) / self.members.max(moments.len()).max(1);
-                write!(path, "H{x}V{}", HEIGHT - height).unwrap_or_default();
-            }
-        }
-        path + &format!("H{WIDTH}")
-    }
 }
 
 fn in_order(moments: impl Iterator<Item = u64>) -> Vec<u64> {
-    moments.collect::<BinaryHeap<u64>>().into_sorted_vec()
+    let mut all: Vec<u64> = moments.collect();
+    all.sort_unstable();
+    all
 }
 
 /// Returns the terminal column for a time.
@@ -131,7 +101,7 @@ fn column(axis: Axis, ms: u64) -> usize {
     usize::try_from(place(axis, ms) * LAST_COLUMN / WIDTH).unwrap_or(0)
 }
 
-fn place(axis: Axis, ms: u64) -> u32 {
+pub(crate) fn place(axis: Axis, ms: u64) -> u32 {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the value is between 0 and 1000")]
     let place = (axis.share(ms) * f64::from(WIDTH)) as u32;
     place
@@ -172,10 +142,6 @@ mod tests {
         }
         let lane = Lane::of(&overview.files[&file], &overview.peers).unwrap();
         assert_eq!(lane, Lane { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 });
-        let html = lane.html();
-        assert!(html.contains("d=\"M0 100H152V50H513V0H1000\""), "{html}");
-        assert!(html.contains("d=\"M0 100H997V50H1000V100Z\""), "{html}");
-        assert!(html.contains("<i style=\"left:51%\">10 ms</i>"), "{html}");
         let (none, half, all) = (" ".repeat(8), "▄".repeat(19), "█".repeat(27));
         let lines = [
             format!("{:19}■ 0 ms", "stored"),
@@ -184,10 +150,5 @@ mod tests {
             format!("{:27}1 ms{:15}10 ms{:21}100 ms", "", "", ""),
         ];
         assert_eq!(lane.text().lines().collect::<Vec<_>>(), lines);
-    }
-
-    #[test]
-    fn empty_timeline_has_a_flat_curve() {
-        assert!(Lane::default().html().contains("d=\"M0 100H1000\""));
     }
 }

@@ -3,11 +3,7 @@
 use dashboard::model::Model;
 use dashboard::place::Place;
 use leptos::callback::Callback;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CollectView, CustomAttribute, ElementChild, GlobalAttributes, IntoView,
-    OnAttribute, Update, With, component, provide_context, view,
-};
-use leptos::reactive::traits::Get as _;
+use leptos::prelude::*;
 use shared::wire::rest::FileOut;
 
 use crate::components::changing::{click, flag, text};

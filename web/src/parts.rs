@@ -1,7 +1,7 @@
 //! Entry points of the lazily loaded views. `scripts/pack` moves the code that only one of them uses into a WASM module
 //! of the same name.
 
-use leptos::prelude::{IntoAny, view};
+use leptos::prelude::*;
 use wasm_split_helpers::SplitLoaderError;
 
 use crate::components::later::Make;

@@ -16,10 +16,7 @@ use leptos::leptos_dom::helpers::{
     request_animation_frame, set_interval_with_handle, set_timeout, window_event_listener,
     window_event_listener_untyped,
 };
-use leptos::prelude::{
-    Get, GetUntracked, GetValue, Memo, Notify, RwSignal, Set, SetValue, StoredValue, Update, UpdateUntracked,
-    UpdateValue, With, WithUntracked, WithValue, on_cleanup,
-};
+use leptos::prelude::*;
 use leptos::reactive::spawn_local_scoped_with_cancellation;
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::rest::FileOut;

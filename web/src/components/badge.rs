@@ -1,10 +1,7 @@
 //! The connection status badge.
 
 use dashboard::model::connection::Connection;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GlobalAttributes, IntoView, Signal, component,
-    view,
-};
+use leptos::prelude::*;
 
 use crate::components::changing::text;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use dashboard::model::Model;
 use dashboard::place::Place;
 use leptos::ev::MouseEvent;
-use leptos::prelude::{AnyView, Effect, For, IntoAny, Memo, With, view};
+use leptos::prelude::*;
 
 use crate::session::Session;
 
@@ -29,6 +29,11 @@ pub fn flag(is_so: impl Fn() -> bool + Send + 'static) -> Flag {
 
 pub fn part<V: IntoAny>(view: impl Fn() -> Option<V> + Send + 'static) -> Part {
     Box::new(move || view().map(IntoAny::into_any))
+}
+
+/// Like [`part`], for a view that is always present.
+pub fn dynamic(view: impl Fn() -> AnyView + Send + 'static) -> Part {
+    Box::new(move || Some(view()))
 }
 
 /// A mouse event handler.

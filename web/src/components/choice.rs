@@ -1,10 +1,7 @@
 //! A drop-down filter.
 
 use leptos::callback::{Callable, Callback};
-use leptos::prelude::{
-    AriaAttributes, CollectView, ElementChild, Get, IntoAny, IntoView, Memo, OnAttribute, PropAttribute, Signal, With,
-    component, event_target_value, view,
-};
+use leptos::prelude::*;
 
 use crate::components::changing::{Text, part};
 

@@ -1,11 +1,7 @@
 //! Copyable shell commands equivalent to dashboard actions.
 
 use leptos::html::Code;
-use leptos::prelude::{
-    ClassAttribute, ElementChild, Get, GetUntracked, GlobalAttributes, IntoAny, IntoView, NodeRef, NodeRefAttribute,
-    OnAttribute, RwSignal, Signal, component, view,
-};
-use leptos::reactive::traits::Set as _;
+use leptos::prelude::*;
 use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{Element, HtmlDocument, Window};

@@ -4,17 +4,12 @@ use dashboard::format;
 use dashboard::place::Place;
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::html::{Button, Div, Input};
-use leptos::prelude::{
-    AnyView, AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GetUntracked, GetValue,
-    GlobalAttributes, InnerHtmlAttribute, IntoAny, IntoView, Memo, NodeRef, NodeRefAttribute, OnAttribute,
-    PropAttribute, RwSignal, Set, SetValue, Signal, StoredValue, UpdateValue, component, event_target_value, untrack,
-    view,
-};
+use leptos::prelude::*;
 use shared::ids::UserId;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
-use crate::components::changing::{Text, click, flag, memo, part, text};
+use crate::components::changing::{Part, click, flag, memo, part, text};
 use crate::components::commands::Commands;
 use crate::components::focus;
 use crate::components::upload::collect;
@@ -56,7 +51,7 @@ pub fn FileRow(
     /// The current user.
     user: Signal<UserId>,
     /// The file's replication status.
-    spread: Text,
+    spread: Part,
     /// The API's base URL, for curl commands.
     api: String,
     actions: FileActions,
@@ -74,7 +69,7 @@ pub fn FileRow(
             </td>
             <td>{text(move || format!("v{}", file.get().version))}</td>
             <td>{text(move || format::bytes(file.get().size_bytes))}</td>
-            <td><div class="spread" inner_html=spread></div></td>
+            <td><div class="spread">{spread}</div></td>
             <td class="actions">{menu(file, format!("menu-{id}"), opener, buttons)}</td>
         </tr>
         {part(move || unfolded().map(|content| view! { <tr class="panel"><td colspan="5">{content}</td></tr> }))}
@@ -169,7 +164,7 @@ fn Buttons(
             "Download"
         </button>
         {own}
-        {toggle_button((panel, Panel::Curl), "curl", NodeRef::new(), Signal::stored(false))}
+        {toggle_button(panel, Panel::Curl, "curl", NodeRef::new(), Signal::stored(false))}
     }
 }
 
@@ -206,13 +201,14 @@ fn own_buttons(
                 on:change=chosen
             />
         </label>
-        {toggle_button((panel, Panel::Share), "Share", toggles.share, actions.off)}
-        {toggle_button((panel, Panel::Delete), "Delete", toggles.delete, actions.off)}
+        {toggle_button(panel, Panel::Share, "Share", toggles.share, actions.off)}
+        {toggle_button(panel, Panel::Delete, "Delete", toggles.delete, actions.off)}
     }
 }
 
 fn toggle_button(
-    (panel, wanted): (RwSignal<Option<Panel>>, Panel),
+    panel: RwSignal<Option<Panel>>,
+    wanted: Panel,
     what: &'static str,
     button: NodeRef<Button>,
     off: Signal<bool>,

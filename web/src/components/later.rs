@@ -2,10 +2,7 @@
 
 use std::pin::Pin;
 
-use leptos::prelude::{
-    AnyView, ClassAttribute, CustomAttribute, ElementChild, Get, GetUntracked, GlobalAttributes, IntoAny, IntoView,
-    OnAttribute, RwSignal, Set, component, view,
-};
+use leptos::prelude::*;
 use wasm_split_helpers::SplitLoaderError;
 
 use crate::components::changing::{Flag, click, effect, part};

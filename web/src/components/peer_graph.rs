@@ -16,11 +16,7 @@ use dashboard::picture;
 use dashboard::place::Ripple;
 use leptos::html::Canvas;
 use leptos::leptos_dom::helpers::{AnimationFrameRequestHandle, request_animation_frame_with_handle};
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, Get, GetUntracked, GlobalAttributes, IntoView, LocalStorage,
-    NodeRef, NodeRefAttribute, OnAttribute, RwSignal, Set, SetValue, Signal, StoredValue, UpdateUntracked, UpdateValue,
-    With, WithUntracked, WithValue, component, on_cleanup, view,
-};
+use leptos::prelude::*;
 use shared::ids::PeerId;
 use wasm_bindgen::JsCast;
 use wasm_bindgen::prelude::Closure;

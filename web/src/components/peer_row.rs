@@ -1,17 +1,13 @@
 //! A row of the peer table.
 
-use dashboard::html::state_word;
+use dashboard::views::status::state_label;
 use leptos::callback::{Callable, Callback};
 use leptos::html::Td;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, Effect, ElementChild, Get, GetUntracked, GetValue,
-    GlobalAttributes, InnerHtmlAttribute, IntoAny, IntoView, Memo, NodeRef, NodeRefAttribute, OnAttribute,
-    PropAttribute, RwSignal, SetValue, Signal, StoredValue, Update, With, component, view,
-};
+use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 
-use crate::components::changing::{Text, click, part, text};
+use crate::components::changing::{Part, click, part, text};
 use crate::components::commands::Commands;
 use crate::components::focus;
 use crate::components::peer_graph::Chosen;
@@ -38,7 +34,7 @@ pub fn PeerRow(
     /// The accessible label of the row's checkbox.
     choose_it: String,
     /// The peer's name, state and neighbours.
-    facts: Text,
+    facts: Part,
     /// The selected peers.
     chosen: Chosen,
     /// The API's base URL, for curl commands.
@@ -50,7 +46,7 @@ pub fn PeerRow(
     let cell = NodeRef::<Td>::new();
     let buttons = buttons(peer, state, actions, unfolded, pressed_in(cell, state));
     view! {
-        <tr id=peer.to_string() data-testid="peer-row" data-state=text(move || state_word(state.get()))>
+        <tr id=peer.to_string() data-testid="peer-row" data-state=text(move || state_label(state.get()))>
             <td>
                 <input
                     type="checkbox"
@@ -63,7 +59,7 @@ pub fn PeerRow(
                     }
                 />
             </td>
-            <td class="wide" title=peer.to_string() inner_html=facts></td>
+            <td class="wide" title=peer.to_string()>{facts}</td>
             <td class="actions" node_ref=cell>{buttons}</td>
         </tr>
         {part(move || {

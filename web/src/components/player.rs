@@ -5,10 +5,7 @@ use std::time::Duration;
 use dashboard::film::Film;
 use dashboard::model::Model;
 use leptos::leptos_dom::helpers::request_animation_frame;
-use leptos::prelude::{
-    Get, GetUntracked, GetValue, LocalStorage, Notify, RwSignal, Set, SetValue, Signal, StoredValue, Update,
-    UpdateUntracked, UpdateValue, WithValue,
-};
+use leptos::prelude::*;
 
 use crate::components::changing::effect;
 use crate::components::peer_graph::now_ms;

@@ -2,17 +2,13 @@
 
 use std::time::Duration;
 
-use dashboard::html;
 use dashboard::place::Ripple;
+use dashboard::views;
 use leptos::callback::{Callable, Callback};
-use leptos::prelude::{
-    AnyView, AriaAttributes, ClassAttribute, CollectView, CustomAttribute, ElementChild, Get, GetUntracked,
-    GlobalAttributes, InnerHtmlAttribute, IntoView, OnAttribute, PropAttribute, RwSignal, Set, Signal, With, component,
-    event_target_value, view,
-};
+use leptos::prelude::*;
 use shared::ids::FileId;
 
-use crate::components::changing::{Text, click, flag, memo, text};
+use crate::components::changing::{Part, Text, click, flag, memo, part, text};
 use crate::components::peer_graph::{Chosen, PeerGraph};
 use crate::components::player::{AtEnd, Controls};
 
@@ -36,7 +32,7 @@ pub fn Screen(
     clock: Text,
     /// An activity histogram to draw above the seek bar.
     #[prop(optional)]
-    strip: Option<Text>,
+    strip: Option<Part>,
     /// Additional controls.
     #[prop(optional)]
     more: Option<AnyView>,
@@ -46,9 +42,11 @@ pub fn Screen(
     // `None` shows the map, `Some(true)` a trace by hops and `Some(false)` a trace by time.
     let rings = RwSignal::new(None);
     let latest = memo(move || file.get().or_else(|| controls.model.with(|model| model.latest_file().cloned())));
-    let way = memo(move || {
-        let Some(file) = latest.get() else { return String::new() };
-        controls.model.with(|model| html::way(model, &file, &name.run(file.clone()), has_bytes))
+    let has_trace =
+        move || latest.get().is_some_and(|file| controls.model.with(|model| views::trace::is_available(model, &file)));
+    let trace = part(move || {
+        let file = latest.get()?;
+        controls.model.with(|model| views::trace::summary(model, &file, &name.run(file.clone()), has_bytes))
     });
     view! {
         <div class="stage">
@@ -77,16 +75,17 @@ pub fn Screen(
                 class="way-of-file"
                 aria-label="Propagation trace"
                 data-testid="shown-way"
-                hidden=flag(move || way.with(String::is_empty))
-                inner_html=text(move || way.get())
-            ></section>
+                hidden=flag(move || !has_trace())
+            >
+                {trace}
+            </section>
         </div>
     }
 }
 
 /// The play, pause, step, speed and seek controls.
 #[component]
-fn Transport(controls: Controls, clock: Text, strip: Option<Text>, more: Option<AnyView>) -> impl IntoView {
+fn Transport(controls: Controls, clock: Text, strip: Option<Part>, more: Option<AnyView>) -> impl IntoView {
     let Controls { now, end, plays, speed, goal, is_live, at_end, .. } = controls;
     let is_going = memo(move || is_live.get() || plays.get() || goal.get().is_some_and(|goal| goal != now.get()));
     let toggle = move |_| {
@@ -132,7 +131,7 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Text>, more: Option<
             {more}
             <div class="moment">
                 {strip.map(|strip| {
-                    view! { <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true" inner_html=strip></svg> }
+                    view! { <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">{strip}</svg> }
                 })}
                 <input
                     type="range"

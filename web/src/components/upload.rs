@@ -1,21 +1,18 @@
 //! The file picker and the upload progress list.
 
+use dashboard::lane::Lane;
 use dashboard::model::upload::{UploadPhase, left_s};
 use dashboard::model::way::Way;
 use dashboard::place::Place;
-use dashboard::{format, html};
+use dashboard::{format, views};
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::ev::{self, DragEvent};
 use leptos::html::Input;
 use leptos::leptos_dom::helpers::{WindowListenerHandle, window_event_listener};
-use leptos::prelude::{
-    ArcMemo, ArcRwSignal, AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GlobalAttributes,
-    InnerHtmlAttribute, IntoAny, IntoView, NodeRef, NodeRefAttribute, OnAttribute, RwSignal, Set, Signal,
-    StyleAttribute, With, component, on_cleanup, view,
-};
+use leptos::prelude::*;
 use web_sys::{DataTransfer, File, FileList};
 
-use crate::components::changing::{click, flag, part, rows, text};
+use crate::components::changing::{click, dynamic, flag, part, rows, text};
 
 /// An entry in the upload list.
 #[derive(Debug, Clone)]
@@ -30,7 +27,7 @@ pub struct UploadItem {
     pub replaces: Option<String>,
     pub phase: ArcRwSignal<UploadPhase>,
     /// The stored version's propagation trace and timeline.
-    pub way: ArcMemo<(Way, String)>,
+    pub way: ArcMemo<(Way, Option<Lane>)>,
 }
 
 /// Callbacks for the actions on an upload, by upload ID.
@@ -146,8 +143,8 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
         Some(match shown.get() {
             UploadPhase::Stored(_) => {
                 let way = way.clone();
-                let steps = text(move || way.with(|(way, lane)| html::upload::steps(way, lane)));
-                view! { <div inner_html=steps></div> }.into_any()
+                let steps = dynamic(move || way.with(|(trace, timeline)| propagation(trace, timeline.as_ref())));
+                view! { <div>{steps}</div> }.into_any()
             }
             phase => phase_words(&phase, size).into_any(),
         })
@@ -196,6 +193,14 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
             <div data-testid="upload-progress">{body}</div>
         </li>
     }
+}
+
+fn propagation(trace: &Way, timeline: Option<&Lane>) -> AnyView {
+    view! {
+        {views::upload::steps(trace)}
+        <div class="lane low" aria-hidden="true">{timeline.map(views::trace::timeline)}</div>
+    }
+    .into_any()
 }
 
 fn phase_words(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {

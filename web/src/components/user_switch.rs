@@ -1,10 +1,7 @@
 //! The field for switching users.
 
 use leptos::callback::{Callable, Callback};
-use leptos::prelude::{
-    ClassAttribute, CustomAttribute, ElementChild, Get, GlobalAttributes, IntoView, OnAttribute, PropAttribute, Signal,
-    component, event_target, event_target_value, view,
-};
+use leptos::prelude::*;
 use shared::ids::UserId;
 use web_sys::HtmlInputElement;
 

@@ -1,46 +1,42 @@
 //! Request cancellation and throttling, scoped to a component.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dashboard::small_map::SmallMap;
 use futures_util::future::{AbortHandle, abortable};
 use leptos::leptos_dom::helpers::set_timeout;
-use leptos::prelude::{GetValue, LocalStorage, SetValue, StoredValue, UpdateValue, on_cleanup};
+use leptos::prelude::*;
 
-use crate::tasks::{self, Task};
+use crate::tasks;
 
 /// Runs requests and aborts them when the owning component is unmounted. Copies share state.
 #[derive(Debug, Clone, Copy)]
 pub struct Calls {
-    running: StoredValue<(u32, SmallMap<u32, AbortHandle>), LocalStorage>,
+    running: StoredValue<(u32, BTreeMap<u32, AbortHandle>), LocalStorage>,
 }
 
 impl Calls {
     /// Creates a scope owned by the current component.
     pub fn new() -> Self {
-        let running = StoredValue::new_local((0, SmallMap::<u32, AbortHandle>::new()));
+        let running = StoredValue::new_local((0, BTreeMap::<u32, AbortHandle>::new()));
         on_cleanup(move || {
-            running.try_update_value(|(_, running)| running.entries().iter().for_each(|(_, call)| call.abort()));
+            running.try_update_value(|(_, running)| running.values().for_each(AbortHandle::abort));
         });
         Self { running }
     }
 
     /// Runs `call` until it completes or the component is unmounted.
     pub fn run(self, call: impl Future<Output = ()> + 'static) {
-        self.run_boxed(Box::pin(call));
-    }
-
-    fn run_boxed(self, call: Task) {
         let (call, abort) = abortable(call);
         let number = self.running.try_update_value(|(last, running)| {
             *last += 1;
-            running.put(*last, abort);
+            running.insert(*last, abort);
             *last
         });
         let Some(number) = number else { return }; // already unmounted
         tasks::spawn(async move {
             if call.await.is_ok() {
-                self.running.try_update_value(|(_, running)| running.take(&number));
+                self.running.try_update_value(|(_, running)| running.remove(&number));
             }
         });
     }

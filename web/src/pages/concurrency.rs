@@ -2,18 +2,14 @@
 
 use std::ops::RangeInclusive;
 
-use dashboard::html::lab as html;
 use dashboard::interleavings::may_go_on;
 use dashboard::model::lab::LabView;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CollectView, CustomAttribute, ElementChild, Get, GetUntracked, GlobalAttributes,
-    InnerHtmlAttribute, IntoView, Memo, OnAttribute, PropAttribute, RwSignal, Set, Signal, Update, With, WithUntracked,
-    component, event_target_value, view,
-};
+use dashboard::views;
+use leptos::prelude::*;
 use shared::wire::lab::{LabConfig, LabRunOut};
 
 use crate::address;
-use crate::components::changing::{click, effect, flag, memo, part, text};
+use crate::components::changing::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::commands::Curl;
 use crate::components::lab_lanes::{LabLanes, LabLog, RaceTable};
 use crate::pages::calls::Calls;
@@ -119,8 +115,6 @@ fn Numbers(config: RwSignal<LabConfig>) -> impl IntoView {
     view! { <div class="fields">{numbers.map(field).into_iter().collect_view()}</div> }
 }
 
-const TURNS: &str = "<th scope=col>Policy<th scope=col>Turns per thread<th scope=col>Longest wait";
-
 /// The fairness and deadlock results of a finished run.
 #[component]
 fn Report(run: LabRunOut) -> impl IntoView {
@@ -130,14 +124,14 @@ fn Report(run: LabRunOut) -> impl IntoView {
             <table class="figures" data-testid="lab-turns">
                 <caption>"Fairness: all threads compete for one permit"</caption>
                 <thead>
-                    <tr inner_html=TURNS></tr>
+                    <tr>{views::table::headers(&["Policy", "Turns per thread", "Longest wait"])}</tr>
                 </thead>
-                <tbody inner_html=html::turns(&run.turns)></tbody>
+                <tbody>{views::lab::turns(&run.turns)}</tbody>
             </table>
         </div>
         <section aria-labelledby="deadlock-title">
             <h2 id="deadlock-title">"Deadlock: two threads take two locks"</h2>
-            <div class="deadlocks" data-testid="lab-deadlocks" inner_html=html::deadlocks(&run.deadlocks)></div>
+            <div class="deadlocks" data-testid="lab-deadlocks">{views::lab::deadlocks(&run.deadlocks)}</div>
         </section>
     }
 }
@@ -169,7 +163,7 @@ fn Interleavings() -> impl IntoView {
             </div>
             <div class="scroll" role="region" aria-label="Interleavings" tabindex="0">
                 <table class="interleavings" data-testid="interleavings">
-                    <tbody inner_html=text(move || taken.with(|taken| html::interleavings(taken)))></tbody>
+                    <tbody>{dynamic(move || taken.with(|taken| views::lab::interleavings(taken)))}</tbody>
                 </table>
             </div>
         </section>

@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 
 use dashboard::layout::scene::Pointed;
 use dashboard::model::Model;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GetUntracked, GlobalAttributes, IntoView,
-    OnAttribute, PropAttribute, RwSignal, Set, Signal, With, WithUntracked, component, event_target_value, view,
-};
+use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 use shared::wire::fault::{Fault, FaultKind, MAX_LATENCY_MS, MAX_LOST_PERCENT};
@@ -47,10 +44,7 @@ fn chosen(session: Session, is_meant: fn(PeerState) -> bool) -> BTreeSet<PeerId>
     let mut peers = session.chosen.get();
     session.model.with(|model| {
         let state = |peer: &PeerId| Some(model.overview()?.peers.get(peer)?.state);
-        let is_other = |peer: &&PeerId| !state(peer).is_some_and(is_meant);
-        while let Some(other) = peers.iter().find(is_other).copied() {
-            peers.remove(&other);
-        }
+        peers.retain(|peer| state(peer).is_some_and(is_meant));
     });
     peers
 }

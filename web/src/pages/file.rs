@@ -4,14 +4,10 @@ use std::time::Duration;
 
 use dashboard::api::RestError;
 use dashboard::format;
-use dashboard::html;
 use dashboard::model::Model;
 use dashboard::place::Place;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GetUntracked, GetValue, GlobalAttributes,
-    InnerHtmlAttribute, IntoView, NodeRef, OnAttribute, RwSignal, Set, SetValue, StoredValue, With, WithUntracked,
-    component, view,
-};
+use dashboard::views;
+use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::Entry;
 use shared::wire::overview::Overview;
@@ -19,7 +15,7 @@ use shared::wire::queue::ChangeKind;
 use shared::wire::rest::{FileOut, HolderOut, HoldersOut, ShareOut};
 
 use crate::address;
-use crate::components::changing::{click, effect, flag, memo, part, rows, text};
+use crate::components::changing::{click, dynamic, effect, flag, memo, part, rows, text};
 use crate::components::file_row::{FileActions, deeds, kept};
 use crate::pages::calls::{Calls, Pace};
 use crate::rest;
@@ -157,8 +153,8 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         fetched: StoredValue::new(0),
     };
     let in_the_picture = format!("{}/{}", Place::Live.address(), js_sys::encode_uri_component(file.as_str()));
-    let file_of_way = file.clone();
-    let way = memo(move || session.model.with(|model| html::way(model, &file_of_way, &known.name(), true)));
+    let traced = file.clone();
+    let trace = part(move || session.model.with(|model| views::trace::summary(model, &traced, &known.name(), true)));
     let touched = file.clone();
     // Refresh the replicas when the version, the number of holders or the number of running peers changes.
     let milestone = memo(move || {
@@ -168,12 +164,12 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         };
         session.model.with(|model| of(model.overview()?))
     });
-    let events = text(move || {
+    let events = dynamic(move || {
         let name = |_: &FileId| known.name();
-        let html = |model: &Model| {
-            known.events.with(|events| html::entries(model, events.iter(), &name, session::ahead_min(), true))
+        let log = |model: &Model| {
+            known.events.with(|events| views::events::log(model, events.iter(), &name, session::ahead_min(), true))
         };
-        session.model.with_untracked(html) // for the peers' names
+        session.model.with_untracked(log) // for the peers' names
     });
     let (pace, asking) = (Pace::new(PAUSE), Pace::new(PAUSE));
     let touched = memo(move || session.model.with(|model| Some(model.overview()?.files.get(&touched)?.touched_seq)));
@@ -200,14 +196,14 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
                 <a class="button quiet" href=Place::Files.address()>"All files"</a>
             </div>
             <Deeds known=known actions=actions />
-            <div class="way-of-file" inner_html=text(move || way.get())></div>
+            <div class="way-of-file">{trace}</div>
             <div class="facts">
                 <Versions known=known />
                 <Holders known=known />
                 <Shares known=known />
             </div>
             <h3>"File events"</h3>
-            <ol class="events" aria-label="File events" data-testid="file-events" inner_html=events></ol>
+            <ol class="events" aria-label="File events" data-testid="file-events">{events}</ol>
             <p class="muted" hidden=flag(move || known.events.with(|events| events.len() < EVENTS))>
                 {format!("Showing the last {EVENTS} events. Use GET /events?file=ID for older ones.")}
             </p>

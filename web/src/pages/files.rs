@@ -3,21 +3,17 @@
 use std::time::Duration;
 
 use dashboard::api::RestError;
-use dashboard::html;
 use dashboard::model::Model;
 use dashboard::place::Place;
+use dashboard::views;
 use leptos::callback::{Callback, UnsyncCallback};
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CollectView, CustomAttribute, ElementChild, Get, GetUntracked, GetValue,
-    GlobalAttributes, IntoView, Memo, OnAttribute, PropAttribute, RwSignal, Set, SetValue, StoredValue, Track, Update,
-    With, WithUntracked, component, event_target_value, use_context, view,
-};
+use leptos::prelude::*;
 use shared::ids::Version;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
 use crate::address;
-use crate::components::changing::{click, effect, flag, memo, news_at, part, rows, text};
+use crate::components::changing::{click, dynamic, effect, flag, memo, news_at, part, rows, text};
 use crate::components::file_row::{FileActions, FileRow, kept};
 use crate::components::focus;
 use crate::pages::calls::{Calls, Pace};
@@ -164,9 +160,9 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
 fn row(listing: &Listing, id: String, news: Memo<u64>, actions: FileActions) -> Option<impl IntoView + use<>> {
     let Listing { files, session, .. } = *listing;
     let file = kept(move || files.with(|files| files.iter().find(|file| file.id == id).cloned()))?;
-    let spread = text(move || {
+    let spread = dynamic(move || {
         news.get();
-        file.with(|file| session.model.with_untracked(|model| html::spread(model, file)))
+        file.with(|file| session.model.with_untracked(|model| views::replication::status(model, file)))
     });
     let (api, user) = (address::api(), session.user.into());
     Some(view! { <FileRow file=file user=user spread=spread api=api actions=actions /> })

@@ -1,21 +1,18 @@
 //! The header: status headline, active conditions, current user and notifications.
 
 use dashboard::format;
-use dashboard::html;
 use dashboard::model::Model;
 use dashboard::model::connection::Connection;
 use dashboard::model::headline::Headline;
 use dashboard::place::Place;
+use dashboard::views;
 use leptos::callback::Callback;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GetUntracked, GetValue, GlobalAttributes,
-    InnerHtmlAttribute, IntoView, OnAttribute, SetValue, StoredValue, With, component, view,
-};
+use leptos::prelude::*;
 use shared::wire::condition::Condition;
 
 use crate::address;
 use crate::components::badge::ConnectionBadge;
-use crate::components::changing::{click, effect, memo, part, rows, text};
+use crate::components::changing::{click, dynamic, effect, memo, part, rows, text};
 use crate::components::focus;
 use crate::components::user_switch::UserSwitch;
 use crate::pages::calls::Calls;
@@ -40,7 +37,9 @@ pub fn Header(session: Session) -> impl IntoView {
         let age = if session.stale.get() { "Last known: " } else { "" };
         headline().map_or_else(|| "Grapevine".to_owned(), |line| format!("{place}{age}{}", line.words))
     });
-    let faults = text(move || session.model.with(|model| html::faults(model, session::ahead_min())));
+    let conditions =
+        dynamic(move || session.model.with(|model| views::status::conditions(model, session::ahead_min())));
+    let ledger = text(move || session.model.with(views::status::ledger));
     let age = move || {
         session.age_s.get().map(|age_s| match age_s {
             0 => "updated just now".to_owned(),
@@ -61,7 +60,7 @@ pub fn Header(session: Session) -> impl IntoView {
                     <h1 data-testid="headline">{words}</h1>
                     <ConnectionBadge connection=session.connection.into() />
                     <small class="muted" data-testid="age">{text(move || age().unwrap_or_default())}</small>
-                    <small class="muted" data-testid="ledger">{text(move || session.model.with(html::ledger))}</small>
+                    <small class="muted" data-testid="ledger">{ledger}</small>
                     {remedies(session)}
                     <ul
                         class="conditions"
@@ -69,8 +68,9 @@ pub fn Header(session: Session) -> impl IntoView {
                         aria-label="Active conditions"
                         aria-live="polite"
                         data-testid="conditions"
-                        inner_html=faults
-                    ></ul>
+                    >
+                        {conditions}
+                    </ul>
                 </div>
                 <a href="../docs">"API"</a>
                 {user::is_signed_in().then(|| view! { <a href="../signout">"Sign out"</a> })}

@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
-use dashboard::html::{self, inspector};
 use dashboard::layout::scene::Pointed;
-use dashboard::model::Model;
+use dashboard::picture;
 use dashboard::place::Place;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GetUntracked, GlobalAttributes,
-    InnerHtmlAttribute, IntoView, Memo, RwSignal, Set, With, WithUntracked, component, view,
-};
+use dashboard::views::{self, inspector};
+use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::Entry;
 use shared::wire::rest::PeerSaysOut;
 
-use crate::components::changing::{Text, effect, flag, memo, news_at, text};
+use crate::components::changing::{dynamic, effect, flag, memo, news_at, part, text};
 use crate::pages::calls::{Calls, Pace};
 use crate::rest;
 use crate::session::{self, Session};
@@ -23,7 +20,6 @@ use crate::session::{self, Session};
 const PAUSE: Duration = Duration::from_secs(2);
 /// The number of recent events shown.
 const EVENTS: usize = 20;
-const LINKS: &str = "<th scope=col>Neighbour<th scope=col>Round trip<th scope=col>Mode";
 
 /// The data fetched for the selected peer. Copies share state.
 #[derive(Debug, Clone, Copy)]
@@ -53,27 +49,20 @@ impl Known {
         });
     }
 
-    fn shown(self, html: fn(&Model, &PeerSaysOut) -> String) -> Text {
-        text(move || {
-            let html = |says: &PeerSaysOut| self.session.model.with_untracked(|model| html(model, says));
-            self.says.with(|says| says.as_ref().map(html).unwrap_or_default())
+    /// Renders the peer's recent events, newest first.
+    fn events(self) -> AnyView {
+        let Self { session, log, .. } = self;
+        let name = |file: &FileId| session.called(file);
+        session.model.with_untracked(|model| {
+            log.with(|log| views::events::log(model, log.iter(), &name, session::ahead_min(), true))
         })
     }
 
-    /// Renders the peer's recent events, newest first.
-    fn events(self) -> String {
-        let Self { session, log, .. } = self;
-        let name = |file: &FileId| session.called(file);
-        session
-            .model
-            .with_untracked(|model| log.with(|log| html::entries(model, log.iter(), &name, session::ahead_min(), true)))
-    }
-
     /// Renders the peer's files, newest first.
-    fn files(self) -> String {
-        let Some(peer) = self.peer.get() else { return String::new() };
+    fn files(self) -> Option<AnyView> {
+        let peer = self.peer.get()?;
         let name = |file: &FileId| self.session.called(file);
-        self.says.with(|_| self.session.model.with_untracked(|model| inspector::files(model, &peer, &name)))
+        self.says.with(|_| self.session.model.with_untracked(|model| Some(inspector::files(model, &peer, &name))))
     }
 
     fn name(self) -> String {
@@ -86,18 +75,18 @@ impl Known {
 /// Describes the selected server component, if any.
 #[component]
 pub fn ServerPart(session: Session) -> impl IntoView {
-    let told = memo(move || match session.pointed.get() {
-        Pointed::Part(part) => session.model.with(|model| inspector::part(model, part)),
-        Pointed::Peers | Pointed::Link => String::new(),
+    let selected = memo(move || match session.pointed.get() {
+        Pointed::Part(index) => session.model.with(|model| index < picture::parts(model, None).len()).then_some(index),
+        Pointed::Peers | Pointed::Link => None,
     });
+    let details = part(move || {
+        selected.get().and_then(|index| session.model.with(|model| inspector::server_component(model, index)))
+    });
+    let is_hidden = flag(move || selected.get().is_none());
     view! {
-        <section
-            aria-label="Server component"
-            aria-live="polite"
-            data-testid="server-part"
-            hidden=flag(move || told.with(String::is_empty))
-            inner_html=text(move || told.get())
-        ></section>
+        <section aria-label="Server component" aria-live="polite" data-testid="server-part" hidden=is_hidden>
+            {details}
+        </section>
     }
 }
 
@@ -138,37 +127,35 @@ fn Told(known: Known) -> impl IntoView {
         let count = known.says.with(|says| says.as_ref().map(|says| says.known_addresses));
         count.map(|count| format!("Known addresses: {count}")).unwrap_or_default()
     });
-    let links = text(move || {
-        let (other, says) = (known.other.get(), known.says.get());
-        let html = |says: &PeerSaysOut| {
-            known.session.model.with_untracked(|model| inspector::links(model, says, other.as_ref()))
-        };
-        says.as_ref().map(html).unwrap_or_default()
+    let links = part(move || {
+        let (other, says) = (known.other.get(), known.says.get()?);
+        Some(known.session.model.with_untracked(|model| inspector::links(model, &says, other.as_ref())))
     });
+    let counters = part(move || known.says.with(|says| says.as_ref().map(inspector::counters)));
     // Hide the peer's other details when a link is selected.
     let is_link = move || flag(move || known.other.get().is_some());
     view! {
         <p class="muted" hidden=flag(move || !is_silent())>"No details available"</p>
         <table class="figures" hidden=flag(is_silent)>
             <thead>
-                <tr inner_html=LINKS></tr>
+                <tr>{views::table::headers(&["Neighbour", "Round trip", "Mode"])}</tr>
             </thead>
-            <tbody data-testid="peer-links" inner_html=links></tbody>
+            <tbody data-testid="peer-links">{links}</tbody>
         </table>
         <p class="muted" hidden=is_link()>{addresses}</p>
         <details hidden=is_link()>
             <summary>"Files"</summary>
-            <ul data-testid="peer-files" inner_html=text(move || known.files())></ul>
+            <ul data-testid="peer-files">{part(move || known.files())}</ul>
         </details>
         <details hidden=is_link()>
             <summary>"Counters"</summary>
             <table class="figures">
-                <tbody data-testid="peer-counters" inner_html=known.shown(|_, says| inspector::counters(says))></tbody>
+                <tbody data-testid="peer-counters">{counters}</tbody>
             </table>
         </details>
         <details hidden=is_link()>
             <summary>"Recent events"</summary>
-            <ol class="events" data-testid="peer-log" inner_html=text(move || known.events())></ol>
+            <ol class="events" data-testid="peer-log">{dynamic(move || known.events())}</ol>
         </details>
     }
 }

@@ -3,10 +3,7 @@
 use std::cmp::Ordering;
 
 use dashboard::lessons::{LESSONS, Lesson, Progress, Seen, Step, still_down};
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CollectView, CustomAttribute, ElementChild, Get, GetUntracked, IntoView,
-    OnAttribute, RwSignal, Set, With, component, view,
-};
+use leptos::prelude::*;
 
 use crate::components::changing::{click, effect, part, text};
 use crate::components::focus;

@@ -2,17 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use dashboard::html;
 use dashboard::layout::scene::Pointed;
 use dashboard::model::Model;
 use dashboard::place::{HOPS, Place, RIPPLE, Ripple, View};
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GetUntracked, GlobalAttributes,
-    InnerHtmlAttribute, IntoView, Memo, OnAttribute, Set, With, component, view,
-};
+use dashboard::views;
+use leptos::prelude::*;
 use shared::ids::FileId;
 
-use crate::components::changing::{click, effect, flag, memo, text};
+use crate::components::changing::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::later::{Fetch, Later};
 use crate::components::peer_graph::PeerGraph;
 use crate::pages::network::Peers;
@@ -26,10 +23,12 @@ pub fn Live(
     /// Loads the fault injection and inspector panels.
     faults: Fetch,
 ) -> impl IntoView {
-    let way = memo(move || {
-        let Some(file) = shown(session) else { return String::new() };
+    let has_trace =
+        move || shown(session).is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)));
+    let trace = part(move || {
+        let file = shown(session)?;
         let name = session.names.with(|names| names.get(&file.to_string()).cloned());
-        session.model.with(|model| html::way(model, &file, name.as_deref().unwrap_or(file.as_str()), true))
+        session.model.with(|model| views::trace::summary(model, &file, name.as_deref().unwrap_or(file.as_str()), true))
     });
     let ripple = memo(move || {
         let View { has_rings, is_by_hops, .. } = session.view();
@@ -54,7 +53,7 @@ pub fn Live(
             session.pointed.set(Pointed::Peers);
         }
     });
-    let parts = text(move || session.model.with(html::parts));
+    let pipeline = dynamic(move || session.model.with(views::status::pipeline));
     view! {
         <div class="stage">
             <div class="picture">
@@ -65,16 +64,17 @@ pub fn Live(
                     chosen=session.chosen
                     pointed=session.pointed
                 />
-                <ol class="hidden" aria-label="Delivery pipeline" data-testid="parts" inner_html=parts></ol>
+                <ol class="hidden" aria-label="Delivery pipeline" data-testid="parts">{pipeline}</ol>
                 <Modes session=session ripple=ripple />
             </div>
             <section
                 class="way-of-file"
                 aria-label="Propagation trace"
                 data-testid="file-way"
-                hidden=flag(move || way.with(String::is_empty))
-                inner_html=text(move || way.get())
-            ></section>
+                hidden=flag(move || !has_trace())
+            >
+                {trace}
+            </section>
         </div>
         <div class="side">
             <Uploading session=session uploads=uploads />
@@ -100,7 +100,7 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
         })
     };
     let untold = text(move || {
-        let why = |ripple: &Ripple| session.model.with(|model| html::untold(model, ripple));
+        let why = |ripple: &Ripple| session.model.with(|model| views::trace::unavailable_notice(model, ripple));
         ripple.with(|ripple| ripple.as_ref().map(why).unwrap_or_default())
     });
     let has_none = move || flag(move || shown(session).is_none());

@@ -1,14 +1,11 @@
 //! The peer table and its actions. It is also the text alternative to the topology graph.
 
-use dashboard::html;
 use dashboard::model::Model;
 use dashboard::place::Place;
+use dashboard::views;
 use leptos::callback::Callback;
 use leptos::ev::PointerEvent;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GetUntracked, IntoView, Memo, OnAttribute,
-    RwSignal, Signal, Update, With, WithUntracked, component, view,
-};
+use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 use shared::wire::rest::PeerAction;
@@ -38,9 +35,9 @@ pub fn Peers(session: Session) -> impl IntoView {
     // Deselect peers that have been removed.
     effect(move || {
         changes.get();
-        let gone = |peer: &&PeerId| session.model.with_untracked(|model| !model.peers_by_address().contains(peer));
-        while let Some(gone) = session.chosen.with_untracked(|chosen| chosen.iter().find(gone).copied()) {
-            session.chosen.update(|chosen| _ = chosen.remove(&gone));
+        let exists = |peer: &PeerId| session.model.with_untracked(|model| model.peers_by_address().contains(peer));
+        if !session.chosen.with_untracked(|chosen| chosen.iter().all(exists)) {
+            session.chosen.update(|chosen| chosen.retain(exists));
         }
     });
     let (news, actions) = (news_at(session, Place::Live), actions(session, calls));
@@ -111,9 +108,9 @@ fn hold_still(event: &PointerEvent, holds: bool) {
 }
 
 fn row(session: Session, peer: PeerId, news: Memo<u64>, actions: PeerActions) -> impl IntoView {
-    let facts = text(move || {
+    let facts = part(move || {
         news.get();
-        session.model.with_untracked(|model| html::peer(model, &peer))
+        session.model.with_untracked(|model| views::status::peer(model, &peer))
     });
     // Memoised so that other changes to the peer do not recreate a focused button. A row briefly outlives its peer.
     let state = memo(move || {

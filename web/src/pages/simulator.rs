@@ -5,13 +5,9 @@ use std::time::Duration;
 use dashboard::model::Model;
 use dashboard::place::Place;
 use dashboard::simulation::{Deed, PEERS, Setting, Simulation};
-use dashboard::{format, html};
+use dashboard::{format, views};
 use leptos::callback::Callback;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CollectView, CustomAttribute, ElementChild, Get, GetUntracked, GlobalAttributes,
-    InnerHtmlAttribute, IntoAny, IntoView, OnAttribute, PropAttribute, RwSignal, Set, Signal, With, component,
-    event_target_value, view,
-};
+use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::sim::scenario::Name;
 use shared::wire::event::PeerState;
@@ -231,15 +227,14 @@ fn up(model: &Model, all: usize) -> String {
     }
 }
 
-const HEADS: &str = "<th scope=col>Metric<th scope=col>Measured<th scope=col>Ideal";
-
 /// The results of the run.
 #[component]
 fn Outcome(player: Player<Simulation>) -> impl IntoView {
     let controls = player.controls;
-    let rows = memo(move || {
+    // The digest identifies the outcome, so the table is redrawn only when the outcome changes.
+    let digest = memo(move || {
         controls.now.get();
-        player.read(html::outcome)
+        player.read(|run| run.outcome().map(|outcome| outcome.digest.clone()))
     });
     let broken = memo(move || {
         controls.now.get();
@@ -250,7 +245,8 @@ fn Outcome(player: Player<Simulation>) -> impl IntoView {
             let words = format!("Invariant violated: {violation}");
             return Some(view! { <p role="alert" class="error">{words}</p> }.into_any());
         }
-        Some(match rows.get() {
+        digest.track();
+        Some(match player.read(views::simulation::outcome) {
             None => view! {
                 <section aria-label="Finish the run"><RunOn controls=controls /></section>
             }
@@ -259,9 +255,9 @@ fn Outcome(player: Player<Simulation>) -> impl IntoView {
                 <section aria-label="Results">
                     <table class="figures" data-testid="outcome">
                         <thead>
-                            <tr inner_html=HEADS></tr>
+                            <tr>{views::table::headers(&["Metric", "Measured", "Ideal"])}</tr>
                         </thead>
-                        <tbody inner_html=rows></tbody>
+                        <tbody>{rows}</tbody>
                     </table>
                     <p class="muted">
                         "RMR: redundant messages per required message. LDH: hops travelled by the last \

@@ -9,19 +9,15 @@ use std::time::Duration;
 use dashboard::model::Model;
 use dashboard::place::Place;
 use dashboard::replay::Replay;
-use dashboard::{format, html};
+use dashboard::{format, views};
 use leptos::callback::Callback;
-use leptos::prelude::{
-    AriaAttributes, ClassAttribute, CustomAttribute, ElementChild, Get, GetValue, GlobalAttributes, InnerHtmlAttribute,
-    IntoAny, IntoView, OnAttribute, RwSignal, Set, SetValue, Signal, StoredValue, With, WithUntracked, component,
-    event_target, view,
-};
+use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::{Event, PartState, PeerState, TOPICS};
 use web_sys::HtmlInputElement;
 
 use crate::address;
-use crate::components::changing::{click, effect, flag, memo, text};
+use crate::components::changing::{click, dynamic, effect, flag, memo, text};
 use crate::components::choice::Choice;
 use crate::components::commands::Curl;
 use crate::components::player::Controls;
@@ -70,7 +66,7 @@ pub fn Time(session: Session) -> impl IntoView {
     let name = Callback::new(move |file: FileId| session.called(&file));
     // The histogram depends on the recording's length, not on the playback position.
     let length = memo(move || (controls.end.get(), controls.model.with(|_| past.player.read(Replay::seq))));
-    let strip = text(move || {
+    let strip = dynamic(move || {
         length.get();
         past.player.read(strip)
     });
@@ -103,9 +99,10 @@ pub fn Time(session: Session) -> impl IntoView {
                     class="events"
                     aria-label="Events"
                     data-testid="past-events"
-                    inner_html=text(move || past.lines())
                     on:click=click(move |event| past.lead_again(&event))
-                ></ol>
+                >
+                    {dynamic(move || past.lines())}
+                </ol>
             </section>
         </div>
     }
@@ -113,7 +110,7 @@ pub fn Time(session: Session) -> impl IntoView {
 
 impl Past {
     /// Renders the filtered events up to the playback position.
-    fn lines(self) -> String {
+    fn lines(self) -> AnyView {
         let (topic, file, peers) = (self.topic.get(), self.file.get(), self.peers.get());
         let is_wanted = |event: &Event| {
             (topic.is_empty() || event.topic() == topic)
@@ -125,7 +122,7 @@ impl Past {
         self.player.controls.model.with(|model| {
             self.player.read(|film| {
                 let newest = film.newest_first(is_wanted).take(LISTED);
-                html::entries(model, newest, &name, session::ahead_min(), has_links)
+                views::events::log(model, newest, &name, session::ahead_min(), has_links)
             })
         })
     }
@@ -224,8 +221,8 @@ impl Past {
 }
 
 /// Renders a histogram of all events, with failures highlighted.
-fn strip(film: &Replay) -> String {
-    html::strip(&[("idle", film.counts(PARTS, |_| true)), ("bad", film.counts(PARTS, is_bad))])
+fn strip(film: &Replay) -> AnyView {
+    views::events::histogram(&[("idle", film.counts(PARTS, |_| true)), ("bad", film.counts(PARTS, is_bad))])
 }
 
 fn is_bad(event: &Event) -> bool {

@@ -1,23 +1,19 @@
 //! The upload queue, with limited concurrency, progress and retries.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
 use dashboard::api::RestError;
-use dashboard::html;
+use dashboard::lane::Lane;
 use dashboard::model::upload::{Meter, UploadPhase};
 use dashboard::model::way::Way;
 use dashboard::place::Place;
-use dashboard::small_map::SmallMap;
+use dashboard::views;
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::leptos_dom::helpers::{set_timeout, window_event_listener_untyped};
-use leptos::prelude::{
-    ArcMemo, ArcRwSignal, AriaAttributes, ClassAttribute, ElementChild, Get, GetUntracked, IntoView, LocalStorage,
-    RwSignal, Set, Signal, StoredValue, Update, UpdateValue, With, WithUntracked, WithValue, component, on_cleanup,
-    view,
-};
+use leptos::prelude::*;
 use shared::ids::{FileId, UserId, Version};
 use shared::wire::rest::FileOut;
 use wasm_bindgen_futures::JsFuture;
@@ -60,10 +56,10 @@ pub struct Uploads {
     pub list: RwSignal<Vec<UploadItem>>,
     session: Session,
     on_stored: Callback<FileOut>,
-    jobs: StoredValue<SmallMap<u32, Job>, LocalStorage>,
+    jobs: StoredValue<BTreeMap<u32, Job>, LocalStorage>,
     /// The IDs of queued uploads.
     waiting: StoredValue<VecDeque<u32>>,
-    running: StoredValue<SmallMap<u32, Running>, LocalStorage>,
+    running: StoredValue<BTreeMap<u32, Running>, LocalStorage>,
     last_id: StoredValue<u32>,
 }
 
@@ -131,9 +127,9 @@ impl Uploads {
             list: RwSignal::new(Vec::new()),
             session,
             on_stored,
-            jobs: StoredValue::new_local(SmallMap::new()),
+            jobs: StoredValue::new_local(BTreeMap::new()),
             waiting: StoredValue::new(VecDeque::new()),
-            running: StoredValue::new_local(SmallMap::new()),
+            running: StoredValue::new_local(BTreeMap::new()),
             last_id: StoredValue::new(0),
         };
         effect(move || {
@@ -145,7 +141,7 @@ impl Uploads {
         let asked = window_event_listener_untyped("beforeunload", move |event| {
             let is_wanted =
                 |job: &Job| !job.phase.with_untracked(|phase| matches!(phase, UploadPhase::Cancelled { .. }));
-            if uploads.jobs.with_value(|jobs| jobs.entries().iter().any(|(_, job)| is_wanted(job))) {
+            if uploads.jobs.with_value(|jobs| jobs.values().any(is_wanted)) {
                 event.prevent_default();
             }
         });
@@ -169,14 +165,14 @@ impl Uploads {
         let replaces = if let Target::Replace { id, .. } = &target { Some(id.clone()) } else { None };
         let item = UploadItem { id, title: title.clone(), size, replaces, phase: phase.clone(), way };
         let job = Job { target, user: self.session.user.get_untracked(), file, title, phase, has_begun: false };
-        self.jobs.update_value(|jobs| jobs.put(id, job));
+        self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
         self.list.update(|list| {
             list.insert(0, item);
             if list.len() > SHOWN
                 && let Some(oldest) = list.iter().rposition(|item| item.phase.with_untracked(UploadPhase::is_stored))
             {
                 let gone = list.remove(oldest);
-                self.jobs.update_value(|jobs| drop(jobs.take(&gone.id)));
+                self.jobs.update_value(|jobs| drop(jobs.remove(&gone.id)));
             }
         });
         self.enqueue(id);
@@ -185,7 +181,7 @@ impl Uploads {
     /// Cancels an upload. The server discards it unless the whole body was already sent.
     pub fn cancel(self, id: u32) {
         self.waiting.update_value(|waiting| waiting.retain(|waits| *waits != id));
-        self.running.update_value(|running| drop(running.take(&id)));
+        self.running.update_value(|running| drop(running.remove(&id)));
         if let Some(job) = self.job(id) {
             job.phase.set(UploadPhase::Cancelled { has_begun: job.has_begun });
         }
@@ -204,7 +200,7 @@ impl Uploads {
     pub fn keep_both(self, id: u32) {
         if let Some(mut job) = self.job(id) {
             job.target = Target::New { key: upload::new_key() };
-            self.jobs.update_value(|jobs| jobs.put(id, job));
+            self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
             self.retry(id);
         }
     }
@@ -212,11 +208,17 @@ impl Uploads {
     /// Marks an upload as failed. After a conflict, a retry replaces the version that is current now, but no later one.
     fn fail(self, id: u32, error: &RestError) {
         let Some(mut job) = self.job(id) else { return };
-        let phase = failed(error);
+        let mut phase = failed(error);
         if let Target::Replace { id: file, version } = &mut job.target
             && phase.is_conflict()
             && let Some(latest) = self.latest(file)
         {
+            if latest > *version {
+                phase = UploadPhase::Failed {
+                    detail: format!("someone uploaded v{latest} in the meantime"),
+                    conflict: true,
+                };
+            }
             *version = latest;
         }
         if self.session.view().place != Place::Live {
@@ -226,12 +228,12 @@ impl Uploads {
             );
         }
         job.phase.set(phase);
-        self.jobs.update_value(|jobs| jobs.put(id, job));
+        self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
     }
 
     /// Removes an upload from the list.
     pub fn dismiss(self, id: u32) {
-        self.jobs.update_value(|jobs| drop(jobs.take(&id)));
+        self.jobs.update_value(|jobs| drop(jobs.remove(&id)));
         self.list.update(|list| list.retain(|item| item.id != id));
     }
 
@@ -251,9 +253,7 @@ impl Uploads {
     }
 
     fn start_next(self) {
-        while !self.session.stale.get_untracked()
-            && self.running.with_value(|running| running.entries().len()) < AT_ONCE
-        {
+        while !self.session.stale.get_untracked() && self.running.with_value(BTreeMap::len) < AT_ONCE {
             let Some(id) = self.waiting.try_update_value(VecDeque::pop_front).flatten() else { return };
             let Some(mut job) = self.job(id) else { continue };
             match upload::start(
@@ -265,8 +265,8 @@ impl Uploads {
                 Ok(running) => {
                     job.has_begun = true;
                     job.phase.set(UploadPhase::Sending { sent: 0, total: whole(job.file.size()), speed: None });
-                    self.running.update_value(|all| all.put(id, running));
-                    self.jobs.update_value(|jobs| jobs.put(id, job));
+                    self.running.update_value(|all| drop(all.insert(id, running)));
+                    self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
                 }
                 Err(error) => self.fail(id, &error),
             }
@@ -287,17 +287,17 @@ impl Uploads {
                 let pause = if is_cut_off { PAUSE } else { Duration::ZERO };
                 match result {
                     Ok(file) => {
-                        self.jobs.update_value(|jobs| drop(jobs.take(&id)));
+                        self.jobs.update_value(|jobs| drop(jobs.remove(&id)));
                         self.on_stored.run((*file).clone());
                         phase.set(UploadPhase::Stored(file));
                     }
                     Err(error) => self.fail(id, &error),
                 }
                 if is_cut_off {
-                    tasks::spawn(Box::pin(blame_file(file.clone(), phase.clone())));
+                    tasks::spawn(blame_file(file.clone(), phase.clone()));
                 }
                 // Defer the drop, because the upload owns this closure.
-                set_timeout(move || drop(self.running.try_update_value(|running| running.take(&id))), Duration::ZERO);
+                set_timeout(move || drop(self.running.try_update_value(|running| running.remove(&id))), Duration::ZERO);
                 set_timeout(move || self.start_next(), pause);
             }
         }
@@ -331,13 +331,14 @@ fn failed(error: &RestError) -> UploadPhase {
 }
 
 /// Tracks the stored version's propagation, keeping the last known state once a newer version supersedes it.
-fn way_of(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMemo<(Way, String)> {
-    ArcMemo::new(move |before: Option<&(Way, String)>| {
+fn way_of(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMemo<(Way, Option<Lane>)> {
+    ArcMemo::new(move |before: Option<&(Way, Option<Lane>)>| {
         let Some((file, version)) = phase.with(UploadPhase::stored) else { return Default::default() };
         session.model.with(|model| {
             let way = model.overview().map(|overview| Way::of(overview, &file, version)).unwrap_or_default();
-            let lane = html::lane(model, &file, version).or_else(|| before.map(|(_, lane)| lane.clone()));
-            (way.after(before.map(|(way, _)| way)), lane.unwrap_or_default())
+            let lane =
+                views::trace::timeline_of(model, &file, version).or_else(|| before.and_then(|(_, lane)| lane.clone()));
+            (way.after(before.map(|(way, _)| way)), lane)
         })
     })
 }

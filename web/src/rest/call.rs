@@ -2,7 +2,7 @@
 
 use dashboard::api::{RestError, refusal};
 use dashboard::json;
-use js_sys::Promise;
+use gloo_timers::future::TimeoutFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shared::ids::UserId;
@@ -17,7 +17,7 @@ use crate::address;
 
 /// Retry count and delay for GET requests. Longer outages are handled by refreshing after the event stream reconnects.
 const ASKED_AGAIN: u8 = 4;
-const PAUSE_MS: i32 = 1000;
+const PAUSE_MS: u32 = 1000;
 
 /// A request builder.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Call {
         let mut left = if self.is_question { ASKED_AGAIN } else { 0 };
         while left > 0 && matches!(answer, Err(RestError::Unreachable)) {
             left -= 1;
-            pause().await?;
+            TimeoutFuture::new(PAUSE_MS).await;
             answer = self.send_once().await;
         }
         let answer = answer?;
@@ -84,17 +84,6 @@ impl Call {
         self.init.set_headers(&headers);
         Request::new_with_str_and_init(&format!("{}{}", address::api(), self.path), &self.init)
     }
-}
-
-async fn pause() -> Result<(), RestError> {
-    let waited = Promise::new(&mut |resolve, _reject| {
-        let timer = web_sys::window()
-            .map(|window| window.set_timeout_with_callback_and_timeout_and_arguments_0(&resolve, PAUSE_MS));
-        if let Some(Err(error)) = timer {
-            leptos::logging::warn!("failed to set the retry timer: {error:?}");
-        }
-    });
-    JsFuture::from(waited).await.map(drop).map_err(|error| browser(&error))
 }
 
 /// Parses a response body as JSON.

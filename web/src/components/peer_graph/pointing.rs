@@ -6,7 +6,7 @@ use dashboard::layout::Point;
 use dashboard::layout::scene::Pointed;
 use dashboard::model::Model;
 use leptos::ev::{KeyboardEvent, MouseEvent};
-use leptos::prelude::{GetUntracked, RwSignal, Set, Update, UpdateValue, WithUntracked, WithValue};
+use leptos::prelude::*;
 use shared::ids::PeerId;
 
 use crate::components::focus;
@@ -23,9 +23,7 @@ pub(super) fn point_at(slot: Slot, chosen: Chosen, pointed: RwSignal<Pointed>, e
             if !adds {
                 chosen.clear();
             }
-            for peer in peers {
-                chosen.insert(*peer);
-            }
+            chosen.extend(peers);
         });
     };
     if let Some(caught) = caught(slot) {

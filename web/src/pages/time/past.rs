@@ -8,9 +8,7 @@ use dashboard::model::Model;
 use dashboard::place::View;
 use dashboard::replay::Replay;
 use leptos::ev::MouseEvent;
-use leptos::prelude::{
-    GetUntracked, GetValue, RwSignal, Set, SetValue, Signal, StoredValue, UpdateValue, WithUntracked,
-};
+use leptos::prelude::*;
 use wasm_bindgen::JsCast;
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{Element, File};

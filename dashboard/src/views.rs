@@ -1,0 +1,32 @@
+//! Display-only Leptos views.
+//!
+//! Each function renders plain data and reads no signals. `web` calls them from reactive closures, and Leptos patches
+//! the existing DOM nodes with the result. They return `AnyView` because deeply nested view types compile slowly.
+
+pub mod events;
+pub mod inspector;
+pub mod lab;
+pub mod replication;
+pub mod simulation;
+pub mod status;
+pub mod table;
+pub mod trace;
+pub mod upload;
+
+use leptos::prelude::*;
+
+/// Renders a sequence of sibling views.
+fn list(items: impl IntoIterator<Item = AnyView>) -> AnyView {
+    Vec::from_iter(items).into_any()
+}
+
+/// Renders a view as HTML, without Leptos's placeholder comments.
+pub(crate) fn render(view: impl RenderHtml) -> String {
+    // `to_html` needs the `ssr` feature, which disables event handlers and so is off in the browser.
+    if cfg!(target_family = "wasm") {
+        let parent = Dom::create_element("div", None);
+        view.build().mount(&parent, None);
+        return parent.inner_html().replace("<!---->", "");
+    }
+    view.to_html().replace("<!>", "")
+}

@@ -1,0 +1,138 @@
+//! Status of the server and its peers.
+
+use leptos::prelude::*;
+use shared::ids::PeerId;
+use shared::wire::event::PeerState;
+use shared::wire::overview::Ledger;
+
+use super::list;
+use crate::model::Model;
+use crate::{format, picture};
+
+/// Renders a peer's name, state, file count and neighbours, or `None` for an unknown peer.
+pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
+    let view = model.overview()?.peers.get(peer)?;
+    let (glyph, tone) = match view.state {
+        PeerState::Up => ("●", "ink"),
+        PeerState::Origin => ("■", "ink"),
+        PeerState::Remote => ("◆", "ink"),
+        PeerState::Unknown => ("◇", "idle"),
+        PeerState::Left => ("○", "idle"),
+        PeerState::StandsBy => ("◐", "wait"),
+        PeerState::Frozen => ("‖", "wait"),
+        PeerState::Killed => ("✕", "bad"),
+    };
+    // Remote peers report their file count too rarely for it to be accurate.
+    let files = view.files.filter(|_| !matches!(view.state, PeerState::Remote | PeerState::Unknown));
+    let files = files.map(|files| format!(", {}", format::counted(files.into(), "file")));
+    let neighbours: Vec<String> = view.neighbours.iter().map(|neighbour| model.peer_label(neighbour)).collect();
+    let linked = if neighbours.is_empty() { "no neighbours".to_owned() } else { neighbours.join(" ") };
+    let summary = view! {
+        <strong>{model.peer_label(peer)}</strong>
+        " "
+        <span data-tone=tone><span aria-hidden="true">{glyph}</span>" "{state_label(view.state)}</span>
+        {files}
+        <small class="muted">{linked}</small>
+    };
+    Some(summary.into_any())
+}
+
+pub fn state_label(state: PeerState) -> &'static str {
+    match state {
+        PeerState::Up => "up",
+        PeerState::Origin => "this server",
+        PeerState::Left => "left",
+        PeerState::Killed => "killed",
+        PeerState::StandsBy => "standby",
+        PeerState::Frozen => "frozen",
+        PeerState::Remote => "remote",
+        PeerState::Unknown => "unknown",
+    }
+}
+
+/// Renders the server components as list items, as a text alternative to the graph.
+pub fn pipeline(model: &Model) -> AnyView {
+    let components = picture::parts(model, None).into_iter();
+    list(components.map(|component| view! { <li data-tone=component.tone>{component.words}</li> }.into_any()))
+}
+
+/// Summarises the changes since the server started. Returns an empty string if there were none.
+pub fn ledger(model: &Model) -> String {
+    let overview = model.overview().filter(|overview| overview.ledger.acknowledged > 0);
+    let Some(overview) = overview else { return String::new() };
+    let Ledger { acknowledged, delivered, repeated, .. } = overview.ledger;
+    let counts = [
+        Some(format!("{} acknowledged", format::counted(acknowledged, "change"))),
+        // An external bridge does not report its deliveries.
+        overview.bridge.is_some().then(|| format!("{} delivered", format::grouped(delivered))),
+        Some(format!("{} dropped", format::counted(repeated, "duplicate"))),
+    ];
+    counts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
+}
+
+/// Renders the active conditions as list items.
+pub fn conditions(model: &Model, utc_offset_min: i32) -> AnyView {
+    list(model.overview().into_iter().flat_map(|overview| &overview.conditions).map(|(condition, active)| {
+        let since = format::clock(active.since_ms, utc_offset_min);
+        let detail = format!(" since {}: {}", format::whole_seconds(&since), active.detail);
+        // Focusable, because the text is truncated to one line until it is hovered or focused.
+        view! { <li tabindex="0"><strong>{condition.to_string()}</strong>{detail}</li> }.into_any()
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::ids::{FileId, Version};
+    use shared::wire::condition::Condition;
+    use shared::wire::event::{Audience, Entry, Event, PartState};
+    use shared::wire::overview::Overview;
+    use shared::wire::queue::ChangeKind;
+    use shared::wire::stream::{OutboxView, StreamFrame};
+
+    use super::*;
+    use crate::place::Ripple;
+    use crate::views::{events, render, trace};
+
+    #[test]
+    fn pipeline_shows_backlog_and_outages() {
+        let mut model = Model::default();
+        assert_eq!((render(pipeline(&model)), ledger(&model)), (String::new(), String::new()));
+        let broker = PartState::Down { reason: String::new() };
+        let overview = Overview { broker: Some(broker), bridge: Some(PartState::Up), ..Overview::new(10, true) };
+        model.apply(StreamFrame::snapshot(overview), true).unwrap();
+        let outbox = Some(OutboxView { waiting: 1200, set_aside: 0 });
+        model.apply(StreamFrame::Heartbeat { at_ms: 0, seq: 0, outbox }, true).unwrap();
+        let html = render(pipeline(&model));
+        assert!(html.contains("<li data-tone=\"wait\">outbox 1\u{202f}200</li>"), "{html}");
+        assert!(
+            html.contains("<li data-tone=\"bad\">broker unreachable</li><li data-tone=\"ink\">bridge</li>"),
+            "{html}"
+        );
+    }
+
+    #[test]
+    fn user_text_is_escaped() {
+        let mut model = Model::default();
+        let overview = Overview::new(10, true);
+        model.apply(StreamFrame::snapshot(overview), true).unwrap();
+        let (file, evil): (FileId, &str) = ("f".parse().unwrap(), "<img src=\"x\" onerror=a&b>");
+        let (change, audience) = (ChangeKind::Uploaded, Audience::default());
+        let stored = Event::FileStored { file: file.clone(), version: Version(1), change, size_bytes: 1, audience };
+        let fault = Event::ConditionRaised { condition: Condition::DiskFull, detail: evil.to_owned() };
+        let entries: Vec<_> =
+            (1..).zip([stored, fault]).map(|(seq, event)| Entry { seq, at_ms: 3_723_004, event }).collect();
+        model.apply(StreamFrame::Batch { entries: entries.clone() }, true).unwrap();
+        let text = "&lt;img src=\"x\" onerror=a&amp;b&gt;";
+        let summary = render(trace::summary(&model, &file, evil, true));
+        assert!(summary.starts_with(&format!("<h2>{text} v1</h2><p class=\"knows\"><strong>Known to no")), "{summary}");
+        let item = format!("<li tabindex=\"0\"><strong>disk full</strong> since 01:02:03: {text}</li>");
+        assert_eq!(render(conditions(&model, 0)), item);
+        let log = render(events::log(&model, entries.iter(), &|_| evil.to_owned(), 0, true));
+        assert!(log.contains(text) && !log.contains("<img"), "{log}");
+
+        assert!(trace::summary(&model, &"g".parse().unwrap(), evil, true).is_none());
+        let notice =
+            |id: &str| trace::unavailable_notice(&model, &Ripple { file: id.parse().unwrap(), is_by_hops: true });
+        assert!(notice("f").is_empty() && notice("g").contains("no longer available"));
+    }
+}

@@ -1,0 +1,112 @@
+//! A file's propagation trace: a summary and a timeline chart.
+
+use std::fmt::Write as _;
+
+use leptos::prelude::*;
+use shared::ids::{FileId, Version};
+use shared::wire::overview::Overview;
+use shared::wire::queue::ChangeKind;
+
+use super::list;
+use crate::lane::{Lane, WIDTH, place};
+use crate::model::Model;
+use crate::model::way::Way;
+use crate::place::Ripple;
+use crate::{format, picture};
+
+/// Height of the timeline's SVG view box.
+const HEIGHT: usize = 100;
+
+/// Whether [`summary`] has anything to show for `file`.
+pub fn is_available(model: &Model, file: &FileId) -> bool {
+    model.overview().is_some_and(|overview| overview.files.contains_key(file))
+}
+
+/// Renders the trace of a file's latest version, or `None` if the event stream does not cover the file.
+///
+/// `has_content` is false for simulated peers, which download no content.
+pub fn summary(model: &Model, file: &FileId, name: &str, has_content: bool) -> Option<AnyView> {
+    let overview = model.overview()?;
+    let state = overview.files.get(file)?;
+    let trace = Way::of(overview, file, state.version);
+    let chart = Lane::of(state, &overview.peers).as_ref().map(timeline);
+    let is_deleted = state.change == Some(ChangeKind::Deleted);
+    let reach = format!("{} to {}", if is_deleted { "Deletion known" } else { "Known" }, trace.result());
+    let view = view! {
+        <h2>{format!("{name} v{}", state.version)}</h2>
+        <p class="knows"><strong>{reach}</strong>{trace.since().map(|since| format!("; {since}"))}</p>
+        {(has_content && !is_deleted).then(|| view! { <p class="holds">{trace.bytes()}</p> })}
+        <div class="lane" aria-hidden="true">{chart}</div>
+    };
+    Some(view.into_any())
+}
+
+/// Returns the timeline of `version`, or `None` if the event stream no longer covers it.
+pub fn timeline_of(model: &Model, file: &FileId, version: Version) -> Option<Lane> {
+    let overview = model.overview()?;
+    Lane::of(overview.files.get(file).filter(|state| state.version == version)?, &overview.peers)
+}
+
+/// Renders a timeline's curves, axis labels and server stages.
+pub fn timeline(data: &Lane) -> AnyView {
+    let axis = data.axis();
+    let left = |ms| format!("{}%", place(axis, ms) / 10);
+    let mark = |ms| view! { <i style:left=left(ms)>{format::millis(ms)}</i> }.into_any();
+    let stage = |&(ms, name): &(u64, &'static str)| view! { <b style:left=left(ms)><span>{name}</span></b> }.into_any();
+    view! {
+        <svg viewBox=format!("0 0 {WIDTH} {HEIGHT}") preserveAspectRatio="none">
+            <path class="holds" d=format!("{}V{HEIGHT}Z", curve(data, &data.holds)) />
+            <path class="knows" d=curve(data, &data.knows) />
+        </svg>
+        {list(axis.marks().into_iter().map(mark))}
+        {list(data.parts.iter().map(stage))}
+    }
+    .into_any()
+}
+
+/// Returns an SVG path that rises by one step at each of the given times.
+fn curve(data: &Lane, times: &[u64]) -> String {
+    let axis = data.axis();
+    let mut path = format!("M0 {HEIGHT}");
+    let mut steps = times.iter().map(|ms| place(axis, *ms)).enumerate().peekable();
+    while let Some((number, x)) = steps.next() {
+        // Of several steps at the same x, draw only the last, which is the highest.
+        if steps.peek().is_none_or(|(_, next)| *next != x) {
+            let height = HEIGHT * (number + 1) / data.members.max(times.len()).max(1);
+            write!(path, "H{x}V{}", HEIGHT - height).unwrap_or_default();
+        }
+    }
+    path + &format!("H{WIDTH}")
+}
+
+/// Explains why the graph cannot show the requested trace. Returns an empty string if it can.
+pub fn unavailable_notice(model: &Model, ripple: &Ripple) -> &'static str {
+    let has_data = |overview: &Overview| {
+        overview.files.get(&ripple.file).is_some_and(|view| picture::is_told(overview, ripple, view))
+    };
+    if model.overview().is_none_or(has_data) {
+        ""
+    } else {
+        "This file's trace is no longer available. Showing the map."
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::views::render;
+
+    #[test]
+    fn curves_rise_with_each_peer() {
+        let data = Lane { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 };
+        let html = render(timeline(&data));
+        for expected in ["\"M0 100H152V50H513V0H1000\"", "\"M0 100H997V50H1000V100Z\"", "left:51%;\">10 ms</i>"] {
+            assert!(html.contains(expected), "{expected}: {html}");
+        }
+    }
+
+    #[test]
+    fn empty_timeline_has_a_flat_curve() {
+        assert!(render(timeline(&Lane::default())).contains("d=\"M0 100H1000\""));
+    }
+}
