@@ -1,252 +1,302 @@
-//! The command blocks of the README, as a new user meets them: run as they stand, but for ports, addresses and folders,
-//! which are this test's own. Two kinds are only checked, because they take minutes: `make` (that it has the target) and
-//! `grapevine bench` (that it takes the flags).
+//! Runs the examples in the README and the user guides, and checks the links in all Markdown files.
+//!
+//! Examples run as written, except for addresses and ports. Each test destructures all of a page's blocks, so a new
+//! block fails the test until it is covered. `make` is a dry run, `cargo` only parses its arguments, and the suite's
+//! own RabbitMQ replaces the Docker container.
 
-use std::ffi::OsString;
+use std::collections::BTreeSet;
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use server::log_lines::Line;
+use server::log_lines::{HOLDS, LISTENING, Line, READY};
+use shared::wire::rest::{FileOut, HoldersOut};
 use tempfile::TempDir;
 
+use crate::support::app::eventually;
 use crate::support::ports::free_ports;
-use crate::support::process::{PATIENCE, Process, applied, forwarded};
+use crate::support::process::{Process, applied, forwarded};
 use crate::support::rabbit::Rabbit;
 
-/// Which section has how many blocks, so that none is added without being tried below.
-const SECTIONS: [(&str, usize); 7] = [
-    ("Start", 2),
-    ("Use", 3),
-    ("Separate processes, with RabbitMQ", 1),
-    ("Beside peers of the original", 1),
-    ("Several machines", 3),
-    ("The data directory", 1),
-    ("Try the overlay", 1),
-];
-/// Before each block: a call that is refused fails, and `make` only says what it would do.
+/// Runs before each block. Makes HTTP errors fatal and carries shell variables over from the previous block.
 const PRELUDE: &str = r#"
-set -euo pipefail
 curl() { command curl --fail-with-body --show-error "$@"; }
 make() { command make --dry-run -C "$ROOT" "$@"; }
+cargo() { "$CARGO" "$@" --help; }
+if [ -e .variables ]; then . ./.variables; fi
+trap 'export -p > .variables' EXIT
+set -aeuo pipefail
 "#;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-fn read(file: &str) -> String {
-    std::fs::read_to_string(root().join(file)).unwrap()
+fn loopback(port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// Each block of shell commands, with the section that it stands in.
-fn blocks() -> Vec<(String, String)> {
-    let readme = read("README.md");
-    let sections = readme.split("\n## ").skip(1).map(|section| section.split_once('\n').unwrap());
-    let blocks = sections.flat_map(|(name, text)| {
-        text.split("```sh\n").skip(1).map(move |rest| (name.to_owned(), rest.split("```").next().unwrap().to_owned()))
-    });
-    blocks.collect()
+/// Returns all `sh` and `toml` blocks of `page`, with loopback addresses and each `(documented, actual)` port replaced.
+fn examples<const N: usize>(page: &str, ports: &[(u16, u16)]) -> [String; N] {
+    let text = fs::read_to_string(root().join(page)).unwrap();
+    let text = text.replace("10.0.0.1", "127.0.0.1").replace("0.0.0.0", "127.0.0.1");
+    let fenced = text.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap());
+    let blocks: Vec<String> = fenced
+        .filter(|(language, _)| ["sh", "toml"].contains(language))
+        .map(|(_, block)| replace_ports(block, ports))
+        .collect();
+    assert_eq!(blocks.len(), N, "every example in {page} needs a test");
+    blocks.try_into().unwrap()
 }
 
-fn blocks_of(section: &str) -> Vec<String> {
-    blocks().into_iter().filter(|(name, _)| name == section).map(|(_, block)| block).collect()
+/// Replaces whole numbers only, because an actual port such as 29001 can contain a documented one.
+fn replace_ports(text: &str, ports: &[(u16, u16)]) -> String {
+    let is_separator = |c: char| !c.is_ascii_digit();
+    let replace = |piece: &str| {
+        let number = piece.trim_end_matches(is_separator);
+        match ports.iter().find(|(documented, _)| number.parse::<u16>() == Ok(*documented)) {
+            Some((_, actual)) => piece.replace(number, &actual.to_string()),
+            None => piece.to_owned(),
+        }
+    };
+    text.split_inclusive(is_separator).map(replace).collect()
 }
 
-/// The words of each command of a block, what follows a `#` left out.
-fn commands(block: &str) -> Vec<Vec<String>> {
-    let lines = block.lines().map(|line| line.split('#').next().unwrap().split_whitespace().map(str::to_owned));
-    lines.map(Iterator::collect::<Vec<_>>).filter(|words: &Vec<String>| !words.is_empty()).collect()
-}
+/// A user's working directory, with a copy of the README and with `grapevine` in `PATH`.
+struct Machine(TempDir);
 
-/// Starts a command that goes on until it is stopped; with some more words.
-fn start(command: &[String], more: &[&str]) -> Process {
-    let words: Vec<&str> = command.iter().map(String::as_str).chain(more.iter().copied()).collect();
-    assert_eq!(words[0], "grapevine");
-    Process::start(&words[1..])
-}
-
-/// A folder as a user's: with the README, and `grapevine` in the `PATH`.
-struct Desk(TempDir);
-
-impl Desk {
+impl Machine {
     fn new() -> Self {
-        let desk = Self(tempfile::tempdir().unwrap());
-        std::fs::create_dir(desk.path("bin")).unwrap();
-        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_grapevine"), desk.path("bin/grapevine")).unwrap();
-        std::fs::copy(root().join("README.md"), desk.path("README.md")).unwrap();
-        desk
+        let machine = Self(tempfile::tempdir().unwrap());
+        fs::create_dir_all(machine.path("target/quick")).unwrap();
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_grapevine"), machine.path("target/quick/grapevine")).unwrap();
+        fs::copy(root().join("README.md"), machine.path("README.md")).unwrap();
+        machine
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    /// Runs a block to its end.
-    fn runs(&self, block: &str) -> String {
-        let path = format!("{}:{}", self.path("bin").display(), std::env::var("PATH").unwrap());
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn bash(&self) -> Command {
+        let path = format!("{}:{}", self.path("target/quick").display(), std::env::var("PATH").unwrap());
         let mut bash = Command::new("bash");
-        bash.args(["-c", &format!("{PRELUDE}{block}")]).current_dir(self.0.path());
-        bash.env("PATH", path).env("HOME", self.0.path()).env("ROOT", root()).env_remove("MAKEFLAGS");
-        let done = bash.output().unwrap();
-        let said = String::from_utf8_lossy(&done.stdout).into_owned();
-        assert!(done.status.success(), "{block}\n{said}\n{}", String::from_utf8_lossy(&done.stderr));
-        said
+        bash.arg("-c").current_dir(self.0.path()).env("PATH", path).env("HOME", self.0.path());
+        bash.env("ROOT", root()).env("CARGO", env!("CARGO")).env_remove("MAKEFLAGS");
+        bash
+    }
+
+    /// Runs a block, asserts that it succeeds, and returns its standard output.
+    fn run(&self, block: &str) -> String {
+        let output = self.bash().arg(format!("{PRELUDE}{block}")).output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(output.status.success(), "{block}\n{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
+        stdout
+    }
+
+    /// Starts a long-running command and waits until it logs `ready`.
+    fn start(&self, command: &str, ready: &str) -> Process {
+        let process = Process::start_by(self.bash(), &[&format!("exec {command}")]);
+        process.says(ready);
+        process
+    }
+
+    fn serve(&self, port: u16, peer_port: u16) -> Process {
+        self.start(&format!("grapevine serve --peers 1 --port {port} --peer-port {peer_port}"), READY)
+    }
+
+    async fn wait_for_file(&self, name: &str, content: &str) {
+        let has_content = async || fs::read_to_string(self.path(name)).is_ok_and(|found| found == content);
+        eventually(&format!("{name} has the expected content"), has_content).await;
     }
 }
 
-#[test]
-fn every_command_block_is_tried_here() {
-    let mut found: Vec<(String, usize)> = Vec::new();
-    for (section, _) in blocks() {
-        match found.last_mut() {
-            Some((last, count)) if *last == section => *count += 1,
-            _ => found.push((section, 1)),
-        }
-    }
-    assert_eq!(found, SECTIONS.map(|(section, count)| (section.to_owned(), count)));
+#[tokio::test]
+async fn quick_start_exports_an_upload() {
+    let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
+    let [run, upload, test, export] = examples("README.md", &[(8000, api), (9001, local), (9201, 0)]);
+    machine.run(&run);
+    machine.run(&test);
+    let server = machine.serve(api, local);
+    machine.run(&upload);
+    server.says(HOLDS);
+    let _peer = machine.start(&export, HOLDS);
+    machine.wait_for_file("machine-files/alice/README.md", &machine.read("README.md")).await;
 }
 
 #[test]
-fn what_make_is_asked_for_is_there() {
-    let desk = Desk::new();
-    for block in blocks_of("Start") {
-        desk.runs(&block);
-    }
+fn concepts_page_has_no_untested_examples() {
+    let [] = examples("docs/CONCEPTS.md", &[]);
 }
 
 #[test]
-fn a_file_is_uploaded_downloaded_replaced_shared_and_deleted_as_told() {
-    let (desk, [port]) = (Desk::new(), free_ports());
-    let data = desk.path("grapevine-data").display().to_string();
-    let server = ["serve", "--port", &port.to_string(), "--peers", "2", "--peer-port", "0", "--data-dir", &data];
-    let server = Process::start(&server);
-    server.says(Line::Ready(None));
-    let [upload, _, more] = blocks_of("Use").try_into().unwrap();
-    for block in [upload, more] {
-        desk.runs(&block.replace("localhost:8000", &format!("localhost:{port}")));
+fn install_commands_are_valid() {
+    let machine = Machine::new();
+    let blocks: [String; 4] = examples("docs/INSTALL.md", &[]);
+    assert!(blocks[0].contains(concat!("--git URL ", env!("CARGO_PKG_NAME"), "\n")));
+    for block in blocks {
+        machine.run(&block);
     }
-    let changed = format!("{}changed\n", read("README.md"));
-    assert_eq!(std::fs::read_to_string(desk.path("copy.md")).unwrap(), changed);
-    server.says_all(&["[Bridge] forwarded event: ", "[P2P] event applied "]);
 }
 
-#[test]
-fn another_machine_has_the_files_in_a_folder() {
-    let (desk, ports) = (Desk::new(), free_ports::<3>());
-    let data = desk.path("grapevine-data").display().to_string();
-    let [port, peer_port, _] = ports.map(|port| port.to_string());
-    let server = ["serve", "--port", &port, "--peers", "1", "--peer-port", &peer_port, "--data-dir", &data];
-    let server = Process::start(&server);
-    server.says(Line::Ready(None));
-    let [upload, machine, _] = blocks_of("Use").try_into().unwrap();
-    desk.runs(&upload.replace("localhost:8000", &format!("localhost:{port}")));
-    let machine = machine
-        .replace("9001", &peer_port)
-        .replace("9201", "0")
-        .replace(" machine", &format!(" {}", desk.path("machine").display()));
-    let (first, rest) = machine.split_once('\n').unwrap();
-    let peer = start(&commands(first)[0], &[]);
-    peer.says("[P2P] holds ");
-    let end = std::time::Instant::now() + PATIENCE;
-    while !desk.path("machine-files/alice/README.md").exists() {
-        assert!(std::time::Instant::now() < end, "it isn't exported");
-        std::thread::yield_now();
-    }
-    assert_eq!(desk.runs(rest), "README.md\n");
+#[tokio::test]
+async fn tutorial_replicates_across_three_machines() {
+    let (a, b, c) = (Machine::new(), Machine::new(), Machine::new());
+    let [api, local, _origin, port_b, port_c] = free_ports();
+    let [init, serve, invite, join, start_b, script, start_c, upload, check, update] =
+        examples("docs/TUTORIAL.md", &[(8000, api), (9001, local)]);
+    let start_b = replace_ports(&start_b, &[(local, port_b)]);
+    let start_c = replace_ports(&start_c, &[(local, port_c)]);
+
+    a.run(&init);
+    let _server = a.start(&format!("{} --port {api} --peer-port {local}", serve.trim_end()), READY);
+    let invitation = a.run(&invite);
+    assert!(invitation.starts_with(join.trim_end_matches(['…', '\n'])), "{invitation}");
+    b.run(&invitation);
+    c.run(&invitation);
+    c.run(&script);
+    let peer_b = b.start(&start_b, LISTENING);
+    let _peer_c = c.start(&start_c, LISTENING);
+
+    a.run(&upload);
+    b.wait_for_file("files/alice/app.conf", "workers = 4\n").await;
+    c.wait_for_file("reload.log", "app.conf v1\n").await;
+    eventually("the server lists B and C as holders", async || {
+        let response: HoldersOut = serde_json::from_str(&a.run(check.lines().next().unwrap())).unwrap();
+        [port_b, port_c].iter().all(|port| response.holders.iter().any(|holder| holder.addr.port() == *port))
+    })
+    .await;
+    a.run(&check);
+
+    assert!(peer_b.terminate().success());
+    fs::write(b.path("files/alice/app.conf"), "local edit").unwrap();
+    a.run(&update);
+    c.wait_for_file("reload.log", "app.conf v1\napp.conf v2\n").await;
+    assert_eq!(c.read("files/alice/app.conf"), "workers = 8\n");
+    let _restarted = b.start(&start_b, LISTENING);
+    b.wait_for_file("files/alice/app.conf", "workers = 8\n").await;
+    b.wait_for_file("files/alice/app.conf.mine", "local edit").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn separate_processes_bring_an_upload_to_every_peer() {
-    let (desk, rabbit) = (Desk::new(), Rabbit::start().await);
-    let ports: [u16; 4] = free_ports();
-    let mut block = blocks_of("Separate processes, with RabbitMQ").pop().unwrap();
-    for (told, port) in ["9101", "9102", "9103", "8100"].into_iter().zip(ports) {
-        block = block.replace(told, &port.to_string());
-    }
-    let block = block
-        .replace("amqp://guest:guest@127.0.0.1:5672/%2f", &rabbit.url())
-        .replace("separate-data", desk.path("separate-data").to_str().unwrap());
-    let processes: Vec<Process> = commands(&block).iter().map(|command| start(command, &[])).collect();
-    processes[4].says(Line::Ready(None));
-    let upload =
-        r#"curl -s http://localhost:8000/files -H "X-User-Id: alice" -F "uploaded=@README.md" | cut -d '"' -f 4"#;
-    let file = desk.runs(&upload.replace("8000", &ports[3].to_string()));
-    for peer in &processes[..3] {
-        peer.says(applied("track_a"));
-        peer.says(applied(file.trim()));
-    }
-    processes[3].says(forwarded(file.trim()));
-    processes[2].says(Line::Learned(SocketAddr::from(([127, 0, 0, 1], ports[0]))));
-}
+async fn rabbitmq_walkthrough_reaches_every_peer() {
+    let (machine, rabbit) = (Machine::new(), Rabbit::start().await);
+    let [api, origin, first, second, third] = free_ports();
+    let ports = [(8000, api), (9000, origin), (9001, first), (9002, second), (9003, third)];
+    let [docker, serve, peers, bridge, upload, legacy] = examples::<6>("docs/RABBITMQ.md", &ports)
+        .map(|block| block.replace("amqp://guest:guest@127.0.0.1:5672/%2f", &rabbit.url()));
+    assert!(docker.contains("-p 127.0.0.1:5672:5672"), "the container must publish the port in the AMQP URL");
 
-#[test]
-fn a_line_of_json_is_taken_as_from_the_original() {
-    let (desk, [port]) = (Desk::new(), free_ports());
-    let peer = Process::start(&["peer", "--port", &port.to_string()]);
-    peer.says(Line::Listening(SocketAddr::from(([127, 0, 0, 1], port))));
-    desk.runs(&blocks_of("Beside peers of the original")[0].replace("9001", &port.to_string()));
-    peer.says(applied("track_b"));
-}
-
-#[test]
-fn another_machine_is_let_into_the_cluster_and_users_get_tokens() {
-    let (first, second) = (Desk::new(), Desk::new());
-    // The server's own peer has the second.
-    let [peer_port, _, port]: [u16; 3] = free_ports();
-    let [begin, join, users] = blocks_of("Several machines").try_into().unwrap();
-    let [init, serve, invite] = begin.lines().collect::<Vec<_>>().try_into().unwrap();
-    first.runs(init);
-    let data = first.path("grapevine-data").display().to_string();
-    let own = ["--port", "0", "--peers", "1", "--peer-port", &peer_port.to_string(), "--data-dir", &data];
-    let server = start(&commands(serve)[0], &own);
-    server.says(Line::Ready(None));
-    let invite = invite.split('#').next().unwrap();
-    let told = first.runs(&format!("{invite} --address 127.0.0.1:{peer_port}"));
-
-    let (told_here, peer) = join.split_once('\n').unwrap();
-    assert_eq!(told_here, "grapevine cluster join gv1.…");
-    second.runs(&told);
-    let peer = peer.replace("9001", &port.to_string());
-    let peer = peer.replace("grapevine-data", second.path("grapevine-data").to_str().unwrap());
-    start(&commands(&peer)[0], &[]).says("[P2P] connected ");
-    assert!(first.runs(&users).contains("gvt_"));
-}
-
-#[test]
-fn the_data_directory_is_looked_after_as_told() {
-    let desk = Desk::new();
-    let data = desk.path("grapevine-data").display().to_string();
-    let server = Process::start(&["serve", "--port", "0", "--peers", "1", "--peer-port", "0", "--data-dir", &data]);
-    let line = server.says(server::log_lines::Line::Ready(None));
-    let url = line.split_once("open ").unwrap().1.split_whitespace().next().unwrap();
-    let block = blocks_of("The data directory").pop().unwrap();
-    let (running, stopped): (Vec<&str>, Vec<&str>) = block.lines().partition(|line| line.contains("republish"));
-    let said = desk.runs(&running.join("\n").replace("republish", &format!("republish {url}")));
-    assert_eq!(said, "0 versions are being published again\n");
-    assert!(server.terminate().success());
-    assert!(desk.runs(&stopped.join("\n")).contains("0 faults"));
-}
-
-#[test]
-fn the_overlay_can_be_tried() {
-    let desk = Desk::new();
-    let block = blocks_of("Try the overlay").pop().unwrap();
-    let (long, short): (Vec<&str>, Vec<&str>) = block.lines().partition(|line| line.starts_with("grapevine bench"));
-    assert!(desk.runs(&short.join("\n")).contains("partition"));
-    for command in commands(&long.join("\n")) {
-        let read = server::config::read(command.iter().map(OsString::from), |_| None);
-        assert!(read.is_ok(), "{command:?}: {}", read.unwrap_err());
+    let _server = machine.start(&serve, READY);
+    let peers: Vec<Process> = peers.lines().map(|command| machine.start(command, LISTENING)).collect();
+    peers[2].says(Line::Learned(loopback(first)));
+    let bridge = machine.start(&bridge, "[Bridge]");
+    let response = machine.run(&upload);
+    let file: FileOut = serde_json::from_str(response.lines().last().unwrap()).unwrap();
+    bridge.says(forwarded(&file.id));
+    machine.run(&legacy);
+    for peer in &peers {
+        peer.says_all(&[applied("track_a"), applied(&file.id), applied("track_b")]);
     }
 }
 
+#[tokio::test]
+async fn configuration_file_starts_a_server_and_a_peer() {
+    let (machine, [api, local, _second, _origin]) = (Machine::new(), free_ports());
+    let [file, commands] = examples("docs/CONFIGURATION.md", &[(8080, api), (9001, local), (9201, 0)]);
+    fs::write(machine.path("grapevine.toml"), file).unwrap();
+    let (serve, peer) = commands.split_once('\n').unwrap();
+    let server = machine.start(&format!("{serve} --peer-port {local}"), READY);
+    assert!(server.says(READY).starts_with('{'), "expected JSON logs");
+    let _peer = machine.start(peer, LISTENING);
+    machine.run(&format!("curl -s localhost:{api}/files -H 'X-User-Id: alice' -F uploaded=@README.md"));
+    machine.wait_for_file("files/alice/README.md", &machine.read("README.md")).await;
+}
+
 #[test]
-fn the_configuration_file_that_is_shown_is_understood() {
-    let install = read("docs/INSTALL.md");
-    let (_, rest) = install.split_once("```toml\n").unwrap();
-    let desk = Desk::new();
-    std::fs::write(desk.path("grapevine.toml"), rest.split("```").next().unwrap()).unwrap();
-    let file = desk.path("grapevine.toml");
-    let words = ["grapevine".as_ref(), "--config".as_ref(), file.as_os_str(), "serve".as_ref()];
-    assert!(server::config::read(words.map(std::ffi::OsStr::to_owned), |_| None).is_ok());
+fn api_examples_run_in_order() {
+    let (machine, [api]) = (Machine::new(), free_ports());
+    let _server = machine.serve(api, 0);
+    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
+    for block in examples::<7>("docs/API.md", &[(8000, api)]) {
+        machine.run(&block);
+    }
+    assert_eq!(machine.read("first.txt"), "first draft\n");
+    assert_eq!(machine.read("latest.txt"), "second draft\n");
+    assert_eq!(machine.run(r#"curl -s $API/files -H "$AUTH""#), "[]");
+}
+
+#[test]
+fn dashboard_examples_run() {
+    let (machine, [ui, local, _origin]) = (Machine::new(), free_ports());
+    let [lab, simulate, peer] = examples("docs/DASHBOARD.md", &[(8001, ui), (9001, local), (9201, 0)]);
+    machine.run(&lab);
+    machine.run(&simulate);
+    let _server = machine.serve(0, local);
+    let peer = machine.start(&peer, READY);
+    peer.says(Line::Connected(loopback(local)));
+    machine.run(&format!("curl -s http://127.0.0.1:{ui}/ui/"));
+}
+
+/// Finds Markdown files recursively, skipping hidden directories, build output and the README's export directory.
+fn markdown_files(dir: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_name().unwrap().to_string_lossy().into_owned();
+        if name.starts_with('.') || ["target", "grapevine-data", "machine-files"].contains(&name.as_str()) {
+            continue;
+        }
+        if path.is_dir() {
+            files.extend(markdown_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            files.push(path);
+        }
+    }
+    files
+}
+
+/// Reads a Markdown file without its fenced code blocks.
+fn prose(page: &Path) -> String {
+    fs::read_to_string(page).unwrap().split("```").step_by(2).collect()
+}
+
+/// Returns the anchors that GitHub generates for a page's headings.
+fn anchors(page: &Path) -> BTreeSet<String> {
+    let mut anchors = BTreeSet::new();
+    for heading in prose(page).lines().filter(|line| line.starts_with('#')) {
+        let mut slug = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        slug.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
+        let (mut anchor, mut repeats) = (slug.clone(), 0);
+        while !anchors.insert(anchor) {
+            repeats += 1;
+            anchor = format!("{slug}-{repeats}");
+        }
+    }
+    anchors
+}
+
+#[test]
+fn relative_links_and_anchors_resolve() {
+    let (mut checked, mut broken) = (0, Vec::new());
+    for page in markdown_files(&root()) {
+        let without_code: String = prose(&page).split('`').step_by(2).collect();
+        let links = without_code.split("](").skip(1).map(|rest| rest.split([')', ' ']).next().unwrap());
+        for link in links.filter(|link| !link.contains(':')) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
+            let resolves = target.exists() && (anchor.is_empty() || anchors(&target).contains(anchor));
+            if !resolves {
+                broken.push(format!("{}: {link}", page.display()));
+            }
+            checked += 1;
+        }
+    }
+    assert!(checked > 0, "found no links to check");
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
