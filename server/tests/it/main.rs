@@ -7,6 +7,7 @@ mod bridge;
 mod broker;
 mod browser;
 mod cluster;
+mod compat;
 mod conditions;
 mod conflict;
 mod content;

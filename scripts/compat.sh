@@ -1,0 +1,188 @@
+#!/usr/bin/env bash
+# Runs release 0.1.0 and the working tree in one overlay on loopback, first unauthenticated and then as a cluster.
+# Needs curl, jq and RabbitMQ; starts a private RabbitMQ node.
+#
+#   GRAPEVINE_COMPAT_BINARY      use this 0.1.0 binary instead of building the release
+#   GRAPEVINE_COMPAT_NEW_BINARY  use this binary instead of building the working tree
+set -euo pipefail
+OLD=${GRAPEVINE_COMPAT_BINARY:+$(realpath "$GRAPEVINE_COMPAT_BINARY")}
+NEW=${GRAPEVINE_COMPAT_NEW_BINARY:+$(realpath "$GRAPEVINE_COMPAT_NEW_BINARY")}
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=/dev/null
+. scripts/say.sh
+
+RELEASE=69d4f65
+TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# The wrapper in /usr/sbin switches user and drops the environment.
+RABBITMQ=/usr/lib/rabbitmq/bin/rabbitmq-server
+TIMEOUT_SECONDS=120
+declare -A PIDS=()
+
+build_release() {
+    local dir=$TARGET/compat/$RELEASE target=$TARGET
+    OLD=$dir/grapevine
+    if [ -x "$OLD" ]; then return; fi
+    # A shared target directory reuses compiled dependencies. That is safe only if Cargo can tell the two workspaces
+    # apart by version, and if the next build restores debug/grapevine.
+    if [ -n "$NEW" ] || grep -qx 'version = "0.1.0"' Cargo.toml; then target=$dir/target; fi
+    say "building release 0.1.0 ($RELEASE)"
+    mkdir -p "$dir"
+    # Fresh modification times (-m) keep Cargo from reusing builds of other commits with the same version.
+    git archive "$RELEASE" | tar -xm -C "$dir" || die "failed to extract $RELEASE; try 'git fetch --unshallow'"
+    cargo build --locked --workspace --exclude web --manifest-path "$dir/Cargo.toml" --target-dir "$target"
+    cp "$target/debug/grapevine" "$OLD.tmp"
+    mv "$OLD.tmp" "$OLD"
+}
+
+# start NAME COMMAND...: runs a command in its own process group, with its output in NAME.log.
+start() {
+    setsid "${@:2}" </dev/null >"$1.log" 2>&1 &
+    PIDS[$1]=$!
+}
+
+# stop NAME...: shuts processes down gracefully.
+stop() {
+    local name
+    for name; do
+        kill "${PIDS[$name]}"
+        wait "${PIDS[$name]}" || die "$name exited with status $?"
+        unset "PIDS[$name]"
+    done
+}
+
+clean_up() {
+    local status=$? pid
+    {
+        for pid in "${PIDS[@]}"; do kill -KILL -- "-$pid" || true; done
+        wait
+    } 2>/dev/null
+    if [ "$status" = 0 ]; then rm -rf "$WORK"; else echo "logs and data directories are in $WORK" >&2; fi
+}
+
+# Retries a command until it succeeds.
+eventually() {
+    local deadline=$((SECONDS + TIMEOUT_SECONDS))
+    until "$@"; do
+        ((SECONDS < deadline)) || die "timed out waiting for: $*"
+        sleep 0.2
+    done
+}
+
+logged() { grep -qsF -- "$2" "$1.log"; }
+api() { curl -fsS --noproxy '*' --max-time "$TIMEOUT_SECONDS" -H 'X-User-Id: alice' "${@:2}" "$URL$1"; }
+
+# Prints the address of the first peer of process NAME.
+address() {
+    eventually logged "$1" '[P2P] listening'
+    grep -m1 -oP '\[P2P\] listening \K[0-9.:]+' "$1.log"
+}
+
+start_rabbitmq() {
+    local port dir=$WORK/rabbitmq
+    # Three unused ports below the ranges of the test suite and of outgoing connections.
+    while port=$((10000 + RANDOM % 9000))
+        grep -qE "$(printf ':(%04X|%04X|%04X) ' $port $((port + 1)) $((port + 2)))" /proc/net/tcp*; do :; done
+    mkdir "$dir"
+    echo '[].' >"$dir/plugins"
+    echo "listeners.tcp.1 = 127.0.0.1:$port" >"$dir/rabbitmq.conf"
+    start epmd epmd -port $((port + 1)) -address 127.0.0.1
+    eventually sh -c "epmd -port $((port + 1)) -names >/dev/null 2>&1"
+    start rabbitmq env HOME="$dir" ERL_EPMD_PORT=$((port + 1)) ERL_EPMD_ADDRESS=127.0.0.1 RUNNING_UNDER_SYSTEMD=true \
+        RABBITMQ_NODENAME="compat$port@localhost" RABBITMQ_NODE_IP_ADDRESS=127.0.0.1 RABBITMQ_NODE_PORT=$port \
+        RABBITMQ_DIST_PORT=$((port + 2)) RABBITMQ_MNESIA_BASE="$dir/mnesia" RABBITMQ_LOG_BASE="$dir/log" \
+        RABBITMQ_PID_FILE="$dir/pid" RABBITMQ_ENABLED_PLUGINS_FILE="$dir/plugins" \
+        RABBITMQ_CONFIG_FILE="$dir/rabbitmq.conf" RABBITMQ_CONF_ENV_FILE=/dev/null \
+        RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='-kernel inet_dist_use_interface {127,0,0,1}' "$RABBITMQ"
+    eventually grep -rqs 'Server startup complete' "$dir/log"
+    AMQP_URL=amqp://guest:guest@127.0.0.1:$port/%2f
+}
+
+# enrol BINARY DIRECTORY ROLE: joins the server's cluster.
+enrol() {
+    local invitation
+    invitation=$("$SERVER" cluster invite --data-dir server --role "$3" --address "$ENTRY" 2>>cluster.log |
+        grep -oP '^grapevine cluster join \K\S+')
+    "$1" cluster join "$invitation" --data-dir "$2" >>cluster.log
+}
+
+# start_peer BINARY NAME CONTACT
+start_peer() { start "$2" "$1" peer --port 0 --peer "$3" --data-dir "$2" --export "$2-export"; }
+exported() { eventually cmp -s "$2" "$1-export/alice/$2"; }
+
+# scenario open|cluster NAME SERVER OTHER: the server runs one binary; its bridge, clients and first peer run the other.
+scenario() {
+    local mode=$1 name=$1-$2 other=$4 id deleted
+    local broker=(--amqp-url "$AMQP_URL" --queue "compat.$name")
+    SERVER=$3
+    say "$mode overlay, $2 server"
+    mkdir -p "$WORK/$name/bridge"
+    cd "$WORK/$name"
+    if [ "$mode" = cluster ]; then "$SERVER" cluster init compat --data-dir server >cluster.log; fi
+    start server "$SERVER" serve --port 0 --peer-port 0 --peers 1 --data-dir server --no-bridge "${broker[@]}"
+    eventually logged server 'Grapevine is ready'
+    URL=$(grep -m1 -oP 'Grapevine is ready: open \Khttp://[0-9.:]+' server.log)
+    ENTRY=$(address server)
+    if [ "$mode" = cluster ]; then
+        enrol "$other" bridge bridge
+        enrol "$other" first peer
+        enrol "$SERVER" second peer
+        enrol "$other" third peer
+    fi
+    start bridge "$other" bridge --peer "$ENTRY" --data-dir bridge "${broker[@]}"
+    # Without --json, watch decodes every frame and logs a warning if it cannot.
+    start watch "$other" watch "$URL" --log-format json
+    eventually test -s watch.log
+    start_peer "$other" first "$ENTRY"
+
+    # An upload, a new version and a deletion pass through the bridge to the first peer.
+    head -c 3000000 /dev/urandom >data.bin
+    echo temporary >deleted.txt
+    id=$(api /files -F uploaded=@data.bin | jq -er .id)
+    deleted=$(api /files -F uploaded=@deleted.txt | jq -er .id)
+    exported first data.bin
+    exported first deleted.txt
+    echo 'version 2' >>data.bin
+    api "/files/$id" -X PUT -H 'If-Match: "1"' -F uploaded=@data.bin >/dev/null
+    api "/files/$deleted" -X DELETE -H 'If-Match: *'
+    exported first data.bin
+    eventually test ! -e first-export/alice/deleted.txt
+    eventually logged bridge "[Bridge] forwarded event: $id -> v2"
+
+    eventually grep -q "$id.*v2" watch.log
+    if grep -E '"level":"(WARN|ERROR)"' watch.log; then die "watch failed to follow the event stream"; fi
+    "$other" way data.bin "$URL" --user alice >way.log
+    logged way data.bin || die "way printed no trace of data.bin"
+    stop watch bridge server
+
+    # Each remaining peer has a single source, which runs the other binary.
+    start_peer "$SERVER" second "$(address first)"
+    exported second data.bin
+    stop first
+    start_peer "$other" third "$(address second)"
+    exported third data.bin
+    stop second third
+}
+
+for tool in curl jq epmd "$RABBITMQ"; do
+    have "$tool" || die "$tool is missing; run 'apt-get install curl jq rabbitmq-server'"
+done
+[ -n "$OLD" ] || build_release
+if [ -z "$NEW" ]; then
+    say "building the working tree"
+    cargo build --workspace --exclude web --target-dir "$TARGET"
+    NEW=$TARGET/debug/grapevine
+fi
+[ "$("$OLD" --version)" = 'grapevine 0.1.0' ] || die "$OLD is not release 0.1.0"
+
+# The caller's settings must not point the test processes at a real deployment.
+for variable in RUST_LOG "${!GRAPEVINE_@}" "${!RABBITMQ_@}"; do export -n "${variable?}"; done
+WORK=$(mktemp -d -t grapevine-compat.XXXXXX)
+trap clean_up EXIT
+cd "$WORK"
+say "starting a private RabbitMQ node"
+start_rabbitmq
+for mode in open cluster; do
+    scenario "$mode" new "$NEW" "$OLD"
+    scenario "$mode" old "$OLD" "$NEW"
+done
+say "$("$NEW" --version) interoperates with release 0.1.0"
