@@ -262,8 +262,8 @@ mod tests {
     fn rate_is_count_over_elapsed_time() {
         for method in Method::ALL {
             let result = result(method, 2);
-            assert!(result.actual > 0 && result.elapsed_us > 0, "{result:?}");
-            assert!(result.at_once_percent <= 100 * u64::from(result.threads), "{result:?}");
+            assert!(result.actual > 0 && result.elapsed_us >= 20_000, "{result:?}");
+            assert!((1..=200).contains(&result.at_once_percent), "{result:?}");
             assert_eq!(result.per_second, per_second(result.actual, result.elapsed_us));
         }
         assert_eq!(per_second(3, 2_000_000), 1);
