@@ -200,10 +200,7 @@ mod tests {
         assert_eq!(newest(thief.public(), &way), thief.public());
         let member = |by: &Key| {
             let until = SystemTime::now() + Duration::from_hours(1);
-            certificates::machine(&ClusterName::default(), Role::Api, thief.public(), until, by)
-                .unwrap()
-                .der()
-                .clone()
+            certificates::machine(&ClusterName::default(), Role::Api, thief.public(), until, by).unwrap().der().clone()
         };
         for forged in [[signed(&thief, &thief), signed(&thief, &second)], [member(&second), member(&first)]] {
             assert_eq!(newest(first.public(), &forged), first.public());
