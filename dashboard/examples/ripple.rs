@@ -5,7 +5,7 @@
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
-use dashboard::film::Film as _;
+use dashboard::film::Playback as _;
 use dashboard::format;
 use dashboard::layout::scene::{Node, Scene};
 use dashboard::layout::{Point, Polar, Size};
@@ -17,10 +17,10 @@ use dashboard::replay::Replay;
 /// Image size in pixels.
 const SIZE: Size = Size { width: 760.0, height: 430.0 };
 /// Durations of the animation and of the pause before it repeats, in seconds.
-const WAY_S: f64 = 3.5;
-const REST_S: f64 = 2.5;
+const ANIMATION_S: f64 = 3.5;
+const PAUSE_S: f64 = 2.5;
 /// Angle of the ring labels, as a fraction of a full turn.
-const NAMES_AT: f64 = 0.12;
+const LABEL_ANGLE: f64 = 0.12;
 
 const STYLE: &str = "<style>
 :root { --ink: #1c1a22; --soft: #5d5962; --paper: #fbfaf7; --seed: #d6d1ca; --news: #6b2fd9 }
@@ -37,11 +37,11 @@ text { font: 600 12px system-ui, sans-serif; fill: var(--soft); text-anchor: mid
 </style>";
 
 /// Returns an `<animate>` element that reveals its parent at `second` in each loop.
-fn from(second: f64) -> String {
-    let whole = WAY_S + REST_S;
-    let share = (second / whole).clamp(0.0001, 0.97);
+fn reveal_at(second: f64) -> String {
+    let period = ANIMATION_S + PAUSE_S;
+    let share = (second / period).clamp(0.0001, 0.97);
     format!(
-        "<animate attributeName=\"opacity\" dur=\"{whole}s\" repeatCount=\"indefinite\" calcMode=\"discrete\" \
+        "<animate attributeName=\"opacity\" dur=\"{period}s\" repeatCount=\"indefinite\" calcMode=\"discrete\" \
          values=\"0;1\" keyTimes=\"0;{share:.4}\"/>"
     )
 }
@@ -52,17 +52,17 @@ fn svg(model: &Model) -> Option<String> {
     let mut scene = Scene::default();
     scene.arrange(&shown, SIZE, true);
     let (axis, middle) = (scene.axis?, scene.middle());
-    let second = |node: &Node| Some(axis.share(node.told?.after?) * WAY_S);
+    let second = |node: &Node| Some(axis.share(node.told?.after?) * ANIMATION_S);
     let mut parts = vec![format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {} {}\" role=\"img\">\n{STYLE}",
         SIZE.width, SIZE.height
     )];
-    let mut names = Vec::new();
+    let mut labels = Vec::new();
     for ms in axis.marks() {
         let reach = scene.ring(axis, Some(ms));
-        let Point { x, y } = Polar { turn: NAMES_AT, reach }.from(middle);
+        let Point { x, y } = Polar { turn: LABEL_ANGLE, reach }.from(middle);
         parts.push(format!("<circle class=\"ring\" cx=\"{}\" cy=\"{}\" r=\"{reach:.1}\"/>", middle.x, middle.y));
-        names.push(format!("<text x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", axis.name(ms)));
+        labels.push(format!("<text x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", axis.name(ms)));
     }
     for (sender, receiver) in &scene.links {
         let (Some(sender), Some(receiver)) = (scene.nodes.get(sender), scene.nodes.get(receiver)) else { continue };
@@ -71,21 +71,24 @@ fn svg(model: &Model) -> Option<String> {
             .at
             .curves_to(receiver.at, middle)
             .map(|[a, b, end]| format!("C{:.1} {:.1} {:.1} {:.1} {:.1} {:.1}", a.x, a.y, b.x, b.y, end.x, end.y));
-        let way = curves.concat();
-        parts.push(format!("<path class=\"way\" d=\"M{x:.1} {y:.1}{way}\">{}</path>", from(second(receiver)?)));
+        let path = curves.concat();
+        parts.push(format!("<path class=\"way\" d=\"M{x:.1} {y:.1}{path}\">{}</path>", reveal_at(second(receiver)?)));
     }
     for (_, node) in scene.nodes.entries() {
         let Point { x, y } = node.at.from(middle);
         parts.push(format!("<circle class=\"peer\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"6\"/>\n"));
         if let Some(second) = second(node) {
-            parts.push(format!("<circle class=\"told\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"6\">{}</circle>", from(second)));
+            parts.push(format!(
+                "<circle class=\"told\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"6\">{}</circle>",
+                reveal_at(second)
+            ));
         }
     }
-    parts.extend(names);
+    parts.extend(labels);
     let reached = model.overview()?.files.get(file)?;
     let after_ms = reached.reached?.at_ms.saturating_sub(reached.stored_ms?);
-    let words = format!("{} peers, {}", reached.reached?.peers, format::millis(after_ms));
-    parts.push(format!("<text class=\"words\" x=\"16\" y=\"24\">{words}{}</text>\n</svg>", from(WAY_S)));
+    let caption = format!("{} peers, {}", reached.reached?.peers, format::millis(after_ms));
+    parts.push(format!("<text class=\"words\" x=\"16\" y=\"24\">{caption}{}</text>\n</svg>", reveal_at(ANIMATION_S)));
     Some(parts.join("\n"))
 }
 

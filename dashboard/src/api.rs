@@ -28,7 +28,7 @@ pub enum RestError {
 }
 
 /// Converts an HTTP error response to a [`RestError`], using the body's problem detail if it has one.
-pub fn refusal(status: u16, body: &str) -> RestError {
+pub fn response_error(status: u16, body: &str) -> RestError {
     let detail = match json::read::<Problem>(body) {
         Ok(problem) => problem.detail,
         Err(_not_a_problem) => format!("the server returned status {status}"),
@@ -37,7 +37,7 @@ pub fn refusal(status: u16, body: &str) -> RestError {
 }
 
 /// Derives the API's base URL, without a trailing slash, from the page URL: the parent of the `ui/` directory.
-pub fn address(page: &str) -> Option<String> {
+pub fn base_url(page: &str) -> Option<String> {
     let page = page.split(['?', '#']).next()?;
     let (folder, _page) = page.rsplit_once('/')?;
     let (api, _ui) = folder.rsplit_once('/')?;
@@ -55,6 +55,10 @@ pub fn next_page(header: &str) -> Option<String> {
     Some(format!("/files?{query}"))
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{base_url as address, response_error as refusal};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,7 +71,7 @@ mod tests {
             ("https://example.org/vine/ui/?theme=a/b#files/c", "https://example.org/vine"),
             ("https://example.org/vine/ui/index.html", "https://example.org/vine"),
         ] {
-            assert_eq!(address(page).as_deref(), Some(api));
+            assert_eq!(base_url(page).as_deref(), Some(api));
         }
     }
 
@@ -81,7 +85,7 @@ mod tests {
     #[test]
     fn error_uses_problem_detail_or_status() {
         let problem = r#"{"type":"urn:x","title":"t","status":412,"detail":"version 2 is the latest"}"#;
-        assert_eq!(refusal(412, problem).to_string(), "version 2 is the latest");
-        assert_eq!(refusal(502, "<html>").to_string(), "the server returned status 502");
+        assert_eq!(response_error(412, problem).to_string(), "version 2 is the latest");
+        assert_eq!(response_error(502, "<html>").to_string(), "the server returned status 502");
     }
 }

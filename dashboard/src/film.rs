@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::model::Model;
 
 /// A seekable source of events. The position starts at zero and moves only when the caller advances it.
-pub trait Film {
+pub trait Playback {
     /// Returns the playback position.
     fn now(&self) -> Duration;
 
@@ -20,6 +20,10 @@ pub trait Film {
 
     /// Applies the events since the previous call to `model`, and returns whether there were any.
     ///
-    /// Pass a fresh model after [`Film::rewind`]. See [`Model::apply`] for `watched`.
+    /// Pass a fresh model after [`Playback::rewind`]. See [`Model::apply`] for `watched`.
     fn tell(&mut self, model: &mut Model, watched: bool) -> bool;
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::Playback as Film;

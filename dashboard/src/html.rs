@@ -4,14 +4,14 @@ use shared::ids::{FileId, PeerId, Version};
 use shared::wire::event::Entry;
 use shared::wire::rest::FileOut;
 
-use crate::lane::Lane;
+use crate::lane::Timeline;
 use crate::model::Model;
 use crate::simulation::Simulation;
 pub use crate::views::status::{ledger, state_label as state_word};
 pub use crate::views::trace::unavailable_notice as untold;
 use crate::views::{self, render};
 
-impl Lane {
+impl Timeline {
     #[doc(hidden)]
     pub fn html(&self) -> String {
         render(views::trace::timeline(self))
@@ -23,7 +23,7 @@ pub fn escaped(text: &str) -> String {
 }
 
 pub fn lane(model: &Model, file: &FileId, version: Version) -> Option<String> {
-    views::trace::timeline_of(model, file, version).as_ref().map(Lane::html)
+    views::trace::timeline_of(model, file, version).as_ref().map(Timeline::html)
 }
 
 pub fn outcome(run: &Simulation) -> Option<String> {
@@ -121,9 +121,9 @@ pub mod upload {
     use leptos::prelude::*;
 
     use super::{render, views};
-    use crate::model::way::Way;
+    use crate::model::way::Trace;
 
-    pub fn steps(trace: &Way, lane: &str) -> String {
+    pub fn steps(trace: &Trace, lane: &str) -> String {
         render((views::upload::steps(trace), view! { <div class="lane low" aria-hidden="true" inner_html=lane></div> }))
     }
 }

@@ -24,9 +24,13 @@ pub fn run(order: Order) -> ([String; 4], u32) {
 }
 
 /// Returns whether `thread` has a step left after the steps in `taken`.
-pub fn may_go_on(taken: &[usize], thread: usize) -> bool {
+pub fn has_step_left(taken: &[usize], thread: usize) -> bool {
     taken.iter().filter(|taken| **taken == thread).count() < 2
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::has_step_left as may_go_on;
 
 #[cfg(test)]
 mod tests {
@@ -42,6 +46,6 @@ mod tests {
 
     #[test]
     fn each_thread_has_two_steps() {
-        assert!(may_go_on(&[0, 1], 0) && !may_go_on(&[0, 1, 0], 0) && may_go_on(&[0, 1, 0], 1));
+        assert!(has_step_left(&[0, 1], 0) && !has_step_left(&[0, 1, 0], 0) && has_step_left(&[0, 1, 0], 1));
     }
 }

@@ -16,13 +16,13 @@ pub(crate) const WIDTH: u32 = 1000;
 
 /// Widths of the terminal chart and its row labels. With the last axis label they fit in 80 columns.
 const LAST_COLUMN: u32 = 53;
-const NAMES: usize = 19;
+const LABEL_WIDTH: usize = 19;
 /// Bar glyphs for the fraction of peers reached, in eighths.
 const LEVELS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// The propagation timeline of a file version. Times are milliseconds since the version was stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Lane {
+pub struct Timeline {
     /// The time and name of each server stage.
     pub parts: Vec<(u64, &'static str)>,
     /// When each peer received the metadata, in ascending order.
@@ -33,7 +33,7 @@ pub struct Lane {
     pub members: usize,
 }
 
-impl Lane {
+impl Timeline {
     /// Returns the timeline of a file's latest version, or `None` if the time it was stored is unknown.
     pub fn of(view: &FileView, peers: &BTreeMap<PeerId, PeerView>) -> Option<Self> {
         let stored_ms = view.stored_ms?;
@@ -48,8 +48,8 @@ impl Lane {
         let holds = view.copies.values().filter(|copy| copy.state == CopyState::Whole);
         Some(Self {
             parts: parts.into_iter().flatten().collect(),
-            knows: in_order(knows.filter_map(|held| held.since_ms.map(after))),
-            holds: in_order(holds.filter_map(|copy| copy.at_ms.map(after))),
+            knows: sorted(knows.filter_map(|held| held.since_ms.map(after))),
+            holds: sorted(holds.filter_map(|copy| copy.at_ms.map(after))),
             members: usize::try_from(view.reach(peers).members()).unwrap_or(usize::MAX),
         })
     }
@@ -66,21 +66,21 @@ impl Lane {
         // Writing to a `String` cannot fail.
         for (ms, name) in &self.parts {
             let column = column(axis, *ms);
-            writeln!(text, "{name:<NAMES$}{:<column$}■ {}", "", format::millis(*ms)).unwrap_or_default();
+            writeln!(text, "{name:<LABEL_WIDTH$}{:<column$}■ {}", "", format::millis(*ms)).unwrap_or_default();
         }
-        for (name, moments) in [("metadata", &self.knows), ("content", &self.holds)] {
-            let members = self.members.max(moments.len()).max(1);
-            let columns: Vec<usize> = moments.iter().map(|ms| column(axis, *ms)).collect();
+        for (name, times) in [("metadata", &self.knows), ("content", &self.holds)] {
+            let members = self.members.max(times.len()).max(1);
+            let columns: Vec<usize> = times.iter().map(|ms| column(axis, *ms)).collect();
             let level = |at: usize| {
                 let count = columns.partition_point(|column| *column <= at);
                 LEVELS.get((count * 8).div_ceil(members)).copied().unwrap_or_default()
             };
             let curve: String = (0..=column(axis, u64::MAX)).map(level).collect();
-            writeln!(text, "{name:<NAMES$}{curve}").unwrap_or_default();
+            writeln!(text, "{name:<LABEL_WIDTH$}{curve}").unwrap_or_default();
         }
         let mut end = 0;
         for ms in axis.marks() {
-            let (place, mark) = (NAMES + column(axis, ms), format::millis(ms));
+            let (place, mark) = (LABEL_WIDTH + column(axis, ms), format::millis(ms));
             if let Some(gap) = place.checked_sub(end) {
                 write!(text, "{:<gap$}{mark}", "").unwrap_or_default();
                 end = place + mark.len();
@@ -90,22 +90,26 @@ impl Lane {
     }
 }
 
-fn in_order(moments: impl Iterator<Item = u64>) -> Vec<u64> {
-    let mut all: Vec<u64> = moments.collect();
+fn sorted(times: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut all: Vec<u64> = times.collect();
     all.sort_unstable();
     all
 }
 
 /// Returns the terminal column for a time.
 fn column(axis: Axis, ms: u64) -> usize {
-    usize::try_from(place(axis, ms) * LAST_COLUMN / WIDTH).unwrap_or(0)
+    usize::try_from(x_position(axis, ms) * LAST_COLUMN / WIDTH).unwrap_or(0)
 }
 
-pub(crate) fn place(axis: Axis, ms: u64) -> u32 {
+pub(crate) fn x_position(axis: Axis, ms: u64) -> u32 {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the value is between 0 and 1000")]
     let place = (axis.share(ms) * f64::from(WIDTH)) as u32;
     place
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::Timeline as Lane;
 
 #[cfg(test)]
 mod tests {
@@ -140,8 +144,8 @@ mod tests {
         for (seq, (at_ms, event)) in (1..).zip(events) {
             overview.apply(Entry { seq, at_ms, event });
         }
-        let lane = Lane::of(&overview.files[&file], &overview.peers).unwrap();
-        assert_eq!(lane, Lane { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 });
+        let lane = Timeline::of(&overview.files[&file], &overview.peers).unwrap();
+        assert_eq!(lane, Timeline { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 });
         let (none, half, all) = (" ".repeat(8), "▄".repeat(19), "█".repeat(27));
         let lines = [
             format!("{:19}■ 0 ms", "stored"),

@@ -10,16 +10,16 @@ use std::collections::BinaryHeap;
 use std::f64::consts::TAU;
 
 /// Angle between consecutive slots (the golden angle), as a fraction of a full turn.
-const GOLDEN: f64 = 0.381_966_011_250_105;
+const GOLDEN_ANGLE: f64 = 0.381_966_011_250_105;
 /// The golden angle in fixed point, where a full turn is 2^32.
-const GOLDEN_TURN: u32 = 1_640_531_527;
+const GOLDEN_ANGLE_FIXED: u32 = 1_640_531_527;
 /// Number of slots skipped at the centre of the spiral, where they would be too close together.
-const HOLE: f64 = 2.5;
+const SKIPPED_SLOTS: f64 = 2.5;
 
 /// Fraction of a link's path covered by one Bézier segment.
-const CURVE: f64 = 0.25;
+const SEGMENT_LENGTH: f64 = 0.25;
 /// Start of each Bézier segment, as a fraction of the path. A segment spans at most an eighth of a turn.
-const CURVES: [f64; 4] = [0.0, 0.25, 0.5, 0.75];
+const SEGMENT_STARTS: [f64; 4] = [0.0, 0.25, 0.5, 0.75];
 
 /// A position on the canvas, measured from the top left corner.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -64,21 +64,22 @@ impl Polar {
 
     /// Approximates the spiral to `other` with cubic Bézier segments, each given as two control points and an end
     /// point.
-    pub fn curves_to(self, other: Self, middle: Point) -> [[Point; 3]; CURVES.len()] {
-        let (out, along) = ((other.reach - self.reach) * CURVE / 3.0, self.round_to(other) * CURVE * TAU / 3.0);
+    pub fn curves_to(self, other: Self, middle: Point) -> [[Point; 3]; SEGMENT_STARTS.len()] {
+        let (out, along) =
+            ((other.reach - self.reach) * SEGMENT_LENGTH / 3.0, self.angle_to(other) * SEGMENT_LENGTH * TAU / 3.0);
         // A control point is offset by a third of the velocity, radially and tangentially.
-        let bent = |at: Self, sign: f64| {
+        let control_point = |at: Self, sign: f64| {
             let outwards = Self { reach: out * sign, ..at }.from(at.from(middle));
             Self { turn: (at.turn + 0.25).fract(), reach: at.reach * along * sign }.from(outwards)
         };
-        CURVES.map(|start| {
-            let end = self.towards(other, start + CURVE);
-            [bent(self.towards(other, start), 1.0), bent(end, -1.0), end.from(middle)]
+        SEGMENT_STARTS.map(|start| {
+            let end = self.towards(other, start + SEGMENT_LENGTH);
+            [control_point(self.towards(other, start), 1.0), control_point(end, -1.0), end.from(middle)]
         })
     }
 
     /// Returns the shortest signed angle to `other`, in turns. Clockwise is positive.
-    fn round_to(self, other: Self) -> f64 {
+    fn angle_to(self, other: Self) -> f64 {
         (other.turn - self.turn + 1.5).fract() - 0.5
     }
 
@@ -86,14 +87,14 @@ impl Polar {
     /// direction and never crosses the centre.
     #[must_use]
     pub fn towards(self, other: Self, share: f64) -> Self {
-        let turn = (self.turn + self.round_to(other) * share + 1.0).fract();
+        let turn = (self.turn + self.angle_to(other) * share + 1.0).fract();
         Self { turn, reach: self.reach + (other.reach - self.reach) * share }
     }
 }
 
 /// Returns the indices of `slots`, sorted clockwise from the top.
 pub fn clockwise(slots: impl Iterator<Item = u32>) -> Vec<usize> {
-    let turn = |(number, slot): (u32, u32)| u64::from(slot.wrapping_mul(GOLDEN_TURN)) << 32 | u64::from(number);
+    let turn = |(number, slot): (u32, u32)| u64::from(slot.wrapping_mul(GOLDEN_ANGLE_FIXED)) << 32 | u64::from(number);
     let turns = (0..).zip(slots).map(turn).collect::<BinaryHeap<u64>>().into_sorted_vec();
     turns.into_iter().filter_map(|turn| usize::try_from(turn & u64::from(u32::MAX)).ok()).collect()
 }
@@ -110,7 +111,7 @@ impl Slots {
     /// Fits at least `peers` slots into a disc of the given radius.
     pub fn fit(peers: u32, radius: f64) -> Self {
         let count = capacity(peers);
-        Self { unit: radius / (f64::from(count) + HOLE).sqrt(), count }
+        Self { unit: radius / (f64::from(count) + SKIPPED_SLOTS).sqrt(), count }
     }
 
     /// Returns the number of slots, including empty ones.
@@ -121,7 +122,7 @@ impl Slots {
     /// Returns the position of `slot`.
     pub fn place(self, slot: u32) -> Polar {
         let slot = f64::from(slot);
-        Polar { turn: (slot * GOLDEN).fract(), reach: self.unit * (slot + HOLE).sqrt() }
+        Polar { turn: (slot * GOLDEN_ANGLE).fract(), reach: self.unit * (slot + SKIPPED_SLOTS).sqrt() }
     }
 
     /// Returns the minimum distance between two slots.

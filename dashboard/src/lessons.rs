@@ -8,7 +8,7 @@ use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 
 use crate::model::Model;
-use crate::place::Place;
+use crate::place::Tab;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Lesson {
@@ -22,13 +22,13 @@ pub struct Step {
     /// Instruction shown to the user.
     pub words: &'static str,
     /// The dashboard tab on which the step is performed.
-    pub place: Place,
-    is_done: fn(&Seen<'_>, &Overview, u64) -> bool,
+    pub place: Tab,
+    is_done: fn(&LessonContext<'_>, &Overview, u64) -> bool,
 }
 
 /// Dashboard state against which lesson steps are checked.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'a> {
+pub struct LessonContext<'a> {
     pub model: &'a Model,
     /// Whether the graph shows a file's propagation rings.
     pub has_rings: bool,
@@ -44,7 +44,7 @@ pub struct Progress {
 }
 
 /// Time allowed for an update to reach every peer in a healthy overlay. The slowest observed took about a second.
-const SOON_MS: u64 = 1500;
+const PROPAGATION_TIMEOUT_MS: u64 = 1500;
 
 pub const LESSONS: [Lesson; 5] = [
     Lesson {
@@ -52,15 +52,15 @@ pub const LESSONS: [Lesson; 5] = [
         steps: &[
             Step {
                 words: "Upload a file: drop it anywhere on the page.",
-                place: Place::Live,
-                is_done: |_, known, since_ms| latest(known, since_ms).is_some(),
+                place: Tab::Live,
+                is_done: |_, known, since_ms| latest_upload(known, since_ms).is_some(),
             },
             Step {
                 words: "Press Ripple. The update starts at this server (the large square) and passes from peer to \
                  peer. Peers further from the centre received it later. Wait until every peer has it.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |seen, known, _| {
-                    seen.has_rings && latest(known, 0).is_some_and(|view| is_everywhere(known, view))
+                    seen.has_rings && latest_upload(known, 0).is_some_and(|view| is_everywhere(known, view))
                 },
             },
         ],
@@ -71,29 +71,29 @@ pub const LESSONS: [Lesson; 5] = [
             Step {
                 words: "Press Hops, then kill a peer on the first ring. These peers received the update first; \
                  killing one further out does not complete this step.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |_, known, since_ms| {
                     has_happened(
                         known,
                         since_ms,
-                        |event| matches!(event, Event::PeerStopped { peer, state: PeerState::Killed } if died_first(known, *peer)),
+                        |event| matches!(event, Event::PeerStopped { peer, state: PeerState::Killed } if is_killed_first_hop(known, *peer)),
                     )
                 },
             },
             Step {
                 words: "Upload another file. The remaining peers route the update around the killed peer.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |_, known, since_ms| {
-                    latest(known, since_ms).is_some_and(|view| view.reach(&known.peers).behind == 0)
+                    latest_upload(known, since_ms).is_some_and(|view| view.reach(&known.peers).behind == 0)
                 },
             },
             Step {
                 words: "Press Rejoin on the killed peer. It compares catalogues with its neighbours and fetches the updates \
                  it missed.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |_, known, _| {
                     count(known, PeerState::Killed) == 0
-                        && latest(known, 0).is_some_and(|view| is_everywhere(known, view))
+                        && latest_upload(known, 0).is_some_and(|view| is_everywhere(known, view))
                 },
             },
         ],
@@ -103,7 +103,7 @@ pub const LESSONS: [Lesson; 5] = [
         steps: &[
             Step {
                 words: "Select two peers (tick them in the list or Shift-click them) and press Isolate.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |_, known, since_ms| {
                     has_happened(known, since_ms, |event| match event {
                         Event::FaultMade { fault, .. } => fault.kind == FaultKind::Cut && fault.peers.len() > 1,
@@ -113,20 +113,21 @@ pub const LESSONS: [Lesson; 5] = [
             },
             Step {
                 words: "Upload a file. Only one side receives it. Links across the partition time out.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |_, known, since_ms| {
                     let parted = |view: &FileView| {
-                        let is_late = view.stored_ms.is_some_and(|stored_ms| now_ms(known) > stored_ms + SOON_MS);
+                        let is_late =
+                            view.stored_ms.is_some_and(|stored_ms| now_ms(known) > stored_ms + PROPAGATION_TIMEOUT_MS);
                         is_late && view.reach(&known.peers).behind > 0
                     };
-                    latest(known, since_ms).is_some_and(parted)
+                    latest_upload(known, since_ms).is_some_and(parted)
                 },
             },
             Step {
                 words: "Press Heal. The peers reconnect and their catalogues converge.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |_, known, _| {
-                    known.faults.is_empty() && latest(known, 0).is_some_and(|view| is_everywhere(known, view))
+                    known.faults.is_empty() && latest_upload(known, 0).is_some_and(|view| is_everywhere(known, view))
                 },
             },
         ],
@@ -137,20 +138,20 @@ pub const LESSONS: [Lesson; 5] = [
             Step {
                 words: "Start the server with RabbitMQ (grapevine serve --amqp-url URL), then stop the broker: \
                  rabbitmqctl stop_app.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |_, known, _| matches!(known.broker, Some(PartState::Down { .. })),
             },
             Step {
                 words: "Upload a file. The server stores it and keeps the update in its outbox.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |seen, _, _| seen.model.outbox().is_some_and(|outbox| outbox.waiting > 0),
             },
             Step {
                 words: "Restart the broker: rabbitmqctl start_app. The queued update reaches the peers.",
-                place: Place::Live,
+                place: Tab::Live,
                 is_done: |seen, known, _| {
                     let is_empty = seen.model.outbox().is_some_and(|outbox| outbox.waiting == 0);
-                    is_empty && latest(known, 0).is_some_and(|view| is_everywhere(known, view))
+                    is_empty && latest_upload(known, 0).is_some_and(|view| is_everywhere(known, view))
                 },
             },
         ],
@@ -161,14 +162,14 @@ pub const LESSONS: [Lesson; 5] = [
             Step {
                 words: "Run the lab. Threads increment a shared counter; with a separate load and store, some \
                  increments are lost.",
-                place: Place::Lab,
+                place: Tab::Lab,
                 is_done: |seen, _, since_ms| {
                     seen.model.lab().began_ms > since_ms && seen.model.lab().race.iter().any(|race| race.lost > 0)
                 },
             },
             Step {
                 words: "Wait for the other methods, which lose no increments. The steps below show why.",
-                place: Place::Lab,
+                place: Tab::Lab,
                 is_done: |seen, _, _| {
                     let lab = seen.model.lab();
                     lab.finished && lab.race.iter().filter(|race| race.lost == 0).count() > 1
@@ -181,22 +182,22 @@ pub const LESSONS: [Lesson; 5] = [
 impl Progress {
     /// Advances to the next step if the current one is complete. Completed steps are never undone.
     #[must_use]
-    pub fn go_on(self, lesson: &Lesson, seen: &Seen<'_>) -> Self {
-        let (Some(known), Some(step)) = (seen.model.overview(), lesson.steps.get(self.done)) else { return self };
+    pub fn go_on(self, lesson: &Lesson, context: &LessonContext<'_>) -> Self {
+        let (Some(overview), Some(step)) = (context.model.overview(), lesson.steps.get(self.done)) else { return self };
         if self.since_ms == 0 {
-            return Self { since_ms: now_ms(known).max(1), ..self };
+            return Self { since_ms: now_ms(overview).max(1), ..self };
         }
-        if (step.is_done)(seen, known, self.since_ms) {
-            return Self { done: self.done + 1, since_ms: now_ms(known) };
+        if (step.is_done)(context, overview, self.since_ms) {
+            return Self { done: self.done + 1, since_ms: now_ms(overview) };
         }
         self
     }
 }
 
 /// Returns a hint naming the killed peers that block a lesson's final step, which needs all peers to converge.
-pub fn still_down(progress: Progress, lesson: &Lesson, model: &Model) -> Option<String> {
+pub fn restart_hint(progress: Progress, lesson: &Lesson, model: &Model) -> Option<String> {
     let is_last = progress.done + 1 == lesson.steps.len();
-    let step = lesson.steps.get(progress.done).filter(|step| is_last && step.place == Place::Live);
+    let step = lesson.steps.get(progress.done).filter(|step| is_last && step.place == Tab::Live);
     let peers = &step.and(model.overview())?.peers;
     let down = peers.iter().filter(|(_, view)| view.state == PeerState::Killed).map(|(peer, _)| model.peer_label(peer));
     let down = down.collect::<Vec<_>>().join(", ");
@@ -204,38 +205,42 @@ pub fn still_down(progress: Progress, lesson: &Lesson, model: &Model) -> Option<
 }
 
 /// Returns the timestamp of the latest event.
-fn now_ms(known: &Overview) -> u64 {
-    known.log.back().map_or(0, |entry| entry.at_ms)
+fn now_ms(overview: &Overview) -> u64 {
+    overview.log.back().map_or(0, |entry| entry.at_ms)
 }
 
 /// The last file that was uploaded after `since_ms`.
-fn latest(known: &Overview, since_ms: u64) -> Option<&FileView> {
-    let uploaded = known.files.values().filter(|view| view.change != Some(ChangeKind::Deleted));
+fn latest_upload(overview: &Overview, since_ms: u64) -> Option<&FileView> {
+    let uploaded = overview.files.values().filter(|view| view.change != Some(ChangeKind::Deleted));
     let stored = uploaded.filter(|view| view.stored_ms.is_some_and(|stored_ms| stored_ms > since_ms));
     stored.max_by_key(|view| view.stored_ms)
 }
 
 /// Returns whether the recent log has a matching event after `since_ms`.
-fn has_happened(known: &Overview, since_ms: u64, is_it: impl Fn(&Event) -> bool) -> bool {
-    known.log.iter().any(|entry| entry.at_ms > since_ms && is_it(&entry.event))
+fn has_happened(overview: &Overview, since_ms: u64, predicate: impl Fn(&Event) -> bool) -> bool {
+    overview.log.iter().any(|entry| entry.at_ms > since_ms && predicate(&entry.event))
 }
 
 /// Returns whether `peer` is killed and received the latest update within one hop. Any killed peer qualifies if no
 /// update has been traced.
-fn died_first(known: &Overview, peer: PeerId) -> bool {
-    let is_dead = known.peers.get(&peer).is_some_and(|view| view.state == PeerState::Killed);
-    is_dead && known.trails.last().is_none_or(|trail| trail.hops(peer).is_some_and(|hops| hops <= 1))
+fn is_killed_first_hop(overview: &Overview, peer: PeerId) -> bool {
+    let is_dead = overview.peers.get(&peer).is_some_and(|view| view.state == PeerState::Killed);
+    is_dead && overview.trails.last().is_none_or(|trail| trail.hops(peer).is_some_and(|hops| hops <= 1))
 }
 
 /// Returns whether all local peers have received the file's latest update.
-fn is_everywhere(known: &Overview, view: &FileView) -> bool {
-    let reach = view.reach(&known.peers);
+fn is_everywhere(overview: &Overview, view: &FileView) -> bool {
+    let reach = view.reach(&overview.peers);
     reach.have > 0 && reach.behind == 0 && reach.down == 0
 }
 
-fn count(known: &Overview, state: PeerState) -> usize {
-    known.peers.values().filter(|view| view.state == state).count()
+fn count(overview: &Overview, state: PeerState) -> usize {
+    overview.peers.values().filter(|view| view.state == state).count()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{LessonContext as Seen, restart_hint as still_down};
 
 #[cfg(test)]
 mod tests {
@@ -247,90 +252,90 @@ mod tests {
     use super::*;
 
     /// Feeds events to a model, with timestamps one second apart.
-    struct Told(Model, u64);
+    struct Fixture(Model, u64);
 
-    impl Told {
-        fn tell(&mut self, event: Event) {
+    impl Fixture {
+        fn emit(&mut self, event: Event) {
             self.1 += 1;
             let entries = vec![Entry { seq: self.1, at_ms: self.1 * 1000, event }];
             self.0.apply(StreamFrame::Batch { entries }, true).unwrap();
         }
 
-        fn seen(&self) -> Seen<'_> {
-            Seen { model: &self.0, has_rings: true }
+        fn context(&self) -> LessonContext<'_> {
+            LessonContext { model: &self.0, has_rings: true }
         }
 
         fn upload(&mut self, name: &str) -> FileId {
             let file: FileId = name.parse().unwrap();
             let (change, audience) = (ChangeKind::Uploaded, Audience::default());
             let stored = Event::FileStored { file: file.clone(), version: Version(1), change, size_bytes: 1, audience };
-            self.tell(stored);
+            self.emit(stored);
             file
         }
 
-        fn learns(&mut self, n: u8, file: &FileId) {
+        fn apply_update(&mut self, n: u8, file: &FileId) {
             let (peer, file) = (PeerId([n; 32]), file.clone());
-            self.tell(Event::UpdateApplied { peer, file, version: Version(1), deleted: false, files: 1, owner: None });
+            self.emit(Event::UpdateApplied { peer, file, version: Version(1), deleted: false, files: 1, owner: None });
         }
     }
 
-    fn with_two_peers() -> Told {
+    fn with_two_peers() -> Fixture {
         let mut model = Model::default();
         let overview = Overview::new(10, true);
         model.apply(StreamFrame::snapshot(overview), true).unwrap();
-        let mut told = Told(model, 0);
+        let mut fixture = Fixture(model, 0);
         for n in [1, 2] {
             let addr = ([127, 0, 0, 1], 9000 + u16::from(n)).into();
-            told.tell(Event::PeerStarted { peer: PeerId([n; 32]), addr, files: 0 });
+            fixture.emit(Event::PeerStarted { peer: PeerId([n; 32]), addr, files: 0 });
         }
-        told
+        fixture
     }
 
     #[test]
     fn steps_complete_on_peer_events() {
-        let (lesson, mut told) = (&LESSONS[0], with_two_peers());
-        let old = told.upload("old");
-        told.learns(1, &old);
-        let begun = Progress::default().go_on(lesson, &told.seen());
-        assert_eq!(begun.go_on(lesson, &told.seen()).done, 0, "uploads before the lesson do not count");
-        let file = told.upload("new");
-        told.learns(1, &file);
-        let uploaded = begun.go_on(lesson, &told.seen());
-        assert_eq!((uploaded.done, uploaded.go_on(lesson, &told.seen()).done), (1, 1));
-        told.learns(2, &file);
-        let map = Seen { has_rings: false, ..told.seen() };
+        let (lesson, mut fixture) = (&LESSONS[0], with_two_peers());
+        let old = fixture.upload("old");
+        fixture.apply_update(1, &old);
+        let begun = Progress::default().go_on(lesson, &fixture.context());
+        assert_eq!(begun.go_on(lesson, &fixture.context()).done, 0, "uploads before the lesson do not count");
+        let file = fixture.upload("new");
+        fixture.apply_update(1, &file);
+        let uploaded = begun.go_on(lesson, &fixture.context());
+        assert_eq!((uploaded.done, uploaded.go_on(lesson, &fixture.context()).done), (1, 1));
+        fixture.apply_update(2, &file);
+        let map = LessonContext { has_rings: false, ..fixture.context() };
         assert_eq!(uploaded.go_on(lesson, &map).done, 1, "the ripple view is not open");
-        let finished = uploaded.go_on(lesson, &told.seen());
-        assert_eq!((finished.done, finished.go_on(lesson, &told.seen())), (2, finished));
+        let finished = uploaded.go_on(lesson, &fixture.context());
+        assert_eq!((finished.done, finished.go_on(lesson, &fixture.context())), (2, finished));
     }
 
     #[test]
     fn hint_names_peers_blocking_final_step() {
-        let (lesson, mut told) = (&LESSONS[1], with_two_peers());
-        told.tell(Event::PeerStopped { peer: PeerId([2; 32]), state: PeerState::Killed });
-        let at = |done| still_down(Progress { done, since_ms: 1 }, lesson, &told.0);
+        let (lesson, mut fixture) = (&LESSONS[1], with_two_peers());
+        fixture.emit(Event::PeerStopped { peer: PeerId([2; 32]), state: PeerState::Killed });
+        let at = |done| restart_hint(Progress { done, since_ms: 1 }, lesson, &fixture.0);
         assert_eq!((at(1), at(3)), (None, None), "only the final step has a hint");
         assert_eq!(at(2).unwrap(), "Rejoin :9002 to continue.");
     }
 
     #[test]
     fn partition_step_waits_for_propagation_timeout() {
-        let (lesson, mut told) = (&LESSONS[2], with_two_peers());
-        let mut progress = Progress::default().go_on(lesson, &told.seen());
+        let (lesson, mut fixture) = (&LESSONS[2], with_two_peers());
+        let mut progress = Progress::default().go_on(lesson, &fixture.context());
         let (peers, kind) = ([1, 3].map(|n| PeerId([n; 32])).into(), FaultKind::Cut);
         let fault = Fault { kind, peers, others: None, latency_ms: 0, lost_percent: 0 };
-        told.tell(Event::FaultMade { number: 1, fault });
-        progress = progress.go_on(lesson, &told.seen());
-        let file = told.upload("f");
-        told.learns(2, &file);
-        progress = progress.go_on(lesson, &told.seen());
+        fixture.emit(Event::FaultMade { number: 1, fault });
+        progress = progress.go_on(lesson, &fixture.context());
+        let file = fixture.upload("f");
+        fixture.apply_update(2, &file);
+        progress = progress.go_on(lesson, &fixture.context());
         assert_eq!(progress.done, 1, "the update may still be in flight");
-        told.tell(Event::PeerLearned { peer: PeerId([1; 32]), addr: ([127, 0, 0, 1], 1).into() });
-        progress = progress.go_on(lesson, &told.seen());
+        fixture.emit(Event::PeerLearned { peer: PeerId([1; 32]), addr: ([127, 0, 0, 1], 1).into() });
+        progress = progress.go_on(lesson, &fixture.context());
         assert_eq!(progress.done, 2);
-        told.tell(Event::FaultHealed { number: 1 });
-        assert_eq!(progress.go_on(lesson, &told.seen()).done, 2);
-        told.learns(1, &file);
-        assert_eq!(progress.go_on(lesson, &told.seen()).done, 3);
+        fixture.emit(Event::FaultHealed { number: 1 });
+        assert_eq!(progress.go_on(lesson, &fixture.context()).done, 2);
+        fixture.apply_update(1, &file);
+        assert_eq!(progress.go_on(lesson, &fixture.context()).done, 3);
     }
 }

@@ -14,7 +14,7 @@ use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event, PeerState};
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
-use shared::wire::stream::{OutboxView, Place, StreamFrame, VERSION};
+use shared::wire::stream::{OutboxView, StreamFrame, StreamPosition, VERSION};
 
 use lab::LabView;
 
@@ -24,7 +24,7 @@ use crate::small_map::SmallMap;
 /// distinguish.
 const HOP_LIMIT: usize = 256;
 
-const USUAL_PORT: u16 = 9001;
+const DEFAULT_PEER_PORT: u16 = 9001;
 
 /// A message that travelled over a link, waiting to be drawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub struct Model {
     peer_changes: u64,
     frames: u64,
     outbox: Option<OutboxView>,
-    heard_ms: u64,
+    last_heartbeat_ms: u64,
     file_changes: u64,
     event_count: u64,
 }
@@ -78,7 +78,7 @@ impl Model {
     ///
     /// Fails if the frame is out of sequence or has another format version. Reconnect to get a new snapshot.
     pub fn apply(&mut self, frame: StreamFrame, watched: bool) -> Result<(), ApplyError> {
-        let applied = self.take(frame);
+        let applied = self.apply_frame(frame);
         self.frames += 1;
         if applied.is_err() {
             self.began_ms = None;
@@ -89,15 +89,15 @@ impl Model {
         applied
     }
 
-    fn take(&mut self, frame: StreamFrame) -> Result<(), ApplyError> {
+    fn apply_frame(&mut self, frame: StreamFrame) -> Result<(), ApplyError> {
         match frame {
             StreamFrame::Snapshot { format, .. } if format != VERSION => Err(ApplyError::Format { found: format }),
             StreamFrame::Snapshot { format: _, began_ms, missed: _, mut overview } => {
                 // Sequence numbers start from 1 again after a server restart.
                 let known = self.overview.as_ref().map_or(0, |known| known.seq);
-                let is_another = self.began_ms.is_some_and(|before| before != began_ms);
-                self.event_count += overview.seq.checked_sub(known).filter(|_| !is_another).unwrap_or(overview.seq);
-                if let Some(before) = self.overview.take().filter(|_| is_another) {
+                let has_restarted = self.began_ms.is_some_and(|before| before != began_ms);
+                self.event_count += overview.seq.checked_sub(known).filter(|_| !has_restarted).unwrap_or(overview.seq);
+                if let Some(before) = self.overview.take().filter(|_| has_restarted) {
                     overview.recall(before);
                 }
                 self.replace(*overview);
@@ -107,12 +107,12 @@ impl Model {
             StreamFrame::Batch { entries } => self.extend(entries),
             StreamFrame::Kept(kept) => {
                 self.overview.as_mut().ok_or(ApplyError::NoSnapshot)?.load(kept);
-                self.note_peers();
+                self.reindex_peers();
                 Ok(())
             }
             StreamFrame::Heartbeat { at_ms, seq, outbox } => {
-                self.heard_ms = at_ms;
-                self.beat(seq, outbox)
+                self.last_heartbeat_ms = at_ms;
+                self.apply_heartbeat(seq, outbox)
             }
         }
     }
@@ -123,8 +123,8 @@ impl Model {
     }
 
     /// Returns the position from which to resume the stream, or `None` if a new snapshot is needed.
-    pub fn place(&self) -> Option<Place> {
-        Some(Place { began_ms: self.began_ms?, seq: self.overview.as_ref()?.seq })
+    pub fn place(&self) -> Option<StreamPosition> {
+        Some(StreamPosition { began_ms: self.began_ms?, seq: self.overview.as_ref()?.seq })
     }
 
     /// Returns whether the server reports no peers. `false` before the first snapshot.
@@ -163,7 +163,7 @@ impl Model {
     /// while both are up.
     pub fn away_s(&self) -> Option<u64> {
         let since_ms = self.overview()?.away_since_ms.into_iter().flatten().next()?;
-        Some(self.heard_ms.saturating_sub(since_ms) / 1000)
+        Some(self.last_heartbeat_ms.saturating_sub(since_ms) / 1000)
     }
 
     /// Returns the total number of events, summed over all server runs that this page has observed.
@@ -214,7 +214,7 @@ impl Model {
         self.peer_changes
     }
 
-    fn note_peers(&mut self) {
+    fn reindex_peers(&mut self) {
         let mut found = SmallMap::<(SocketAddr, PeerId), ()>::new();
         for (peer, view) in self.overview.iter().flat_map(|overview| &overview.peers) {
             found.put((view.addr, *peer), ());
@@ -229,7 +229,7 @@ impl Model {
         match self.overview.as_ref().and_then(|overview| overview.peers.get(peer)) {
             Some(view) if view.state == PeerState::Origin => "server".to_owned(),
             Some(view) if view.addr.ip().is_loopback() => format!(":{}", view.addr.port()),
-            Some(view) if view.addr.port() == USUAL_PORT => view.addr.ip().to_string(),
+            Some(view) if view.addr.port() == DEFAULT_PEER_PORT => view.addr.ip().to_string(),
             Some(view) => view.addr.to_string(),
             None => peer.short(),
         }
@@ -244,11 +244,11 @@ impl Model {
         self.outbox = None;
         self.file_changes += 1;
         self.overview = Some(overview);
-        self.note_peers();
+        self.reindex_peers();
     }
 
     /// Applies a heartbeat, whose sequence number must match the last applied entry.
-    fn beat(&mut self, seq: u64, outbox: Option<OutboxView>) -> Result<(), ApplyError> {
+    fn apply_heartbeat(&mut self, seq: u64, outbox: Option<OutboxView>) -> Result<(), ApplyError> {
         let known = self.overview.as_ref().ok_or(ApplyError::NoSnapshot)?.seq;
         if seq != known {
             return Err(ApplyError::Gap { expected: known, found: seq });
@@ -259,26 +259,28 @@ impl Model {
 
     fn extend(&mut self, entries: Vec<Entry>) -> Result<(), ApplyError> {
         let known = self.overview.as_ref().ok_or(ApplyError::NoSnapshot)?.seq;
-        let news = || entries.iter().skip_while(|entry| entry.seq <= known);
-        if let Some((expected, entry)) = (known + 1..).zip(news()).find(|(expected, entry)| entry.seq != *expected) {
+        let new_entries = || entries.iter().skip_while(|entry| entry.seq <= known);
+        if let Some((expected, entry)) =
+            (known + 1..).zip(new_entries()).find(|(expected, entry)| entry.seq != *expected)
+        {
             return Err(ApplyError::Gap { expected, found: entry.seq });
         }
-        let concerns_peers = news().any(|entry| changes_peers(&entry.event));
+        let concerns_peers = new_entries().any(|entry| changes_peers(&entry.event));
         for entry in entries.into_iter().filter(|entry| entry.seq > known) {
             self.event_count += 1;
-            self.note(&entry);
+            self.update_derived_state(&entry);
             if let Some(overview) = &mut self.overview {
                 overview.apply(entry);
             }
         }
         if concerns_peers {
-            self.note_peers();
+            self.reindex_peers();
         }
         Ok(())
     }
 
     /// Updates the state kept outside the overview: the lab, the file change counter and the hop queue.
-    fn note(&mut self, entry: &Entry) {
+    fn update_derived_state(&mut self, entry: &Entry) {
         self.lab.apply(entry);
         match &entry.event {
             Event::FileStored { .. } | Event::ConditionCleared { condition: Condition::CatalogueBehind } => {
@@ -309,7 +311,7 @@ fn changes_peers(event: &Event) -> bool {
 mod tests {
     use shared::ids::{FileId, Version};
     use shared::wire::event::Audience;
-    use shared::wire::overview::Kept;
+    use shared::wire::overview::RestoredFiles;
 
     use super::*;
 
@@ -363,7 +365,7 @@ mod tests {
         let mut model = Model::default();
         assert_eq!(model.place(), None);
         model.apply(snapshot(4), true).unwrap();
-        assert_eq!(model.place(), Some(Place { began_ms: 0, seq: 4 }));
+        assert_eq!(model.place(), Some(StreamPosition { began_ms: 0, seq: 4 }));
         let error = model.apply(batch([stored(5), stored(7)]), true);
         assert_eq!(error, Err(ApplyError::Gap { expected: 6, found: 7 }));
         assert_eq!(model.overview().unwrap().seq, 4);
@@ -394,26 +396,27 @@ mod tests {
         assert!(before.is_some());
         let mut overview = Overview::new(10, true);
         overview.apply(entry(1, started));
-        overview.load(Kept { peer: a, versions: vec![(file.clone(), version, false)], contents: false });
-        let anew = StreamFrame::Snapshot { format: VERSION, began_ms: 77, missed: 0, overview: Box::new(overview) };
-        model.apply(anew, true).unwrap();
+        overview.load(RestoredFiles { peer: a, versions: vec![(file.clone(), version, false)], contents: false });
+        let restarted =
+            StreamFrame::Snapshot { format: VERSION, began_ms: 77, missed: 0, overview: Box::new(overview) };
+        model.apply(restarted, true).unwrap();
         assert_eq!((reached(&model), model.latest_file()), (before, Some(&file)));
     }
 
     #[test]
     fn server_restart_resets_sequence() {
         let mut model = Model::default();
-        let anew = |began_ms, seq| {
+        let restarted = |began_ms, seq| {
             let overview = Box::new(Overview { seq, ..Overview::new(10, true) });
             StreamFrame::Snapshot { format: VERSION, began_ms, missed: 0, overview }
         };
-        model.apply(anew(1, 900), true).unwrap();
-        model.apply(anew(2, 2), true).unwrap();
+        model.apply(restarted(1, 900), true).unwrap();
+        model.apply(restarted(2, 2), true).unwrap();
         model.apply(batch([stored(3)]), true).unwrap();
         assert_eq!(model.overview().unwrap().seq, 3);
         assert_eq!((model.file_changes(), model.told()), (3, 903));
-        model.apply(anew(3, 1000), true).unwrap();
-        model.apply(anew(3, 1001), true).unwrap();
+        model.apply(restarted(3, 1000), true).unwrap();
+        model.apply(restarted(3, 1001), true).unwrap();
         assert_eq!(model.told(), 1904, "known entries are counted once");
     }
 

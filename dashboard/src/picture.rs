@@ -8,7 +8,7 @@ use shared::wire::file_view::FileView;
 use shared::wire::overview::Overview;
 
 use crate::format;
-use crate::layout::scene::{Part, Told, Topology, Wave};
+use crate::layout::scene::{PeerProgress, Propagation, ServerComponent, Topology};
 use crate::model::Model;
 use crate::place::Ripple;
 use crate::small_map::SmallMap;
@@ -17,34 +17,34 @@ use crate::small_map::SmallMap;
 pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
     let Some(overview) = model.overview() else { return Topology::default() };
     let shown = ripple.and_then(|ripple| Some((ripple, overview.files.get(&ripple.file)?)));
-    let shown = shown.filter(|(ripple, view)| is_told(overview, ripple, view));
+    let shown = shown.filter(|(ripple, view)| has_trace_data(overview, ripple, view));
     let timed = shown.filter(|(ripple, _)| !ripple.is_by_hops).map(|(_, view)| view);
-    let wave = shown.map(|(ripple, view)| wave(ripple, overview, view));
+    let wave = shown.map(|(ripple, view)| propagation(ripple, overview, view));
     let peers = model.peers_by_address().iter();
     let peers = peers.filter_map(|peer| {
         let view = overview.peers.get(peer)?;
         let label = model.peer_label(peer);
         // Mark peers whose delivery time is unknown: they share the outer edge with peers that lack the update.
-        let told = wave.as_ref().and_then(|wave| wave.told.get(peer));
-        let is_unknown = told.is_some_and(|told| told.after.is_none());
+        let progress = wave.as_ref().and_then(|wave| wave.told.get(peer));
+        let is_unknown = progress.is_some_and(|progress| progress.after.is_none());
         let is_off = |fault: &Fault| fault.kind == FaultKind::Cut && fault.others.is_none();
         let is_cut = overview.faults.values().any(|fault| is_off(fault) && fault.peers.contains(peer));
-        let more = if is_cut {
+        let suffix = if is_cut {
             " isolated"
         } else if is_unknown {
             " ?"
         } else {
             ""
         };
-        Some((*peer, view.slot, view.state, format!("{label}{more}")))
+        Some((*peer, view.slot, view.state, format!("{label}{suffix}")))
     });
     let peers = peers.collect();
-    Topology { peers, links: links(overview), parts: parts(model, timed), wave }
+    Topology { peers, links: links(overview), parts: server_components(model, timed), wave }
 }
 
 /// Returns the server components in pipeline order, each with its status and the time at which it handled `file`. Empty
 /// before the first snapshot or without a server.
-pub fn parts(model: &Model, file: Option<&FileView>) -> Vec<Part> {
+pub fn server_components(model: &Model, file: Option<&FileView>) -> Vec<ServerComponent> {
     let Some((overview, broker)) = model.overview().and_then(|overview| Some((overview, overview.broker.as_ref()?)))
     else {
         return Vec::new();
@@ -58,71 +58,72 @@ pub fn parts(model: &Model, file: Option<&FileView>) -> Vec<Part> {
         ("outbox".to_owned(), "ink")
     };
     let part = |name: &str, state: &PartState, at_ms| {
-        let (more, tone) = match state {
+        let (suffix, tone) = match state {
             PartState::Up => ("", "ink"),
             PartState::Starting => (" starting", "wait"),
             PartState::Down { .. } => (" unreachable", "bad"),
         };
-        Part { words: format!("{name}{more}"), tone, after_ms: after_ms(at_ms) }
+        ServerComponent { words: format!("{name}{suffix}"), tone, after_ms: after_ms(at_ms) }
     };
     let mut parts = vec![
-        Part { words: "API".to_owned(), tone: "ink", after_ms: stored_ms },
-        Part { words: depth, tone, after_ms: stored_ms },
+        ServerComponent { words: "API".to_owned(), tone: "ink", after_ms: stored_ms },
+        ServerComponent { words: depth, tone, after_ms: stored_ms },
         part("broker", broker, file.and_then(|file| file.published_ms)),
     ];
     if let Some(bridge) = &overview.bridge {
-        parts.push(part("bridge", bridge, file.and_then(handed_on)));
+        parts.push(part("bridge", bridge, file.and_then(submitted_at_ms)));
     }
     parts
 }
 
 /// Returns the earliest time at which the bridge is known to have submitted the version. Peers may receive the update
 /// before the entry peer has persisted and acknowledged it.
-fn handed_on(file: &FileView) -> Option<u64> {
-    let knows = file.holders.values().filter(|held| held.version >= file.version);
-    knows.filter_map(|held| held.since_ms).chain(file.forwarded_ms).min()
+fn submitted_at_ms(file: &FileView) -> Option<u64> {
+    let holders = file.holders.values().filter(|held| held.version >= file.version);
+    holders.filter_map(|held| held.since_ms).chain(file.forwarded_ms).min()
 }
 
 /// Returns each link once, smaller ID first. A link between local peers must be reported by both, because a partitioned
 /// peer keeps stale links until they time out.
 fn links(overview: &Overview) -> Vec<(PeerId, PeerId)> {
-    let says =
+    let lists_neighbour =
         |peer: &PeerId, other: &PeerId| overview.peers.get(peer).is_some_and(|view| view.neighbours.contains(other));
-    let tells = |peer: &PeerId| overview.peers.get(peer).is_some_and(|view| view.state.is_ours());
+    let is_local = |peer: &PeerId| overview.peers.get(peer).is_some_and(|view| view.state.is_ours());
     let ends = overview.peers.iter().flat_map(|(peer, view)| view.neighbours.iter().map(move |other| (peer, other)));
-    let is_link = |(peer, other): &(&PeerId, &PeerId)| if says(other, peer) { peer < other } else { !tells(other) };
+    let is_link =
+        |(peer, other): &(&PeerId, &PeerId)| if lists_neighbour(other, peer) { peer < other } else { !is_local(other) };
     ends.filter(is_link).map(|(peer, other)| (*peer.min(other), *peer.max(other))).collect()
 }
 
 /// Returns whether the timings or hop counts needed to draw `ripple` are available. They are missing for versions
 /// stored before this server started or by another server.
-pub fn is_told(overview: &Overview, ripple: &Ripple, view: &FileView) -> bool {
-    let mut knows = view.holders.values().filter(|held| held.version >= view.version).peekable();
-    let is_on_its_way = knows.peek().is_none();
-    is_on_its_way
+pub fn has_trace_data(overview: &Overview, ripple: &Ripple, view: &FileView) -> bool {
+    let mut holders = view.holders.values().filter(|held| held.version >= view.version).peekable();
+    let is_in_flight = holders.peek().is_none();
+    is_in_flight
         || if ripple.is_by_hops {
             overview.trail(&ripple.file, view.version).is_some()
         } else {
-            view.stored_ms.is_some() && knows.any(|held| held.since_ms.is_some())
+            view.stored_ms.is_some() && holders.any(|held| held.since_ms.is_some())
         }
 }
 
-fn wave(ripple: &Ripple, overview: &Overview, view: &FileView) -> Wave {
+fn propagation(ripple: &Ripple, overview: &Overview, view: &FileView) -> Propagation {
     let is_by_hops = ripple.is_by_hops;
     let trail = overview.trail(&ripple.file, view.version);
-    let mut told = SmallMap::new();
+    let mut progress = SmallMap::new();
     for (peer, held) in view.holders.iter().filter(|(_, held)| held.version >= view.version) {
         let after_ms =
             held.since_ms.zip(view.stored_ms).map(|(since_ms, stored_ms)| since_ms.saturating_sub(stored_ms));
         let after = if is_by_hops { trail.and_then(|trail| trail.hops(*peer)) } else { after_ms };
-        told.put(*peer, Told { after, held_percent: percent(view, view.copies.get(peer)) });
+        progress.put(*peer, PeerProgress { after, held_percent: percent(view, view.copies.get(peer)) });
     }
     // The origin has the version from the start.
     for (peer, _) in overview.peers.iter().filter(|(_, peer)| peer.state == PeerState::Origin) {
-        told.put(*peer, Told { after: Some(0), held_percent: 100 });
+        progress.put(*peer, PeerProgress { after: Some(0), held_percent: 100 });
     }
     let (links, entry) = trail.map(|trail| (trail.links.clone(), trail.entry)).unwrap_or_default();
-    Wave { told, links, entry, is_by_hops }
+    Propagation { told: progress, links, entry, is_by_hops }
 }
 
 fn percent(view: &FileView, copy: Option<&CopyView>) -> u64 {
@@ -138,6 +139,10 @@ fn percent(view: &FileView, copy: Option<&CopyView>) -> u64 {
         Some(_) | None => 0,
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{has_trace_data as is_told, server_components as parts};
 
 #[cfg(test)]
 mod tests {
@@ -157,7 +162,7 @@ mod tests {
         let (change, audience) = (ChangeKind::Uploaded, Audience::default());
         let started = [(a, 1), (b, 2), (c, 3)];
         let started = started.map(|(peer, port)| (5, Event::PeerStarted { peer, addr: addr(port), files: 0 }));
-        let news = [
+        let events = [
             (5, Event::OriginStarted { peer: server, addr: addr(4) }),
             (10, Event::FileStored { file: file(), version, change, size_bytes: 200, audience }),
             (12, Event::UpdateApplied { peer: a, file: file(), version, deleted: false, files: 1, owner: None }),
@@ -182,14 +187,14 @@ mod tests {
         let overview = Overview::new(10, true);
         model.apply(StreamFrame::snapshot(overview), true).unwrap();
         let entries =
-            (1..).zip(started.into_iter().chain(news)).map(|(seq, (at_ms, event))| Entry { seq, at_ms, event });
+            (1..).zip(started.into_iter().chain(events)).map(|(seq, (at_ms, event))| Entry { seq, at_ms, event });
         model.apply(StreamFrame::Batch { entries: entries.collect() }, true).unwrap();
         assert_eq!(model.latest_file(), Some(&file()));
         let ripple = |is_by_hops| topology(&model, Some(&Ripple { file: file(), is_by_hops }));
         let shown = ripple(false);
         let wave = shown.wave.unwrap();
-        let told = |after, held_percent| Told { after: Some(after), held_percent };
-        assert_eq!(wave.told.entries(), [(server, told(0, 100)), (a, told(2, 100)), (b, told(5, 0))]);
+        let progress = |after, held_percent| PeerProgress { after: Some(after), held_percent };
+        assert_eq!(wave.told.entries(), [(server, progress(0, 100)), (a, progress(2, 100)), (b, progress(5, 0))]);
         assert_eq!((wave.links, shown.peers.len()), (vec![(a, b)], 4));
         assert_eq!(wave.entry, Some(a));
         let acted: Vec<_> = shown.parts.iter().map(|part| part.after_ms).collect();
@@ -197,7 +202,10 @@ mod tests {
         assert_eq!(topology(&model, None).wave, None);
         let by_hops = ripple(true);
         assert!(by_hops.parts.iter().all(|part| part.after_ms.is_none()), "server components have no hop count");
-        assert_eq!(by_hops.wave.unwrap().told.entries(), [(server, told(0, 100)), (a, told(0, 100)), (b, told(1, 0))]);
+        assert_eq!(
+            by_hops.wave.unwrap().told.entries(),
+            [(server, progress(0, 100)), (a, progress(0, 100)), (b, progress(1, 0))]
+        );
     }
 
     #[test]

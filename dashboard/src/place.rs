@@ -4,7 +4,7 @@ use shared::ids::FileId;
 
 /// A top-level tab of the dashboard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum Tab {
     /// Topology graph and uploads.
     Live,
     Files,
@@ -16,7 +16,7 @@ pub enum Place {
     Simulator,
 }
 
-impl Place {
+impl Tab {
     /// All tabs in navigation order.
     pub const ALL: [Self; 5] = [Self::Live, Self::Files, Self::Time, Self::Lab, Self::Simulator];
 
@@ -52,7 +52,7 @@ impl Place {
 /// The tab and view options parsed from a URL fragment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    pub place: Place,
+    pub place: Tab,
     /// The selected file, traced in the graph or shown in detail.
     pub file: Option<FileId>,
     /// Position in the recording, in Unix milliseconds. `None` for the present.
@@ -82,16 +82,20 @@ impl View {
     pub fn at(address: &str) -> Self {
         let (place, file) = address.split_once('/').unwrap_or((address, ""));
         let (is_by_hops, is_of_newest) = (place == HOPS, place == RIPPLE || place == HOPS);
-        let place = Place::ALL.into_iter().find(|known| known.address() == place).unwrap_or(Place::Live);
+        let place = Tab::ALL.into_iter().find(|known| known.address() == place).unwrap_or(Tab::Live);
         let (at_ms, file) = match place {
-            Place::Time => file.split_once('/').unwrap_or((file, "")),
+            Tab::Time => file.split_once('/').unwrap_or((file, "")),
             _ => ("", file),
         };
-        let file = file.parse().ok().filter(|_| matches!(place, Place::Live | Place::Files | Place::Time));
-        let has_rings = is_of_newest || (place == Place::Live && file.is_some());
+        let file = file.parse().ok().filter(|_| matches!(place, Tab::Live | Tab::Files | Tab::Time));
+        let has_rings = is_of_newest || (place == Tab::Live && file.is_some());
         Self { place, has_rings, file, at_ms: at_ms.parse().ok(), is_by_hops }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::Tab as Place;
 
 #[cfg(test)]
 mod tests {
@@ -99,33 +103,33 @@ mod tests {
 
     #[test]
     fn fragments_parse_to_views() {
-        for place in Place::ALL {
+        for place in Tab::ALL {
             let view = View { place, file: None, at_ms: None, has_rings: false, is_by_hops: false };
             assert_eq!(View::at(place.address()), view);
         }
         for (address, place, is_by_hops) in
-            [("#live/a b", Place::Live, false), ("#hops/a b", Place::Live, true), ("#files/a b", Place::Files, false)]
+            [("#live/a b", Tab::Live, false), ("#hops/a b", Tab::Live, true), ("#files/a b", Tab::Files, false)]
         {
-            let (file, has_rings) = (Some("a b".parse().unwrap()), place == Place::Live);
+            let (file, has_rings) = (Some("a b".parse().unwrap()), place == Tab::Live);
             assert_eq!(View::at(address), View { place, file, at_ms: None, has_rings, is_by_hops });
         }
         let file: FileId = "a b".parse().unwrap();
         for (address, at_ms, file) in [
-            (Place::moment(12, None), Some(12), None),
-            (Place::moment(12, Some(&file)), Some(12), Some(&file)),
+            (Tab::moment(12, None), Some(12), None),
+            (Tab::moment(12, Some(&file)), Some(12), Some(&file)),
             ("#time/now/a b".to_owned(), None, Some(&file)),
         ] {
-            let view = View { place: Place::Time, file: file.cloned(), at_ms, has_rings: false, is_by_hops: false };
+            let view = View { place: Tab::Time, file: file.cloned(), at_ms, has_rings: false, is_by_hops: false };
             assert_eq!(View::at(&address), view);
         }
         for address in [RIPPLE, HOPS] {
-            let (place, is_by_hops) = (Place::Live, address == HOPS);
+            let (place, is_by_hops) = (Tab::Live, address == HOPS);
             let of_newest = View { place, file: None, at_ms: None, has_rings: true, is_by_hops };
             assert_eq!(View::at(address), of_newest);
         }
-        for nowhere in ["", "#", "#nowhere", "#content", "#live/"] {
-            let map = View { place: Place::Live, file: None, at_ms: None, has_rings: false, is_by_hops: false };
-            assert_eq!(View::at(nowhere), map, "{nowhere}");
+        for invalid in ["", "#", "#nowhere", "#content", "#live/"] {
+            let map = View { place: Tab::Live, file: None, at_ms: None, has_rings: false, is_by_hops: false };
+            assert_eq!(View::at(invalid), map, "{invalid}");
         }
     }
 }

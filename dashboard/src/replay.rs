@@ -6,7 +6,7 @@ use shared::wire::event::{Entry, Event};
 use shared::wire::overview::{LOG_LIMIT, Overview};
 use shared::wire::stream::{StreamFrame, VERSION};
 
-use crate::film::Film;
+use crate::film::Playback;
 use crate::json;
 use crate::model::Model;
 
@@ -27,26 +27,26 @@ pub enum ReplayError {
 /// Idle periods, which can last hours, are shortened to this during playback.
 const LONGEST_PAUSE_MS: u64 = 1000;
 /// Frames kept when a live recording is trimmed, which happens at twice this length. Matches the server's limit.
-const KEPT: usize = 20_000;
+const RETAINED_FRAMES: usize = 20_000;
 /// Untuned limit on snapshots in a live recording. Snapshots are large, and the server's own recording avoids them.
-const SNAPSHOTS: usize = 10;
+const MAX_SNAPSHOTS: usize = 10;
 
 /// A recording and its playback position.
 #[derive(Debug, Default)]
 pub struct Replay {
-    moments: Vec<Moment>,
+    frames: Vec<TimedFrame>,
     /// Start of the server's entry sequence, in Unix milliseconds. 0 if unknown.
     began_ms: u64,
     /// Sequence number of the last entry.
     seq: u64,
     now: Duration,
     /// Number of frames already applied to the model.
-    told: usize,
+    applied: usize,
 }
 
 /// A recorded frame with its timestamps.
 #[derive(Debug)]
-struct Moment {
+struct TimedFrame {
     /// Offset from the start of playback.
     shown_at: Duration,
     /// Original time, in Unix milliseconds.
@@ -62,7 +62,7 @@ impl Replay {
     ///
     /// Fails if the recording is malformed, has gaps or uses another format version.
     pub fn read(text: &str) -> Result<Self, ReplayError> {
-        if format(text).is_some_and(|format| format != VERSION) {
+        if format_version(text).is_some_and(|format| format != VERSION) {
             return Err(ReplayError::Format);
         }
         let recorded: Vec<StreamFrame> = json::read(text)?;
@@ -102,8 +102,8 @@ impl Replay {
             match frame {
                 StreamFrame::Batch { entries } => self.extend(entries)?,
                 StreamFrame::Snapshot { began_ms, ref overview, .. } => {
-                    let is_snapshot = |moment: &&Moment| matches!(moment.frame, StreamFrame::Snapshot { .. });
-                    let is_full = self.moments.iter().filter(is_snapshot).count() > SNAPSHOTS;
+                    let is_snapshot = |moment: &&TimedFrame| matches!(moment.frame, StreamFrame::Snapshot { .. });
+                    let is_full = self.frames.iter().filter(is_snapshot).count() > MAX_SNAPSHOTS;
                     let first = overview.log.front().filter(|_| overview.log.len() == LOG_LIMIT);
                     let known = self.seq;
                     let is_gap = first.is_some_and(|first| first.seq > known + 1);
@@ -130,7 +130,7 @@ impl Replay {
         if before.began_ms == 0 || began_ms == 0 || before.began_ms == began_ms {
             return self;
         }
-        for Moment { at_ms, frame, .. } in self.moments {
+        for TimedFrame { at_ms, frame, .. } in self.frames {
             before.push(Some(at_ms).filter(|at_ms| *at_ms > 0), frame);
         }
         before.rewind();
@@ -145,64 +145,64 @@ impl Replay {
     fn extend(&mut self, entries: Vec<Entry>) -> Result<(), ReplayError> {
         for entry in entries {
             if entry.seq > self.seq {
-                if entry.seq != self.seq + 1 || self.moments.is_empty() {
+                if entry.seq != self.seq + 1 || self.frames.is_empty() {
                     return Err(ReplayError::Gap);
                 }
                 self.seq = entry.seq;
                 self.push(Some(entry.at_ms), StreamFrame::Batch { entries: vec![entry] });
             }
         }
-        if self.moments.len() > 2 * KEPT {
-            self.forget_oldest();
+        if self.frames.len() > 2 * RETAINED_FRAMES {
+            self.compact();
         }
         Ok(())
     }
 
-    /// Folds all but the last [`KEPT`] frames into one initial snapshot.
-    fn forget_oldest(&mut self) {
-        let oldest = self.moments.len() - KEPT;
+    /// Folds all but the last [`RETAINED_FRAMES`] frames into one initial snapshot.
+    fn compact(&mut self) {
+        let oldest = self.frames.len() - RETAINED_FRAMES;
         let mut before = Model::default();
-        for moment in self.moments.drain(..oldest) {
+        for moment in self.frames.drain(..oldest) {
             // Cannot fail: `read` and `extend` reject gaps.
             before.apply(moment.frame, false).unwrap_or_default();
         }
-        let (first, at_ms) = self.moments.first().map_or((Duration::ZERO, 0), |first| (first.shown_at, first.at_ms));
-        self.moments.iter_mut().for_each(|moment| moment.shown_at -= first);
+        let (first, at_ms) = self.frames.first().map_or((Duration::ZERO, 0), |first| (first.shown_at, first.at_ms));
+        self.frames.iter_mut().for_each(|moment| moment.shown_at -= first);
         if let Some(overview) = before.overview() {
             let frame = StreamFrame::snapshot(overview.clone());
-            self.moments.insert(0, Moment { shown_at: Duration::ZERO, at_ms, frame });
+            self.frames.insert(0, TimedFrame { shown_at: Duration::ZERO, at_ms, frame });
         }
-        (self.now, self.told) = (self.now.saturating_sub(first), (self.told + 1).saturating_sub(oldest));
+        (self.now, self.applied) = (self.now.saturating_sub(first), (self.applied + 1).saturating_sub(oldest));
     }
 
     /// Appends a frame. Without `at_ms`, it takes the previous frame's timestamp.
     fn push(&mut self, at_ms: Option<u64>, frame: StreamFrame) {
-        let before = self.moments.last().map_or((Duration::ZERO, 0), |last| (last.shown_at, last.at_ms));
+        let before = self.frames.last().map_or((Duration::ZERO, 0), |last| (last.shown_at, last.at_ms));
         let at_ms = at_ms.unwrap_or(before.1);
         let passed_ms = if before.1 == 0 { 0 } else { at_ms.saturating_sub(before.1).min(LONGEST_PAUSE_MS) };
-        self.moments.push(Moment { shown_at: before.0 + Duration::from_millis(passed_ms), at_ms, frame });
+        self.frames.push(TimedFrame { shown_at: before.0 + Duration::from_millis(passed_ms), at_ms, frame });
     }
 
     /// Returns the original time of the last played frame, in Unix milliseconds.
     pub fn clock_ms(&self) -> u64 {
-        self.told.checked_sub(1).and_then(|last| self.moments.get(last)).map_or(0, |last| last.at_ms)
+        self.applied.checked_sub(1).and_then(|last| self.frames.get(last)).map_or(0, |last| last.at_ms)
     }
 
     /// Converts Unix milliseconds to a playback position. Returns `None` for a time before the recording.
     pub fn moment(&self, at_ms: u64) -> Option<Duration> {
-        let entries = self.moments.iter().filter(|moment| moment.entry().is_some());
+        let entries = self.frames.iter().filter(|moment| moment.entry().is_some());
         entries.take_while(|moment| moment.at_ms <= at_ms).last().map(|moment| moment.shown_at)
     }
 
     /// Returns the time of the last frame, in Unix milliseconds.
     pub fn last_ms(&self) -> u64 {
-        self.moments.last().map_or(0, |last| last.at_ms)
+        self.frames.last().map_or(0, |last| last.at_ms)
     }
 
     /// Returns a histogram of matching events over playback time, with `parts` buckets.
     pub fn counts(&self, parts: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
         let mut counts = vec![0_usize; parts];
-        let wanted = self.moments.iter().filter(|moment| moment.entry().is_some_and(|entry| is_wanted(&entry.event)));
+        let wanted = self.frames.iter().filter(|moment| moment.entry().is_some_and(|entry| is_wanted(&entry.event)));
         for moment in wanted {
             let part = moment.shown_at.as_millis() * parts as u128 / (self.end().as_millis() + 1);
             if let Some(count) = usize::try_from(part).ok().and_then(|part| counts.get_mut(part)) {
@@ -214,19 +214,20 @@ impl Replay {
 
     /// Returns the matching entries played so far, newest first.
     pub fn newest_first(&self, is_wanted: impl Fn(&Event) -> bool) -> impl Iterator<Item = &Entry> {
-        let told = self.moments.iter().take(self.told);
-        let before = told.clone().take(1).flat_map(|first| match &first.frame {
+        let played = self.frames.iter().take(self.applied);
+        let before = played.clone().take(1).flat_map(|first| match &first.frame {
             StreamFrame::Snapshot { overview, .. } => overview.log.iter().rev().collect(),
             _ => Vec::new(),
         });
-        told.rev()
-            .filter_map(Moment::entry)
+        played
+            .rev()
+            .filter_map(TimedFrame::entry)
             .chain(before)
             .filter(move |entry| !entry.event.is_hidden() && is_wanted(&entry.event))
     }
 }
 
-impl Moment {
+impl TimedFrame {
     fn entry(&self) -> Option<&Entry> {
         match &self.frame {
             StreamFrame::Batch { entries } => entries.first(),
@@ -235,36 +236,36 @@ impl Moment {
     }
 }
 
-impl Film for Replay {
+impl Playback for Replay {
     fn now(&self) -> Duration {
         self.now
     }
 
     fn end(&self) -> Duration {
-        self.moments.last().map_or(Duration::ZERO, |last| last.shown_at)
+        self.frames.last().map_or(Duration::ZERO, |last| last.shown_at)
     }
 
     fn rewind(&mut self) {
-        (self.now, self.told) = (Duration::ZERO, 0);
+        (self.now, self.applied) = (Duration::ZERO, 0);
     }
 
-    fn advance(&mut self, until: Duration, _may_go_on: &dyn Fn() -> bool) {
+    fn advance(&mut self, until: Duration, _should_continue: &dyn Fn() -> bool) {
         self.now = until.min(self.end());
     }
 
     fn tell(&mut self, model: &mut Model, watched: bool) -> bool {
-        let before = self.told;
-        for moment in self.moments.iter().skip(self.told).take_while(|moment| moment.shown_at <= self.now) {
-            self.told += 1;
+        let before = self.applied;
+        for moment in self.frames.iter().skip(self.applied).take_while(|moment| moment.shown_at <= self.now) {
+            self.applied += 1;
             // Cannot fail: `read` rejects gaps.
             model.apply(moment.frame.clone(), watched).unwrap_or_default();
         }
-        self.told > before
+        self.applied > before
     }
 }
 
 /// Extracts the format version without parsing the recording, since other versions may have a different schema.
-fn format(recording: &str) -> Option<u32> {
+fn format_version(recording: &str) -> Option<u32> {
     let (_, rest) = recording.split_once("\"format\":")?;
     rest.trim_start().split(|mark: char| !mark.is_ascii_digit()).next()?.parse().ok()
 }
@@ -317,13 +318,13 @@ mod tests {
         );
         let mut overview = Overview::new(10, true);
         overview.apply(started(1, 5000));
-        let mut heard = Replay::after_state(overview);
-        heard.hear("").unwrap();
+        let mut live = Replay::after_state(overview);
+        live.hear("").unwrap();
         let batch = serde_json::to_string(&StreamFrame::Batch { entries: vec![started(2, 5001)] }).unwrap();
-        heard.hear(&format!("{batch},{batch},")).unwrap();
-        heard.advance(heard.end(), &|| true);
-        heard.tell(&mut Model::default(), true);
-        assert_eq!(heard.newest_first(|_| true).map(|entry| entry.seq).collect::<Vec<_>>(), [2, 1]);
+        live.hear(&format!("{batch},{batch},")).unwrap();
+        live.advance(live.end(), &|| true);
+        live.tell(&mut Model::default(), true);
+        assert_eq!(live.newest_first(|_| true).map(|entry| entry.seq).collect::<Vec<_>>(), [2, 1]);
 
         let mut replay = Replay::read(&recording()).unwrap();
         let shown = |replay: &mut Replay, model: &mut Model| {
@@ -337,21 +338,21 @@ mod tests {
         assert_eq!(shown(&mut replay, &mut model), (9001, vec![2]));
         assert!(matches!(replay.extend(vec![started(6, 9002)]), Err(ReplayError::Gap)));
 
-        let many = u64::try_from(2 * KEPT).unwrap() + 3;
+        let many = u64::try_from(2 * RETAINED_FRAMES).unwrap() + 3;
         let again = |seq| Entry { seq, ..started(2, 9002) };
         replay.extend((5..=many).map(again).collect()).unwrap();
-        assert_eq!((replay.moments.len(), replay.told), (KEPT + 1, 0), "the played frames were trimmed");
-        assert_eq!(shown(&mut replay, &mut model).1.len(), KEPT + LOG_LIMIT);
+        assert_eq!((replay.frames.len(), replay.applied), (RETAINED_FRAMES + 1, 0), "the played frames were trimmed");
+        assert_eq!(shown(&mut replay, &mut model).1.len(), RETAINED_FRAMES + LOG_LIMIT);
         assert_eq!(model.overview().map(|overview| (overview.seq, overview.peers.len())), Some((many, 4)));
         replay.rewind();
-        let mut anew = Model::default();
-        shown(&mut replay, &mut anew);
-        assert_eq!(anew.overview(), model.overview());
+        let mut fresh = Model::default();
+        shown(&mut replay, &mut fresh);
+        assert_eq!(fresh.overview(), model.overview());
     }
 
     #[test]
     fn history_survives_server_restart() {
-        let mut film = Replay::read(&recording()).unwrap().of_run(7, Replay::default());
+        let mut playback = Replay::read(&recording()).unwrap().of_run(7, Replay::default());
         let snapshot = |began_ms, last| {
             let mut overview = Overview::new(10, true);
             (1..=last).for_each(|seq| overview.apply(started(seq, 9000 + seq)));
@@ -359,22 +360,22 @@ mod tests {
             serde_json::to_string(&StreamFrame::Snapshot { format: VERSION, began_ms, missed: 0, overview }).unwrap()
         };
         // A second snapshot from the same run, as sent when a peer restarts with stored state.
-        film.hear(&snapshot(7, 5)).unwrap();
-        assert_eq!((film.seq(), film.counts(1, |_| true)), (5, vec![5]));
-        assert!(matches!(film.hear(&snapshot(8, 6)), Err(ReplayError::Gap)), "different server run");
+        playback.hear(&snapshot(7, 5)).unwrap();
+        assert_eq!((playback.seq(), playback.counts(1, |_| true)), (5, vec![5]));
+        assert!(matches!(playback.hear(&snapshot(8, 6)), Err(ReplayError::Gap)), "different server run");
 
-        let mut film = Replay::read(&recording()).unwrap().of_run(8, film);
-        assert_eq!((film.seq(), film.counts(1, |_| true)), (3, vec![8]));
+        let mut playback = Replay::read(&recording()).unwrap().of_run(8, playback);
+        assert_eq!((playback.seq(), playback.counts(1, |_| true)), (3, vec![8]));
         let mut model = Model::default();
-        film.advance(film.end(), &|| true);
-        film.tell(&mut model, false);
+        playback.advance(playback.end(), &|| true);
+        playback.tell(&mut model, false);
         assert_eq!(model.overview().map(|overview| (overview.seq, overview.peers.len())), Some((3, 3)));
     }
 
     #[test]
     fn invalid_recordings_are_rejected() {
-        for (text, why) in [("", "invalid recording"), ("[]", "is empty"), ("{}", "invalid recording")] {
-            assert!(Replay::read(text).unwrap_err().to_string().contains(why), "{text}");
+        for (text, expected) in [("", "invalid recording"), ("[]", "is empty"), ("{}", "invalid recording")] {
+            assert!(Replay::read(text).unwrap_err().to_string().contains(expected), "{text}");
         }
         let older = format!("[{{\"type\":\"snapshot\",\"format\":{},\"overview\":{{}}}}]", VERSION - 1);
         assert!(matches!(Replay::read(&older), Err(ReplayError::Format)));

@@ -3,15 +3,19 @@
 use shared::ids::{FileId, Version};
 use shared::wire::overview::Overview;
 
-use crate::lane::Lane;
-use crate::model::way::Way;
+use crate::lane::Timeline;
+use crate::model::way::Trace;
 
 /// Renders the trace of a file version under the display name `name`: update delivery, content replication and, if
 /// known, a timeline.
-pub fn way(overview: &Overview, file: &FileId, version: Version, name: &str) -> String {
-    let way = Way::of(overview, file, version);
+pub fn render_trace(overview: &Overview, file: &FileId, version: Version, name: &str) -> String {
+    let way = Trace::of(overview, file, version);
     let view = overview.files.get(file).filter(|view| view.version == version);
-    let lane = view.and_then(|view| Lane::of(view, &overview.peers)).map(|lane| format!("\n{}", lane.text()));
+    let lane = view.and_then(|view| Timeline::of(view, &overview.peers)).map(|lane| format!("\n{}", lane.text()));
     let since = way.since().map(|since| format!("; {since}")).unwrap_or_default();
     format!("{name} v{version}: known to {}{since}\n{}\n{}", way.result(), way.bytes(), lane.unwrap_or_default())
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::render_trace as way;

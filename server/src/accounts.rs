@@ -17,7 +17,7 @@ use shared::wire::accounts::{Accounts, Token, UserRole};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::private_file::{self, Mark};
+use crate::private_file::{self, FileStamp};
 use crate::wall;
 
 /// Name of the accounts file in the data directory.
@@ -25,10 +25,10 @@ pub const FILE: &str = "users.json";
 /// Lock file that serialises updates to the accounts file.
 const LOCK: &str = "users.lock";
 /// Token prefix, which lets people and secret scanners recognise a token.
-const BEGIN: &str = "gvt";
+const TOKEN_PREFIX: &str = "gvt";
 const SECRET_BYTES: usize = 32;
 /// Minimum interval between updates of a token's last-used time.
-const NOTED_EVERY: Duration = Duration::from_mins(1);
+const LAST_USED_INTERVAL: Duration = Duration::from_mins(1);
 
 /// An error from reading or updating accounts.
 #[derive(Debug, thiserror::Error)]
@@ -66,33 +66,33 @@ pub struct SignedIn {
 
 /// Cached view of the accounts file, reloaded when the file changes. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Register(Arc<Inner>);
+pub struct AccountRegistry(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     /// The data directory, or `None` if accounts are disabled.
     dir: Option<PathBuf>,
     /// Locked only to check the file for changes and reload it.
-    known: Mutex<Known>,
+    cache: Mutex<Cache>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    file: Option<Mark>,
+struct Cache {
+    file: Option<FileStamp>,
     accounts: Option<Arc<Accounts>>,
     /// Last recorded use of each token, in Unix milliseconds.
-    noted: BTreeMap<String, u64>,
+    last_used_ms: BTreeMap<String, u64>,
 }
 
-impl Register {
+impl AccountRegistry {
     /// Uses the accounts file in the data directory `dir`.
     pub fn at(dir: &Path) -> Self {
-        Self(Arc::new(Inner { dir: Some(dir.to_owned()), known: Mutex::default() }))
+        Self(Arc::new(Inner { dir: Some(dir.to_owned()), cache: Mutex::default() }))
     }
 
     /// Creates a registry with accounts disabled, which grants every client full access.
     pub fn none() -> Self {
-        Self(Arc::new(Inner { dir: None, known: Mutex::default() }))
+        Self(Arc::new(Inner { dir: None, cache: Mutex::default() }))
     }
 
     /// Returns the current accounts, or `None` if none were ever created and authentication is off.
@@ -103,18 +103,18 @@ impl Register {
     pub fn now(&self) -> Result<Option<Arc<Accounts>>, AccountsError> {
         let Some(dir) = &self.0.dir else { return Ok(None) };
         let path = dir.join(FILE);
-        let mut known = self.0.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let file = match Mark::of(&path) {
+        let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = match FileStamp::of(&path) {
             Ok(mark) => Some(mark),
             // Once accounts have been loaded, deleting the file must not disable authentication.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && known.accounts.is_none() => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && cache.accounts.is_none() => return Ok(None),
             Err(error) => return Err(AccountsError::File(path, error)),
         };
-        if file != known.file || known.accounts.is_none() {
-            known.accounts = Some(Arc::new(read(&path)?.unwrap_or_default()));
-            known.file = file;
+        if file != cache.file || cache.accounts.is_none() {
+            cache.accounts = Some(Arc::new(read(&path)?.unwrap_or_default()));
+            cache.file = file;
         }
-        Ok(known.accounts.clone())
+        Ok(cache.accounts.clone())
     }
 
     /// Authenticates `token`. Returns `None` if it is unknown, revoked or expired.
@@ -124,9 +124,9 @@ impl Register {
     /// Fails if the accounts file is unreadable.
     pub fn signed_in(&self, token: &str) -> Result<Option<SignedIn>, AccountsError> {
         let Some(accounts) = self.now()? else { return Ok(None) };
-        let Some((id, found)) = find(&accounts, token) else { return Ok(None) };
+        let Some((id, found)) = verify_token(&accounts, token) else { return Ok(None) };
         let Some(role) = accounts.users.get(&found.user) else { return Ok(None) };
-        self.note_use(id);
+        self.record_use(id);
         Ok(Some(SignedIn {
             user: found.user.clone(),
             role: *role,
@@ -150,12 +150,12 @@ impl Register {
 
     /// Returns whether a connected client is still authorised. Pass `None` for a client that connected while the server
     /// had no accounts.
-    pub fn lets_stay(&self, who: Option<&SignedIn>) -> bool {
-        if let Some(SignedIn { user, role, token: None, .. }) = who {
+    pub fn lets_stay(&self, identity: Option<&SignedIn>) -> bool {
+        if let Some(SignedIn { user, role, token: None, .. }) = identity {
             return self.vouched_for(user.clone()).is_ok_and(|now| now.role == *role);
         }
         let Ok(accounts) = self.now() else { return false };
-        match (accounts, who) {
+        match (accounts, identity) {
             (None, None) => true,
             (Some(accounts), Some(SignedIn { role, token: Some(token), .. })) => accounts
                 .tokens
@@ -170,21 +170,21 @@ impl Register {
         self.0.dir.as_deref()
     }
 
-    fn note_use(&self, id: &str) {
+    fn record_use(&self, id: &str) {
         let (Some(dir), now_ms) = (&self.0.dir, wall::now_ms()) else { return };
-        let mut known = self.0.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let every_ms = u64::try_from(NOTED_EVERY.as_millis()).unwrap_or(u64::MAX);
-        if known.noted.get(id).is_some_and(|noted_ms| noted_ms + every_ms > now_ms) {
+        let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let every_ms = u64::try_from(LAST_USED_INTERVAL.as_millis()).unwrap_or(u64::MAX);
+        if cache.last_used_ms.get(id).is_some_and(|used_ms| used_ms + every_ms > now_ms) {
             return;
         }
-        known.noted.insert(id.to_owned(), now_ms);
+        cache.last_used_ms.insert(id.to_owned(), now_ms);
         let (dir, id) = (dir.clone(), id.to_owned());
         drop(spawn_blocking(move || {
-            let noted = change(&dir, |accounts| {
+            let result = change(&dir, |accounts| {
                 accounts.tokens.get_mut(&id).into_iter().for_each(|token| token.used_ms = Some(now_ms));
                 Ok(())
             });
-            if let Err(error) = noted {
+            if let Err(error) = result {
                 warn!(error = &error as &dyn std::error::Error, "failed to record the token's last-used time");
             }
         }));
@@ -192,8 +192,8 @@ impl Register {
 }
 
 /// Verifies the token `text` and returns its ID and record.
-fn find<'a>(accounts: &'a Accounts, text: &str) -> Option<(&'a str, &'a Token)> {
-    let (id, secret) = text.strip_prefix(BEGIN)?.strip_prefix('_')?.split_once('_')?;
+fn verify_token<'a>(accounts: &'a Accounts, text: &str) -> Option<(&'a str, &'a Token)> {
+    let (id, secret) = text.strip_prefix(TOKEN_PREFIX)?.strip_prefix('_')?.split_once('_')?;
     let (id, token) = accounts.tokens.get_key_value(id)?;
     let expected = blake3::Hash::from_hex(&token.secret_hash).ok()?;
     // `blake3::Hash` compares in constant time.
@@ -252,12 +252,12 @@ pub fn add_user(dir: &Path, user: &UserId, role: UserRole) -> Result<bool, Accou
 pub fn change_role(dir: &Path, user: &UserId, role: UserRole) -> Result<(), AccountsError> {
     change(dir, |accounts| {
         *accounts.users.get_mut(user).ok_or_else(|| AccountsError::NoUser(user.clone()))? = role;
-        keep_an_admin(accounts, user)
+        ensure_admin_remains(accounts, user)
     })
 }
 
 /// Rejects a change to `user` that leaves no admin.
-fn keep_an_admin(accounts: &Accounts, user: &UserId) -> Result<(), AccountsError> {
+fn ensure_admin_remains(accounts: &Accounts, user: &UserId) -> Result<(), AccountsError> {
     let has_admin = accounts.users.values().any(|role| *role == UserRole::Admin);
     if has_admin { Ok(()) } else { Err(AccountsError::LastAdmin(user.clone())) }
 }
@@ -270,7 +270,7 @@ fn keep_an_admin(accounts: &Accounts, user: &UserId) -> Result<(), AccountsError
 pub fn remove_user(dir: &Path, user: &UserId) -> Result<(), AccountsError> {
     change(dir, |accounts| {
         accounts.users.remove(user).ok_or_else(|| AccountsError::NoUser(user.clone()))?;
-        keep_an_admin(accounts, user)?;
+        ensure_admin_remains(accounts, user)?;
         accounts.tokens.retain(|_, token| token.user != *user);
         Ok(())
     })
@@ -308,7 +308,7 @@ pub fn create_token(
         accounts.tokens.insert(id.clone(), token);
         Ok(())
     })?;
-    Ok(format!("{BEGIN}_{id}_{secret}"))
+    Ok(format!("{TOKEN_PREFIX}_{id}_{secret}"))
 }
 
 /// Revokes the token with the public ID `id`. Performs blocking I/O.
@@ -329,13 +329,17 @@ fn change<T>(dir: &Path, change: impl FnOnce(&mut Accounts) -> Result<T, Account
         move |error| AccountsError::File(path, error)
     };
     private_file::make_folder(dir).map_err(failed(dir))?;
-    let _alone = private_file::lock(&lock).map_err(failed(&lock))?;
+    let _lock = private_file::lock(&lock).map_err(failed(&lock))?;
     let mut accounts = read(&path)?.unwrap_or_default();
     let changed = change(&mut accounts)?;
     let text = serde_json::to_vec_pretty(&accounts).map_err(|error| AccountsError::Damaged(path.clone(), error))?;
     private_file::write(&path, &text).map_err(failed(&path))?;
     Ok(changed)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::AccountRegistry as Register;
 
 #[cfg(test)]
 mod tests {
@@ -348,7 +352,7 @@ mod tests {
     #[tokio::test]
     async fn token_is_valid_until_revocation_expiry_or_user_removal() {
         let dir = tempfile::tempdir().unwrap();
-        let register = Register::at(dir.path());
+        let register = AccountRegistry::at(dir.path());
         assert!(register.now().unwrap().is_none(), "a new data directory must have no accounts");
         assert!(add_user(dir.path(), &user("ann"), UserRole::Admin).unwrap());
         assert!(!add_user(dir.path(), &user("bob"), UserRole::User).unwrap());

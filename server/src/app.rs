@@ -24,16 +24,16 @@ use crate::broker::amqp::Amqp;
 use crate::cli::bench::Bench;
 use crate::cli::bridge::Bridge;
 use crate::cli::concurrency::Concurrency;
-use crate::cli::contents::{ContentFlags, Wanted};
+use crate::cli::contents::{ContentFlags, ContentSelection};
 use crate::cli::fsck::Fsck;
 use crate::cli::republish::Republish;
 use crate::cli::simulate::Simulate;
 use crate::cli::watch::Watch;
-use crate::cli::way::Way;
-use crate::cli::{Authorities, Command, Overlay};
+use crate::cli::way::Trace;
+use crate::cli::{CaFlags, Command, OverlayFlags};
 use crate::cluster::ClusterError;
 use crate::concurrency;
-use crate::export::program::Program;
+use crate::export::program::Hook;
 use crate::export::{self, ExportConfig, Exporter};
 use crate::front::BasePath;
 use crate::fsck::{self, FsckError};
@@ -41,12 +41,12 @@ use crate::open_files;
 use crate::output::Output;
 use crate::republish;
 use crate::shutdown::{StopSignals, Tasks};
-use crate::simulate::{self, Order, SimulateError};
+use crate::simulate::{self, SimulateError, SimulateOptions};
 use crate::store::error::StoreError;
 use crate::telemetry::LogOutput;
 use crate::tls::{Trust, TrustError};
 use crate::transfer::throttle::Throttle;
-use crate::transfer::{Follow, Rules};
+use crate::transfer::{Follow, TransferPolicy};
 use crate::watch as watcher;
 use crate::way;
 
@@ -58,13 +58,13 @@ mod peer;
 mod serve;
 
 /// Maximum number of files whose replicas the event bus tracks. At about 1 KiB per file, this uses up to 100 MiB.
-const OVERVIEW_FILES: u32 = 100_000;
+const MAX_OVERVIEW_FILES: u32 = 100_000;
 /// Worker threads for blob I/O. Not tuned: one per core of a small machine.
 const TRANSFER_THREADS: usize = 2;
 /// Time allowed for tasks to stop after the peers have left the overlay.
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait at exit for blocked file system calls before abandoning them.
-const HANGING_LIMIT: Duration = Duration::from_secs(2);
+const BLOCKED_IO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A usage or configuration error. The process exits with status 2.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ pub enum BadInput {
     Others(String, u32),
     #[error("base path {0} conflicts with the server route {1}; choose another --base-path")]
     BasePath(BasePath, String),
-    #[error("failed to listen on {0}{hint}", hint = another_port(.1))]
+    #[error("failed to listen on {0}{hint}", hint = port_in_use_hint(.1))]
     Listen(SocketAddr, #[source] std::io::Error),
     #[error("the data directory {0} is in use by another process; stop its server or peer first")]
     InUse(String),
@@ -135,7 +135,7 @@ pub enum BadInput {
 }
 
 /// Returns a hint to append to "address in use" errors.
-fn another_port(error: &std::io::Error) -> &'static str {
+fn port_in_use_hint(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::AddrInUse => " (use --port to choose another port)",
         _ => "",
@@ -163,10 +163,10 @@ pub fn run(command: Command) -> anyhow::Result<()> {
         return Ok(run_simulation(&flags)?);
     }
     match &command {
-        Command::Fsck(Fsck { data_dir, .. }) => data_dir::refuse_others(data_dir)?,
-        Command::Cluster(command) => data_dir::refuse_others(command.data_dir())?,
-        Command::User(command) => data_dir::refuse_others(command.data_dir())?,
-        Command::Token(command) => data_dir::refuse_others(command.data_dir())?,
+        Command::Fsck(Fsck { data_dir, .. }) => data_dir::check_ownership(data_dir)?,
+        Command::Cluster(command) => data_dir::check_ownership(command.data_dir())?,
+        Command::User(command) => data_dir::check_ownership(command.data_dir())?,
+        Command::Token(command) => data_dir::check_ownership(command.data_dir())?,
         _ => {}
     }
     let command = match command {
@@ -186,24 +186,24 @@ pub fn run(command: Command) -> anyhow::Result<()> {
     };
     let runtime = runtime.enable_all().build().context("failed to start the async runtime")?;
     let transfers = match &command {
-        Command::Serve(_) => Some(threads_for_contents()?),
-        Command::Peer(flags) if flags.data_dir.is_some() => Some(threads_for_contents()?),
+        Command::Serve(_) => Some(build_transfer_runtime()?),
+        Command::Peer(flags) if flags.data_dir.is_some() => Some(build_transfer_runtime()?),
         _ => None,
     };
     // Commands without a transfer runtime never use this handle.
-    let contents = transfers.as_ref().unwrap_or(&runtime).handle().clone();
-    let done = runtime.block_on(async {
+    let transfer_runtime = transfers.as_ref().unwrap_or(&runtime).handle().clone();
+    let result = runtime.block_on(async {
         // Install signal handlers before starting any component, so that shutdown is always graceful.
-        let outlives_its_terminal = matches!(command, Command::Serve(_) | Command::Peer(_) | Command::Bridge(_));
-        let signals = || StopSignals::take(outlives_its_terminal).context("failed to install signal handlers");
+        let ignore_sighup = matches!(command, Command::Serve(_) | Command::Peer(_) | Command::Bridge(_));
+        let signals = || StopSignals::take(ignore_sighup).context("failed to install signal handlers");
         match command {
-            Command::Serve(flags) => serve::run(*flags, signals()?, open_files, contents).await,
-            Command::Peer(flags) => peer::run(flags, signals()?, contents).await,
+            Command::Serve(flags) => serve::run(*flags, signals()?, open_files, transfer_runtime).await,
+            Command::Peer(flags) => peer::run(flags, signals()?, transfer_runtime).await,
             Command::Bridge(flags) => run_bridge(flags, signals()?).await,
             Command::Watch(flags) => run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,
             Command::Republish(flags) => run_republish(flags).await,
-            Command::Way(flags) => run_way(flags).await,
+            Command::Way(flags) => run_trace(flags).await,
             Command::Cluster(command) => cluster::run(command).await,
             Command::Concurrency(_)
             | Command::Simulate(_)
@@ -213,15 +213,15 @@ pub fn run(command: Command) -> anyhow::Result<()> {
         }
     });
     // A hung file system or a long startup read must not block process exit.
-    runtime.shutdown_timeout(HANGING_LIMIT);
+    runtime.shutdown_timeout(BLOCKED_IO_TIMEOUT);
     if let Some(transfers) = transfers {
-        transfers.shutdown_timeout(HANGING_LIMIT);
+        transfers.shutdown_timeout(BLOCKED_IO_TIMEOUT);
     }
-    done
+    result
 }
 
 /// Builds a separate runtime for blob transfers, so that disk I/O cannot delay gossip.
-fn threads_for_contents() -> anyhow::Result<Runtime> {
+fn build_transfer_runtime() -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let builder = builder.worker_threads(TRANSFER_THREADS).thread_name("contents").enable_all();
     builder.build().context("failed to start the file transfer threads")
@@ -231,14 +231,14 @@ async fn run_bridge(flags: Bridge, mut signals: StopSignals) -> anyhow::Result<(
     let tasks = Tasks::default();
     let broker = amqp(&flags.amqp_url, &flags.queue, &flags.authorities)?;
     // Do not check for other queue consumers: several bridges may share a queue for failover.
-    let cluster = membership::enter(&flags.cluster, flags.data_dir.as_deref(), Role::Bridge).await?;
-    membership::stay(&cluster, flags.data_dir.as_deref(), None, &tasks);
+    let cluster = membership::load(&flags.cluster, flags.data_dir.as_deref(), Role::Bridge).await?;
+    membership::spawn_maintenance(&cluster, flags.data_dir.as_deref(), None, &tasks);
     let config = BridgeConfig::new(&cluster, watch::Sender::new(None))?;
     // The peer list never changes, but the sender must stay alive until shutdown.
     let (_entries, entries) = watch::channel(flags.entries);
     tasks.spawn(bridge::run(broker, entries, None, config, tasks.token().clone()));
     signals.asked_to_stop().await;
-    tasks.shut_down(SHUTDOWN_LIMIT).await;
+    tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(())
 }
 
@@ -249,7 +249,7 @@ async fn run_watch(flags: Watch, mut signals: StopSignals) -> anyhow::Result<()>
         signals.asked_to_stop().await;
         token.cancel();
     });
-    let trust = trust(flags.url.encrypted, &flags.calling.authorities)?;
+    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
     Ok(watcher::run(&flags.url.with(flags.calling.token), trust, flags.json, &mut Output::default(), tasks.token())
         .await?)
 }
@@ -258,7 +258,7 @@ fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
     if !flags.data_dir.is_dir() {
         return Err(BadInput::NoDirectory(flags.data_dir.display().to_string()).into());
     }
-    if !fsck::is_data(&flags.data_dir) {
+    if !fsck::is_data_dir(&flags.data_dir) {
         return Err(BadInput::NotData(flags.data_dir.display().to_string()).into());
     }
     let _lock = lock(&flags.data_dir)?;
@@ -269,21 +269,21 @@ fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
 }
 
 async fn run_republish(flags: Republish) -> anyhow::Result<()> {
-    let trust = trust(flags.url.encrypted, &flags.calling.authorities)?;
-    let site = flags.url.with(flags.calling.token);
-    Ok(republish::run(&site, trust.as_ref(), flags.since, &mut Output::default()).await?)
+    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
+    let endpoint = flags.url.with(flags.calling.token);
+    Ok(republish::run(&endpoint, trust.as_ref(), flags.since, &mut Output::default()).await?)
 }
 
-async fn run_way(flags: Way) -> anyhow::Result<()> {
-    let trust = trust(flags.url.encrypted, &flags.calling.authorities)?;
-    let site = flags.url.with(flags.calling.token);
-    Ok(way::run(&site, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
+async fn run_trace(flags: Trace) -> anyhow::Result<()> {
+    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
+    let endpoint = flags.url.with(flags.calling.token);
+    Ok(way::run(&endpoint, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
 }
 
 async fn run_bench(flags: Bench) -> anyhow::Result<()> {
     match flags {
-        Bench::Gossip(order) => bench::run(&order, &mut Output::default()).await?,
-        Bench::Content(order) => bench::content::run(&order, &mut Output::default()).await?,
+        Bench::Gossip(args) => bench::run(&args, &mut Output::default()).await?,
+        Bench::Content(args) => bench::content::run(&args, &mut Output::default()).await?,
         Bench::Child(charge) => bench::child::run(charge).await?,
     }
     Ok(())
@@ -291,7 +291,7 @@ async fn run_bench(flags: Bench) -> anyhow::Result<()> {
 
 fn run_simulation(flags: &Simulate) -> Result<(), SimulateError> {
     let &Simulate { scenario, peers, seed, runs, json } = flags;
-    simulate::run(Order { scenario, peers, seed, runs, json }, &mut Output::default())
+    simulate::run(SimulateOptions { scenario, peers, seed, runs, json }, &mut Output::default())
 }
 
 fn run_lab(flags: &Concurrency) -> anyhow::Result<()> {
@@ -321,44 +321,44 @@ async fn listen(address: SocketAddr) -> Result<TcpListener, BadInput> {
 }
 
 /// Configures the RabbitMQ client. Invalid settings fail here, before any component starts.
-fn amqp(url: &str, queue: &str, authorities: &Authorities) -> Result<Amqp, BadInput> {
+fn amqp(url: &str, queue: &str, authorities: &CaFlags) -> Result<Amqp, BadInput> {
     let broker = Amqp::new(url, queue)?;
-    Ok(match trust(broker.is_encrypted(), authorities)? {
+    Ok(match load_trust_roots(broker.is_encrypted(), authorities)? {
         Some(trust) => broker.with_trust(trust),
         None => broker,
     })
 }
 
 /// Loads the TLS trust roots if `needed`. An explicit `--ca-file` is always loaded, to validate it.
-fn trust(needed: bool, authorities: &Authorities) -> Result<Option<Trust>, BadInput> {
+fn load_trust_roots(needed: bool, authorities: &CaFlags) -> Result<Option<Trust>, BadInput> {
     let ca_file = authorities.ca_file.as_deref();
     Ok(if needed || ca_file.is_some() { Some(Trust::new(ca_file)?) } else { None })
 }
 
-fn gossip(overlay: &Overlay) -> Config {
+fn gossip_config(overlay: &OverlayFlags) -> Config {
     Config { original: !overlay.no_json_lines, ..Config::default() }
 }
 
 /// Starts the exporter if `--export` or `--on-held` is set. The caller registers it as a peer observer.
-async fn export(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) -> anyhow::Result<Option<Arc<Exporter>>> {
-    let program = flags.on_held.clone().map(|path| Program { path, limit: flags.on_held_limit });
+async fn start_exporter(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) -> anyhow::Result<Option<Arc<Exporter>>> {
+    let program = flags.on_held.clone().map(|path| Hook { path, limit: flags.on_held_limit });
     if flags.export.is_none() && program.is_none() {
         return Ok(None);
     }
     let (exporter, token) = (Arc::new(Exporter::default()), tasks.token().clone());
-    let config = ExportConfig { state: data_dir.join(export::STATE), folder: flags.export.clone(), program };
+    let config = ExportConfig { state: data_dir.join(export::STATE_FILE), folder: flags.export.clone(), program };
     let work = export::start(config, Arc::clone(&exporter), token).await.context("failed to start exporting files")?;
     tasks.spawn(work);
     Ok(Some(exporter))
 }
 
 /// Converts flags to the peers' blob download and storage policy.
-fn content_rules(flags: &ContentFlags) -> Rules {
-    Rules {
+fn content_rules(flags: &ContentFlags) -> TransferPolicy {
+    TransferPolicy {
         follow: match &flags.content {
-            Wanted::All => Follow::All,
-            Wanted::None => Follow::Nothing,
-            Wanted::Matching(pattern) => Follow::Matching(pattern.clone()),
+            ContentSelection::All => Follow::All,
+            ContentSelection::None => Follow::Nothing,
+            ContentSelection::Matching(pattern) => Follow::Matching(pattern.clone()),
         },
         up: Throttle::new(flags.upload_limit).into(),
         down: Throttle::new(flags.download_limit).into(),

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use crate::bench::cluster::Cluster;
-use crate::bench::report::Figures;
+use crate::bench::report::GossipReport;
 use crate::cli::bench::{BenchGossip, Phase, System};
 
 mod arrivals;
@@ -73,8 +73,8 @@ pub struct Comparison {
     /// Size of an update in bytes.
     pub payload: usize,
     /// Results for the plain TCP tree, if any selected phase has a baseline.
-    pub baseline: Option<Figures>,
-    pub grapevine: Figures,
+    pub baseline: Option<GossipReport>,
+    pub grapevine: GossipReport,
     pub ratio: Ratio,
 }
 
@@ -90,17 +90,17 @@ pub struct Ratio {
 }
 
 impl Ratio {
-    fn of(ours: &Figures, baseline: &Figures) -> Self {
-        let alone = ours.one_sender.as_ref().zip(baseline.one_sender.as_ref());
+    fn of(ours: &GossipReport, baseline: &GossipReport) -> Self {
+        let single = ours.one_sender.as_ref().zip(baseline.one_sender.as_ref());
         let burst = ours.burst.as_ref().zip(baseline.burst.as_ref());
         Self {
-            last_delivery_p50: alone.map(|(ours, baseline)| ours.last_delivery_ms.p50 / baseline.last_delivery_ms.p50),
+            last_delivery_p50: single.map(|(ours, baseline)| ours.last_delivery_ms.p50 / baseline.last_delivery_ms.p50),
             saturation: burst.map(|(ours, baseline)| ours.updates_per_second / baseline.updates_per_second),
             cpu_per_delivery: burst.map(|(ours, baseline)| ours.cost.cpu_us / baseline.cost.cpu_us),
         }
     }
 
-    fn line(&self) -> String {
+    fn summary(&self) -> String {
         let [last, saturation, cpu] = [self.last_delivery_p50, self.saturation, self.cpu_per_delivery]
             .map(|ratio| ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}")));
         format!(
@@ -113,30 +113,30 @@ impl Ratio {
 ///
 /// # Errors
 /// Fails if a phase cannot complete or writing to `out` fails.
-pub async fn run(order: &BenchGossip, out: &mut impl Write) -> Result<(), BenchError> {
-    if order.phases.contains(&Phase::Split) {
+pub async fn run(args: &BenchGossip, out: &mut impl Write) -> Result<(), BenchError> {
+    if args.phases.contains(&Phase::Split) {
         split::check()?;
     }
-    let mut lines = |line: String| {
-        if order.json { Ok(()) } else { writeln!(out, "{line}").and_then(|()| out.flush()) }
+    let mut print = |line: String| {
+        if args.json { Ok(()) } else { writeln!(out, "{line}").and_then(|()| out.flush()) }
     };
-    let (nodes, procs, payload) = (order.nodes, order.processes(), order.payload);
-    lines(format!("{nodes} nodes in {procs} processes, updates of {payload} bytes"))?;
-    lines(phases::load())?;
-    let baseline = if order.phases.iter().any(|phase| phase.has_baseline()) {
-        lines("--- baseline: a bare TCP tree of fan-out 4, no protocol ---".to_owned())?;
-        Some(measure(System::Tree, order, &mut lines).await?)
+    let (nodes, procs, payload) = (args.nodes, args.processes(), args.payload);
+    print(format!("{nodes} nodes in {procs} processes, updates of {payload} bytes"))?;
+    print(phases::load())?;
+    let baseline = if args.phases.iter().any(|phase| phase.has_baseline()) {
+        print("--- baseline: a bare TCP tree of fan-out 4, no protocol ---".to_owned())?;
+        Some(measure(System::Tree, args, &mut print).await?)
     } else {
         None
     };
-    lines("--- grapevine ---".to_owned())?;
-    let grapevine = measure(System::Grapevine, order, &mut lines).await?;
-    lines(phases::load())?;
+    print("--- grapevine ---".to_owned())?;
+    let grapevine = measure(System::Grapevine, args, &mut print).await?;
+    print(phases::load())?;
     let ratio = baseline.as_ref().map(|baseline| Ratio::of(&grapevine, baseline)).unwrap_or_default();
     if baseline.is_some() {
-        lines(ratio.line())?;
+        print(ratio.summary())?;
     }
-    if order.json {
+    if args.json {
         let comparison = Comparison { nodes, procs, payload, baseline, grapevine, ratio };
         writeln!(out, "{}", serde_json::to_string(&comparison)?)?;
     }
@@ -144,9 +144,9 @@ pub async fn run(order: &BenchGossip, out: &mut impl Write) -> Result<(), BenchE
 }
 
 /// Prints a line of the report. An error aborts the benchmark.
-type Say<'a> = dyn FnMut(String) -> io::Result<()> + 'a;
+type PrintLine<'a> = dyn FnMut(String) -> io::Result<()> + 'a;
 
-async fn measure(system: System, order: &BenchGossip, say: &mut Say<'_>) -> Result<Figures, BenchError> {
-    let mut cluster = Cluster::start(system, order, phases::updates(order)).await?;
-    phases::run(&mut cluster, system, say).await
+async fn measure(system: System, args: &BenchGossip, print: &mut PrintLine<'_>) -> Result<GossipReport, BenchError> {
+    let mut cluster = Cluster::start(system, args, phases::update_count(args)).await?;
+    phases::run(&mut cluster, system, print).await
 }

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shared::gossip::estimate::Estimate;
+use shared::gossip::estimate::RttEstimator;
 use shared::rng::Rng;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PartState};
@@ -24,19 +24,19 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 use uuid::Uuid;
 
-use crate::bridge::links::{HURRY, LinkEvent, LinkId, Links};
+use crate::bridge::links::{HEDGE_DELAY, LinkEvent, LinkId, Links};
 use crate::bridge::pending::{Forwarded, Pending};
-use crate::bridge::source::{Source, SourceEvent};
+use crate::bridge::source::{Subscription, SubscriptionEvent};
 use crate::broker::{Broker, BrokerError, Delivery, PREFETCH, explain};
 use crate::client::LinkError;
 use crate::cluster::Cluster;
-use crate::cluster::certificates::Speaker;
+use crate::cluster::certificates::LeafKind;
 use crate::cluster::credentials::{Credentials, CredentialsError};
 use crate::deadline::at;
 use crate::dial::HostPort;
 use crate::hub::Hub;
 use crate::log_lines::Line;
-use crate::outage::Outage;
+use crate::outage::LogThrottle;
 
 mod links;
 mod pending;
@@ -44,17 +44,17 @@ mod source;
 
 /// How long deliveries are held with no entry peer before being requeued. Well below RabbitMQ's 30-minute consumer
 /// timeout and well above a peer restart, so an outage costs at most one redelivery.
-const HOLD: Duration = Duration::from_mins(1);
+const HOLD_TIMEOUT: Duration = Duration::from_mins(1);
 /// Minimum delay before hedging to a second peer. Estimated as a few disk writes.
-const SOONEST: Duration = Duration::from_millis(50);
+const MIN_HEDGE_DELAY: Duration = Duration::from_millis(50);
 /// Above this many deferred changes, they expire sooner so that they do not fill the prefetch window.
-const DEFERRED: usize = PREFETCH as usize / 2;
+const DEFERRED_THRESHOLD: usize = PREFETCH as usize / 2;
 /// Maximum pending changes, in multiples of [`PREFETCH`]: one window each for the current and a lost subscription.
-const HELD: usize = 2;
+const MAX_PENDING_WINDOWS: usize = 2;
 /// How long RabbitMQ may keep counting a lost subscription as a consumer: two heartbeats plus a margin.
-const GHOST: Duration = Duration::from_secs(20);
+const STALE_CONSUMER_GRACE: Duration = Duration::from_secs(20);
 /// Timeout for querying the queue depth for a log message.
-const ASKING: Duration = Duration::from_secs(2);
+const DEPTH_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone)]
 pub struct BridgeConfig {
@@ -73,7 +73,7 @@ impl BridgeConfig {
     /// # Errors
     /// Fails if bridge credentials are unavailable.
     pub fn new(cluster: &Cluster, alone_from: watch::Sender<Option<Instant>>) -> Result<Self, CredentialsError> {
-        Ok(Self { cluster: cluster.name().to_string(), credentials: cluster.passing(Speaker::Bridge)?, alone_from })
+        Ok(Self { cluster: cluster.name().to_string(), credentials: cluster.passing(LeafKind::Bridge)?, alone_from })
     }
 }
 
@@ -89,21 +89,21 @@ pub async fn run<B: Broker>(
     let bridge = Bridge {
         links: Links::new(config.credentials, config.cluster, entries, Rng::from_seed(rng.any())),
         alone_from: config.alone_from,
-        has_read: false,
-        alone_since: Some(Instant::now()),
+        has_subscribed: false,
+        disconnected_since: Some(Instant::now()),
         hub,
-        source: Source::new(broker.clone(), Rng::from_seed(rng.any())),
+        source: Subscription::new(broker.clone(), Rng::from_seed(rng.any())),
         rng,
         broker,
         pending: BTreeMap::new(),
         last_request: 0,
-        answers: Estimate::default(),
+        response_time: RttEstimator::default(),
         forwarded: Forwarded::default(),
         state: None,
-        entry_outage: Outage::default(),
-        unsteady: false,
-        broker_outage: Outage::default(),
-        deferrals: Outage::default(),
+        entry_outage: LogThrottle::default(),
+        recovering: false,
+        broker_outage: LogThrottle::default(),
+        deferrals: LogThrottle::default(),
     };
     token.run_until_cancelled_owned(bridge.supervise()).await;
 }
@@ -111,60 +111,64 @@ pub async fn run<B: Broker>(
 struct Bridge<B: Broker> {
     links: Links,
     alone_from: watch::Sender<Option<Instant>>,
-    has_read: bool,
+    has_subscribed: bool,
     /// When the bridge lost its last link. `None` while connected, or once held deliveries have been requeued.
-    alone_since: Option<Instant>,
+    disconnected_since: Option<Instant>,
     hub: Option<Hub>,
     rng: Rng,
     broker: B,
-    source: Source<B>,
-    /// Changes awaiting an entry peer's response, by request ID. Bounded by [`HELD`].
+    source: Subscription<B>,
+    /// Changes awaiting an entry peer's response, by request ID. Bounded by [`MAX_PENDING_WINDOWS`].
     pending: BTreeMap<u64, Pending>,
     last_request: u64,
     /// Estimated response time of entry peers.
-    answers: Estimate,
+    response_time: RttEstimator,
     forwarded: Forwarded,
     /// The last reported state.
     state: Option<PartState>,
-    entry_outage: Outage,
+    entry_outage: LogThrottle,
     /// Whether a link was lost and no change has been accepted since.
-    unsteady: bool,
-    broker_outage: Outage,
-    deferrals: Outage,
+    recovering: bool,
+    broker_outage: LogThrottle,
+    deferrals: LogThrottle,
 }
 
 impl<B: Broker> Bridge<B> {
     async fn supervise(mut self) {
         loop {
             self.submit_due().await;
-            let takes_more = self.links.is_open() && self.pending.len() < HELD * usize::from(PREFETCH);
+            let takes_more = self.links.is_open() && self.pending.len() < MAX_PENDING_WINDOWS * usize::from(PREFETCH);
             let wake_at = self.wake_at();
             tokio::select! {
                 event = self.source.next(), if takes_more => self.on_source(event).await,
                 event = self.links.next() => self.on_links(event).await,
-                () = at(wake_at) => self.on_time().await,
+                () = at(wake_at) => self.on_timer().await,
             }
         }
     }
 
-    async fn on_source(&mut self, event: SourceEvent) {
+    async fn on_source(&mut self, event: SubscriptionEvent) {
         match event {
-            SourceEvent::Opened => {
+            SubscriptionEvent::Opened => {
                 if let Some(line) = self.broker_outage.over(Instant::now()) {
                     info!("[Bridge] reconnected to the broker {line}");
                 }
-                let ghost = if std::mem::replace(&mut self.has_read, true) { GHOST } else { Duration::ZERO };
-                self.alone_from.send_replace(Some(Instant::now() + ghost));
+                let grace = if std::mem::replace(&mut self.has_subscribed, true) {
+                    STALE_CONSUMER_GRACE
+                } else {
+                    Duration::ZERO
+                };
+                self.alone_from.send_replace(Some(Instant::now() + grace));
                 self.report_up();
             }
-            SourceEvent::Lost(error) => self.lose_broker(&error),
-            SourceEvent::Delivery(delivery) => self.on_delivery(delivery).await,
+            SubscriptionEvent::Lost(error) => self.lose_broker(&error),
+            SubscriptionEvent::Delivery(delivery) => self.on_delivery(delivery).await,
         }
     }
 
     async fn on_delivery(&mut self, delivery: Delivery) {
         let Delivery { id, body, tag, redelivered: _ } = delivery;
-        if self.forwarded.has(id) {
+        if self.forwarded.contains(id) {
             return self.ack(vec![tag]).await;
         }
         if let Some(pending) = self.pending.values_mut().find(|pending| pending.message == id) {
@@ -179,7 +183,7 @@ impl<B: Broker> Bridge<B> {
                 debug!(message.id = %id, "message has no file update to forward");
                 self.ack(vec![tag]).await;
             }
-            Err(error) => self.set_aside(id, vec![tag], explain(&error)).await,
+            Err(error) => self.dead_letter(id, vec![tag], explain(&error)).await,
         }
     }
 
@@ -199,7 +203,7 @@ impl<B: Broker> Bridge<B> {
     async fn submit(&mut self, request: u64, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let Some(pending) = self.pending.get_mut(&request) else { return };
-        pending.asked(id, Instant::now());
+        pending.submitted(id, Instant::now());
         let (update, content_at) = (pending.update.clone(), pending.content_at);
         match link.send(&PeerMessage::Submit { request, update, content_at }).await {
             Ok(()) => {}
@@ -214,7 +218,7 @@ impl<B: Broker> Bridge<B> {
             LinkEvent::Opened(id) => self.on_opened(id),
             LinkEvent::Received(id, message) => self.on_message(id, message).await,
             LinkEvent::Lost(id, entry, error) => self.on_lost(id, &entry, &error),
-            LinkEvent::Unreached(entry, error) => self.entry_failed(&entry, &error),
+            LinkEvent::DialFailed(entry, error) => self.entry_failed(&entry, &error),
             LinkEvent::NoEntries => self.report_down("no entry peer is available".to_owned()),
         }
     }
@@ -223,14 +227,14 @@ impl<B: Broker> Bridge<B> {
         let Some(link) = self.links.get(id) else { return };
         let (addr, durable) = (link.addr, link.durable);
         // Log only the primary link, not one opened for hedging.
-        if !self.unsteady && self.links.all() == [id] {
+        if !self.recovering && self.links.all() == [id] {
             let again = self.entry_outage.over(Instant::now()).map(|line| format!(" again, {line}"));
             info!("{}{}", Line::Forwarding(addr), again.unwrap_or_default());
             if !durable {
                 warn!(peer.addr = %addr, "[Bridge] the entry peer has no persistent storage; accepted changes may be lost if it stops");
             }
         }
-        self.alone_since = None;
+        self.disconnected_since = None;
         self.report_up();
     }
 
@@ -242,7 +246,7 @@ impl<B: Broker> Bridge<B> {
 
     fn on_lost(&mut self, id: LinkId, entry: &HostPort, error: &LinkError) {
         self.forget_link(id);
-        self.unsteady = true;
+        self.recovering = true;
         self.entry_failed(entry, error);
     }
 
@@ -256,18 +260,18 @@ impl<B: Broker> Bridge<B> {
             warn!("[Bridge] forward failed: {line}");
         }
         if !self.links.is_open() {
-            self.alone_since.get_or_insert_with(Instant::now);
+            self.disconnected_since.get_or_insert_with(Instant::now);
             self.report_down(reason);
         }
     }
 
     async fn on_message(&mut self, id: LinkId, message: PeerMessage) {
         match message {
-            PeerMessage::Accepted { request } => self.accepted(id, request).await,
+            PeerMessage::Accepted { request } => self.on_accepted(id, request).await,
             PeerMessage::Refused { request, reason } => {
                 self.give_up(request, format!("refused by the entry peer: {reason}")).await;
             }
-            PeerMessage::Deferred { request, reason } => self.deferred(id, request, &reason),
+            PeerMessage::Deferred { request, reason } => self.on_deferred(id, request, &reason),
             PeerMessage::Ping { nonce, catalogue: _, partner: _ } => {
                 let (catalogue, partner) = (Fingerprint::default(), Partner::default());
                 let Some(link) = self.links.get(id) else { return };
@@ -281,24 +285,24 @@ impl<B: Broker> Bridge<B> {
         }
     }
 
-    async fn accepted(&mut self, id: LinkId, request: u64) {
-        self.steady();
+    async fn on_accepted(&mut self, id: LinkId, request: u64) {
+        self.mark_healthy();
         // Another entry peer may have accepted the change first.
         let Some(pending) = self.pending.remove(&request) else { return };
-        if let Some(asked_at) = pending.asked_at(id) {
-            self.answers.sample(asked_at.elapsed());
+        if let Some(submitted_at) = pending.submitted_at(id) {
+            self.response_time.sample(submitted_at.elapsed());
         }
-        if pending.is_hurried() {
+        if pending.is_hedged() {
             self.links.prefer(id);
         }
-        if !self.pending.values().any(Pending::is_hurried) {
-            for closed in self.links.one_is_enough() {
+        if !self.pending.values().any(Pending::is_hedged) {
+            for closed in self.links.close_secondary() {
                 self.forget_link(closed);
             }
         }
-        self.tell_if_deferrals_are_over();
+        self.clear_deferrals_if_done();
         let Pending { message, tags, update, .. } = pending;
-        self.forwarded.remember(message);
+        self.forwarded.insert(message);
         info!("{}", Line::Forwarded(&update.file, update.version));
         if let Some(entry) = self.links.get(id).map(|link| link.addr) {
             let (file, owner) = (update.file.clone(), update.owner.clone());
@@ -308,15 +312,15 @@ impl<B: Broker> Bridge<B> {
     }
 
     /// Resets failure tracking after an entry peer accepts a change.
-    fn steady(&mut self) {
-        self.links.works();
-        self.unsteady = false;
+    fn mark_healthy(&mut self) {
+        self.links.reset_backoff();
+        self.recovering = false;
         if let Some(line) = self.entry_outage.over(Instant::now()) {
             info!("[Bridge] forwarding again, {line}");
         }
     }
 
-    fn tell_if_deferrals_are_over(&mut self) {
+    fn clear_deferrals_if_done(&mut self) {
         if self.pending.values().any(Pending::is_deferred) {
             return;
         }
@@ -329,7 +333,7 @@ impl<B: Broker> Bridge<B> {
     }
 
     /// Handles a deferral by scheduling a retry and requesting a link to a second entry peer.
-    fn deferred(&mut self, id: LinkId, request: u64, reason: &str) {
+    fn on_deferred(&mut self, id: LinkId, request: u64, reason: &str) {
         let Some(addr) = self.links.get(id).map(|link| link.addr) else { return };
         let Some(pending) = self.pending.get_mut(&request) else { return };
         pending.defer(id, Instant::now(), &mut self.rng);
@@ -348,11 +352,11 @@ impl<B: Broker> Bridge<B> {
     /// Dead-letters a pending change that no entry peer will accept.
     async fn give_up(&mut self, request: u64, reason: String) {
         let Some(Pending { message, tags, .. }) = self.pending.remove(&request) else { return };
-        self.tell_if_deferrals_are_over();
-        self.set_aside(message, tags, reason).await;
+        self.clear_deferrals_if_done();
+        self.dead_letter(message, tags, reason).await;
     }
 
-    async fn set_aside(&mut self, message: Uuid, mut tags: Vec<u64>, reason: String) {
+    async fn dead_letter(&mut self, message: Uuid, mut tags: Vec<u64>, reason: String) {
         warn!("[Bridge] Unrecognized message: {message}: {reason}");
         // With no tag, the subscription was lost and the message cannot be rejected, only reported.
         if let Some(tag) = tags.pop()
@@ -390,52 +394,53 @@ impl<B: Broker> Bridge<B> {
     }
 
     /// Returns how long to wait for a response before hedging to a second peer.
-    fn patience(&self) -> Duration {
-        self.answers.longest().unwrap_or(HURRY).clamp(SOONEST, HURRY)
+    fn hedge_delay(&self) -> Duration {
+        self.response_time.longest().unwrap_or(HEDGE_DELAY).clamp(MIN_HEDGE_DELAY, HEDGE_DELAY)
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        let patience = self.patience();
+        let hedge_delay = self.hedge_delay();
         let pending = self.pending.values().filter(|_| self.links.is_open());
-        let due = pending.filter_map(|pending| pending.wake_at(patience)).min();
-        let hold = self.alone_since.map(|since| since + HOLD);
+        let due = pending.filter_map(|pending| pending.wake_at(hedge_delay)).min();
+        let hold = self.disconnected_since.map(|since| since + HOLD_TIMEOUT);
         due.into_iter().chain(hold).min()
     }
 
-    async fn on_time(&mut self) {
-        let (now, patience) = (Instant::now(), self.patience());
-        let silent: BTreeSet<LinkId> = self.pending.values().flat_map(|pending| pending.silent(now)).collect();
-        for id in silent {
+    async fn on_timer(&mut self) {
+        let (now, hedge_delay) = (Instant::now(), self.hedge_delay());
+        let timed_out: BTreeSet<LinkId> =
+            self.pending.values().flat_map(|pending| pending.timed_out_links(now)).collect();
+        for id in timed_out {
             self.lose_link(id, &LinkError::Silent("respond"));
         }
-        let late = self.pending.values_mut().map(|pending| pending.becomes_late(patience, now));
+        let late = self.pending.values_mut().map(|pending| pending.hedge_if_late(hedge_delay, now));
         if late.fold(false, |any, late| any | late) {
             self.links.want_second();
         }
-        let crowded = self.pending.values().filter(|pending| pending.is_deferred()).count() > DEFERRED;
-        let hopeless = self.pending.iter().filter(|(_, pending)| pending.is_hopeless(crowded, now));
-        let hopeless: Vec<u64> = hopeless.map(|(request, _)| *request).collect();
-        for request in hopeless {
+        let congested = self.pending.values().filter(|pending| pending.is_deferred()).count() > DEFERRED_THRESHOLD;
+        let expired = self.pending.iter().filter(|(_, pending)| pending.is_expired(congested, now));
+        let expired: Vec<u64> = expired.map(|(request, _)| *request).collect();
+        for request in expired {
             self.give_up(request, "entry peers deferred the change for too long".to_owned()).await;
         }
-        if self.alone_since.is_some_and(|since| now >= since + HOLD) {
-            self.alone_since = None;
-            self.give_back().await;
+        if self.disconnected_since.is_some_and(|since| now >= since + HOLD_TIMEOUT) {
+            self.disconnected_since = None;
+            self.release_deliveries().await;
         }
     }
 
     /// Unsubscribes so that other bridges can take over the deliveries. Changes from an earlier, lost subscription are
     /// kept, because they may exist nowhere else.
-    async fn give_back(&mut self) {
+    async fn release_deliveries(&mut self) {
         self.source.close();
         self.alone_from.send_replace(None);
         self.pending.retain(|_, pending| pending.tags.is_empty());
-        self.tell_if_deferrals_are_over();
-        let waiting = match timeout(ASKING, self.broker.waiting()).await {
+        self.clear_deferrals_if_done();
+        let waiting = match timeout(DEPTH_QUERY_TIMEOUT, self.broker.waiting()).await {
             Ok(Ok(waiting)) => waiting.to_string(),
             Ok(Err(_)) | Err(_) => "an unknown number of".to_owned(),
         };
-        warn!("[Bridge] no entry peer for {HOLD:?}: {waiting} messages are waiting at the broker");
+        warn!("[Bridge] no entry peer for {HOLD_TIMEOUT:?}: {waiting} messages are waiting at the broker");
     }
 
     fn report_up(&mut self) {

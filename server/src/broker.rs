@@ -16,7 +16,7 @@ pub mod amqp;
 pub mod embedded;
 
 /// Backoff used by the relay and the bridge when reconnecting to the broker.
-pub const RECONNECT: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
+pub const RECONNECT_BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 /// Maximum messages in flight per publisher. Measured with RabbitMQ, 256 matches the throughput of unconfirmed
 /// publishing.
 pub const WINDOW: usize = 256;
@@ -164,3 +164,7 @@ pub fn explain(error: &dyn Error) -> String {
     }
     text
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::RECONNECT_BACKOFF as RECONNECT;

@@ -12,15 +12,15 @@ use shared::wire::rest::Problem;
 use tokio::time::timeout;
 
 use crate::dial::HostPort;
-use crate::site::Site;
+use crate::site::Endpoint;
 use crate::tls::Trust;
 
 /// Maximum response body size, in bytes.
-const ANSWER_BYTES: usize = 64 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// An error sending a request or printing its response.
 #[derive(Debug, thiserror::Error)]
-pub enum CallError {
+pub enum RequestError {
     #[error("failed to build HTTP request")]
     Question(#[from] axum::http::Error),
     #[error("failed to connect to {0} (check the server URL)")]
@@ -48,45 +48,49 @@ pub enum CallError {
 ///
 /// Fails if the server is unreachable, responds with an error, or takes longer than `limit`.
 pub async fn call(
-    site: &Site,
+    endpoint: &Endpoint,
     trust: Option<&Trust>,
     (method, path): (Method, &str),
     user: Option<&UserId>,
     limit: Duration,
-) -> Result<Bytes, CallError> {
-    let uri = format!("{}{path}", site.base);
-    let mut request = Request::builder().method(method).uri(uri).header(header::HOST, &site.authority);
+) -> Result<Bytes, RequestError> {
+    let uri = format!("{}{path}", endpoint.base);
+    let mut request = Request::builder().method(method).uri(uri).header(header::HOST, &endpoint.authority);
     if let Some(user) = user {
         request = request.header("X-User-Id", user.as_str());
     }
     let mut request = request.body(Body::empty())?;
-    request.headers_mut().extend(site.authorization().map(|value| (header::AUTHORIZATION, value)));
-    timeout(limit, exchange(site, trust, request)).await.map_err(|_elapsed| CallError::TooSlow(limit))?
+    request.headers_mut().extend(endpoint.authorization().map(|value| (header::AUTHORIZATION, value)));
+    timeout(limit, exchange(endpoint, trust, request)).await.map_err(|_elapsed| RequestError::TooSlow(limit))?
 }
 
-async fn exchange(site: &Site, trust: Option<&Trust>, request: Request<Body>) -> Result<Bytes, CallError> {
-    let connected = site.connect(trust).await;
-    let stream = connected.map_err(|error| CallError::Connect(site.place.clone(), error))?;
+async fn exchange(endpoint: &Endpoint, trust: Option<&Trust>, request: Request<Body>) -> Result<Bytes, RequestError> {
+    let connected = endpoint.connect(trust).await;
+    let stream = connected.map_err(|error| RequestError::Connect(endpoint.place.clone(), error))?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let exchange = async {
-        let answer = sender.send_request(request).await?;
-        let status = answer.status();
-        let body = to_bytes(Body::new(answer.into_body()), ANSWER_BYTES).await;
-        body.map(|body| (status, body)).map_err(|error| CallError::Answer(error.to_string()))
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        let body = to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await;
+        body.map(|body| (status, body)).map_err(|error| RequestError::Answer(error.to_string()))
     };
-    let driven = async { connection.await.map_err(CallError::from) };
+    let driven = async { connection.await.map_err(RequestError::from) };
     let (status, body) = tokio::select! {
         // Poll the exchange first: the connection finishes earlier only if it was interrupted.
         biased;
         done = exchange => done?,
-        ended = driven => return Err(ended.err().unwrap_or_else(|| CallError::Answer("connection closed early".to_owned()))),
+        ended = driven => return Err(ended.err().unwrap_or_else(|| RequestError::Answer("connection closed early".to_owned()))),
     };
     if status.is_success() {
         return Ok(body);
     }
-    let problem: Problem = serde_json::from_slice(&body).map_err(|error| CallError::Answer(error.to_string()))?;
+    let problem: Problem = serde_json::from_slice(&body).map_err(|error| RequestError::Answer(error.to_string()))?;
     Err(match status {
-        StatusCode::UNAUTHORIZED => CallError::Nobody(problem.detail),
-        _ => CallError::Refused(format!("{} ({})", problem.title, problem.detail)),
+        StatusCode::UNAUTHORIZED => RequestError::Nobody(problem.detail),
+        _ => RequestError::Refused(format!("{} ({})", problem.title, problem.detail)),
     })
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::RequestError as CallError;

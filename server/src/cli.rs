@@ -16,7 +16,7 @@ use crate::cli::republish::Republish;
 use crate::cli::serve::Serve;
 use crate::cli::simulate::Simulate;
 use crate::cli::watch::Watch;
-use crate::cli::way::Way;
+use crate::cli::way::Trace;
 use crate::site::Token;
 use crate::telemetry::LogFormat;
 
@@ -37,7 +37,7 @@ pub mod watch;
 pub mod way;
 
 /// Help heading for the global flags.
-const EVERYWHERE: &str = "Global options";
+const GLOBAL_OPTIONS: &str = "Global options";
 
 /// Upload a file once and distribute it to every machine.
 #[derive(Debug, Parser)]
@@ -58,11 +58,11 @@ pub struct Cli {
     /// TOML file with flag values. Use one table per command, such as `[serve]` or `[bench.gossip]`, and put global
     /// options before the first table. Flags override environment variables, which override the file. Empty variables
     /// are ignored.
-    #[arg(long, global = true, value_name = "FILE", env = "GRAPEVINE_CONFIG", help_heading = EVERYWHERE, display_order = 1000)]
+    #[arg(long, global = true, value_name = "FILE", env = "GRAPEVINE_CONFIG", help_heading = GLOBAL_OPTIONS, display_order = 1000)]
     pub config: Option<PathBuf>,
     /// Log output format.
     #[arg(long, global = true, value_enum, default_value = "human", env = "GRAPEVINE_LOG_FORMAT",
-        help_heading = EVERYWHERE, display_order = 1001)]
+        help_heading = GLOBAL_OPTIONS, display_order = 1001)]
     pub log_format: LogFormat,
     #[command(subcommand)]
     pub command: Command,
@@ -96,7 +96,7 @@ pub enum Command {
     /// Chart how a file's latest version propagated to the peers over time.
     #[command(after_help = "Examples:\n  grapevine trace report.pdf --user alice")]
     #[command(name = "trace", visible_alias = "way")]
-    Way(Way),
+    Way(Trace),
     /// Check a data directory for missing or corrupt data. Exits with status 1 if problems remain.
     #[command(after_help = "Examples:\n  \
         grapevine fsck\n  \
@@ -132,7 +132,7 @@ pub enum Command {
 
 /// CA options for outgoing TLS connections.
 #[derive(Debug, Clone, Args)]
-pub struct Authorities {
+pub struct CaFlags {
     /// PEM file of CA certificates to trust for amqps, https and wss URLs, instead of the system trust store.
     #[arg(long, value_name = "FILE", env = "GRAPEVINE_CA_FILE")]
     pub ca_file: Option<PathBuf>,
@@ -140,22 +140,22 @@ pub struct Authorities {
 
 /// Options shared by commands that connect to a server's API.
 #[derive(Debug, Clone, Args)]
-pub struct Calling {
+pub struct ClientFlags {
     /// API token, for servers with accounts. Prefer `GRAPEVINE_TOKEN`: other local users can see command-line
     /// arguments.
     #[arg(long, value_name = "TOKEN", env = "GRAPEVINE_TOKEN", hide_env_values = true)]
     pub token: Option<Token>,
     #[command(flatten)]
-    pub authorities: Authorities,
+    pub authorities: CaFlags,
 }
 
 impl Command {
     /// Returns an error message if the combination of flags is invalid.
     pub fn contradiction(&self) -> Option<String> {
         match self {
-            Self::Serve(serve) => serve.contradiction(),
-            Self::Bridge(bridge) => bridge.contradiction(),
-            Self::Peer(peer) => peer.contradiction(),
+            Self::Serve(serve) => serve.validation_error(),
+            Self::Bridge(bridge) => bridge.validation_error(),
+            Self::Peer(peer) => peer.validation_error(),
             Self::Concurrency(_)
             | Self::Watch(_)
             | Self::Way(_)
@@ -172,7 +172,7 @@ impl Command {
 
 /// Overlay options shared by `serve` and `peer`.
 #[derive(Debug, Clone, Args)]
-pub struct Overlay {
+pub struct OverlayFlags {
     /// Cluster name. Peers with a different name are rejected. A cluster member uses its cluster's name automatically.
     #[arg(long, default_value_t, value_name = "NAME", env = "GRAPEVINE_CLUSTER")]
     pub cluster: ClusterName,
@@ -186,6 +186,10 @@ pub struct Overlay {
     #[arg(long, env = "GRAPEVINE_NO_JSON_LINES")]
     pub no_json_lines: bool,
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{CaFlags as Authorities, ClientFlags as Calling, OverlayFlags as Overlay};
 
 #[cfg(test)]
 mod tests {

@@ -9,9 +9,9 @@ use shared::wire::peer::{DURABLE, Hello, MAJOR, MINOR, Mismatch, PeerMessage, Pu
 use tokio::time::timeout;
 
 use crate::cluster::certificates::Member;
-use crate::cluster::credentials::{Credentials, FORGED};
+use crate::cluster::credentials::{Credentials, FORGED_REVOCATIONS};
 use crate::connection::codec::{Codec, Decoded};
-use crate::connection::{Connection, HELLO_LIMIT, WRITE_LIMIT};
+use crate::connection::{Connection, HELLO_TIMEOUT, WRITE_TIMEOUT};
 use crate::dial::{HostPort, Resolver};
 
 /// An error communicating with a peer.
@@ -59,7 +59,7 @@ pub struct Link {
     connection: Connection,
     codec: Codec,
     /// Decoded messages not yet returned to the caller.
-    heard: VecDeque<PeerMessage>,
+    pending: VecDeque<PeerMessage>,
     /// Decoding error to return after the pending messages.
     failure: Option<LinkError>,
 }
@@ -79,7 +79,7 @@ impl Link {
             me: me.clone(),
             connection,
             codec: Codec::Unknown { original: true },
-            heard: VecDeque::new(),
+            pending: VecDeque::new(),
             failure: None,
         };
         let hello = Hello {
@@ -94,7 +94,7 @@ impl Link {
         };
         link.send(&PeerMessage::Hello(hello)).await?;
         let first =
-            timeout(HELLO_LIMIT, link.receive()).await.map_err(|_elapsed| LinkError::Silent("send its hello"))??;
+            timeout(HELLO_TIMEOUT, link.receive()).await.map_err(|_elapsed| LinkError::Silent("send its hello"))??;
         link.durable = check_hello(first, cluster, link.connection.member())?;
         Ok(link)
     }
@@ -106,7 +106,7 @@ impl Link {
     /// Fails if encoding or writing fails. The link stays usable only after [`LinkError::Frame`].
     pub async fn send(&mut self, message: &PeerMessage) -> Result<(), LinkError> {
         let frame = frame::encode(message)?;
-        let written = timeout(WRITE_LIMIT, self.connection.write_all(&frame)).await;
+        let written = timeout(WRITE_TIMEOUT, self.connection.write_all(&frame)).await;
         written.map_err(|_elapsed| LinkError::Silent("accept a frame"))?.map_err(LinkError::Broken)
     }
 
@@ -117,10 +117,10 @@ impl Link {
     /// Fails if the connection closes or the peer sends invalid data.
     pub async fn receive(&mut self) -> Result<PeerMessage, LinkError> {
         loop {
-            match self.heard.pop_front() {
-                Some(PeerMessage::Revocations(list)) if self.me.shown().is_some() => {
+            match self.pending.pop_front() {
+                Some(PeerMessage::Revocations(list)) if self.me.tls_context().is_some() => {
                     if !self.me.take(list).await {
-                        return Err(LinkError::Unreadable(FORGED.to_owned()));
+                        return Err(LinkError::Unreadable(FORGED_REVOCATIONS.to_owned()));
                     }
                     continue;
                 }
@@ -135,7 +135,7 @@ impl Link {
             }
             let (decoded, failure) = self.codec.take();
             match decoded {
-                Decoded::Messages(messages) => self.heard.extend(messages),
+                Decoded::Messages(messages) => self.pending.extend(messages),
                 Decoded::Lines(_) => return Err(LinkError::Original),
             }
             self.failure = failure.map(|reason| match &self.codec {

@@ -22,10 +22,10 @@ use tokio::sync::watch;
 
 use crate::cluster::authority::Authority;
 use crate::cluster::backup::BackupError;
-use crate::cluster::certificates::Speaker;
+use crate::cluster::certificates::LeafKind;
 use crate::cluster::credentials::{Credentials, CredentialsError, Machine};
 use crate::cluster::joining::JoinError;
-use crate::cluster::key::{FILE, Key, KeyError};
+use crate::cluster::key::{IDENTITY_FILE, Key, KeyError};
 use crate::cluster::revocations::{RevocationError, Revocations};
 use crate::dial::HostPort;
 use crate::private_file;
@@ -48,7 +48,7 @@ pub mod succession;
 /// Subdirectory of the data directory that holds the membership files.
 const DIR: &str = "cluster";
 /// File that stores the machine's [`Admission`].
-const MEMBER: &str = "member.json";
+const MEMBER_FILE: &str = "member.json";
 /// Message for a machine whose CA key was rotated on another machine.
 pub const SUPERSEDED: &str = "the cluster's CA key was rotated on another machine, so this machine can no longer enrol or revoke members. \
  If you rotated it, restore a new backup of that machine here. If not, the key was stolen: run `grapevine \
@@ -132,7 +132,7 @@ impl Cluster {
     ///
     /// Fails if the key or certificates are unreadable or invalid.
     pub fn of(dir: &Path) -> Result<Option<Self>, ClusterError> {
-        let Some((key, admission, authority)) = papers(dir)? else { return Ok(None) };
+        let Some((key, admission, authority)) = load_membership(dir)? else { return Ok(None) };
         let peers = watch::Sender::new(peers_of(dir, &admission)?);
         let machine = Arc::new(Machine::new(key, &admission, authority, &dir.join(DIR))?);
         let member = Member { machine, role: admission.role, peers };
@@ -146,14 +146,14 @@ impl Cluster {
     ///
     /// Fails if the new certificates are unusable. The previous ones then stay in effect.
     pub fn refresh(&self, dir: &Path) -> Result<bool, ClusterError> {
-        let mut has_other_key = false;
-        if let Some((member, (_key, admission, authority))) = self.member.as_ref().zip(papers(dir)?) {
+        let mut ca_key_changed = false;
+        if let Some((member, (_key, admission, authority))) = self.member.as_ref().zip(load_membership(dir)?) {
             let peers = peers_of(dir, &admission)?;
-            has_other_key = !member.machine.revocations().obeys(&credentials::authority_of(&admission)?);
+            ca_key_changed = !member.machine.revocations().trusts(&credentials::ca_public_key(&admission)?);
             member.machine.replace(&admission, authority)?;
             member.peers.send_if_modified(|known| std::mem::replace(known, peers.clone()) != peers);
         }
-        Ok(has_other_key)
+        Ok(ca_key_changed)
     }
 
     pub fn name(&self) -> &ClusterName {
@@ -179,7 +179,7 @@ impl Cluster {
     /// Never completes in an unauthenticated cluster.
     pub async fn doubted(&self) -> Vec<HostPort> {
         match &self.member {
-            Some(member) => member.machine.doubted().await,
+            Some(member) => member.machine.wait_for_untrusted().await,
             None => pending().await,
         }
     }
@@ -194,7 +194,7 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the leaf certificate cannot be issued.
-    pub fn credentials(&self, key: &Key, speaker: Speaker) -> Result<Credentials, CredentialsError> {
+    pub fn credentials(&self, key: &Key, speaker: LeafKind) -> Result<Credentials, CredentialsError> {
         Credentials::new(key, speaker, self.member.as_ref().map(|member| Arc::clone(&member.machine)))
     }
 
@@ -203,7 +203,7 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the key or certificate cannot be generated.
-    pub fn passing(&self, speaker: Speaker) -> Result<Credentials, CredentialsError> {
+    pub fn passing(&self, speaker: LeafKind) -> Result<Credentials, CredentialsError> {
         self.credentials(&Key::generate()?, speaker)
     }
 }
@@ -219,24 +219,24 @@ fn peers_of(dir: &Path, admission: &Admission) -> Result<Vec<HostPort>, ClusterE
 /// # Errors
 ///
 /// Fails if `dir` already belongs to a cluster or is not writable.
-pub fn begin(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
-    refuse_member(dir)?;
+pub fn init(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
+    ensure_not_enrolled(dir)?;
     let folder = dir.join(DIR);
-    let made = private_file::make_folder(&folder).and_then(|()| forget_notes(&folder));
+    let made = private_file::make_folder(&folder).and_then(|()| clear_ca_records(&folder));
     made.map_err(|error| ClusterError::File(folder.clone(), error))?;
     Key::generate()?.write(&folder.join(authority::KEY))?;
-    become_first(dir, name, Role::Api, Vec::new())
+    enrol_self(dir, name, Role::Api, Vec::new())
 }
 
 /// Deletes the members and invitations left by a previous CA, so that a new cluster does not inherit them. Blocking.
-fn forget_notes(folder: &Path) -> io::Result<()> {
-    for notes in [roll::FOLDER, open_invitations::FOLDER] {
-        match fs::remove_dir_all(folder.join(notes)) {
+fn clear_ca_records(folder: &Path) -> io::Result<()> {
+    for subdir in [roll::FOLDER, open_invitations::FOLDER] {
+        match fs::remove_dir_all(folder.join(subdir)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    succession::forget(folder)
+    succession::clear_superseded(folder)
 }
 
 /// Returns the path of the marker file that exists once the CA key was rotated on another machine.
@@ -250,13 +250,13 @@ pub fn superseded_file(dir: &Path) -> PathBuf {
 ///
 /// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
 pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, ClusterError> {
-    refuse_member(dir)?;
+    ensure_not_enrolled(dir)?;
     Key::of(dir, false)?;
     // Check the key's permissions first: failing later would waste the invitation.
-    let key = Key::read_private(&dir.join(FILE))?;
+    let key = Key::read_private(&dir.join(IDENTITY_FILE))?;
     let admission = joining::join(invitation, &key).await?;
     let admission = Admission { peers: vec![invitation.place.clone()], ..admission };
-    keep(dir, &admission)?;
+    save_admission(dir, &admission)?;
     Ok(admission)
 }
 
@@ -272,7 +272,7 @@ pub fn leave(dir: &Path) -> Result<ClusterName, ClusterError> {
     if authority_key(dir).exists() && !superseded_file(dir).exists() {
         return Err(ClusterError::Leave { cluster, folder });
     }
-    let key = dir.join(FILE);
+    let key = dir.join(IDENTITY_FILE);
     match fs::remove_file(&key) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ClusterError::File(key, error)),
         _ => {}
@@ -282,25 +282,26 @@ pub fn leave(dir: &Path) -> Result<ClusterName, ClusterError> {
 }
 
 /// Enrols this machine with its own CA key and returns the machine ID.
-fn become_first(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String>) -> Result<PeerId, ClusterError> {
+fn enrol_self(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String>) -> Result<PeerId, ClusterError> {
     let (folder, key) = (dir.join(DIR), Key::of(dir, false)?);
-    let authority = Authority::of(&folder, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
+    let authority = Authority::load(&folder, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
     let admission = authority.sign(role, key.public()).map_err(CredentialsError::from)?;
     let host = open_invitations::host();
-    authority.remember(key.peer(), role, &host, String::new()).map_err(|error| ClusterError::File(folder, error))?;
-    keep(dir, &Admission { peers, ..admission })?;
+    authority.register(key.peer(), role, &host, String::new()).map_err(|error| ClusterError::File(folder, error))?;
+    save_admission(dir, &Admission { peers, ..admission })?;
     Ok(key.peer())
 }
 
 /// Loads the machine's key, its certificates and, if present, the CA.
-fn papers(dir: &Path) -> Result<Option<(Key, Admission, Option<Authority>)>, ClusterError> {
+fn load_membership(dir: &Path) -> Result<Option<(Key, Admission, Option<Authority>)>, ClusterError> {
     let Some(admission) = admission(dir)? else { return Ok(None) };
-    let (key, authority) = (Key::read_private(&dir.join(FILE))?, Authority::of(&dir.join(DIR), &admission.cluster)?);
+    let (key, authority) =
+        (Key::read_private(&dir.join(IDENTITY_FILE))?, Authority::load(&dir.join(DIR), &admission.cluster)?);
     let admission = match &authority {
         // A CA machine reissues its own certificate, so it never expires.
         Some(authority) => {
-            let anew = authority.sign(admission.role, key.public()).map_err(CredentialsError::from)?;
-            Admission { peers: admission.peers, ..anew }
+            let reissued = authority.sign(admission.role, key.public()).map_err(CredentialsError::from)?;
+            Admission { peers: admission.peers, ..reissued }
         }
         None => admission,
     };
@@ -330,9 +331,9 @@ pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
 ///
 /// Fails if `dir` belongs to no cluster.
 pub fn status(dir: &Path) -> Result<Status, ClusterError> {
-    let (key, admission, authority) = papers(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
+    let (key, admission, authority) = load_membership(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
     let (machine, folder) = (key.peer(), dir.join(DIR));
-    let list = revocations::read(&folder, &admission.cluster, &credentials::authority_of(&admission)?);
+    let list = revocations::read(&folder, &admission.cluster, &credentials::ca_public_key(&admission)?);
     let revoked = list.map_err(|error| ClusterError::File(folder, error))?.machines.contains(&machine);
     let Admission { cluster, role, .. } = admission;
     let invites = authority.is_some();
@@ -342,7 +343,7 @@ pub fn status(dir: &Path) -> Result<Status, ClusterError> {
 
 /// Returns the path of `member.json`, the last file written when credentials change.
 pub fn member_file(dir: &Path) -> PathBuf {
-    dir.join(DIR).join(MEMBER)
+    dir.join(DIR).join(MEMBER_FILE)
 }
 
 /// Returns the path of the CA's private key.
@@ -350,7 +351,7 @@ pub fn authority_key(dir: &Path) -> PathBuf {
     dir.join(DIR).join(authority::KEY)
 }
 
-fn refuse_member(dir: &Path) -> Result<(), ClusterError> {
+fn ensure_not_enrolled(dir: &Path) -> Result<(), ClusterError> {
     let member = |Admission { cluster, .. }| Err(ClusterError::Member { dir: dir.to_owned(), cluster });
     admission(dir)?.map_or(Ok(()), member)?;
     let key = authority_key(dir);
@@ -358,10 +359,14 @@ fn refuse_member(dir: &Path) -> Result<(), ClusterError> {
 }
 
 /// Writes `member.json`, which completes enrolment.
-fn keep(dir: &Path, admission: &Admission) -> Result<(), ClusterError> {
+fn save_admission(dir: &Path, admission: &Admission) -> Result<(), ClusterError> {
     let path = member_file(dir);
     let text =
         serde_json::to_vec_pretty(admission).map_err(|error| ClusterError::Damaged(path.clone(), error.to_string()))?;
     let written = private_file::make_folder(&dir.join(DIR)).and_then(|()| private_file::write(&path, &text));
     written.map_err(|error| ClusterError::File(path, error))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::init as begin;

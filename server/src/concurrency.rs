@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use self::race::Method;
 use self::recorder::Recorder;
-use self::stop::Stop;
+use self::stop::StopSignal;
 use crate::hub::Hub;
 
 mod deadlock;
@@ -29,7 +29,7 @@ mod terminal;
 mod turns;
 
 /// Number of recent runs retained for lookup. Not tuned.
-const KEPT_RUNS: usize = 16;
+const MAX_RETAINED_RUNS: usize = 16;
 
 /// The reason a lab run was not started.
 #[derive(Debug, thiserror::Error)]
@@ -46,11 +46,11 @@ pub enum LabError {
 /// stops the threads.
 #[derive(Debug, Clone)]
 pub struct Lab {
-    bench: Arc<Bench>,
+    inner: Arc<LabInner>,
 }
 
 #[derive(Debug)]
-struct Bench {
+struct LabInner {
     hub: Hub,
     /// Held only briefly, and never across an await.
     runs: Mutex<Runs>,
@@ -58,10 +58,10 @@ struct Bench {
 
 #[derive(Debug, Default)]
 struct Runs {
-    /// Oldest first, at most [`KEPT_RUNS`].
-    kept: VecDeque<Arc<Mutex<LabRunOut>>>,
+    /// Oldest first, at most [`MAX_RETAINED_RUNS`].
+    recent: VecDeque<Arc<Mutex<LabRunOut>>>,
     /// The coordinator thread and stop signal of the latest run.
-    conductor: Option<(JoinHandle<()>, Arc<Stop>)>,
+    coordinator: Option<(JoinHandle<()>, Arc<StopSignal>)>,
     /// Set on shutdown to reject new runs.
     is_closed: bool,
 }
@@ -69,7 +69,7 @@ struct Runs {
 impl Lab {
     /// Creates a lab that emits its events to `hub`.
     pub fn new(hub: Hub) -> Self {
-        Self { bench: Arc::new(Bench { hub, runs: Mutex::default() }) }
+        Self { inner: Arc::new(LabInner { hub, runs: Mutex::default() }) }
     }
 
     /// Starts a run in the background. Poll it with [`Lab::get`].
@@ -77,65 +77,66 @@ impl Lab {
     /// # Errors
     /// Fails if a value in `config` is out of range or the lab is busy.
     pub fn start(&self, config: LabConfig) -> Result<LabRunOut, LabError> {
-        check(&config).map_err(LabError::Invalid)?;
-        let mut runs = lock(&self.bench.runs);
-        let busy = runs.kept.back().is_some_and(|last| lock(last).state == LabState::Running);
+        validate(&config).map_err(LabError::Invalid)?;
+        let mut runs = lock(&self.inner.runs);
+        let busy = runs.recent.back().is_some_and(|last| lock(last).state == LabState::Running);
         if busy || runs.is_closed {
             return Err(LabError::Busy);
         }
-        let begun = new_run(config);
-        let run = Arc::new(Mutex::new(begun.clone()));
-        let (hub, record, stop) = (self.bench.hub.clone(), Arc::clone(&run), Arc::<Stop>::default());
-        let asked = Arc::clone(&stop);
-        let conductor = thread::Builder::new().name("lab".to_owned()).spawn(move || conduct(&hub, &asked, &record));
-        let conductor = conductor.map_err(|error| {
+        let started = new_run(config);
+        let run = Arc::new(Mutex::new(started.clone()));
+        let (hub, record, stop) = (self.inner.hub.clone(), Arc::clone(&run), Arc::<StopSignal>::default());
+        let thread_stop = Arc::clone(&stop);
+        let coordinator =
+            thread::Builder::new().name("lab".to_owned()).spawn(move || coordinate(&hub, &thread_stop, &record));
+        let coordinator = coordinator.map_err(|error| {
             warn!(%error, "failed to spawn the lab thread");
             LabError::Busy
         })?;
-        runs.conductor = Some((conductor, stop));
-        if runs.kept.len() == KEPT_RUNS {
-            runs.kept.pop_front();
+        runs.coordinator = Some((coordinator, stop));
+        if runs.recent.len() == MAX_RETAINED_RUNS {
+            runs.recent.pop_front();
         }
-        runs.kept.push_back(run);
-        Ok(begun)
+        runs.recent.push_back(run);
+        Ok(started)
     }
 
     /// Returns the current state of a run, if it is among the last 16.
     pub fn get(&self, id: &str) -> Option<LabRunOut> {
-        let runs = lock(&self.bench.runs);
-        runs.kept.iter().map(|run| lock(run)).find(|run| run.id == id).map(|run| run.clone())
+        let runs = lock(&self.inner.runs);
+        runs.recent.iter().map(|run| lock(run)).find(|run| run.id == id).map(|run| run.clone())
     }
 
     /// Cancels a run without waiting for its threads to exit. Returns whether the run exists.
     pub fn cancel(&self, id: &str) -> bool {
-        let runs = lock(&self.bench.runs);
-        let is_last = runs.kept.back().is_some_and(|last| lock(last).id == id);
-        if let (true, Some((_, stop))) = (is_last, &runs.conductor) {
-            stop.ask();
+        let runs = lock(&self.inner.runs);
+        let is_last = runs.recent.back().is_some_and(|last| lock(last).id == id);
+        if let (true, Some((_, stop))) = (is_last, &runs.coordinator) {
+            stop.request();
         }
-        is_last || runs.kept.iter().any(|run| lock(run).id == id)
+        is_last || runs.recent.iter().any(|run| lock(run).id == id)
     }
 
     /// Cancels the current run, blocks for the few milliseconds its threads need to exit, and rejects further runs.
     pub fn stop(&self) {
-        self.bench.stop();
+        self.inner.stop();
     }
 }
 
-impl Bench {
+impl LabInner {
     fn stop(&self) {
         let mut runs = lock(&self.runs);
         runs.is_closed = true;
-        let Some((conductor, stop)) = runs.conductor.take() else { return };
+        let Some((coordinator, stop)) = runs.coordinator.take() else { return };
         drop(runs);
-        stop.ask();
-        if conductor.join().is_err() {
+        stop.request();
+        if coordinator.join().is_err() {
             warn!("a lab thread panicked");
         }
     }
 }
 
-impl Drop for Bench {
+impl Drop for LabInner {
     fn drop(&mut self) {
         self.stop();
     }
@@ -151,25 +152,25 @@ pub fn run_in_terminal(config: LabConfig, out: &mut impl Write) -> io::Result<La
 }
 
 /// Runs all demonstrations on the coordinator thread and marks the run as finished.
-fn conduct(hub: &Hub, stop: &Stop, run: &Mutex<LabRunOut>) {
-    let tell = |event: Event| hub.emit(event);
-    let recorder = Recorder::new(run, &tell);
-    if let Err(error) = perform(&recorder, stop) {
+fn coordinate(hub: &Hub, stop: &StopSignal, run: &Mutex<LabRunOut>) {
+    let emit = |event: Event| hub.emit(event);
+    let recorder = Recorder::new(run, &emit);
+    if let Err(error) = run_demos(&recorder, stop) {
         warn!(%error, "lab run failed");
-        recorder.say(format!("the run ended early: {error}"));
-    } else if stop.asked() {
-        recorder.say("the run was stopped".to_owned());
+        recorder.log(format!("the run ended early: {error}"));
+    } else if stop.is_requested() {
+        recorder.log("the run was stopped".to_owned());
     }
     recorder.finish();
 }
 
-fn perform(recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
+fn run_demos(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
     pipeline::run(recorder, stop)?;
     for method in Method::ALL {
         race::run(method, recorder, stop)?;
     }
     turns::run(recorder, stop)?;
-    if stop.asked() { Ok(()) } else { deadlock::run(recorder) }
+    if stop.is_requested() { Ok(()) } else { deadlock::run(recorder) }
 }
 
 fn new_run(mut config: LabConfig) -> LabRunOut {
@@ -188,7 +189,7 @@ fn new_run(mut config: LabConfig) -> LabRunOut {
 }
 
 /// Checks the configuration. The error names the first value that is out of range.
-fn check(config: &LabConfig) -> Result<(), String> {
+fn validate(config: &LabConfig) -> Result<(), String> {
     let numbers: [(&str, u32, RangeInclusive<u32>); 8] = [
         ("producers", config.producers, LabConfig::THREADS),
         ("consumers", config.consumers, LabConfig::THREADS),
@@ -224,7 +225,7 @@ mod tests {
         LabConfig { packets: 2, work_ms: 1, race_ms: 5, ..LabConfig::default() }
     }
 
-    fn finished(lab: &Lab, id: &str) -> LabRunOut {
+    fn wait_finished(lab: &Lab, id: &str) -> LabRunOut {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             let run = lab.get(id).expect("a new run should be retained");
@@ -242,8 +243,8 @@ mod tests {
         let mut reader = hub.subscribe();
         reader.next_frame().await;
         let lab = Lab::new(hub);
-        let begun = lab.start(quick()).unwrap();
-        assert_eq!((begun.state, begun.log.len()), (LabState::Running, 0));
+        let started = lab.start(quick()).unwrap();
+        assert_eq!((started.state, started.log.len()), (LabState::Running, 0));
         let mut events = Vec::new();
         while !matches!(events.last(), Some(Event::LabFinished { .. })) {
             let next = tokio::time::timeout(Duration::from_secs(30), reader.next_frame()).await;
@@ -252,7 +253,7 @@ mod tests {
                 next.expect("timed out waiting for a lab event").entries().iter().map(|entry| entry.event.clone()),
             );
         }
-        let run = finished(&lab, &begun.id);
+        let run = wait_finished(&lab, &started.id);
         assert_eq!((run.log.len(), run.shared_log.len(), run.race.len()), (12, 6, 5));
         let ended = events.iter().filter(|event| matches!(event, Event::Lab { step: LabStep::Finished, .. }));
         assert_eq!(ended.count(), 5);
@@ -270,16 +271,16 @@ mod tests {
     fn runs_are_exclusive_and_cancelled_on_stop_or_drop() {
         let lab = Lab::new(Hub::new(10, false));
         let slow = LabConfig { packets: 100, work_ms: 1_000, race_ms: 2_000, ..LabConfig::default() };
-        let begun = lab.start(slow.clone()).unwrap();
+        let started = lab.start(slow.clone()).unwrap();
         assert!(matches!(lab.start(quick()), Err(LabError::Busy)));
         lab.stop();
-        assert!(lab.get(&begun.id).unwrap().shared_log.len() < 300, "stop should cancel the producers");
-        assert_eq!(lab.get(&begun.id).unwrap().state, LabState::Finished);
+        assert!(lab.get(&started.id).unwrap().shared_log.len() < 300, "stop should cancel the producers");
+        assert_eq!(lab.get(&started.id).unwrap().state, LabState::Finished);
         assert!(matches!(lab.start(quick()), Err(LabError::Busy)));
 
         let dropped = Lab::new(Hub::new(10, false));
         dropped.start(slow).unwrap();
-        let run = Arc::clone(&lock(&dropped.bench.runs).kept[0]);
+        let run = Arc::clone(&lock(&dropped.inner.runs).recent[0]);
         drop(dropped);
         assert_eq!(lock(&run).state, LabState::Finished);
         assert!(lock(&run).shared_log.len() < 300, "drop should cancel the producers");
@@ -291,21 +292,21 @@ mod tests {
         let slow = LabConfig { packets: 100, work_ms: 1_000, race_ms: 2_000, ..LabConfig::default() };
         let first = lab.start(slow).unwrap();
         assert!(!lab.cancel("another") && lab.cancel(&first.id));
-        let cut_short = finished(&lab, &first.id);
-        assert!(cut_short.race.is_empty() && cut_short.turns.is_empty() && cut_short.deadlocks.is_empty());
+        let cancelled = wait_finished(&lab, &first.id);
+        assert!(cancelled.race.is_empty() && cancelled.turns.is_empty() && cancelled.deadlocks.is_empty());
         let second = lab.start(quick()).unwrap();
         assert!(lab.cancel(&first.id), "a finished run should still be found");
-        assert_eq!(finished(&lab, &second.id).race.len(), 5);
+        assert_eq!(wait_finished(&lab, &second.id).race.len(), 5);
     }
 
     #[test]
     fn only_recent_runs_are_retained() {
         let lab = Lab::new(Hub::new(10, false));
         let config = LabConfig { producers: 1, packets: 1, work_ms: 0, race_threads: 1, race_ms: 1, ..quick() };
-        let ids: Vec<_> = (0..=KEPT_RUNS)
+        let ids: Vec<_> = (0..=MAX_RETAINED_RUNS)
             .map(|_| {
                 let id = lab.start(config.clone()).unwrap().id;
-                finished(&lab, &id).id
+                wait_finished(&lab, &id).id
             })
             .collect();
         assert_eq!(lab.get(&ids[0]), None);
@@ -315,9 +316,9 @@ mod tests {
     #[test]
     fn out_of_range_error_names_the_field() {
         let lab = Lab::new(Hub::new(10, false));
-        let refused = lab.start(LabConfig { permits: 9, ..LabConfig::default() }).unwrap_err();
-        assert_eq!(refused.to_string(), "permits must be from 1 to 8, not 9");
-        let refused = lab.start(LabConfig { race_ms: 0, ..LabConfig::default() }).unwrap_err();
-        assert_eq!(refused.to_string(), "race_ms must be from 1 to 2000, not 0");
+        let error = lab.start(LabConfig { permits: 9, ..LabConfig::default() }).unwrap_err();
+        assert_eq!(error.to_string(), "permits must be from 1 to 8, not 9");
+        let error = lab.start(LabConfig { race_ms: 0, ..LabConfig::default() }).unwrap_err();
+        assert_eq!(error.to_string(), "race_ms must be from 1 to 2000, not 0");
     }
 }

@@ -57,23 +57,24 @@ pub fn read(
 ) -> Result<Settings, ConfigError> {
     let args: Vec<OsString> = args.into_iter().collect();
     let mut layers = Layers { variable: &variable, presets: Vec::new(), service_links: BTreeMap::new() };
-    let mut described = Cli::command();
-    if let Some(path) = layers.file_named_by(&args) {
-        described = layers.with_file(described, &path)?;
+    let mut definition = Cli::command();
+    if let Some(path) = layers.config_path(&args) {
+        definition = layers.with_file(definition, &path)?;
     }
-    let mut command = layers.with_environment(described.clone());
+    let mut command = layers.with_environment(definition.clone());
     let matches = command.try_get_matches_from_mut(&args).map_err(|error| match error.kind() {
         // Render help from the definition that still has its environment variables, so they are listed.
         ErrorKind::DisplayHelp => {
-            ConfigError::Help(described.clone().try_get_matches_from(&args).err().unwrap_or(error))
+            ConfigError::Help(definition.clone().try_get_matches_from(&args).err().unwrap_or(error))
         }
         ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => ConfigError::Help(error),
-        _ => ConfigError::Flags(layers.explain(error, &command)),
+        _ => ConfigError::Flags(layers.format_error(error, &command)),
     })?;
-    let cli = Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.explain(error, &command)))?;
+    let cli =
+        Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
     match cli.command.contradiction() {
-        Some(sentence) => Err(ConfigError::Flags(sentence)),
-        None => Ok(Settings { notes: layers.notes(&described, &matches), cli }),
+        Some(message) => Err(ConfigError::Flags(message)),
+        None => Ok(Settings { notes: layers.notes(&definition, &matches), cli }),
     }
 }
 
@@ -92,21 +93,21 @@ struct Preset {
     flag: String,
     value: OsString,
     /// The variable name or file path that supplied the value.
-    whence: String,
+    source: String,
 }
 
 impl Layers<'_> {
     /// Extracts `--config` or `GRAPEVINE_CONFIG` without validating the other arguments.
-    fn file_named_by(&mut self, args: &[OsString]) -> Option<PathBuf> {
+    fn config_path(&mut self, args: &[OsString]) -> Option<PathBuf> {
         let command = self.with_environment(Cli::command()).ignore_errors(true);
         let matches = command.try_get_matches_from(args).ok()?;
-        let below = matches.subcommand().and_then(|(_, below)| below.try_get_one::<PathBuf>("config").ok().flatten());
-        below.or_else(|| matches.try_get_one::<PathBuf>("config").ok().flatten()).cloned()
+        let child = matches.subcommand().and_then(|(_, child)| child.try_get_one::<PathBuf>("config").ok().flatten());
+        child.or_else(|| matches.try_get_one::<PathBuf>("config").ok().flatten()).cloned()
     }
 
     /// Applies environment variables in place of clap, in order to skip empty values and Kubernetes service links.
     fn with_environment(&mut self, command: Command) -> Command {
-        command.mut_args(|arg| self.with_variable(arg)).mut_subcommands(|below| self.with_environment(below))
+        command.mut_args(|arg| self.with_variable(arg)).mut_subcommands(|child| self.with_environment(child))
     }
 
     fn with_variable(&mut self, mut arg: Arg) -> Arg {
@@ -150,24 +151,24 @@ impl Layers<'_> {
         for (key, value) in table {
             let name = if name.is_empty() { key.clone() } else { format!("{name}.{key}") };
             let unknown = || ConfigError::UnknownKey { path: path.to_owned(), key: name.clone() };
-            if let Value::Table(below) = value {
+            if let Value::Table(child) = value {
                 let subcommand = command.find_subcommand(&key).cloned().ok_or_else(unknown)?;
-                let subcommand = self.with_table(subcommand, below, &name, path)?;
+                let subcommand = self.with_table(subcommand, child, &name, path)?;
                 // The key may be an alias, but `mut_subcommand` accepts only the primary name.
                 let primary_name = subcommand.get_name().to_owned();
                 command = command.mut_subcommand(primary_name, |_| subcommand);
             } else {
-                let flag = flag_of(&command, &key).ok_or_else(unknown)?;
-                let values = as_texts(value).ok_or_else(unknown)?;
+                let flag = find_arg(&command, &key).ok_or_else(unknown)?;
+                let values = to_arg_values(value).ok_or_else(unknown)?;
                 command = command.mut_arg(flag, |arg| self.preset(arg, values, &path.display().to_string()));
             }
         }
         Ok(command)
     }
 
-    fn preset(&mut self, arg: Arg, values: Vec<OsString>, whence: &str) -> Arg {
-        let flag = name_of(&arg).to_owned();
-        let from = |value: &OsString| Preset { flag: flag.clone(), value: value.clone(), whence: whence.to_owned() };
+    fn preset(&mut self, arg: Arg, values: Vec<OsString>, source: &str) -> Arg {
+        let flag = arg_name(&arg).to_owned();
+        let from = |value: &OsString| Preset { flag: flag.clone(), value: value.clone(), source: source.to_owned() };
         self.presets.extend(values.iter().map(from));
         let secret = arg.is_hide_env_values_set();
         arg.required(false).default_values(values).hide_default_value(secret)
@@ -175,7 +176,7 @@ impl Layers<'_> {
 
     /// Formats a clap error as one line without usage hints or secrets. Names the variable or file that supplied the
     /// invalid value, if any.
-    fn explain(&self, mut error: clap::Error, command: &Command) -> String {
+    fn format_error(&self, mut error: clap::Error, command: &Command) -> String {
         let text = |kind| match error.get(kind) {
             Some(ContextValue::String(text)) => text.clone(),
             _ => String::new(),
@@ -184,23 +185,24 @@ impl Layers<'_> {
         // clap displays positional arguments as <NAME>.
         let flag = arg.split_whitespace().next().unwrap_or_default().trim_start_matches("--");
         let flag = flag.trim_matches(['<', '>', '[', ']']).to_lowercase();
-        let gave = |preset: &&Preset| preset.flag == flag && preset.value.to_string_lossy().contains(&value);
-        let whence = self.presets.iter().rfind(gave).map(|preset| format!(" (from {})", preset.whence));
+        let supplied_value = |preset: &&Preset| preset.flag == flag && preset.value.to_string_lossy().contains(&value);
+        let source = self.presets.iter().rfind(supplied_value).map(|preset| format!(" (from {})", preset.source));
         if is_secret(command, &flag) && !value.is_empty() {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
         }
-        let told = error.render().to_string();
-        let told = told.strip_prefix("error: ").unwrap_or(&told);
+        let message = error.render().to_string();
+        let message = message.strip_prefix("error: ").unwrap_or(&message);
         let hints = ["Usage:", "For more information"];
-        let paragraphs = told.split("\n\n").filter(|paragraph| !hints.iter().any(|hint| paragraph.starts_with(hint)));
+        let paragraphs =
+            message.split("\n\n").filter(|paragraph| !hints.iter().any(|hint| paragraph.starts_with(hint)));
         let lines = paragraphs.map(|paragraph| paragraph.lines().map(str::trim).collect::<Vec<_>>().join(" "));
         let line = lines.map(|line| line.trim().to_owned()).collect::<Vec<_>>().join("; ");
-        format!("{line}{}", whence.unwrap_or_default())
+        format!("{line}{}", source.unwrap_or_default())
     }
 
     /// Returns a log message for each ignored Kubernetes variable that the selected command would have read.
-    fn notes(&self, described: &Command, matches: &ArgMatches) -> Vec<String> {
-        let read = variables(described, matches);
+    fn notes(&self, definition: &Command, matches: &ArgMatches) -> Vec<String> {
+        let read = variables(definition, matches);
         let links = self.service_links.iter().filter(|(name, _)| read.contains(&OsStr::new(name)));
         let note = |(name, value): (&String, &OsString)| {
             let value = value.to_string_lossy();
@@ -213,10 +215,10 @@ impl Layers<'_> {
 /// Returns the environment variables that the selected command reads.
 fn variables<'a>(command: &'a Command, matches: &ArgMatches) -> Vec<&'a OsStr> {
     let mut variables: Vec<&OsStr> = command.get_arguments().filter_map(Arg::get_env).collect();
-    if let Some((name, below)) = matches.subcommand()
+    if let Some((name, child)) = matches.subcommand()
         && let Some(subcommand) = command.find_subcommand(name)
     {
-        variables.extend(self::variables(subcommand, below));
+        variables.extend(self::variables(subcommand, child));
     }
     variables
 }
@@ -228,28 +230,28 @@ fn is_service_link(name: &str, value: &OsStr) -> bool {
 
 /// Returns whether any command marks the value of `flag` as secret.
 fn is_secret(command: &Command, flag: &str) -> bool {
-    command.get_arguments().any(|arg| name_of(arg) == flag && arg.is_hide_env_values_set())
-        || command.get_subcommands().any(|below| is_secret(below, flag))
+    command.get_arguments().any(|arg| arg_name(arg) == flag && arg.is_hide_env_values_set())
+        || command.get_subcommands().any(|child| is_secret(child, flag))
 }
 
 /// Finds the argument for a TOML key. Excludes `config`, because configuration files cannot be nested.
-fn flag_of(command: &Command, name: &str) -> Option<clap::Id> {
-    let flag = command.get_arguments().find(|arg| name_of(arg) == name && name != "config")?;
+fn find_arg(command: &Command, name: &str) -> Option<clap::Id> {
+    let flag = command.get_arguments().find(|arg| arg_name(arg) == name && name != "config")?;
     Some(flag.get_id().clone())
 }
 
-fn name_of(arg: &Arg) -> &str {
+fn arg_name(arg: &Arg) -> &str {
     arg.get_long().unwrap_or(arg.get_id().as_str())
 }
 
 /// Converts a TOML scalar or array to argument values.
-fn as_texts(value: Value) -> Option<Vec<OsString>> {
+fn to_arg_values(value: Value) -> Option<Vec<OsString>> {
     let text = match value {
         Value::String(text) => text,
         Value::Integer(number) => number.to_string(),
         Value::Float(number) => number.to_string(),
         Value::Boolean(flag) => flag.to_string(),
-        Value::Array(values) => return values.into_iter().map(|one| as_texts(one)?.pop()).collect(),
+        Value::Array(values) => return values.into_iter().map(|one| to_arg_values(one)?.pop()).collect(),
         Value::Datetime(_) | Value::Table(_) => return None,
     };
     Some(vec![text.into()])
@@ -266,9 +268,9 @@ mod tests {
         let mut config = tempfile::NamedTempFile::new().unwrap();
         config.write_all(file.as_bytes()).unwrap();
         let path = config.path().to_str().unwrap().to_owned();
-        let words = ["grapevine", "serve", "--config", &path].into_iter().chain(flags.iter().copied());
+        let args = ["grapevine", "serve", "--config", &path].into_iter().chain(flags.iter().copied());
         let variable = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into());
-        read(words.map(OsString::from), variable)
+        read(args.map(OsString::from), variable)
     }
 
     fn port(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> u16 {
@@ -278,7 +280,7 @@ mod tests {
         serve.port
     }
 
-    fn refusal(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> String {
+    fn error_message(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> String {
         read_with(file, flags, variables).unwrap_err().to_string()
     }
 
@@ -314,26 +316,26 @@ mod tests {
             ("[bench.gossips]\nnodes = 2", "bench.gossips"),
             ("config = 'other'", "config"),
         ] {
-            let refusal = refusal(file, &[], &[]);
-            assert!(refusal.ends_with(&format!("has an unknown key {key:?}")), "{refusal}");
+            let message = error_message(file, &[], &[]);
+            assert!(message.ends_with(&format!("has an unknown key {key:?}")), "{message}");
         }
     }
 
     #[test]
     fn toml_syntax_error_reports_line_number() {
-        let refusal = refusal("[serve]\nport = 1\nport = = 2\n", &[], &[]);
-        assert!(refusal.contains("line 3: ") && !refusal.contains('\n'), "{refusal}");
+        let message = error_message("[serve]\nport = 1\nport = = 2\n", &[], &[]);
+        assert!(message.contains("line 3: ") && !message.contains('\n'), "{message}");
     }
 
     #[test]
     fn invalid_value_error_names_its_source() {
-        let told = "invalid value '70000' for '--port <PORT>': 70000 is not in 0..=65535";
-        assert_eq!(refusal("", &["--port", "70000"], &[]), told);
-        assert_eq!(refusal("", &[], &[("GRAPEVINE_PORT", "70000")]), format!("{told} (from GRAPEVINE_PORT)"));
-        let from_file = refusal("[serve]\nport = 70000", &[], &[]);
-        assert!(from_file.starts_with(&format!("{told} (from /")), "{from_file}");
+        let message = "invalid value '70000' for '--port <PORT>': 70000 is not in 0..=65535";
+        assert_eq!(error_message("", &["--port", "70000"], &[]), message);
+        assert_eq!(error_message("", &[], &[("GRAPEVINE_PORT", "70000")]), format!("{message} (from GRAPEVINE_PORT)"));
+        let from_file = error_message("[serve]\nport = 70000", &[], &[]);
+        assert!(from_file.starts_with(&format!("{message} (from /")), "{from_file}");
         assert_eq!(
-            refusal("", &["--prot", "1"], &[]),
+            error_message("", &["--prot", "1"], &[]),
             "unexpected argument '--prot' found; tip: a similar argument exists: '--port'"
         );
     }
@@ -341,12 +343,12 @@ mod tests {
     #[test]
     fn errors_and_help_omit_passwords() {
         let url = "http://me:secret@broker/";
-        for refusal in [
-            refusal("", &["--amqp-url", url], &[]),
-            refusal("", &[], &[("GRAPEVINE_AMQP_URL", url)]),
-            refusal(&format!("[serve]\namqp-url = '{url}'"), &[], &[]),
+        for message in [
+            error_message("", &["--amqp-url", url], &[]),
+            error_message("", &[], &[("GRAPEVINE_AMQP_URL", url)]),
+            error_message(&format!("[serve]\namqp-url = '{url}'"), &[], &[]),
         ] {
-            assert!(refusal.contains("--amqp-url") && !refusal.contains("secret"), "{refusal}");
+            assert!(message.contains("--amqp-url") && !message.contains("secret"), "{message}");
         }
         let right = "amqp://me:secret@broker/";
         let help = read_with(&format!("[serve]\namqp-url = '{right}'"), &["--help"], &[("GRAPEVINE_AMQP_URL", right)]);

@@ -30,8 +30,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
-use crate::cluster::certificates::{Member, Speaker};
-use crate::cluster::credentials::{APPLICANTS, Credentials, Shown};
+use crate::cluster::certificates::{LeafKind, Member};
+use crate::cluster::credentials::{Credentials, ENROLMENT_ALPN, TlsContext};
 use crate::cluster::joining::Applicant;
 use crate::connection::codec::Codec;
 use crate::connection::session::Session;
@@ -42,19 +42,19 @@ pub mod codec;
 mod session;
 
 /// Connect timeout for an IP address: twice that of legacy peers.
-const DIAL_LIMIT: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connect timeout for a host name, covering all its addresses.
-const NAME_LIMIT: Duration = Duration::from_secs(5);
+const DIAL_NAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the TLS handshake and for the hello message.
-pub const HELLO_LIMIT: Duration = Duration::from_secs(5);
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write may stall before the connection counts as broken. Slightly longer than the idle timeout of a link.
-pub const WRITE_LIMIT: Duration = Duration::from_secs(5);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of the read buffer.
 const READ_BYTES: usize = 16 * 1024;
 /// Read size when peeking at the first byte.
-const FIRST_BYTES: usize = 1024;
+const PEEK_BYTES: usize = 1024;
 /// First byte of a TLS connection: the handshake record type (RFC 8446, section 5.1).
-pub(crate) const HANDSHAKE: u8 = 22;
+pub(crate) const TLS_HANDSHAKE_BYTE: u8 = 22;
 
 /// A peer connection, closed on drop.
 #[derive(Debug)]
@@ -89,21 +89,23 @@ impl Connection {
     ///
     /// Fails if no address responds in time or the remote end is not a member of this cluster.
     pub async fn dial(to: &HostPort, resolver: &Resolver, credentials: &Credentials) -> io::Result<Self> {
-        let limit = if to.addr().is_some() { DIAL_LIMIT } else { NAME_LIMIT };
+        let limit = if to.addr().is_some() { DIAL_TIMEOUT } else { DIAL_NAME_TIMEOUT };
         let (stream, addr) = dial::connect(to, resolver, limit).await?;
         let connection = Self::new(stream, addr);
-        let Some(shown) = credentials.shown() else { return Ok(connection) };
-        let name = ServerName::try_from(Speaker::Peer.name()).map_err(io::Error::other)?;
-        let shaken =
-            timeout(HELLO_LIMIT, TlsConnector::from(Arc::clone(&shown.client)).connect(name, connection.stream));
-        let shaken = shaken.await?.map_err(|error| {
-            if cause(&error).is_some_and(session::is_foreign) {
+        let Some(tls_context) = credentials.tls_context() else { return Ok(connection) };
+        let name = ServerName::try_from(LeafKind::Peer.name()).map_err(io::Error::other)?;
+        let handshake = timeout(
+            HELLO_TIMEOUT,
+            TlsConnector::from(Arc::clone(&tls_context.client)).connect(name, connection.stream),
+        );
+        let handshake = handshake.await?.map_err(|error| {
+            if cause(&error).is_some_and(session::is_unknown_ca) {
                 credentials.report_untrusted(to);
             }
-            explained(&error)
+            explain_handshake_error(&error)
         });
-        let (stream, tls) = shaken?.into_inner();
-        let connection = Self::encrypted(stream, addr, tls.into(), &shown)?;
+        let (stream, tls) = handshake?.into_inner();
+        let connection = Self::encrypted(stream, addr, tls.into(), &tls_context)?;
         connection.check()?;
         Ok(connection)
     }
@@ -126,8 +128,13 @@ impl Connection {
         Self { remote, stream, session: None }
     }
 
-    fn encrypted(stream: TcpStream, remote: SocketAddr, tls: rustls::Connection, shown: &Shown) -> io::Result<Self> {
-        let session = Session::new(tls, shown).map_err(io::Error::other)?;
+    fn encrypted(
+        stream: TcpStream,
+        remote: SocketAddr,
+        tls: rustls::Connection,
+        tls_context: &TlsContext,
+    ) -> io::Result<Self> {
+        let session = Session::new(tls, tls_context).map_err(io::Error::other)?;
         Ok(Self { remote, stream, session: Some(Arc::new(session)) })
     }
 
@@ -137,8 +144,8 @@ impl Connection {
     ///
     /// Fails if only one end uses TLS or the client is not a member of this cluster.
     pub async fn identify(self, credentials: &Credentials) -> io::Result<Arrival> {
-        let encrypts = self.first_byte().await == Some(HANDSHAKE);
-        let Some(shown) = credentials.shown() else {
+        let encrypts = self.first_byte().await == Some(TLS_HANDSHAKE_BYTE);
+        let Some(tls_context) = credentials.tls_context() else {
             return if encrypts {
                 Err(io::Error::other("the remote end uses TLS, but this peer belongs to no cluster"))
             } else {
@@ -148,18 +155,26 @@ impl Connection {
         if !encrypts {
             return Err(io::Error::other("the remote end does not use TLS, which this cluster requires"));
         }
-        let begun =
-            LazyConfigAcceptor::new(Acceptor::default(), self.stream).await.map_err(|error| explained(&error))?;
-        let applies = begun.client_hello().alpn().is_some_and(|mut wishes| wishes.any(|wish| wish == APPLICANTS));
-        if let Some((config, authority)) = shown.applicants.as_ref().filter(|_| applies) {
-            let stream = begun.into_stream(Arc::clone(config)).await.map_err(|error| explained(&error))?;
+        let start = LazyConfigAcceptor::new(Acceptor::default(), self.stream)
+            .await
+            .map_err(|error| explain_handshake_error(&error))?;
+        let is_enrolment = start
+            .client_hello()
+            .alpn()
+            .is_some_and(|mut protocols| protocols.any(|protocol| protocol == ENROLMENT_ALPN));
+        if let Some((config, authority)) = tls_context.enrolment.as_ref().filter(|_| is_enrolment) {
+            let stream =
+                start.into_stream(Arc::clone(config)).await.map_err(|error| explain_handshake_error(&error))?;
             return Ok(Arrival::Applicant(Applicant::new(stream, authority.clone())));
         }
-        let shaken = begun.into_stream(Arc::clone(&shown.server)).await.map_err(|error| explained(&error))?;
-        let (stream, tls) = shaken.into_inner();
-        let mut connection = Self::encrypted(stream, self.remote, tls.into(), &shown)?;
+        let handshake = start
+            .into_stream(Arc::clone(&tls_context.server))
+            .await
+            .map_err(|error| explain_handshake_error(&error))?;
+        let (stream, tls) = handshake.into_inner();
+        let mut connection = Self::encrypted(stream, self.remote, tls.into(), &tls_context)?;
         if let Err(revoked) = connection.check() {
-            connection.say_revoked().await;
+            connection.notify_revoked().await;
             return Err(revoked);
         }
         Ok(Arrival::Member(connection))
@@ -171,14 +186,14 @@ impl Connection {
     }
 
     /// Sends a revoked machine the revocation list and a goodbye, so that it can report why it is refused.
-    async fn say_revoked(&mut self) {
+    async fn notify_revoked(&mut self) {
         let reason = "this machine was revoked from the cluster".to_owned();
         let goodbye = PeerMessage::Goodbye { reason, leaving: false, others: Vec::new() };
         let Some(session) = self.session.as_ref().filter(|session| session.is_revoked()) else { return };
         let list = session.revoked().map(PeerMessage::Revocations);
         let frames: Vec<u8> =
-            list.iter().chain([&goodbye]).filter_map(|word| frame::encode(word).ok()).flatten().collect();
-        if let Ok(sealed) = session.seal(&frames) {
+            list.iter().chain([&goodbye]).filter_map(|message| frame::encode(message).ok()).flatten().collect();
+        if let Ok(sealed) = session.encrypt(&frames) {
             // Best effort.
             drop(write_all(&self.stream, &sealed).await);
         }
@@ -196,15 +211,15 @@ impl Connection {
             let count = self.stream.peek(&mut first).await.ok()?;
             return first.first().copied().filter(|_| count > 0);
         };
-        let mut sealed = [0; FIRST_BYTES];
+        let mut sealed = [0; PEEK_BYTES];
         loop {
-            if let Some(first) = session.first() {
+            if let Some(first) = session.peek() {
                 return Some(first);
             }
             self.stream.readable().await.ok()?;
             match self.stream.try_read(&mut sealed) {
                 Ok(0) => return None,
-                Ok(count) => drop(session.open(sealed.get(..count)?, &mut []).ok()?),
+                Ok(count) => drop(session.decrypt(sealed.get(..count)?, &mut []).ok()?),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_broken) => return None,
             }
@@ -228,9 +243,9 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// Fails if the write stalls for [`WRITE_LIMIT`] or the connection is broken.
+    /// Fails if the write stalls for [`WRITE_TIMEOUT`] or the connection is broken.
     pub async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        write_all(&self.stream, &sealed(self.session.as_deref(), bytes)?).await
+        write_all(&self.stream, &encrypt_if_tls(self.session.as_deref(), bytes)?).await
     }
 
     /// Splits the connection into independent read and write halves.
@@ -267,7 +282,7 @@ impl Output {
     ///
     /// Fails if the connection is broken.
     pub fn seal<'a>(&self, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
-        sealed(self.1.as_deref(), bytes)
+        encrypt_if_tls(self.1.as_deref(), bytes)
     }
 
     /// Writes output of [`Self::seal`] without waiting. Returns the byte count.
@@ -283,7 +298,7 @@ impl Output {
     ///
     /// # Errors
     ///
-    /// Fails if the write stalls for [`WRITE_LIMIT`] or the connection is broken.
+    /// Fails if the write stalls for [`WRITE_TIMEOUT`] or the connection is broken.
     pub async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         write(self.0.as_ref(), bytes).await
     }
@@ -303,24 +318,24 @@ async fn hear(
         Some(session) => loop {
             // Drain buffered plaintext first.
             let mut read = |sealed: &[u8]| {
-                PLAIN.with_borrow_mut(|plain| {
-                    let count = session.open(sealed, plain)?;
+                PLAINTEXT_BUFFER.with_borrow_mut(|plain| {
+                    let count = session.decrypt(sealed, plain)?;
                     codec.push(plain.get(..count.unwrap_or_default()).unwrap_or_default());
                     Ok(count)
                 })
             };
-            let mut came = read(&[])?;
-            if came == Some(0) {
+            let mut received = read(&[])?;
+            if received == Some(0) {
                 let stream = Pin::new(&mut *stream);
-                came = ready!(poll_read(stream, context, |sealed| if sealed.is_empty() {
+                received = ready!(poll_read(stream, context, |sealed| if sealed.is_empty() {
                     Ok(None)
                 } else {
                     read(sealed)
                 }))?;
             }
             // A partial TLS record yields no plaintext.
-            if came != Some(0) {
-                return Poll::Ready(Ok(came.unwrap_or_default()));
+            if received != Some(0) {
+                return Poll::Ready(Ok(received.unwrap_or_default()));
             }
         },
     })
@@ -333,17 +348,17 @@ fn poll_read<T>(
     context: &mut Context<'_>,
     take: impl FnOnce(&[u8]) -> io::Result<T>,
 ) -> Poll<io::Result<T>> {
-    CHUNK.with_borrow_mut(|chunk| {
+    READ_BUFFER.with_borrow_mut(|chunk| {
         let mut buffer = ReadBuf::new(chunk);
         ready!(stream.poll_read(context, &mut buffer))?;
         Poll::Ready(take(buffer.filled()))
     })
 }
 
-fn sealed<'a>(session: Option<&Session>, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
+fn encrypt_if_tls<'a>(session: Option<&Session>, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
     let Some(session) = session else { return Ok(Cow::Borrowed(bytes)) };
     session.check()?;
-    Ok(Cow::Owned(session.seal(bytes)?))
+    Ok(Cow::Owned(session.encrypt(bytes)?))
 }
 
 /// Extracts the rustls error from a failed handshake.
@@ -352,15 +367,15 @@ fn cause(error: &io::Error) -> Option<&rustls::Error> {
 }
 
 /// Rewrites a handshake error for operators.
-fn explained(error: &io::Error) -> io::Error {
-    let told = match cause(error) {
+fn explain_handshake_error(error: &io::Error) -> io::Error {
+    let message = match cause(error) {
         Some(cause) => session::explain(cause),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             "the remote end closed the connection during the TLS handshake".to_owned()
         }
         None => error.to_string(),
     };
-    io::Error::new(error.kind(), told)
+    io::Error::new(error.kind(), message)
 }
 
 async fn write_all(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
@@ -373,7 +388,7 @@ async fn write_all(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
 
 async fn write(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     loop {
-        timeout(WRITE_LIMIT, stream.writable()).await??;
+        timeout(WRITE_TIMEOUT, stream.writable()).await??;
         match stream.try_write(bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             written => return written,
@@ -383,10 +398,14 @@ async fn write(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
 
 thread_local! {
     /// Read buffer shared by the thread's connections, each of which needs it for one read only.
-    static CHUNK: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
     /// Plaintext buffer, sized for one read plus a partial record from an earlier one.
-    static PLAIN: RefCell<Vec<u8>> = RefCell::new(vec![0; 2 * READ_BYTES]);
+    static PLAINTEXT_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; 2 * READ_BYTES]);
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{HELLO_TIMEOUT as HELLO_LIMIT, WRITE_TIMEOUT as WRITE_LIMIT};
 
 #[cfg(test)]
 mod tests {
@@ -398,9 +417,9 @@ mod tests {
     async fn pair() -> (Connection, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let place = listener.local_addr().unwrap().into();
-        let nobody = Credentials::of_nobody(PeerId([1; 32]));
+        let credentials = Credentials::of_nobody(PeerId([1; 32]));
         let (dialled, accepted) =
-            tokio::join!(Connection::dial(&place, &Resolver::System, &nobody), Connection::accept(&listener));
+            tokio::join!(Connection::dial(&place, &Resolver::System, &credentials), Connection::accept(&listener));
         (dialled.unwrap(), accepted.unwrap())
     }
 
@@ -420,8 +439,8 @@ mod tests {
         let (near, _far) = pair().await;
         let (_input, output) = near.split();
         while output.try_write(&[0; 16_384]).is_ok() {}
-        let begun = tokio::time::Instant::now();
+        let start = tokio::time::Instant::now();
         let refused = output.write(&[0]).await.unwrap_err();
-        assert_eq!((refused.kind(), begun.elapsed()), (io::ErrorKind::TimedOut, WRITE_LIMIT));
+        assert_eq!((refused.kind(), start.elapsed()), (io::ErrorKind::TimedOut, WRITE_TIMEOUT));
     }
 }

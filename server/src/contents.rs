@@ -21,47 +21,47 @@ use rustix::io::Errno;
 use shared::ids::ContentHash;
 use tracing::{info, warn};
 
-use crate::contents::error::ContentsError;
-use crate::contents::fault::{Fault, Inode};
-use crate::contents::incoming::{Incoming, Received};
-use crate::contents::outgoing::{Outgoing, Wanted};
-use crate::contents::space::Space;
+use crate::contents::error::BlobError;
+use crate::contents::fault::{BlobFault, Inode};
+use crate::contents::incoming::{BlobWriter, StagedBlob};
+use crate::contents::outgoing::{BlobRange, BlobReader};
+use crate::contents::space::DiskSpace;
 
 /// Subdirectory for unreferenced blobs.
-pub const LOST: &str = "lost";
+pub const LOST_DIR: &str = "lost";
 /// Subdirectory for quarantined damaged blobs.
-pub const DAMAGED: &str = "damaged";
+pub const DAMAGED_DIR: &str = "damaged";
 /// Subdirectory for temporary files.
-pub const TEMPORARY: &str = "tmp";
+pub const TEMP_DIR: &str = "tmp";
 
 /// A directory of content-addressed blobs.
 #[derive(Debug, Clone)]
-pub struct Contents {
+pub struct BlobStore {
     dir: PathBuf,
     temporary: PathBuf,
 }
 
 /// Number and total size of the unreferenced blobs in `lost`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lost {
+pub struct LostBlobs {
     pub count: u64,
     pub bytes: u64,
 }
 
-impl Contents {
+impl BlobStore {
     /// Opens or creates the blob directory `dir`. Performs blocking I/O.
     ///
     /// # Errors
     /// Fails if the directory cannot be created.
-    pub fn open(dir: PathBuf) -> Result<Self, ContentsError> {
+    pub fn open(dir: PathBuf) -> Result<Self, BlobError> {
         let contents = Self::at(dir);
         contents.make()?;
         Ok(contents)
     }
 
-    /// Returns a handle to `dir` without creating it. Call [`Contents::make`] before adding blobs.
+    /// Returns a handle to `dir` without creating it. Call [`BlobStore::make`] before adding blobs.
     pub fn at(dir: PathBuf) -> Self {
-        let temporary = dir.join(TEMPORARY);
+        let temporary = dir.join(TEMP_DIR);
         Self { dir, temporary }
     }
 
@@ -69,12 +69,12 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if a directory cannot be created.
-    pub fn make(&self) -> Result<(), ContentsError> {
-        fs::create_dir_all(&self.dir).map_err(ContentsError::folder(&self.dir))?;
-        for folder in [&self.temporary, &self.dir.join(LOST)] {
-            clear_way(folder).map_err(ContentsError::folder(folder))?;
+    pub fn make(&self) -> Result<(), BlobError> {
+        fs::create_dir_all(&self.dir).map_err(BlobError::folder(&self.dir))?;
+        for folder in [&self.temporary, &self.dir.join(LOST_DIR)] {
+            move_non_directory(folder).map_err(BlobError::folder(folder))?;
         }
-        fs::create_dir_all(&self.temporary).map_err(ContentsError::folder(&self.temporary))?;
+        fs::create_dir_all(&self.temporary).map_err(BlobError::folder(&self.temporary))?;
         sync_dir(&self.dir)
     }
 
@@ -91,16 +91,16 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if the temporary file cannot be created.
-    pub async fn receive(&self, bytes_max: u64, space: Arc<Space>) -> Result<Incoming, ContentsError> {
-        Incoming::begin(self.temporary.clone(), bytes_max, space).await
+    pub async fn receive(&self, bytes_max: u64, space: Arc<DiskSpace>) -> Result<BlobWriter, BlobError> {
+        BlobWriter::begin(self.temporary.clone(), bytes_max, space).await
     }
 
     /// Opens a byte range of a blob. Each chunk is verified before it is returned.
     ///
     /// # Errors
-    /// Returns [`ContentsError::Bad`] if the blob is missing or damaged, or an I/O error.
-    pub async fn read(&self, wanted: Wanted) -> Result<Outgoing, ContentsError> {
-        Outgoing::open(self.dir.clone(), wanted).await
+    /// Returns [`BlobError::Bad`] if the blob is missing or damaged, or an I/O error.
+    pub async fn read(&self, wanted: BlobRange) -> Result<BlobReader, BlobError> {
+        BlobReader::open(self.dir.clone(), wanted).await
     }
 
     /// Renames a received blob into place and blocks until the rename is durable. Replaces any existing copy, because
@@ -108,20 +108,21 @@ impl Contents {
     ///
     /// # Errors
     /// Fails on an I/O error, discarding the received blob.
-    pub fn keep(&self, received: Received) -> Result<(), ContentsError> {
+    pub fn keep(&self, received: StagedBlob) -> Result<(), BlobError> {
         let path = self.path(received.hash);
-        if let Some(fault) = self.fault(received.hash, received.size_bytes).filter(|fault| *fault != Fault::Missing) {
+        if let Some(fault) = self.fault(received.hash, received.size_bytes).filter(|fault| *fault != BlobFault::Missing)
+        {
             warn!(content = %received.hash, "replacing a damaged blob with a fresh copy: {fault}");
-            if fault == Fault::NotAFile {
-                self.move_to(received.hash, LOST)
-                    .map_err(ContentsError::io("quarantine the entry occupying a blob's path"))?;
+            if fault == BlobFault::NotAFile {
+                self.move_to(received.hash, LOST_DIR)
+                    .map_err(BlobError::io("quarantine the entry occupying a blob's path"))?;
             }
         }
         // Not fatal: the manifest can be rebuilt.
-        if let Err(error) = manifests::keep(&self.dir, received.hash, received.size_bytes, &received.manifest) {
+        if let Err(error) = manifests::save(&self.dir, received.hash, received.size_bytes, &received.manifest) {
             warn!(%error, content = %received.hash, "failed to save a blob's manifest");
         }
-        received.temporary.persist(path).map_err(|error| ContentsError::io("rename a blob into place")(error.error))?;
+        received.temporary.persist(path).map_err(|error| BlobError::io("rename a blob into place")(error.error))?;
         sync_dir(&self.dir)
     }
 
@@ -129,13 +130,13 @@ impl Contents {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn forget(&self, hash: ContentHash) -> Result<(), ContentsError> {
+    pub fn forget(&self, hash: ContentHash) -> Result<(), BlobError> {
         let path = self.path(hash);
-        manifests::forget(&self.dir, hash);
+        manifests::remove(&self.dir, hash);
         let is_file = fs::symlink_metadata(&path).map_or(true, |found| found.is_file());
-        let gone = if is_file { fs::remove_file(path) } else { self.move_to(hash, LOST) };
+        let gone = if is_file { fs::remove_file(path) } else { self.move_to(hash, LOST_DIR) };
         match gone {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ContentsError::io("delete a blob")(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(BlobError::io("delete a blob")(error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -144,8 +145,8 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if a directory cannot be read.
-    pub fn has_any(&self) -> Result<bool, ContentsError> {
-        Ok(hashes_in(&self.dir)?.next().is_some() || entries(&self.dir.join(LOST))?.next().is_some())
+    pub fn has_any(&self) -> Result<bool, BlobError> {
+        Ok(hashes_in(&self.dir)?.next().is_some() || entries(&self.dir.join(LOST_DIR))?.next().is_some())
     }
 
     /// Returns when a blob was renamed into place (its ctime), in Unix milliseconds. Performs blocking I/O.
@@ -155,21 +156,23 @@ impl Contents {
     }
 
     /// Checks a blob's existence, file type and size without reading it. Performs blocking I/O.
-    pub fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<Fault> {
+    pub fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<BlobFault> {
         match fs::symlink_metadata(self.path(hash)) {
-            Ok(found) if !found.is_file() => Some(Fault::NotAFile),
+            Ok(found) if !found.is_file() => Some(BlobFault::NotAFile),
             Ok(found) if found.len() == size_bytes => None,
-            Ok(found) => Some(Fault::Length { found: found.len(), expected: size_bytes }),
-            Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(Fault::Missing),
+            Ok(found) => Some(BlobFault::Length { found: found.len(), expected: size_bytes }),
+            Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(BlobFault::Missing),
         }
     }
 
     /// Returns whether a previously detected `fault` still applies; the blob may have been replaced since. Performs
     /// blocking I/O.
-    pub fn still_has(&self, fault: Fault, hash: ContentHash, size_bytes: u64) -> bool {
+    pub fn still_has(&self, fault: BlobFault, hash: ContentHash, size_bytes: u64) -> bool {
         match fault {
-            Fault::Missing | Fault::Length { .. } | Fault::NotAFile => self.fault(hash, size_bytes).is_some(),
-            Fault::Bytes { read } => {
+            BlobFault::Missing | BlobFault::Length { .. } | BlobFault::NotAFile => {
+                self.fault(hash, size_bytes).is_some()
+            }
+            BlobFault::Bytes { read } => {
                 fs::symlink_metadata(self.path(hash)).map_or(true, |found| Inode::of(&found) == read)
             }
         }
@@ -180,15 +183,15 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if a directory cannot be read or `is_used` fails.
-    pub fn tidy<E: From<ContentsError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
+    pub fn tidy<E: From<BlobError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
         for entry in entries(&self.temporary)? {
             let path = entry?.path();
             if let Err(error) = fs::remove_file(&path) {
                 warn!(%error, "failed to remove {} from the temporary directory", path.display());
             }
         }
-        let lost = self.dir.join(LOST);
-        let (mut found, mut missed) = (0, 0);
+        let lost = self.dir.join(LOST_DIR);
+        let (mut found, mut quarantined) = (0, 0);
         for hash in hashes_in(&lost)? {
             let hash = hash?;
             if is_used(hash)? && self.find_again(hash) {
@@ -197,17 +200,17 @@ impl Contents {
         }
         for hash in hashes_in(&self.dir)? {
             let hash = hash?;
-            if !is_used(hash)? && self.set_aside(hash, LOST) {
-                missed += 1;
+            if !is_used(hash)? && self.set_aside(hash, LOST_DIR) {
+                quarantined += 1;
             }
         }
         if found > 0 {
             info!(contents = found, "restored referenced blobs from {}", lost.display());
         }
-        if missed > 0 {
-            warn!(contents = missed, "moved unreferenced blobs to {}", lost.display());
+        if quarantined > 0 {
+            warn!(contents = quarantined, "moved unreferenced blobs to {}", lost.display());
         }
-        if found + missed > 0 {
+        if found + quarantined > 0 {
             sync_dir(&self.dir)?;
         }
         Ok(())
@@ -215,24 +218,24 @@ impl Contents {
 
     /// Restores a blob from `lost` unless its path is occupied. Returns whether it was moved. Performs blocking I/O.
     pub fn find_again(&self, hash: ContentHash) -> bool {
-        let (from, to) = (self.dir.join(LOST).join(hash.to_string()), self.path(hash));
-        let can_be = fs::symlink_metadata(&from).is_ok_and(|found| found.is_file()) && is_free(&to);
-        can_be && moved(&from, &to)
+        let (from, to) = (self.dir.join(LOST_DIR).join(hash.to_string()), self.path(hash));
+        let can_restore = fs::symlink_metadata(&from).is_ok_and(|found| found.is_file()) && is_free(&to);
+        can_restore && try_rename(&from, &to)
     }
 
-    /// Moves a blob to the subdirectory `below`, adding a numeric suffix if the name is taken. On failure, logs the
+    /// Moves a blob to the subdirectory `subdir`, adding a numeric suffix if the name is taken. On failure, logs the
     /// error and returns `false`. Performs blocking I/O.
-    pub fn set_aside(&self, hash: ContentHash, below: &str) -> bool {
-        let done = self.move_to(hash, below);
+    pub fn set_aside(&self, hash: ContentHash, subdir: &str) -> bool {
+        let done = self.move_to(hash, subdir);
         if let Err(error) = &done {
-            warn!(%error, "failed to move {} to {}", self.path(hash).display(), self.dir.join(below).display());
+            warn!(%error, "failed to move {} to {}", self.path(hash).display(), self.dir.join(subdir).display());
         }
         done.is_ok()
     }
 
-    fn move_to(&self, hash: ContentHash, below: &str) -> io::Result<()> {
-        let folder = self.dir.join(below);
-        clear_way(&folder)?;
+    fn move_to(&self, hash: ContentHash, subdir: &str) -> io::Result<()> {
+        let folder = self.dir.join(subdir);
+        move_non_directory(&folder)?;
         fs::create_dir_all(&folder)?;
         fs::rename(self.path(hash), free_name(&folder.join(hash.to_string())))
     }
@@ -241,9 +244,9 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub fn lost(&self) -> Result<Lost, ContentsError> {
-        let mut lost = Lost::default();
-        for entry in entries(&self.dir.join(LOST))? {
+    pub fn lost(&self) -> Result<LostBlobs, BlobError> {
+        let mut lost = LostBlobs::default();
+        for entry in entries(&self.dir.join(LOST_DIR))? {
             lost.count += 1;
             lost.bytes += entry?.metadata().map_or(0, |found| found.len());
         }
@@ -254,32 +257,32 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if a temporary file cannot be created.
-    pub fn check(&self) -> Result<(), ContentsError> {
-        tempfile::tempfile_in(&self.temporary).map(drop).map_err(ContentsError::io("create a temporary file"))
+    pub fn check(&self) -> Result<(), BlobError> {
+        tempfile::tempfile_in(&self.temporary).map(drop).map_err(BlobError::io("create a temporary file"))
     }
 }
 
 /// Opens a regular file without following symlinks or hanging on a FIFO. Performs blocking I/O.
 ///
 /// # Errors
-/// Returns [`ContentsError::Bad`] if `path` is missing or not a regular file, or an I/O error.
-pub fn open_file(path: &Path) -> Result<(File, Metadata), ContentsError> {
+/// Returns [`BlobError::Bad`] if `path` is missing or not a regular file, or an I/O error.
+pub fn open_file(path: &Path) -> Result<(File, Metadata), BlobError> {
     let opened = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());
     let file = File::from(opened.map_err(|error| match error {
-        Errno::NOENT => ContentsError::Bad(Fault::Missing),
+        Errno::NOENT => BlobError::Bad(BlobFault::Missing),
         // A symlink or a socket.
-        Errno::LOOP | Errno::NXIO => ContentsError::Bad(Fault::NotAFile),
-        _ => ContentsError::io("open a blob")(error.into()),
+        Errno::LOOP | Errno::NXIO => BlobError::Bad(BlobFault::NotAFile),
+        _ => BlobError::io("open a blob")(error.into()),
     })?);
-    let found = file.metadata().map_err(ContentsError::io("read a blob"))?;
-    if found.is_file() { Ok((file, found)) } else { Err(ContentsError::Bad(Fault::NotAFile)) }
+    let found = file.metadata().map_err(BlobError::io("read a blob"))?;
+    if found.is_file() { Ok((file, found)) } else { Err(BlobError::Bad(BlobFault::NotAFile)) }
 }
 
 /// Renames the entry at `folder` if it is not a directory, so that one can be created there. Performs blocking I/O.
 ///
 /// # Errors
 /// Fails if the rename fails.
-pub fn clear_way(folder: &Path) -> io::Result<()> {
+pub fn move_non_directory(folder: &Path) -> io::Result<()> {
     if fs::metadata(folder).is_ok_and(|found| !found.is_dir()) {
         let aside = free_name(folder);
         fs::rename(folder, &aside)?;
@@ -289,21 +292,21 @@ pub fn clear_way(folder: &Path) -> io::Result<()> {
 }
 
 /// Lists a directory, treating a missing one as empty.
-fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, ContentsError>>, ContentsError> {
+fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, BlobError>>, BlobError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => None,
-        read => Some(read.map_err(ContentsError::folder(dir))?),
+        read => Some(read.map_err(BlobError::folder(dir))?),
     };
     let dir = dir.to_owned();
-    Ok(entries.into_iter().flatten().map(move |entry| entry.map_err(ContentsError::folder(&dir))))
+    Ok(entries.into_iter().flatten().map(move |entry| entry.map_err(BlobError::folder(&dir))))
 }
 
 /// Lists the blobs in a directory, skipping names that are not hashes.
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, ContentsError>>, ContentsError> {
-    let hash = |entry: Result<fs::DirEntry, ContentsError>| match entry {
+pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, BlobError>>, BlobError> {
+    let hash = |entry: Result<fs::DirEntry, BlobError>| match entry {
         Ok(entry) => entry.file_name().to_str().and_then(|name| name.parse().ok()).map(Ok),
         Err(error) => Some(Err(error)),
     };
@@ -321,7 +324,7 @@ fn is_free(path: &Path) -> bool {
     fs::symlink_metadata(path).is_err()
 }
 
-fn moved(from: &Path, to: &Path) -> bool {
+fn try_rename(from: &Path, to: &Path) -> bool {
     let done = fs::rename(from, to);
     if let Err(error) = &done {
         warn!(%error, "failed to move {} to {}", from.display(), to.display());
@@ -329,9 +332,16 @@ fn moved(from: &Path, to: &Path) -> bool {
     done.is_ok()
 }
 
-fn sync_dir(dir: &Path) -> Result<(), ContentsError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(ContentsError::io("sync the blob directory"))
+fn sync_dir(dir: &Path) -> Result<(), BlobError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(BlobError::io("sync the blob directory"))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    BlobStore as Contents, DAMAGED_DIR as DAMAGED, LOST_DIR as LOST, LostBlobs as Lost, TEMP_DIR as TEMPORARY,
+    move_non_directory as clear_way,
+};
 
 #[cfg(test)]
 mod tests {
@@ -340,15 +350,15 @@ mod tests {
 
     use super::*;
 
-    async fn receive(contents: &Contents, bytes: &'static [u8]) -> Received {
-        let space = Arc::new(Space::open(&contents.dir, 0));
+    async fn receive(contents: &BlobStore, bytes: &'static [u8]) -> StagedBlob {
+        let space = Arc::new(DiskSpace::open(&contents.dir, 0));
         let mut incoming = contents.receive(1000, space).await.unwrap();
         incoming.write(Bytes::from_static(bytes)).await.unwrap();
         incoming.finish().await.unwrap()
     }
 
-    async fn read(contents: &Contents, hash: ContentHash) -> Result<Vec<u8>, ContentsError> {
-        let outgoing = contents.read(Wanted { hash, manifest: None, size_bytes: 3, part: 0..3 }).await?;
+    async fn read(contents: &BlobStore, hash: ContentHash) -> Result<Vec<u8>, BlobError> {
+        let outgoing = contents.read(BlobRange { hash, manifest: None, size_bytes: 3, part: 0..3 }).await?;
         let blocks: Vec<_> = outgoing.into_blocks(|_error| ()).collect().await;
         Ok(blocks.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
     }
@@ -356,21 +366,21 @@ mod tests {
     #[tokio::test]
     async fn blob_lifecycle_needs_no_catalogue() {
         let dir = tempfile::tempdir().unwrap();
-        let contents = Contents::open(dir.path().join("contents")).unwrap();
+        let contents = BlobStore::open(dir.path().join("contents")).unwrap();
         let (kept, dropped) = (receive(&contents, b"one").await, receive(&contents, b"two").await);
         let (hash, other) = (kept.hash, dropped.hash);
         contents.keep(kept).unwrap();
         drop(dropped);
         assert_eq!(read(&contents, hash).await.unwrap(), b"one");
-        assert!(matches!(read(&contents, other).await, Err(ContentsError::Bad(Fault::Missing))));
+        assert!(matches!(read(&contents, other).await, Err(BlobError::Bad(BlobFault::Missing))));
         // An unreferenced blob can be restored; a deleted one cannot.
-        contents.tidy(|_| Ok::<_, ContentsError>(false)).unwrap();
+        contents.tidy(|_| Ok::<_, BlobError>(false)).unwrap();
         assert_eq!(
             (contents.fault(hash, 3), contents.lost().unwrap()),
-            (Some(Fault::Missing), Lost { count: 1, bytes: 3 })
+            (Some(BlobFault::Missing), LostBlobs { count: 1, bytes: 3 })
         );
-        contents.tidy(|_| Ok::<_, ContentsError>(true)).unwrap();
-        assert_eq!((contents.fault(hash, 3), contents.lost().unwrap()), (None, Lost::default()));
+        contents.tidy(|_| Ok::<_, BlobError>(true)).unwrap();
+        assert_eq!((contents.fault(hash, 3), contents.lost().unwrap()), (None, LostBlobs::default()));
         contents.forget(hash).unwrap();
         assert!(!contents.has_any().unwrap());
     }

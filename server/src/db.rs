@@ -20,8 +20,8 @@ use tokio::task;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::db::access::{Access, connect_reader, connect_writer, keep_log, log_of, use_log};
-use crate::db::anchor::Anchor;
+use crate::db::access::{Access, connect_reader, connect_writer, enable_wal, keep_wal_on_close, wal_path};
+use crate::db::anchor::InodeGuard;
 
 pub mod access;
 pub mod anchor;
@@ -109,9 +109,9 @@ impl fmt::Debug for Db {
 }
 
 /// Sends a job's result to the caller once the outcome of the group commit is known.
-type Answer = Box<dyn FnOnce(Result<(), DbError>) + Send>;
+type Completion = Box<dyn FnOnce(Result<(), DbError>) + Send>;
 /// A write job. Receives the connection, or the error that prevented the transaction from starting.
-type Work = Box<dyn FnOnce(Result<&Connection, DbError>) -> Answer + Send>;
+type Work = Box<dyn FnOnce(Result<&Connection, DbError>) -> Completion + Send>;
 
 enum Job {
     /// May share a commit with other jobs.
@@ -141,15 +141,15 @@ impl Db {
         let (access, connection) = connect_writer(path)?;
         // Waits for a previous writer that is still closing.
         connection.execute_batch("BEGIN IMMEDIATE").map_err(DbError::from)?;
-        let (changes, layout) = (connection.total_changes(), layout(&connection).map_err(DbError::from)?);
+        let (changes, layout) = (connection.total_changes(), schema_versions(&connection).map_err(DbError::from)?);
         let prepared = in_savepoint(&connection, prepare)?;
-        if self::layout(&connection).map_err(DbError::from)? == layout {
-            number_if_changed(&connection, changes).map_err(DbError::from)?;
+        if self::schema_versions(&connection).map_err(DbError::from)? == layout {
+            bump_commit_number_if_changed(&connection, changes).map_err(DbError::from)?;
         } else {
-            succession::number(&connection).map_err(DbError::from)?;
+            succession::bump_commit_number(&connection).map_err(DbError::from)?;
         }
         connection.execute_batch("COMMIT").map_err(DbError::from)?;
-        use_log(&connection).map_err(DbError::from)?;
+        enable_wal(&connection).map_err(DbError::from)?;
         Ok((Self::start(path, access, connection, before_writing)?, prepared))
     }
 
@@ -161,17 +161,17 @@ impl Db {
     ) -> Result<Self, DbError> {
         let (jobs, queue) = mpsc::channel(WRITE_QUEUE);
         let (end, ended) = oneshot::channel();
-        let anchor = Anchor::of([path.to_owned(), log_of(path)]);
-        let anchored = anchor.clone();
+        let inode_guard = InodeGuard::of([path.to_owned(), wal_path(path)]);
+        let writer_guard = inode_guard.clone();
         let thread = std::thread::Builder::new().name("database".to_owned()).spawn(move || {
-            write_all(connection, queue, before_writing, &anchored);
+            run_writer(connection, queue, before_writing, &writer_guard);
             // Signals that the thread has finished.
             drop(end);
         });
         let writer = Writer { thread: thread.map_err(DbError::Thread)?, ended };
         let idle = Mutex::new(Vec::with_capacity(READERS as usize));
         let permits = Arc::new(Semaphore::new(READERS as usize));
-        let readers = Readers { path: path.to_owned(), anchor, access, idle, permits };
+        let readers = Readers { path: path.to_owned(), inode_guard, access, idle, permits };
         Ok(Self { jobs, readers: Arc::new(readers), writer: Arc::new(Mutex::new(Some(writer))) })
     }
 
@@ -233,17 +233,17 @@ impl Db {
         T: Send + 'static,
         E: From<DbError> + Send + 'static,
     {
-        let (tell, told) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         let work: Work = Box::new(move |connection| {
             let done = connection.map_err(E::from).and_then(|connection| in_savepoint(connection, work));
             Box::new(move |committed: Result<(), DbError>| {
                 let result = done.and_then(|value| committed.map(|()| value).map_err(E::from));
                 // The caller may have been cancelled.
-                drop(tell.send(result));
+                drop(result_tx.send(result));
             })
         });
         self.jobs.send(job(work)).await.map_err(|_closed| DbError::Closed)?;
-        told.await.map_err(|_closed| DbError::Closed)?
+        result_rx.await.map_err(|_closed| DbError::Closed)?
     }
 
     /// Runs `work` on a snapshot of the last commit.
@@ -269,13 +269,13 @@ impl Db {
     /// Returns the path of the database or WAL if it was moved, replaced or removed. Writes fail until it is put back.
     /// Performs blocking I/O.
     pub fn displaced(&self) -> Option<&Path> {
-        self.readers.anchor.displaced()
+        self.readers.inode_guard.displaced()
     }
 }
 
 struct Readers {
     path: PathBuf,
-    anchor: Anchor,
+    inode_guard: InodeGuard,
     access: Access,
     idle: Mutex<Vec<Connection>>,
     permits: Arc<Semaphore>,
@@ -295,7 +295,7 @@ impl Readers {
 
     /// Opens another read connection, provided that the path still refers to the writer's file.
     fn connect(&self) -> Result<Connection, DbError> {
-        refuse_displaced(&self.anchor)?;
+        refuse_displaced(&self.inode_guard)?;
         connect_reader(&self.path, self.access)
     }
 
@@ -309,7 +309,7 @@ impl Readers {
 }
 
 /// Main loop of the writer thread.
-fn write_all(connection: Connection, mut queue: Receiver<Job>, before_writing: impl Fn(), anchor: &Anchor) {
+fn run_writer(connection: Connection, mut queue: Receiver<Job>, before_writing: impl Fn(), inode_guard: &InodeGuard) {
     let mut left_over = None;
     while let Some(job) = left_over.take().or_else(|| queue.blocking_recv()) {
         let (first, alone) = match job {
@@ -318,29 +318,29 @@ fn write_all(connection: Connection, mut queue: Receiver<Job>, before_writing: i
             Job::Close => break,
         };
         before_writing();
-        match refuse_displaced(anchor) {
+        match refuse_displaced(inode_guard) {
             Ok(()) => left_over = write_group(&connection, first, alone, &mut queue),
             Err(displaced) => first(Err(displaced))(Ok(())),
         }
     }
     // Fails the remaining jobs with `DbError::Closed`.
     drop(queue);
-    if let Err(error) = put_together(&connection, anchor)
+    if let Err(error) = checkpoint(&connection, inode_guard)
         .and_then(|()| connection.close().map_err(|(_connection, error)| DbError::from(error)))
     {
         warn!(error = &error as &dyn std::error::Error, "failed to checkpoint the database's write-ahead log");
     }
 }
 
-fn refuse_displaced(anchor: &Anchor) -> Result<(), DbError> {
-    anchor.displaced().map_or(Ok(()), |path| Err(DbError::Displaced(path.to_owned())))
+fn refuse_displaced(inode_guard: &InodeGuard) -> Result<(), DbError> {
+    inode_guard.displaced().map_or(Ok(()), |path| Err(DbError::Displaced(path.to_owned())))
 }
 
 /// Checkpoints the WAL so that the database file alone is complete. On failure, the data remains safe in the WAL.
-fn put_together(connection: &Connection, anchor: &Anchor) -> Result<(), DbError> {
-    if refuse_displaced(anchor).is_err() {
+fn checkpoint(connection: &Connection, inode_guard: &InodeGuard) -> Result<(), DbError> {
+    if refuse_displaced(inode_guard).is_err() {
         // SQLite deletes the WAL by path on close, and that path may now be a different file.
-        keep_log(connection)?;
+        keep_wal_on_close(connection)?;
     }
     let is_busy: bool = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
     if is_busy {
@@ -352,26 +352,26 @@ fn put_together(connection: &Connection, anchor: &Anchor) -> Result<(), DbError>
 /// Runs and commits one group of jobs. Returns any dequeued job that could not join the group.
 fn write_group(connection: &Connection, first: Work, alone: bool, queue: &mut Receiver<Job>) -> Option<Job> {
     if let Err(error) = connection.execute_batch("BEGIN IMMEDIATE") {
-        complain(&error, "failed to begin a database transaction");
+        log_error(&error, "failed to begin a database transaction");
         first(Err(error.into()))(Ok(()));
         return None;
     }
     let mut left_over = None;
     let changes = connection.total_changes();
     let mut full = alone;
-    let mut answers = vec![first(Ok(connection))];
+    let mut completions = vec![first(Ok(connection))];
     // Some errors, such as a full disk, roll back the whole transaction, which ends the group.
     while !full && !connection.is_autocommit() {
         match queue.try_recv() {
-            Ok(Job::Grouped(work)) => answers.push(work(Ok(connection))),
+            Ok(Job::Grouped(work)) => completions.push(work(Ok(connection))),
             Ok(other) => left_over = Some(other),
             Err(_empty) => break,
         }
-        full = left_over.is_some() || answers.len() == GROUP_LIMIT;
+        full = left_over.is_some() || completions.len() == GROUP_LIMIT;
     }
     let outcome = if connection.is_autocommit() { Err(None) } else { commit(connection, changes).map_err(Some) };
-    for answer in answers {
-        answer(match &outcome {
+    for complete in completions {
+        complete(match &outcome {
             Ok(()) => Ok(()),
             Err(None) => Err(DbError::RolledBack),
             Err(Some(error)) => Err(DbError::Commit(Arc::clone(error))),
@@ -382,33 +382,33 @@ fn write_group(connection: &Connection, first: Work, alone: bool, queue: &mut Re
 
 /// Commits the transaction. `changes` is the value of `total_changes` when it began.
 fn commit(connection: &Connection, changes: u64) -> Result<(), Arc<rusqlite::Error>> {
-    let numbered = number_if_changed(connection, changes);
+    let numbered = bump_commit_number_if_changed(connection, changes);
     numbered.and_then(|()| connection.execute_batch("COMMIT")).map_err(|error| {
-        complain(&error, "failed to commit a database transaction");
+        log_error(&error, "failed to commit a database transaction");
         if !connection.is_autocommit()
             && let Err(error) = connection.execute_batch("ROLLBACK")
         {
-            complain(&error, "failed to roll back a database transaction");
+            log_error(&error, "failed to roll back a database transaction");
         }
         Arc::new(error)
     })
 }
 
 /// Returns the schema and user versions, to detect schema changes that `total_changes` does not count.
-fn layout(connection: &Connection) -> rusqlite::Result<(i64, i64)> {
+fn schema_versions(connection: &Connection) -> rusqlite::Result<(i64, i64)> {
     let number = |pragma| connection.query_row(pragma, [], |row| row.get(0));
     Ok((number("PRAGMA schema_version")?, number("PRAGMA user_version")?))
 }
 
 /// Increments the commit number only if rows changed, so that an empty transaction needs no I/O or disk space.
-fn number_if_changed(connection: &Connection, changes: u64) -> rusqlite::Result<()> {
-    if connection.total_changes() == changes { Ok(()) } else { succession::number(connection) }
+fn bump_commit_number_if_changed(connection: &Connection, changes: u64) -> rusqlite::Result<()> {
+    if connection.total_changes() == changes { Ok(()) } else { succession::bump_commit_number(connection) }
 }
 
 /// Logs an error, except for a full disk, which is already reported as a condition and to the caller.
-fn complain(error: &rusqlite::Error, what: &str) {
+fn log_error(error: &rusqlite::Error, message: &str) {
     if !is_full(error) {
-        tracing::error!(%error, "{what}");
+        tracing::error!(%error, "{message}");
     }
 }
 
@@ -515,15 +515,15 @@ mod tests {
             std::fs::copy(dir.path().join(name), copy.path().join(name)).unwrap();
         }
         let path = copy.path().join("db");
-        let log = std::fs::read(log_of(&path)).unwrap();
+        let log = std::fs::read(wal_path(&path)).unwrap();
         let refused = Db::open(&path, || (), |_c| Err::<(), _>(DbError::Closed));
         assert!(matches!(refused, Err(DbError::Closed)));
-        assert!(std::fs::read(log_of(&path)).unwrap() == log);
+        assert!(std::fs::read(wal_path(&path)).unwrap() == log);
         // SQLite would delete the WAL of an empty file.
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(&path, "").unwrap();
         assert!(Db::open(&path, || (), |_c| Ok::<_, DbError>(())).unwrap_err().is_damaged());
-        assert!(std::fs::read(log_of(&path)).unwrap() == log);
+        assert!(std::fs::read(wal_path(&path)).unwrap() == log);
         std::fs::write(&path, whole).unwrap();
         assert_eq!(sum(&open(&path, SCHEMA)).await, 1);
     }
@@ -555,7 +555,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, away) = (dir.path().join("db"), dir.path().join("away"));
         let db = open(&path, SCHEMA);
-        for moved in [path.clone(), log_of(&path)] {
+        for moved in [path.clone(), wal_path(&path)] {
             std::fs::rename(&moved, &away).unwrap();
             assert!(matches!(insert(&db, 1).await, Err(DbError::Displaced(_))));
             assert_eq!(db.displaced(), Some(&*moved));
@@ -566,11 +566,11 @@ mod tests {
         }
         insert(&db, 2).await.unwrap();
         // Closing must not delete an unrelated file at the WAL's path.
-        std::fs::remove_file(log_of(&path)).unwrap();
-        std::fs::write(log_of(&path), "another's").unwrap();
+        std::fs::remove_file(wal_path(&path)).unwrap();
+        std::fs::write(wal_path(&path), "another's").unwrap();
         db.close(LIMIT).await;
-        assert_eq!(std::fs::read(log_of(&path)).unwrap(), b"another's");
-        std::fs::remove_file(log_of(&path)).unwrap();
+        assert_eq!(std::fs::read(wal_path(&path)).unwrap(), b"another's");
+        std::fs::remove_file(wal_path(&path)).unwrap();
         assert_eq!(sum(&open(&path, SCHEMA)).await, 2, "committed data should survive");
     }
 

@@ -18,7 +18,7 @@ const MAX_NAME_BYTES: usize = 253;
 /// Maximum addresses tried per name. Chosen to match the address limit of a peer message.
 const MAX_ADDRS: usize = 16;
 /// Delay before also trying the next address (RFC 8305, section 5).
-const STAGGER: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// An unresolved host name or an IP address, with a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -51,9 +51,9 @@ impl HostPort {
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Ok(SocketAddr::new(ip, port).into());
         }
-        let is_usual = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
-        if host.is_empty() || host.len() > MAX_NAME_BYTES || !host.bytes().all(is_usual) || last.is_empty() {
+        if host.is_empty() || host.len() > MAX_NAME_BYTES || !host.bytes().all(is_allowed) || last.is_empty() {
             return Err(format!("{host:?} is not a valid host name or IP address"));
         }
         if last.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -73,7 +73,7 @@ impl FromStr for HostPort {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let place = match text.parse::<SocketAddr>() {
+        let target = match text.parse::<SocketAddr>() {
             Ok(addr) => addr.into(),
             Err(_a_name) => {
                 let (host, port) = text.rsplit_once(':').ok_or("expected HOST:PORT")?;
@@ -83,15 +83,15 @@ impl FromStr for HostPort {
                 Self::new(host, port.parse().map_err(|_digits| format!("{port:?} is not a valid port"))?)?
             }
         };
-        if place.port == 0 {
+        if target.port == 0 {
             return Err("cannot connect to port 0".to_owned());
         }
-        match place.addr().map(|addr| addr.ip()) {
+        match target.addr().map(|addr| addr.ip()) {
             Some(ip) if ip.is_unspecified() => {
                 Err(format!("cannot connect to the wildcard address {ip}; specify a host"))
             }
             Some(ip) if ip.is_multicast() => Err(format!("cannot connect to the multicast address {ip}")),
-            Some(_) | None => Ok(place),
+            Some(_) | None => Ok(target),
         }
     }
 }
@@ -106,7 +106,7 @@ impl fmt::Display for HostPort {
 }
 
 /// Returns the address for connecting to a local listener: a wildcard becomes loopback.
-pub fn seen_from_here(addr: SocketAddr) -> SocketAddr {
+pub fn wildcard_to_loopback(addr: SocketAddr) -> SocketAddr {
     match addr.ip() {
         ip if !ip.is_unspecified() => addr,
         IpAddr::V4(_) => SocketAddr::from((Ipv4Addr::LOCALHOST, addr.port())),
@@ -182,11 +182,11 @@ fn interleave(addrs: Vec<SocketAddr>) -> Vec<SocketAddr> {
 /// Fails if the name does not resolve or no address accepts in time. Reports the last error.
 pub async fn connect(to: &HostPort, resolver: &Resolver, limit: Duration) -> io::Result<(TcpStream, SocketAddr)> {
     let connecting = async { race(resolver.resolve(to).await?).await };
-    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {limit:?}"));
-    timeout(limit, connecting).await.unwrap_or_else(|_elapsed| Err(late()))
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {limit:?}"));
+    timeout(limit, connecting).await.unwrap_or_else(|_elapsed| Err(timed_out()))
 }
 
-/// Races connection attempts, starting the next after a failure or after [`STAGGER`].
+/// Races connection attempts, starting the next after a failure or after [`ATTEMPT_DELAY`].
 async fn race(addrs: Vec<SocketAddr>) -> io::Result<(TcpStream, SocketAddr)> {
     let named = addrs.len() > 1;
     let attempt = async |addr: SocketAddr| match TcpStream::connect(addr).await {
@@ -195,18 +195,18 @@ async fn race(addrs: Vec<SocketAddr>) -> io::Result<(TcpStream, SocketAddr)> {
         Err(error) => Err(error),
     };
     let mut untried = addrs.into_iter();
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let mut failure = io::Error::from(io::ErrorKind::NotFound);
     loop {
-        under_way.extend(untried.next().map(&attempt));
+        in_flight.extend(untried.next().map(&attempt));
         let more = untried.len() > 0;
         tokio::select! {
-            tried = under_way.next() => match tried {
+            tried = in_flight.next() => match tried {
                 Some(Ok(connected)) => return Ok(connected),
                 Some(Err(error)) => failure = error,
                 None => return Err(failure),
             },
-            () = sleep(STAGGER), if more => {}
+            () = sleep(ATTEMPT_DELAY), if more => {}
         }
     }
 }
@@ -219,6 +219,10 @@ pub fn network(address: IpAddr) -> IpAddr {
         v4 @ IpAddr::V4(_) => v4,
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::wildcard_to_loopback as seen_from_here;
 
 #[cfg(test)]
 mod tests {
@@ -260,27 +264,27 @@ mod tests {
     async fn connect_falls_back_to_reachable_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let place = HostPort::new("name", port).unwrap();
+        let target = HostPort::new("name", port).unwrap();
         // The first two refuse.
         let resolver = fixed(&["127.0.0.3", "127.0.0.2", "127.0.0.1"]);
-        let (_stream, addr) = connect(&place, &resolver, LIMIT).await.unwrap();
+        let (_stream, addr) = connect(&target, &resolver, LIMIT).await.unwrap();
         assert_eq!(addr, listener.local_addr().unwrap());
-        let nowhere = connect(&place, &fixed(&["127.0.0.3", "127.0.0.2"]), LIMIT).await.unwrap_err();
+        let nowhere = connect(&target, &fixed(&["127.0.0.3", "127.0.0.2"]), LIMIT).await.unwrap_err();
         assert_eq!(nowhere.kind(), io::ErrorKind::ConnectionRefused);
         assert!(nowhere.to_string().starts_with("127.0.0.2:"), "{nowhere}");
-        assert!(connect(&place, &fixed(&[]), LIMIT).await.is_err());
+        assert!(connect(&target, &fixed(&[]), LIMIT).await.is_err());
     }
 
     #[tokio::test]
     async fn name_is_resolved_on_every_dial() {
         let listener = TcpListener::bind("127.0.0.2:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let place = HostPort::new("name", port).unwrap();
-        let asked = std::sync::atomic::AtomicU8::new(0);
+        let target = HostPort::new("name", port).unwrap();
+        let lookups = std::sync::atomic::AtomicU8::new(0);
         let moves = Resolver::Fixed(Arc::new(move |_| {
-            Ok(vec![IpAddr::from([127, 0, 0, asked.fetch_add(1, std::sync::atomic::Ordering::Relaxed) + 1])])
+            Ok(vec![IpAddr::from([127, 0, 0, lookups.fetch_add(1, std::sync::atomic::Ordering::Relaxed) + 1])])
         }));
-        assert!(connect(&place, &moves, LIMIT).await.is_err());
-        assert_eq!(connect(&place, &moves, LIMIT).await.unwrap().1, listener.local_addr().unwrap());
+        assert!(connect(&target, &moves, LIMIT).await.is_err());
+        assert_eq!(connect(&target, &moves, LIMIT).await.unwrap().1, listener.local_addr().unwrap());
     }
 }

@@ -27,12 +27,12 @@ use tracing::{info, warn};
 
 use crate::broker::explain;
 use crate::db::DbError;
-use crate::db::access::{open_to_read, quick_check};
+use crate::db::access::{open_read_only, quick_check};
 use crate::deadline::at;
-use crate::export::folder::Folder;
-use crate::export::program::{Program, There};
+use crate::export::folder::ExportDir;
+use crate::export::program::{Hook, HookArgs};
 use crate::peer::PeerError;
-use crate::peer::observer::{Observer, Place};
+use crate::peer::observer::{Observer, PeerEndpoint};
 use crate::transfer::news::ContentEvent;
 
 mod folder;
@@ -42,16 +42,16 @@ pub mod program;
 mod replacing;
 
 /// Maximum concurrent hooks. Hooks are expected to be short.
-const PROGRAMS: usize = 4;
+const MAX_HOOKS: usize = 4;
 /// Maximum concurrent exports, including those waiting to run their hook.
-const FILES: usize = 256;
+const MAX_JOBS: usize = 256;
 /// Backoff for failed exports.
-const AGAIN: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
+const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// Shutdown timeout, applied first to running exports and then to closing the database.
-const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// File name of the export state database in the data directory.
-pub const STATE: &str = "export.sqlite";
+pub const STATE_FILE: &str = "export.sqlite";
 
 /// An error exporting files.
 #[derive(Debug, thiserror::Error)]
@@ -71,59 +71,59 @@ pub struct ExportConfig {
     /// Directory to export files to.
     pub folder: Option<PathBuf>,
     /// Hook to run for each new version.
-    pub program: Option<Program>,
+    pub program: Option<Hook>,
 }
 
 /// An observer that queues stored files for export, keeping only the newest version of each.
 #[derive(Debug, Default)]
 pub struct Exporter {
-    news: Mutex<BTreeMap<FileId, Found>>,
-    came: Notify,
+    pending: Mutex<BTreeMap<FileId, ExportItem>>,
+    notify: Notify,
 }
 
 /// A file version to export and the directory that holds its blob, if any.
 #[derive(Debug, Clone)]
-struct Found {
+struct ExportItem {
     update: Arc<FileUpdate>,
-    contents: Option<Arc<Path>>,
+    blob_dir: Option<Arc<Path>>,
 }
 
-impl Found {
+impl ExportItem {
     /// Orders reports from different peers: the newer version wins, then the one whose blob is available.
     fn rank(&self) -> (Version, bool) {
-        (self.update.version, self.contents.is_some())
+        (self.update.version, self.blob_dir.is_some())
     }
 }
 
 impl Exporter {
-    fn put(&self, updates: &[Arc<FileUpdate>], contents: Option<&Arc<Path>>) {
-        let mut news = self.news.lock().unwrap_or_else(PoisonError::into_inner);
+    fn put(&self, updates: &[Arc<FileUpdate>], blob_dir: Option<&Arc<Path>>) {
+        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         for update in updates {
-            let found = Found { update: Arc::clone(update), contents: contents.cloned() };
-            if news.get(&update.file).is_none_or(|known| known.rank() <= found.rank()) {
-                news.insert(update.file.clone(), found);
+            let item = ExportItem { update: Arc::clone(update), blob_dir: blob_dir.cloned() };
+            if pending.get(&update.file).is_none_or(|known| known.rank() <= item.rank()) {
+                pending.insert(update.file.clone(), item);
             }
         }
-        drop(news);
-        self.came.notify_one();
+        drop(pending);
+        self.notify.notify_one();
     }
 
-    async fn next(&self) -> BTreeMap<FileId, Found> {
-        self.came.notified().await;
-        std::mem::take(&mut *self.news.lock().unwrap_or_else(PoisonError::into_inner))
+    async fn next(&self) -> BTreeMap<FileId, ExportItem> {
+        self.notify.notified().await;
+        std::mem::take(&mut *self.pending.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Observer for Exporter {
-    fn started(&self, _at: Place, _kept: &Catalogue) {}
+    fn started(&self, _at: PeerEndpoint, _kept: &Catalogue) {}
 
-    fn observe(&self, _at: Place, _event: &NodeEvent) {}
+    fn observe(&self, _at: PeerEndpoint, _event: &NodeEvent) {}
 
-    fn stopped(&self, _at: Place, _state: PeerState, _counted: &Stats) {}
+    fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _counted: &Stats) {}
 
     fn state_was_damaged(&self, _aside: &Path, _why: &PeerError) {}
 
-    fn content(&self, _at: Place, event: &ContentEvent) {
+    fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
         match event {
             ContentEvent::Stored(files, dir) | ContentEvent::Kept(files, dir) => self.put(files, Some(dir)),
             ContentEvent::Gone(update) => self.put(std::slice::from_ref(update), None),
@@ -142,7 +142,7 @@ impl Observer for Exporter {
 /// # Errors
 /// Fails if the database is corrupt or unreadable.
 pub fn check(path: &Path) -> Result<(), DbError> {
-    quick_check(&open_to_read(path)?)
+    quick_check(&open_read_only(path)?)
 }
 
 /// Returns a future that exports the files queued in `exporter` until `token` is cancelled. Running exports then get a
@@ -157,29 +157,29 @@ pub async fn start(
 ) -> Result<impl Future<Output = ()> + Send, ExportError> {
     let task = format!("{:?} {:?}", config.folder, config.program.as_ref().map(|program| &program.path));
     let (folder, state) = (config.folder, config.state);
-    let opened = tokio::task::spawn_blocking(move || Folder::open(folder.as_deref(), &state, &task)).await;
+    let opened = tokio::task::spawn_blocking(move || ExportDir::open(folder.as_deref(), &state, &task)).await;
     let folder = opened.map_err(|panicked| ExportError::Write(io::Error::other(panicked)))??;
     let seed = getrandom::u64().unwrap_or_default();
-    let work = Work {
+    let scheduler = Scheduler {
         folder,
         program: config.program,
-        turns: Arc::new(Semaphore::new(PROGRAMS)),
-        open: BTreeMap::new(),
+        hook_permits: Arc::new(Semaphore::new(MAX_HOOKS)),
+        jobs: BTreeMap::new(),
         due: BTreeSet::new(),
         running: JoinSet::new(),
         rng: Rng::from_seed(seed),
     };
-    Ok(work.run(exporter, token))
+    Ok(scheduler.run(exporter, token))
 }
 
 /// Schedules export jobs and their retries.
-struct Work {
-    folder: Folder,
-    program: Option<Program>,
+struct Scheduler {
+    folder: ExportDir,
+    program: Option<Hook>,
     /// Limits concurrent hooks without blocking other exports.
-    turns: Arc<Semaphore>,
+    hook_permits: Arc<Semaphore>,
     /// Unfinished jobs, at most one per file.
-    open: BTreeMap<FileId, Job>,
+    jobs: BTreeMap<FileId, Job>,
     /// Jobs waiting to start, ordered by due time.
     due: BTreeSet<(Instant, FileId)>,
     running: JoinSet<(FileId, Result<(), String>)>,
@@ -188,26 +188,26 @@ struct Work {
 
 /// The pending export of one file.
 struct Job {
-    found: Found,
-    runs: bool,
+    item: ExportItem,
+    is_running: bool,
     failures: u32,
     /// A version that arrived while the job was running.
-    next: Option<Found>,
+    next: Option<ExportItem>,
 }
 
-impl Work {
+impl Scheduler {
     async fn run(mut self, exporter: Arc<Exporter>, token: CancellationToken) {
         loop {
-            self.begin();
-            let full = self.running.len() >= FILES;
+            self.start_due();
+            let full = self.running.len() >= MAX_JOBS;
             let wake_at = self.due.first().map(|(due, _)| *due).filter(|_| !full);
             tokio::select! {
                 () = token.cancelled() => break,
-                news = exporter.next() => news.into_values().for_each(|found| self.take(found)),
+                news = exporter.next() => news.into_values().for_each(|item| self.enqueue(item)),
                 Some(ended) = self.running.join_next() => {
                     // The runtime has already reported any panic.
                     if let Ok((file, done)) = ended {
-                        self.ended(&file, done);
+                        self.on_finished(&file, done);
                     }
                 }
                 () = at(wake_at) => {}
@@ -215,83 +215,87 @@ impl Work {
         }
         // Give running jobs a grace period.
         let ended = async { while self.running.join_next().await.is_some() {} };
-        drop(timeout(CLOSE_LIMIT, ended).await);
+        drop(timeout(CLOSE_TIMEOUT, ended).await);
         self.running.shutdown().await;
-        self.folder.close(CLOSE_LIMIT).await;
+        self.folder.close(CLOSE_TIMEOUT).await;
     }
 
-    fn take(&mut self, found: Found) {
-        let file = found.update.file.clone();
-        let Some(job) = self.open.get_mut(&file) else {
+    fn enqueue(&mut self, item: ExportItem) {
+        let file = item.update.file.clone();
+        let Some(job) = self.jobs.get_mut(&file) else {
             self.due.insert((Instant::now(), file.clone()));
-            return drop(self.open.insert(file, Job { found, runs: false, failures: 0, next: None }));
+            return drop(self.jobs.insert(file, Job { item, is_running: false, failures: 0, next: None }));
         };
-        let latest = job.next.as_ref().unwrap_or(&job.found);
-        match latest.rank().cmp(&found.rank()) {
+        let latest = job.next.as_ref().unwrap_or(&job.item);
+        match latest.rank().cmp(&item.rank()) {
             Ordering::Greater => {}
             // Another peer reported the same version.
-            Ordering::Equal if job.runs && latest.update.content == found.update.content => {}
-            Ordering::Equal | Ordering::Less if job.runs => job.next = Some(found),
+            Ordering::Equal if job.is_running && latest.update.content == item.update.content => {}
+            Ordering::Equal | Ordering::Less if job.is_running => job.next = Some(item),
             // Use the latest blob location, but keep the retry time.
-            Ordering::Equal => job.found = found,
+            Ordering::Equal => job.item = item,
             Ordering::Less => {
                 self.due.retain(|(_, other)| *other != file);
                 self.due.insert((Instant::now(), file));
-                (job.found, job.failures) = (found, 0);
+                (job.item, job.failures) = (item, 0);
             }
         }
     }
 
-    fn begin(&mut self) {
+    fn start_due(&mut self) {
         let now = Instant::now();
-        while self.running.len() < FILES && self.due.first().is_some_and(|(due, _)| *due <= now) {
+        while self.running.len() < MAX_JOBS && self.due.first().is_some_and(|(due, _)| *due <= now) {
             let Some((_, file)) = self.due.pop_first() else { return };
-            let Some(job) = self.open.get_mut(&file) else { continue };
-            job.runs = true;
-            let (found, folder) = (job.found.clone(), self.folder.clone());
-            let program = self.program.clone().zip(Some(Arc::clone(&self.turns)));
-            self.running.spawn(async move { (file, export(folder, program, found).await) });
+            let Some(job) = self.jobs.get_mut(&file) else { continue };
+            job.is_running = true;
+            let (item, folder) = (job.item.clone(), self.folder.clone());
+            let program = self.program.clone().zip(Some(Arc::clone(&self.hook_permits)));
+            self.running.spawn(async move { (file, export(folder, program, item).await) });
         }
     }
 
-    fn ended(&mut self, file: &FileId, done: Result<(), String>) {
-        let Some(mut job) = self.open.remove(file) else { return };
-        if let Some(found) = job.next.take() {
-            return self.take(found);
+    fn on_finished(&mut self, file: &FileId, done: Result<(), String>) {
+        let Some(mut job) = self.jobs.remove(file) else { return };
+        if let Some(item) = job.next.take() {
+            return self.enqueue(item);
         }
         let Err(reason) = done else { return };
-        let delay = AGAIN.delay(job.failures, &mut self.rng);
-        warn!("[Export] {file} v{}: {reason}; retrying in {delay:?}", job.found.update.version);
+        let delay = BACKOFF.delay(job.failures, &mut self.rng);
+        warn!("[Export] {file} v{}: {reason}; retrying in {delay:?}", job.item.update.version);
         job.failures = job.failures.saturating_add(1);
-        job.runs = false;
+        job.is_running = false;
         self.due.insert((Instant::now() + delay, file.clone()));
-        self.open.insert(file.clone(), job);
+        self.jobs.insert(file.clone(), job);
     }
 }
 
 /// Exports or removes one file version and runs the hook, skipping work that is already done.
-async fn export(folder: Folder, program: Option<(Program, Arc<Semaphore>)>, found: Found) -> Result<(), String> {
-    let Found { update, contents } = found;
-    let told = |error: ExportError| explain(&error);
-    let known = folder.exported(&update.file).await.map_err(told)?;
-    let known = known.filter(|known| known.covers(&update, contents.is_some()));
-    let (content, contents) = match (known, update.content.zip(contents)) {
-        (Some(known), Some((_, contents))) if known.version == update.version => {
-            return folder.put_back(update, contents).await.map_err(told);
+async fn export(folder: ExportDir, program: Option<(Hook, Arc<Semaphore>)>, item: ExportItem) -> Result<(), String> {
+    let ExportItem { update, blob_dir } = item;
+    let describe = |error: ExportError| explain(&error);
+    let known = folder.exported(&update.file).await.map_err(describe)?;
+    let known = known.filter(|known| known.covers(&update, blob_dir.is_some()));
+    let (content, blob_dir) = match (known, update.content.zip(blob_dir)) {
+        (Some(known), Some((_, blob_dir))) if known.version == update.version => {
+            return folder.restore(update, blob_dir).await.map_err(describe);
         }
         (Some(_), _) => return Ok(()),
         (None, Some(held)) => held,
-        (None, None) => return folder.remove(&update).await.map_err(told),
+        (None, None) => return folder.remove(&update).await.map_err(describe),
     };
-    let path = folder.put(Arc::clone(&update), contents).await.map_err(told)?;
-    if let Some((program, turns)) = &program {
-        let _turn = turns.acquire().await;
-        let there = There::new(&update, content, path);
-        program.run(&there).await.map_err(|reason| format!("{}: {reason}", program.path.display()))?;
+    let path = folder.put(Arc::clone(&update), blob_dir).await.map_err(describe)?;
+    if let Some((program, permits)) = &program {
+        let _permit = permits.acquire().await;
+        let args = HookArgs::new(&update, content, path);
+        program.run(&args).await.map_err(|reason| format!("{}: {reason}", program.path.display()))?;
     }
-    folder.done(update.file.clone(), update.version).await.map_err(told)?;
+    folder.mark_done(update.file.clone(), update.version).await.map_err(describe)?;
     if let Some((program, _)) = program {
         info!("[Export] ran hook {} for {} v{}", program.path.display(), update.file, update.version);
     }
     Ok(())
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::STATE_FILE as STATE;

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use shared::ids::PeerId;
 use shared::rng::Rng;
 use shared::wire::event::Event;
-use shared::wire::fault::{Fault, FaultError, FaultKind, Harm};
+use shared::wire::fault::{Fault, FaultError, FaultKind, LinkImpairment};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::hub::Hub;
 
 /// Maximum number of active faults. Every message is checked against all of them.
-const MOST_FAULTS: usize = 100;
+const MAX_FAULTS: usize = 100;
 
 /// An error injecting a fault.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub enum InjectionError {
     NotOurs(PeerId),
     #[error("peers: cannot freeze {0} because it is the origin peer or a standby peer")]
     Steady(PeerId),
-    #[error("the limit of {MOST_FAULTS} injected faults has been reached; heal some with DELETE /faults")]
+    #[error("the limit of {MAX_FAULTS} injected faults has been reached; heal some with DELETE /faults")]
     TooMany,
 }
 
@@ -73,19 +73,19 @@ impl FaultInjection {
                 Some(_) | None => return Err(InjectionError::NotOurs(*peer)),
             }
         }
-        let mut made = Err(InjectionError::TooMany);
+        let mut result = Err(InjectionError::TooMany);
         // Emit under the lock, so that events have the same order as the changes.
         self.table.send_if_modified(|table| {
-            if table.faults.len() < MOST_FAULTS {
+            if table.faults.len() < MAX_FAULTS {
                 table.last = table.last.wrapping_add(1);
                 let number = table.last;
                 table.faults.insert(number, fault.clone());
                 self.hub.emit(Event::FaultMade { number, fault });
-                made = Ok(number);
+                result = Ok(number);
             }
-            made.is_ok()
+            result.is_ok()
         });
-        made
+        result
     }
 
     /// Removes a fault. Returns whether it existed.
@@ -111,16 +111,16 @@ impl FaultInjection {
     }
 
     /// Returns a read-only view of the faults for peers to apply.
-    pub fn faults(&self) -> Faults {
-        Faults(Some(self.table.subscribe()))
+    pub fn faults(&self) -> InjectedFaults {
+        InjectedFaults(Some(self.table.subscribe()))
     }
 }
 
 /// A peer's read-only view of the injected faults. The default value never has any.
 #[derive(Debug, Clone, Default)]
-pub struct Faults(Option<watch::Receiver<Table>>);
+pub struct InjectedFaults(Option<watch::Receiver<Table>>);
 
-impl Faults {
+impl InjectedFaults {
     pub fn is_frozen(&self, peer: &PeerId) -> bool {
         self.0.as_ref().is_some_and(|table| table.borrow().freezes(peer))
     }
@@ -137,50 +137,54 @@ impl Faults {
     }
 
     /// Returns the faults on the link between two peers, or `None` if fault injection is disabled.
-    pub fn way(&self, ends: [PeerId; 2]) -> Option<Way> {
+    pub fn way(&self, ends: [PeerId; 2]) -> Option<LinkFaults> {
         let table = self.0.clone()?;
         // Simulated loss does not need an unpredictable seed.
         let seed = ends.iter().flat_map(|peer| peer.0).fold(0, |seed: u64, byte| seed.rotate_left(5) ^ u64::from(byte));
-        Some(Way { table, ends, rng: Rng::from_seed(seed) })
+        Some(LinkFaults { table, ends, rng: Rng::from_seed(seed) })
     }
 }
 
 /// Applies injected faults to one direction of a link.
 #[derive(Debug)]
-pub struct Way {
+pub struct LinkFaults {
     table: watch::Receiver<Table>,
     ends: [PeerId; 2],
     rng: Rng,
 }
 
-impl Way {
-    fn harm(faults: &BTreeMap<u32, Fault>, [a, b]: &[PeerId; 2]) -> Harm {
-        Harm::between(faults.values(), a, b)
+impl LinkFaults {
+    fn impairment(faults: &BTreeMap<u32, Fault>, [a, b]: &[PeerId; 2]) -> LinkImpairment {
+        LinkImpairment::between(faults.values(), a, b)
     }
 
     /// Whether any fault affects this link.
     pub fn is_harmed(&self) -> bool {
         let faults = &self.table.borrow().faults;
-        !faults.is_empty() && Self::harm(faults, &self.ends) != Harm::default()
+        !faults.is_empty() && Self::impairment(faults, &self.ends) != LinkImpairment::default()
     }
 
-    /// Waits until any partition is healed and the injected latency has passed since `came_at`. Cancel safe.
-    pub async fn pass(&mut self, came_at: Instant) {
-        let delay = Self::harm(&self.table.borrow().faults, &self.ends).delay(&mut self.rng);
+    /// Waits until any partition is healed and the injected latency has passed since `received_at`. Cancel safe.
+    pub async fn pass(&mut self, received_at: Instant) {
+        let delay = Self::impairment(&self.table.borrow().faults, &self.ends).delay(&mut self.rng);
         self.open().await;
-        sleep_until(came_at + delay).await;
+        sleep_until(received_at + delay).await;
     }
 
     /// Waits until the link is not partitioned. Cancel safe.
     pub async fn open(&mut self) {
         let ends = self.ends;
-        let is_open = self.table.wait_for(|table| !Self::harm(&table.faults, &ends).is_cut).await.is_ok();
+        let is_open = self.table.wait_for(|table| !Self::impairment(&table.faults, &ends).is_cut).await.is_ok();
         // The injector was dropped, so the server is shutting down.
         if !is_open {
             pending::<()>().await;
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{InjectedFaults as Faults, LinkFaults as Way};
 
 #[cfg(test)]
 mod tests {
@@ -211,18 +215,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn messages_wait_for_latency_and_partitions() {
         let injection = injection();
-        let mut way = injection.faults().way([peer(2), peer(1)]).unwrap();
+        let mut link = injection.faults().way([peer(2), peer(1)]).unwrap();
         let begun = Instant::now();
-        way.pass(begun).await;
-        assert!(!way.is_harmed() && begun.elapsed().is_zero());
+        link.pass(begun).await;
+        assert!(!link.is_harmed() && begun.elapsed().is_zero());
         let slow = injection.make(fault(FaultKind::Slow, 70)).unwrap();
-        way.pass(begun).await;
-        assert!(way.is_harmed() && begun.elapsed() == Duration::from_millis(70));
+        link.pass(begun).await;
+        assert!(link.is_harmed() && begun.elapsed() == Duration::from_millis(70));
         assert!(injection.heal(slow) && !injection.heal(slow));
         let cut = injection.make(fault(FaultKind::Cut, 0)).unwrap();
-        assert!(timeout(Duration::from_hours(1), way.pass(begun)).await.is_err());
+        assert!(timeout(Duration::from_hours(1), link.pass(begun)).await.is_err());
         injection.heal(cut);
-        way.pass(begun).await;
+        link.pass(begun).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -249,10 +253,10 @@ mod tests {
         injection.heal_all();
         assert_ne!(injection.make(fault(FaultKind::Cut, 0)).unwrap(), first, "fault numbers must not be reused");
         injection.heal_all();
-        for _ in 0..MOST_FAULTS {
+        for _ in 0..MAX_FAULTS {
             injection.make(fault(FaultKind::Cut, 0)).unwrap();
         }
         assert!(matches!(injection.make(fault(FaultKind::Cut, 0)), Err(InjectionError::TooMany)));
-        assert_eq!(injection.list().len(), MOST_FAULTS);
+        assert_eq!(injection.list().len(), MAX_FAULTS);
     }
 }

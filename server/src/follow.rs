@@ -10,27 +10,27 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use crate::outage::Outage;
-use crate::private_file::Mark;
+use crate::outage::LogThrottle;
+use crate::private_file::FileStamp;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the callback when the file at `path` is first seen and whenever it changes, retrying after errors. The callback
 /// may block.
-pub async fn follow<E: Error + Send + 'static>(
+pub async fn watch_file<E: Error + Send + 'static>(
     path: &Path,
-    look: impl Fn() -> Result<(), E> + Send + Sync + 'static,
+    reload: impl Fn() -> Result<(), E> + Send + Sync + 'static,
 ) -> Infallible {
-    let (look, mut seen, mut outage) = (Arc::new(look), None, Outage::default());
+    let (reload, mut seen, mut outage) = (Arc::new(reload), None, LogThrottle::default());
     loop {
-        sleep(LOOK_EVERY).await;
-        let now = Mark::of(path).ok();
+        sleep(POLL_INTERVAL).await;
+        let now = FileStamp::of(path).ok();
         if now == seen {
             continue;
         }
-        let look = Arc::clone(&look);
-        match spawn_blocking(move || look()).await {
-            Ok(Ok(())) => (seen, outage) = (now, Outage::default()),
+        let reload = Arc::clone(&reload);
+        match spawn_blocking(move || reload()).await {
+            Ok(Ok(())) => (seen, outage) = (now, LogThrottle::default()),
             Ok(Err(error)) => {
                 if let Some(news) = outage.failed(&error.to_string(), Instant::now()) {
                     warn!(error = &error as &dyn Error, "failed to reload {}: {news}", path.display());
@@ -41,3 +41,7 @@ pub async fn follow<E: Error + Send + 'static>(
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::watch_file as follow;

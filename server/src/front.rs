@@ -54,14 +54,14 @@ impl FromStr for AllowedHost {
         };
         let name = match name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             Some(address) => format!("[{}]", address.parse::<Ipv6Addr>().map_err(|_no_address| AllowedHostError)?),
-            None if !name.is_empty() && name.bytes().all(is_of_a_name) => name.to_owned(),
+            None if !name.is_empty() && name.bytes().all(is_hostname_byte) => name.to_owned(),
             None => return Err(AllowedHostError),
         };
         Ok(Self { name, port })
     }
 }
 
-fn is_of_a_name(byte: u8) -> bool {
+fn is_hostname_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')
 }
 
@@ -131,7 +131,7 @@ impl FromStr for BasePath {
 
 /// Returns whether `segment` is non-empty, needs no escaping and is not `.` or `..`.
 fn is_plain(segment: &str) -> bool {
-    !matches!(segment, "" | "." | "..") && segment.bytes().all(|byte| is_of_a_name(byte) || byte == b'~')
+    !matches!(segment, "" | "." | "..") && segment.bytes().all(|byte| is_hostname_byte(byte) || byte == b'~')
 }
 
 #[cfg(test)]

@@ -11,19 +11,19 @@ use rusqlite::Connection;
 use shared::ids::ContentHash;
 use shared::words::counted;
 
-use crate::contents::error::ContentsError;
-use crate::contents::fault::{Fault, Inode};
-use crate::contents::{Contents, DAMAGED, LOST, TEMPORARY, clear_way, hashes_in, open_file};
+use crate::contents::error::BlobError;
+use crate::contents::fault::{BlobFault, Inode};
+use crate::contents::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, open_file};
 use crate::db::DbError;
-use crate::db::access::open_to_read;
+use crate::db::access::open_read_only;
 use crate::store::error::StoreError;
-use crate::store::opening::{CATALOGUE, TABLES, is_older};
+use crate::store::opening::{CATALOGUE_FILE, TABLES, predates_deletion};
 use crate::store::{metadata, schema};
 
 mod peers;
 
 /// Number of blob hashes fetched per catalogue query.
-const BATCH: u32 = 500;
+const BATCH_SIZE: u32 = 500;
 
 /// The check found problems or could not finish.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ pub enum FsckError {
     #[error("failed to write to standard output")]
     Write(#[from] io::Error),
     #[error("failed to scan the data directory")]
-    Contents(#[from] ContentsError),
+    Contents(#[from] BlobError),
     /// The catalogue was written by a newer release.
     #[error(transparent)]
     Newer(StoreError),
@@ -47,8 +47,8 @@ pub enum FsckError {
 }
 
 /// Returns whether `dir` looks like a server's or peer's data directory.
-pub fn is_data(dir: &Path) -> bool {
-    [CATALOGUE, "contents", "peers"].iter().any(|name| dir.join(name).exists()) || peers::is_one(dir)
+pub fn is_data_dir(dir: &Path) -> bool {
+    [CATALOGUE_FILE, "contents", "peers"].iter().any(|name| dir.join(name).exists()) || peers::is_peer_dir(dir)
 }
 
 /// Checks the data directory `dir`, writing one line per finding to `out`. With `repair`, fixes problems where
@@ -58,75 +58,77 @@ pub fn is_data(dir: &Path) -> bool {
 ///
 /// Returns [`FsckError::Faults`] if problems remain, or another variant if the check could not finish.
 pub fn run(dir: &Path, repair: bool, out: &mut impl Write) -> Result<(), FsckError> {
-    let contents = Contents::at(dir.join("contents"));
-    let mut check = Check { dir, contents, repair, out, faults: 0, mended: 0, mendable: false, looked_at: 0 };
-    check.folders()?;
+    let contents = BlobStore::at(dir.join("contents"));
+    let mut check = Check { dir, contents, repair, out, faults: 0, repaired: 0, mendable: false, checked: 0 };
+    check.check_directories()?;
     match check.catalogue()? {
         Some(catalogue) => {
-            check.files(&catalogue)?;
-            check.unused(&catalogue)?;
-            check.lost(&catalogue)?;
+            check.check_referenced_blobs(&catalogue)?;
+            check.check_unreferenced_blobs(&catalogue)?;
+            check.check_lost_blobs(&catalogue)?;
         }
         // A standalone peer's blobs are checked below, together with its state.
-        None if peers::is_one(dir) => {}
-        None => check.unexplained()?,
+        None if peers::is_peer_dir(dir) => {}
+        None => check.check_without_catalogue()?,
     }
-    check.temporary()?;
-    check.kept_damage()?;
-    check.peers()?;
-    let Check { faults: count, mended, mendable, looked_at, .. } = check;
-    let (looked_at, faults) = (counted(looked_at, "blob"), counted(count + mended, "problem"));
-    writeln!(out, "{looked_at} checked; {faults} found, {mended} repaired")?;
+    check.check_temp_files()?;
+    check.list_damaged_blobs()?;
+    check.check_peers()?;
+    let Check { faults: count, repaired, mendable, checked, .. } = check;
+    let (checked, faults) = (counted(checked, "blob"), counted(count + repaired, "problem"));
+    writeln!(out, "{checked} checked; {faults} found, {repaired} repaired")?;
     if count == 0 { Ok(()) } else { Err(FsckError::Faults { count, mendable }) }
 }
 
 struct Check<'a, W> {
     dir: &'a Path,
-    contents: Contents,
+    contents: BlobStore,
     repair: bool,
     out: &'a mut W,
     /// Number of unrepaired problems.
     faults: u64,
     /// Number of repaired problems.
-    mended: u64,
+    repaired: u64,
     /// Whether a repair was skipped because `--repair` is not set.
     mendable: bool,
-    looked_at: u64,
+    checked: u64,
 }
 
 impl<W: Write> Check<'_, W> {
-    fn note(&mut self, what: &str) -> Result<(), FsckError> {
-        Ok(writeln!(self.out, "{what}")?)
+    fn note(&mut self, message: &str) -> Result<(), FsckError> {
+        Ok(writeln!(self.out, "{message}")?)
     }
 
-    fn fault(&mut self, what: &str) -> Result<(), FsckError> {
+    fn fault(&mut self, message: &str) -> Result<(), FsckError> {
         self.faults += 1;
-        self.note(what)
+        self.note(message)
     }
 
-    /// Reports a repairable problem. In repair mode, first calls `mend`, which returns whether it succeeded.
-    fn repairable(&mut self, what: &str, done: &str, mend: impl FnOnce() -> bool) -> Result<(), FsckError> {
-        if self.repair && mend() {
-            self.mended += 1;
-            self.note(&format!("{what}; {done}"))
+    /// Reports a repairable problem. In repair mode, first calls `repair`, which returns whether it succeeded.
+    fn repairable(&mut self, message: &str, action: &str, repair: impl FnOnce() -> bool) -> Result<(), FsckError> {
+        if self.repair && repair() {
+            self.repaired += 1;
+            self.note(&format!("{message}; {action}"))
         } else {
             self.mendable |= !self.repair;
-            self.fault(what)
+            self.fault(message)
         }
     }
 
     /// Reports an unreadable blob but leaves it in place, since it may be intact.
-    fn unreadable(&mut self, path: &Path, error: &ContentsError) -> Result<(), FsckError> {
-        self.fault(&format!("{}: failed to read: {}", path.display(), innermost(error)))
+    fn unreadable(&mut self, path: &Path, error: &BlobError) -> Result<(), FsckError> {
+        self.fault(&format!("{}: failed to read: {}", path.display(), root_cause(error)))
     }
 
     /// Checks for files at paths that must be directories.
-    fn folders(&mut self) -> Result<(), FsckError> {
+    fn check_directories(&mut self) -> Result<(), FsckError> {
         let contents = self.dir.join("contents");
-        for folder in [contents.join(TEMPORARY), contents.join(LOST), contents.join(DAMAGED), self.dir.join("peers")] {
+        for folder in
+            [contents.join(TEMP_DIR), contents.join(LOST_DIR), contents.join(DAMAGED_DIR), self.dir.join("peers")]
+        {
             if fs::metadata(&folder).is_ok_and(|found| !found.is_dir()) {
-                let what = format!("{}: not a directory", folder.display());
-                self.repairable(&what, "renamed to free the path", || clear_way(&folder).is_ok())?;
+                let message = format!("{}: not a directory", folder.display());
+                self.repairable(&message, "renamed to free the path", || move_non_directory(&folder).is_ok())?;
             }
         }
         Ok(())
@@ -134,9 +136,9 @@ impl<W: Write> Check<'_, W> {
 
     /// Opens and checks the catalogue. Returns `None` if it is missing or corrupt.
     fn catalogue(&mut self) -> Result<Option<Connection>, FsckError> {
-        let path = self.dir.join(CATALOGUE);
+        let path = self.dir.join(CATALOGUE_FILE);
         if !path.exists() {
-            if self.contents.has_any()? && !peers::is_one(self.dir) {
+            if self.contents.has_any()? && !peers::is_peer_dir(self.dir) {
                 self.fault(&format!(
                     "{}: the catalogue is missing, but the data directory contains blobs",
                     path.display()
@@ -145,18 +147,19 @@ impl<W: Write> Check<'_, W> {
             return Ok(None);
         }
         let name = path.display();
-        let opened = open_to_read(&path);
-        let read = opened.and_then(|catalogue| Ok((schema::version(&catalogue)?, wrong_in(&catalogue)?, catalogue)));
-        let wrong = match read {
+        let opened = open_read_only(&path);
+        let read =
+            opened.and_then(|catalogue| Ok((schema::version(&catalogue)?, catalogue_problems(&catalogue)?, catalogue)));
+        let problems = match read {
             Ok((found, ..)) if found > schema::VERSION => {
                 return Err(FsckError::Newer(StoreError::NewerCatalogue { path, found, known: schema::VERSION }));
             }
-            Ok((_, wrong, catalogue)) if wrong.is_empty() => return Ok(Some(catalogue)),
-            Ok((_, wrong, _)) => wrong,
-            Err(error) => vec![innermost(&error)],
+            Ok((_, problems, catalogue)) if problems.is_empty() => return Ok(Some(catalogue)),
+            Ok((_, problems, _)) => problems,
+            Err(error) => vec![root_cause(&error)],
         };
-        for what in wrong {
-            self.fault(&format!("{name}: {what}"))?;
+        for message in problems {
+            self.fault(&format!("{name}: {message}"))?;
         }
         self.note(&format!(
             "{name}: restore the catalogue from a backup; until then, blobs can only be checked against \
@@ -166,54 +169,59 @@ impl<W: Write> Check<'_, W> {
     }
 
     /// Verifies every blob that a file version references.
-    fn files(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
+    fn check_referenced_blobs(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
         let mut after = String::new();
         loop {
-            let batch = metadata::contents_after(catalogue, &after, BATCH)?;
+            let batch = metadata::contents_after(catalogue, &after, BATCH_SIZE)?;
             let Some((last, _)) = batch.last() else { return Ok(()) };
             after = last.to_string();
             for (hash, size_bytes) in batch {
-                self.looked_at += 1;
+                self.checked += 1;
                 let path = self.contents.path(hash);
-                match fault_of(&path, hash, Some(size_bytes)) {
+                match verify_blob(&path, hash, Some(size_bytes)) {
                     Ok(None) => {}
-                    Ok(Some(fault)) => self.bad_content(catalogue, hash, fault)?,
+                    Ok(Some(fault)) => self.report_bad_blob(catalogue, hash, fault)?,
                     Err(error) => self.unreadable(&path, &error)?,
                 }
             }
         }
     }
 
-    fn bad_content(&mut self, catalogue: &Connection, hash: ContentHash, fault: Fault) -> Result<(), FsckError> {
+    fn report_bad_blob(
+        &mut self,
+        catalogue: &Connection,
+        hash: ContentHash,
+        fault: BlobFault,
+    ) -> Result<(), FsckError> {
         let files = metadata::files_with(catalogue, hash)?.join(", ");
         let (path, lost) =
-            (self.contents.path(hash), self.contents.path(hash).with_file_name(LOST).join(hash.to_string()));
-        let is_there = fault != Fault::Missing;
+            (self.contents.path(hash), self.contents.path(hash).with_file_name(LOST_DIR).join(hash.to_string()));
+        let exists = fault != BlobFault::Missing;
         let contents = self.contents.clone();
-        if matches!(fault_of(&lost, hash, None), Ok(None)) {
-            let put_back = || (!is_there || contents.set_aside(hash, DAMAGED)) && renamed(&lost, &path);
-            let what = format!(
+        if matches!(verify_blob(&lost, hash, None), Ok(None)) {
+            let restore = || (!exists || contents.set_aside(hash, DAMAGED_DIR)) && try_rename(&lost, &path);
+            let message = format!(
                 "{}: {fault}, but an intact copy exists at {} (used by {files})",
                 path.display(),
                 lost.display()
             );
-            return self.repairable(&what, "restored", put_back);
+            return self.repairable(&message, "restored", restore);
         }
-        let what = format!(
+        let message = format!(
             "{}: {fault} (used by {files}); to repair it, start the server so it can fetch a copy from a \
              peer, or upload the same content again",
             path.display()
         );
-        if self.repair && is_there && contents.set_aside(hash, DAMAGED) {
+        if self.repair && exists && contents.set_aside(hash, DAMAGED_DIR) {
             // Quarantining does not make the file readable, so the problem remains.
-            return self.fault(&format!("{what}; moved the damaged blob to contents/{DAMAGED}"));
+            return self.fault(&format!("{message}; moved the damaged blob to contents/{DAMAGED_DIR}"));
         }
-        self.fault(&what)
+        self.fault(&message)
     }
 
     /// Finds blobs that no file version references.
-    fn unused(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
-        let forgotten = forgotten(catalogue)?;
+    fn check_unreferenced_blobs(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
+        let forgotten = deleted_blobs(catalogue)?;
         for hash in hashes_in(&self.dir.join("contents"))? {
             let hash = hash?;
             if metadata::is_used(catalogue, hash)? {
@@ -221,7 +229,7 @@ impl<W: Write> Check<'_, W> {
             }
             let path = self.contents.path(hash);
             if let Some((_, at_ms)) = forgotten.iter().find(|(content, _)| *content == hash) {
-                let is_older = is_older(&self.contents, hash, *at_ms);
+                let is_older = predates_deletion(&self.contents, hash, *at_ms);
                 let next = if is_older {
                     "remove the blob"
                 } else {
@@ -234,30 +242,30 @@ impl<W: Write> Check<'_, W> {
                 continue;
             }
             let contents = self.contents.clone();
-            let what = format!("{}: not referenced by any file", path.display());
-            self.repairable(&what, &format!("moved to contents/{LOST}"), || contents.set_aside(hash, LOST))?;
+            let message = format!("{}: not referenced by any file", path.display());
+            self.repairable(&message, &format!("moved to contents/{LOST_DIR}"), || contents.set_aside(hash, LOST_DIR))?;
         }
         Ok(())
     }
 
     /// Checks the unreferenced blobs quarantined in `contents/lost`.
-    fn lost(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
-        for path in files_in(&self.dir.join("contents").join(LOST))? {
-            self.looked_at += 1;
-            let Some(hash) = hash_of(&path) else {
+    fn check_lost_blobs(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
+        for path in files_in(&self.dir.join("contents").join(LOST_DIR))? {
+            self.checked += 1;
+            let Some(hash) = hash_from_name(&path) else {
                 self.note(&format!("{}: not a blob", path.display()))?;
                 continue;
             };
-            let state = match fault_of(&path, hash, None) {
+            let state = match verify_blob(&path, hash, None) {
                 Ok(fault) => fault.map_or_else(|| "intact".to_owned(), |fault| fault.to_string()),
-                Err(error) => innermost(&error),
+                Err(error) => root_cause(&error),
             };
             let in_place = self.contents.path(hash);
             if metadata::is_used(catalogue, hash)? {
                 // If the primary copy is bad, the check of referenced blobs has already reported it.
-                if matches!(fault_of(&in_place, hash, None), Ok(None)) && state == "intact" {
-                    let what = format!("{}: duplicate of an intact blob", path.display());
-                    self.repairable(&what, "removed", || fs::remove_file(&path).is_ok())?;
+                if matches!(verify_blob(&in_place, hash, None), Ok(None)) && state == "intact" {
+                    let message = format!("{}: duplicate of an intact blob", path.display());
+                    self.repairable(&message, "removed", || fs::remove_file(&path).is_ok())?;
                 }
                 continue;
             }
@@ -271,12 +279,12 @@ impl<W: Write> Check<'_, W> {
     }
 
     /// Verifies each blob against the hash in its file name. Used when there is no usable catalogue.
-    fn unexplained(&mut self) -> Result<(), FsckError> {
+    fn check_without_catalogue(&mut self) -> Result<(), FsckError> {
         for hash in hashes_in(&self.dir.join("contents"))? {
             let hash = hash?;
-            self.looked_at += 1;
+            self.checked += 1;
             let path = self.contents.path(hash);
-            match fault_of(&path, hash, None) {
+            match verify_blob(&path, hash, None) {
                 Ok(None) => {}
                 Ok(Some(fault)) => self.fault(&format!("{}: {fault}", path.display()))?,
                 Err(error) => self.unreadable(&path, &error)?,
@@ -286,25 +294,25 @@ impl<W: Write> Check<'_, W> {
     }
 
     /// Finds temporary files left by interrupted uploads.
-    fn temporary(&mut self) -> Result<(), FsckError> {
-        for path in files_in(&self.dir.join("contents").join(TEMPORARY))? {
+    fn check_temp_files(&mut self) -> Result<(), FsckError> {
+        for path in files_in(&self.dir.join("contents").join(TEMP_DIR))? {
             if path.is_dir() {
                 self.fault(&format!("{}: unexpected directory among temporary files; remove it", path.display()))?;
                 continue;
             }
-            let done = if self.repair && fs::remove_file(&path).is_ok() {
+            let action = if self.repair && fs::remove_file(&path).is_ok() {
                 "removed"
             } else {
                 "will be removed on the next start"
             };
-            self.note(&format!("{}: left by an interrupted upload; {done}", path.display()))?;
+            self.note(&format!("{}: left by an interrupted upload; {action}", path.display()))?;
         }
         Ok(())
     }
 
     /// Lists the blobs quarantined as damaged.
-    fn kept_damage(&mut self) -> Result<(), FsckError> {
-        for path in files_in(&self.dir.join("contents").join(DAMAGED))? {
+    fn list_damaged_blobs(&mut self) -> Result<(), FsckError> {
+        for path in files_in(&self.dir.join("contents").join(DAMAGED_DIR))? {
             self.note(&format!("{}: damaged blob in quarantine", path.display()))?;
         }
         Ok(())
@@ -312,75 +320,79 @@ impl<W: Write> Check<'_, W> {
 }
 
 /// Returns the blobs of deleted files with their deletion times. Early schema versions lack this table.
-fn forgotten(catalogue: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
+fn deleted_blobs(catalogue: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
     if !metadata::tables(catalogue)?.iter().any(|table| table == "forgotten") {
         return Ok(Vec::new());
     }
-    metadata::forgotten(catalogue)
+    metadata::pending_deletions(catalogue)
 }
 
 /// Checks for missing tables, corruption and foreign key violations. Returns one message per problem.
-fn wrong_in(catalogue: &Connection) -> Result<Vec<String>, DbError> {
+fn catalogue_problems(catalogue: &Connection) -> Result<Vec<String>, DbError> {
     let tables = metadata::tables(catalogue)?;
     let missing = TABLES.iter().filter(|table| !tables.iter().any(|name| name == *table));
-    let mut wrong: Vec<String> = missing.map(|table| format!("missing table {table}")).collect();
+    let mut problems: Vec<String> = missing.map(|table| format!("missing table {table}")).collect();
     let mut check = catalogue.prepare("PRAGMA integrity_check(10)")?;
-    for said in check.query_map([], |row| row.get::<_, String>(0))? {
-        wrong.push(said?.replace('\n', " "));
+    for line in check.query_map([], |row| row.get::<_, String>(0))? {
+        problems.push(line?.replace('\n', " "));
     }
-    wrong.retain(|said| said != "ok");
+    problems.retain(|line| line != "ok");
     let mut orphans = catalogue.prepare("SELECT DISTINCT \"table\", parent FROM pragma_foreign_key_check")?;
     let orphans = orphans.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?)))?;
     for orphan in orphans {
         let (table, parent) = orphan?;
-        wrong.push(format!("rows in {table} reference missing rows in {parent}"));
+        problems.push(format!("rows in {table} reference missing rows in {parent}"));
     }
-    Ok(wrong)
+    Ok(problems)
 }
 
 /// Verifies the size and hash of the blob at `path`. Returns `None` if it is intact.
-fn fault_of(path: &Path, hash: ContentHash, size_bytes: Option<u64>) -> Result<Option<Fault>, ContentsError> {
+fn verify_blob(path: &Path, hash: ContentHash, size_bytes: Option<u64>) -> Result<Option<BlobFault>, BlobError> {
     let (file, found) = match open_file(path) {
-        Err(ContentsError::Bad(fault)) => return Ok(Some(fault)),
+        Err(BlobError::Bad(fault)) => return Ok(Some(fault)),
         opened => opened?,
     };
     if let Some(expected) = size_bytes.filter(|expected| *expected != found.len()) {
-        return Ok(Some(Fault::Length { found: found.len(), expected }));
+        return Ok(Some(BlobFault::Length { found: found.len(), expected }));
     }
     let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(file).map_err(ContentsError::io("read a blob"))?;
-    Ok((hasher.finalize().as_bytes() != &hash.0).then_some(Fault::Bytes { read: Inode::of(&found) }))
+    hasher.update_reader(file).map_err(BlobError::io("read a blob"))?;
+    Ok((hasher.finalize().as_bytes() != &hash.0).then_some(BlobFault::Bytes { read: Inode::of(&found) }))
 }
 
 /// Parses the hash from a quarantined blob's file name, ignoring any numeric suffix.
-fn hash_of(path: &Path) -> Option<ContentHash> {
+fn hash_from_name(path: &Path) -> Option<ContentHash> {
     let name = path.file_name()?.to_str()?;
     name.split('.').next()?.parse().ok()
 }
 
 /// Returns the sorted entries of `dir`, or an empty list if it is not a directory.
-fn files_in(dir: &Path) -> Result<Vec<PathBuf>, ContentsError> {
+fn files_in(dir: &Path) -> Result<Vec<PathBuf>, BlobError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(vec![]);
         }
-        read => read.map_err(ContentsError::io("read a directory"))?,
+        read => read.map_err(BlobError::io("read a directory"))?,
     };
     let paths: Result<Vec<PathBuf>, io::Error> = entries.map(|entry| entry.map(|entry| entry.path())).collect();
-    let mut paths = paths.map_err(ContentsError::io("read a directory"))?;
+    let mut paths = paths.map_err(BlobError::io("read a directory"))?;
     paths.sort();
     Ok(paths)
 }
 
-fn renamed(from: &Path, to: &Path) -> bool {
+fn try_rename(from: &Path, to: &Path) -> bool {
     fs::rename(from, to).is_ok()
 }
 
 /// Returns the message of the error's root cause.
-fn innermost(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
     }
     cause.to_string()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::is_data_dir as is_data;

@@ -10,7 +10,7 @@ use crate::hub::Hub;
 use crate::store::Store;
 
 /// Polling interval while events are pending, short enough for the dashboard to show progress.
-const EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reports the outbox depth until `token` is cancelled.
 pub async fn run(store: Store, hub: Hub, token: CancellationToken) {
@@ -20,7 +20,7 @@ pub async fn run(store: Store, hub: Hub, token: CancellationToken) {
 async fn count(store: Store, hub: Hub) {
     let mut changes = store.outbox_changes();
     loop {
-        let waits = match store.outbox_counts().await {
+        let has_pending = match store.outbox_counts().await {
             Ok((waiting, set_aside)) => {
                 hub.count_outbox(OutboxView { waiting, set_aside });
                 waiting > 0
@@ -31,10 +31,10 @@ async fn count(store: Store, hub: Hub) {
                 true
             }
         };
-        if !waits && changes.changed().await.is_err() {
+        if !has_pending && changes.changed().await.is_err() {
             return; // The store was dropped, so the process is shutting down.
         }
         // Most events are published within this delay and never show up as a backlog.
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -59,23 +59,23 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use uuid::Uuid;
 
-use crate::accounts::Register;
+use crate::accounts::AccountRegistry;
 use crate::broker::amqp::Amqp;
 use crate::broker::amqp::inspector::Depths;
 use crate::concurrency::Lab;
 use crate::front::{AllowedHost, BasePath};
-use crate::http::auth::Entrance;
+use crate::http::auth::Authenticator;
 use crate::http::error::ApiError;
 use crate::http::forwarded::Proxies;
-use crate::http::idempotency::KeysAtWork;
+use crate::http::idempotency::InFlightKeys;
 use crate::http::limits::Limits;
 use crate::hub::Hub;
 use crate::shutdown::Tasks;
 use crate::store::Store;
-use crate::swarm::Swarm;
+use crate::swarm::Supervisor;
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
-pub(crate) const COMPRESSED_BYTES: u64 = 1024;
+pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 
 /// Settings of the HTTP API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub struct HttpConfig {
     base_path: BasePath,
     limits: Limits,
     /// Whether the listener uses TLS.
-    encrypts: bool,
+    uses_tls: bool,
     proxies: Proxies,
 }
 
@@ -101,15 +101,15 @@ impl HttpConfig {
             allowed_hosts: allowed_hosts.into(),
             base_path: BasePath::default(),
             limits: Limits::default(),
-            encrypts: false,
+            uses_tls: false,
             proxies: Proxies::default(),
         }
     }
 
     /// Sets whether the listener uses TLS.
     #[must_use]
-    pub fn encrypting(self, encrypts: bool) -> Self {
-        Self { encrypts, ..self }
+    pub fn encrypting(self, uses_tls: bool) -> Self {
+        Self { uses_tls, ..self }
     }
 
     /// Sets the trusted reverse proxies.
@@ -136,32 +136,32 @@ pub struct AppState {
     pub store: Store,
     pub hub: Hub,
     /// Supervisor of the local peers.
-    pub swarm: Swarm,
+    pub swarm: Supervisor,
     /// The RabbitMQ client, or `None` with the embedded broker.
     pub rabbit: Option<Amqp>,
     /// The latest RabbitMQ queue depths, or `None` with the embedded broker.
     pub depths: Option<watch::Receiver<Option<Depths>>>,
     pub lab: Lab,
     /// Idempotency keys of uploads in progress.
-    pub keys: KeysAtWork,
+    pub keys: InFlightKeys,
     /// Runs tasks that outlive their request.
     pub tasks: Tasks,
-    pub accounts: Register,
+    pub accounts: AccountRegistry,
     pub config: HttpConfig,
 }
 
 /// State for the read-only event and topology routes, which standalone peers also serve.
 #[derive(Debug, Clone)]
-pub struct Shown {
+pub struct MonitorState {
     hub: Hub,
     /// Used to check which files a user may see. `None` disables filtering.
     store: Option<Store>,
-    accounts: Register,
+    accounts: AccountRegistry,
     /// Runs tasks that outlive their request.
     tasks: Tasks,
 }
 
-impl FromRef<AppState> for Shown {
+impl FromRef<AppState> for MonitorState {
     fn from_ref(state: &AppState) -> Self {
         let (hub, accounts, tasks) = (state.hub.clone(), state.accounts.clone(), state.tasks.clone());
         Self { hub, store: Some(state.store.clone()), accounts, tasks }
@@ -172,17 +172,17 @@ impl FromRef<AppState> for Shown {
 pub fn router(state: AppState) -> Router {
     let (routes, description) = api().split_for_parts();
     let config = state.config.clone();
-    let entrance = Entrance::new(state.accounts.clone(), config.encrypts, config.proxies.clone());
+    let authenticator = Authenticator::new(state.accounts.clone(), config.uses_tls, config.proxies.clone());
     let routes = routes.merge(openapi::pages(openapi::finish(description, &config.base_path)));
-    served(routes.merge(signin::pages(entrance.clone())), state, config, entrance)
+    finish_router(routes.merge(signin::pages(authenticator.clone())), state, config, authenticator)
 }
 
 /// Adds the dashboard, fallbacks and middleware to `routes`.
-fn served<S: Clone + Send + Sync + 'static>(
+fn finish_router<S: Clone + Send + Sync + 'static>(
     routes: Router<S>,
     state: S,
     config: HttpConfig,
-    entrance: Entrance,
+    authenticator: Authenticator,
 ) -> Router {
     let base_path = config.base_path.clone();
     let routes = routes
@@ -190,10 +190,10 @@ fn served<S: Clone + Send + Sync + 'static>(
         .merge(ui::pages())
         .fallback(async || ApiError::NoSuchPage)
         .method_not_allowed_fallback(async || ApiError::MethodNotAllowed)
-        .layer(middleware::from_fn_with_state(entrance, auth::check))
+        .layer(middleware::from_fn_with_state(authenticator, auth::check))
         .layer(middleware::from_fn_with_state(config, guard::check))
         .layer(middleware::from_fn(cache::apply))
-        .layer(CompressionLayer::new().compress_when(SizeAbove::new(COMPRESSED_BYTES).and(is_json)))
+        .layer(CompressionLayer::new().compress_when(SizeAbove::new(MIN_COMPRESS_BYTES).and(is_json)))
         .layer(CatchPanicLayer::custom(error::panicked))
         .layer(TraceLayer::new_for_http())
         .with_state(state);
@@ -201,7 +201,7 @@ fn served<S: Clone + Send + Sync + 'static>(
 }
 
 /// Returns a route that conflicts with `base_path`, if any.
-pub fn path_like(base_path: &BasePath) -> Option<String> {
+pub fn conflicting_route(base_path: &BasePath) -> Option<String> {
     let api = api().into_openapi();
     let others = ["/ui", "/docs", "/openapi.json"].map(str::to_owned);
     api.paths.paths.into_keys().chain(others).find(|path| base_path.is_taken_by(path))
@@ -214,7 +214,7 @@ fn is_json(_status: StatusCode, _version: Version, headers: &HeaderMap, _extensi
 
 /// Returns the routes listed in the OpenAPI document.
 fn api() -> OpenApiRouter<AppState> {
-    OpenApiRouter::with_openapi(openapi::preface())
+    OpenApiRouter::with_openapi(openapi::base_document())
         .routes(routes!(files::upload, files::list))
         .routes(routes!(download::download, files::replace, files::delete))
         .routes(routes!(history::meta))
@@ -242,13 +242,13 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(accounts::revoke))
         .routes(routes!(health::health))
         .routes(routes!(health::ready))
-        .merge(shows())
+        .merge(monitor_routes())
 }
 
 /// Returns the read-only event and topology routes.
-fn shows<S: Clone + Send + Sync + 'static>() -> OpenApiRouter<S>
+fn monitor_routes<S: Clone + Send + Sync + 'static>() -> OpenApiRouter<S>
 where
-    Shown: FromRef<S>,
+    MonitorState: FromRef<S>,
 {
     OpenApiRouter::new()
         .routes(routes!(peers::topology))
@@ -262,6 +262,10 @@ fn file_id(text: &str) -> Result<FileId, ApiError> {
     let id = Uuid::parse_str(text).map_err(|_not_an_id| ApiError::NotFound)?;
     id.to_string().parse().map_err(|_too_long| ApiError::NotFound)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{MonitorState as Shown, conflicting_route as path_like};
 
 #[cfg(test)]
 mod tests {

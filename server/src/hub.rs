@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event};
-use shared::wire::overview::{Kept, Overview};
-use shared::wire::stream::{OutboxView, Place};
+use shared::wire::overview::{Overview, RestoredFiles};
+use shared::wire::stream::{OutboxView, StreamPosition};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -24,11 +24,11 @@ use crate::hub::subscription::Subscription;
 use crate::wall;
 
 /// How long the encoded recording is cached, so that a burst of requests costs one encoding.
-const SAME_RECORDING: Duration = Duration::from_secs(1);
+const RECORDING_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The hub's current state and recent history.
 #[derive(Debug)]
-struct Past {
+struct HubState {
     overview: Overview,
     recording: Recording,
     /// The latest outbox counts.
@@ -52,44 +52,45 @@ struct Inner {
     /// When sequence numbering started, in Unix milliseconds.
     began_ms: u64,
     /// Locked briefly, never across an await.
-    past: Mutex<Past>,
+    state: Mutex<HubState>,
     /// The cached JSON recording and its creation time.
-    written: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
+    cached_recording: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
     /// Wakes subscribers when there is something to send.
-    news: watch::Sender<()>,
+    wakeup: watch::Sender<()>,
 }
 
 impl Hub {
     /// Creates an empty hub that tracks at most `file_limit` files.
     pub fn new(file_limit: u32, bridge: bool) -> Self {
-        Self::with(Overview::new(file_limit, bridge))
+        Self::from_overview(Overview::new(file_limit, bridge))
     }
 
     /// Creates a hub for a standalone peer, which has no broker or bridge.
     pub fn of_a_peer(file_limit: u32) -> Self {
-        Self::with(Overview { broker: None, ..Overview::new(file_limit, false) })
+        Self::from_overview(Overview { broker: None, ..Overview::new(file_limit, false) })
     }
 
-    fn with(overview: Overview) -> Self {
-        let recording = Recording::after_state(&overview);
-        let past = Mutex::new(Past { overview, recording, outbox: None, loads: 0, loaded_after: 0, is_closed: false });
-        let (began_ms, news) = (wall::now_ms(), watch::Sender::new(()));
-        Self { inner: Arc::new(Inner { began_ms, past, written: tokio::sync::Mutex::default(), news }) }
+    fn from_overview(overview: Overview) -> Self {
+        let recording = Recording::starting_from(&overview);
+        let state =
+            Mutex::new(HubState { overview, recording, outbox: None, loads: 0, loaded_after: 0, is_closed: false });
+        let (began_ms, wakeup) = (wall::now_ms(), watch::Sender::new(()));
+        Self { inner: Arc::new(Inner { began_ms, state, cached_recording: tokio::sync::Mutex::default(), wakeup }) }
     }
 
     /// Publishes an event with the current time.
     pub fn emit(&self, event: Event) {
-        let mut past = self.lock();
-        if past.is_closed {
+        let mut state = self.lock();
+        if state.is_closed {
             return;
         }
-        let entry = Entry { seq: past.overview.seq + 1, at_ms: wall::now_ms(), event };
-        past.overview.apply(entry.clone());
-        let is_first = past.recording.note(entry);
-        drop(past);
+        let entry = Entry { seq: state.overview.seq + 1, at_ms: wall::now_ms(), event };
+        state.overview.apply(entry.clone());
+        let is_first = state.recording.record(entry);
+        drop(state);
         // Wake subscribers only once per batch.
         if is_first {
-            self.inner.news.send_replace(());
+            self.inner.wakeup.send_replace(());
         }
     }
 
@@ -125,30 +126,30 @@ impl Hub {
 
     /// Like [`Hub::clear`], without logging. Returns whether the condition was active.
     pub fn end(&self, condition: Condition) -> bool {
-        let lasted = self.read(|overview| overview.conditions.contains_key(&condition));
-        if lasted {
+        let was_active = self.read(|overview| overview.conditions.contains_key(&condition));
+        if was_active {
             self.emit(Event::ConditionCleared { condition });
         }
-        lasted
+        was_active
     }
 
     /// Updates the outbox counts. Subscribers receive changed counts immediately.
     pub fn count_outbox(&self, counted: OutboxView) {
         self.lock().outbox = Some(counted);
-        self.inner.news.send_replace(());
+        self.inner.wakeup.send_replace(());
     }
 
     /// Loads the file versions that a peer restored from disk into the overview, without emitting an event for each.
-    pub fn load(&self, kept: Kept) {
+    pub fn load(&self, kept: RestoredFiles) {
         let recorded = recording::newest_of(&kept);
-        let mut past = self.lock();
-        let last = past.overview.seq;
-        past.recording.keep(recorded, last);
-        past.overview.load(kept);
-        past.loads += 1;
-        past.loaded_after = last;
-        drop(past);
-        self.inner.news.send_replace(());
+        let mut state = self.lock();
+        let last = state.overview.seq;
+        state.recording.record_restored(recorded, last);
+        state.overview.load(kept);
+        state.loads += 1;
+        state.loaded_after = last;
+        drop(state);
+        self.inner.wakeup.send_replace(());
     }
 
     /// Returns recent history as a JSON array of frames. The result is large, so it is cached briefly.
@@ -158,28 +159,28 @@ impl Hub {
     /// Fails if serialisation fails.
     pub async fn recording(&self) -> io::Result<Bytes> {
         // Hold the lock while encoding, so that concurrent callers share the result.
-        let mut written = self.inner.written.lock().await;
-        if let Some((at, json)) = &*written
-            && at.elapsed() < SAME_RECORDING
+        let mut cached = self.inner.cached_recording.lock().await;
+        if let Some((at, json)) = &*cached
+            && at.elapsed() < RECORDING_CACHE_TTL
         {
             return Ok(json.clone());
         }
-        let recording = self.lately();
+        let recording = self.recent_history();
         let json = spawn_blocking(move || recording.json()).await??;
-        Ok(written.insert((Instant::now(), json.into())).1.clone())
+        Ok(cached.insert((Instant::now(), json.into())).1.clone())
     }
 
     /// Returns up to `limit` matching entries with sequence numbers below `before`, newest first.
-    pub fn recorded(&self, before: u64, limit: u32, takes: impl Fn(&Event) -> bool) -> Vec<Entry> {
-        let recording = self.lately();
-        let wanted = recording.newest_first().filter(|entry| entry.seq < before && takes(&entry.event));
+    pub fn recorded(&self, before: u64, limit: u32, predicate: impl Fn(&Event) -> bool) -> Vec<Entry> {
+        let recording = self.recent_history();
+        let wanted = recording.newest_first().filter(|entry| entry.seq < before && predicate(&entry.event));
         wanted.take(usize::try_from(limit).unwrap_or(usize::MAX)).cloned().collect()
     }
 
-    fn lately(&self) -> Recording {
-        let mut past = self.lock();
-        past.recording.close_batch();
-        past.recording.clone()
+    fn recent_history(&self) -> Recording {
+        let mut state = self.lock();
+        state.recording.close_batch();
+        state.recording.clone()
     }
 
     /// Calls `read` on the overview under the hub's lock, so it must return quickly.
@@ -193,12 +194,12 @@ impl Hub {
     }
 
     /// Resumes the stream at an earlier position, or starts with a snapshot if that position is unavailable.
-    pub fn resume(&self, place: Place) -> Subscription {
-        Subscription::new(self.clone(), Some(place))
+    pub fn resume(&self, position: StreamPosition) -> Subscription {
+        Subscription::new(self.clone(), Some(position))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Past> {
-        self.inner.past.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, HubState> {
+        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -221,7 +222,7 @@ mod tests {
         let first = hub.recording().await.unwrap();
         hub.emit(learned(2));
         assert_eq!(hub.recording().await.unwrap(), first);
-        tokio::time::advance(SAME_RECORDING).await;
+        tokio::time::advance(RECORDING_CACHE_TTL).await;
         let frames: Vec<StreamFrame> = serde_json::from_slice(&hub.recording().await.unwrap()).unwrap();
         assert!(matches!(
             &frames[..],

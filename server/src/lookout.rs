@@ -13,21 +13,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use crate::broker::amqp::inspector::{Depth, Depths, Inspector};
-use crate::broker::amqp::{Amqp, FORMER_UNROUTED};
+use crate::broker::amqp::{Amqp, LEGACY_UNROUTED};
 use crate::broker::{BrokerError, explain};
 use crate::hub::Hub;
-use crate::lookout::missing::{Missing, Search, tells_what_is_forwarded};
+use crate::lookout::missing::{LossDetector, LostChanges, can_observe_forwarding};
 use crate::store::Store;
 use crate::wall;
 
 mod missing;
 
 /// Maximum number of files published by earlier runs to check against the peers: half of the event bus's file limit.
-const INHERITED: u32 = 50_000;
+const MAX_INHERITED: u32 = 50_000;
 
 /// Intervals and thresholds of the queue monitor.
 #[derive(Debug, Clone)]
-pub struct LookoutConfig {
+pub struct QueueMonitorConfig {
     /// Interval between queue depth polls. `/ready` can be this stale.
     pub look_every: Duration,
     /// Interval between checks for lost messages and abandoned queues.
@@ -40,7 +40,7 @@ pub struct LookoutConfig {
     pub taken_after: Duration,
 }
 
-impl Default for LookoutConfig {
+impl Default for QueueMonitorConfig {
     fn default() -> Self {
         Self {
             look_every: Duration::from_secs(2),
@@ -56,7 +56,7 @@ impl Default for LookoutConfig {
 
 /// Dependencies of the queue monitor.
 #[derive(Debug)]
-pub struct Parts {
+pub struct QueueMonitorDeps {
     pub broker: Amqp,
     pub store: Store,
     pub hub: Hub,
@@ -68,12 +68,22 @@ pub struct Parts {
 }
 
 /// Monitors the broker until `token` is cancelled.
-pub async fn run(parts: Parts, config: LookoutConfig, token: CancellationToken) {
-    let Parts { broker, store, hub, depths, alone_from } = parts;
+pub async fn run(deps: QueueMonitorDeps, config: QueueMonitorConfig, token: CancellationToken) {
+    let QueueMonitorDeps { broker, store, hub, depths, alone_from } = deps;
     let alarms = watch_alarms(broker.alarm(), hub.clone());
-    let search = Search::new(config.taken_after, config.vanished_after, wall::now_ms());
-    let lookout = Lookout { broker, store, hub, depths, alone_from, config, unread_since: None, others: 0, search };
-    let both = async { tokio::join!(alarms, lookout.watch_queues()) };
+    let loss_detector = LossDetector::new(config.taken_after, config.vanished_after, wall::now_ms());
+    let monitor = QueueMonitor {
+        broker,
+        store,
+        hub,
+        depths,
+        alone_from,
+        config,
+        unread_since: None,
+        other_consumers: 0,
+        loss_detector,
+    };
+    let both = async { tokio::join!(alarms, monitor.watch_queues()) };
     token.run_until_cancelled_owned(both).await;
 }
 
@@ -97,24 +107,24 @@ async fn watch_alarms(mut alarm: watch::Receiver<Option<String>>, hub: Hub) -> I
     }
 }
 
-struct Lookout {
+struct QueueMonitor {
     broker: Amqp,
     store: Store,
     hub: Hub,
     depths: watch::Sender<Option<Depths>>,
     alone_from: watch::Receiver<Option<Instant>>,
-    config: LookoutConfig,
+    config: QueueMonitorConfig,
     unread_since: Option<Instant>,
     /// Last logged number of consumers other than the local bridge.
-    others: u32,
-    search: Search,
+    other_consumers: u32,
+    loss_detector: LossDetector,
 }
 
-impl Lookout {
+impl QueueMonitor {
     async fn watch_queues(mut self) -> Infallible {
-        self.inherit().await;
+        self.load_published().await;
         loop {
-            let Err(error) = self.look().await;
+            let Err(error) = self.poll_queues().await;
             // The relay already reports broker outages.
             debug!("failed to inspect the queues: {}", explain(&error));
             self.depths.send_replace(None);
@@ -123,28 +133,28 @@ impl Lookout {
         }
     }
 
-    async fn look(&mut self) -> Result<Infallible, BrokerError> {
+    async fn poll_queues(&mut self) -> Result<Infallible, BrokerError> {
         let mut inspector = self.broker.inspector().await?;
-        let mut left = self.what_others_may_have_left().await;
+        let mut left = self.previous_queues().await;
         let mut search_at = Instant::now();
         loop {
             let depths = inspector.depths().await?;
             self.depths.send_replace(Some(depths));
-            self.judge(depths);
-            self.look_for_others(depths.bridge);
+            self.check_depths(depths);
+            self.check_other_consumers(depths.bridge);
             let is_due = Instant::now() >= search_at;
-            if is_due || self.search.has_seen_others(wall::now_ms()) {
-                self.search_for_what_vanished(depths.bridge);
+            if is_due || self.loss_detector.has_seen_others(wall::now_ms()) {
+                self.check_lost_changes(depths.bridge);
             }
             if is_due {
                 search_at = Instant::now() + self.config.search_every;
-                self.search_for_what_was_left(&mut inspector, &mut left).await?;
+                self.check_abandoned_queues(&mut inspector, &mut left).await?;
             }
             sleep(self.config.look_every).await;
         }
     }
 
-    fn judge(&mut self, depths: Depths) {
+    fn check_depths(&mut self, depths: Depths) {
         if depths.dead_letters > 0 {
             let detail = "the RabbitMQ queue grapevine.dead holds messages that could not be forwarded; their x-death \
              header gives the reason. Retry them with POST /requeue or from the dashboard";
@@ -167,9 +177,9 @@ impl Lookout {
     }
 
     /// Loads the versions published by earlier runs, so that their loss is still detected after a restart.
-    async fn inherit(&mut self) {
-        match self.store.handed_over(INHERITED).await {
-            Ok(versions) => self.search.inherit(versions),
+    async fn load_published(&mut self) {
+        match self.store.handed_over(MAX_INHERITED).await {
+            Ok(versions) => self.loss_detector.inherit(versions),
             Err(error) => {
                 warn!(error = &error as &dyn std::error::Error, "failed to load previously published versions");
             }
@@ -178,18 +188,18 @@ impl Lookout {
 
     /// Logs when other consumers share the queue with the local bridge. This is harmless if all of them feed the same
     /// overlay, so no condition is raised until changes go missing. Skipped without a local bridge.
-    fn look_for_others(&mut self, queue: Depth) {
+    fn check_other_consumers(&mut self, queue: Depth) {
         if !self.alone_from.borrow().is_some_and(|from| from <= Instant::now()) {
             return;
         }
         let others = queue.consumers.saturating_sub(1);
         if others > 0 {
-            self.search.saw_others(wall::now_ms());
+            self.loss_detector.saw_others(wall::now_ms());
         }
-        if others == self.others {
+        if others == self.other_consumers {
             return;
         }
-        self.others = others;
+        self.other_consumers = others;
         let queue = self.broker.queue();
         if others > 0 {
             warn!(
@@ -203,16 +213,16 @@ impl Lookout {
 
     /// Raises conditions for confirmed changes that left the queue without reaching the local bridge or a local peer.
     /// Skipped while messages are queued or deferred, because they may still arrive.
-    fn search_for_what_vanished(&mut self, queue: Depth) {
-        let (now_ms, search) = (wall::now_ms(), &mut self.search);
+    fn check_lost_changes(&mut self, queue: Depth) {
+        let (now_ms, loss_detector) = (wall::now_ms(), &mut self.loss_detector);
         let missing = self.hub.read(|overview| {
-            let works = tells_what_is_forwarded(overview);
+            let is_observable = can_observe_forwarding(overview);
             let held = overview.conditions.contains_key(&Condition::ChangesDeferred);
-            (works && !held && queue.messages == 0).then(|| search.missing(overview, now_ms))
+            (is_observable && !held && queue.messages == 0).then(|| loss_detector.missing(overview, now_ms))
         });
-        let Some(Missing { taken, vanished }) = missing else { return };
+        let Some(LostChanges { taken, vanished }) = missing else { return };
         let queue = self.broker.queue();
-        self.tell(
+        self.set_condition(
             Condition::QueueShared,
             (taken > 0).then(|| {
                 format!(
@@ -222,7 +232,7 @@ impl Lookout {
                 )
             }),
         );
-        self.tell(
+        self.set_condition(
             Condition::ChangesVanished,
             (vanished > 0).then(|| {
                 format!(
@@ -235,7 +245,7 @@ impl Lookout {
     }
 
     /// Records the current queue and returns those that earlier runs or releases may have left behind.
-    async fn what_others_may_have_left(&self) -> BTreeSet<String> {
+    async fn previous_queues(&self) -> BTreeSet<String> {
         let former = match self.store.use_queue(self.broker.queue().to_owned()).await {
             Ok(former) => former,
             Err(error) => {
@@ -243,10 +253,10 @@ impl Lookout {
                 Vec::new()
             }
         };
-        former.into_iter().chain([FORMER_UNROUTED.to_owned()]).collect()
+        former.into_iter().chain([LEGACY_UNROUTED.to_owned()]).collect()
     }
 
-    async fn search_for_what_was_left(
+    async fn check_abandoned_queues(
         &self,
         inspector: &mut Inspector,
         left: &mut BTreeSet<String>,
@@ -258,7 +268,7 @@ impl Lookout {
                     left.remove(&queue);
                     self.forget(queue).await;
                 }
-                Some(depth) if queue == FORMER_UNROUTED => unrouted = Some(depth.messages),
+                Some(depth) if queue == LEGACY_UNROUTED => unrouted = Some(depth.messages),
                 // Still in use, possibly by another server.
                 Some(depth) if depth.consumers > 0 => {}
                 Some(depth) => former.push(format!(
@@ -268,18 +278,18 @@ impl Lookout {
                 )),
             }
         }
-        self.tell(
+        self.set_condition(
             Condition::FormerQueue,
             (!former.is_empty()).then(|| {
                 format!("queues from earlier --queue settings still exist and have no consumer: {}", former.join("; "))
             }),
         );
-        self.tell(
+        self.set_condition(
             Condition::UnroutedMessages,
             unrouted.filter(|messages| *messages > 0).map(|messages| {
-                let removal = self.broker.removal(FORMER_UNROUTED);
+                let removal = self.broker.removal(LEGACY_UNROUTED);
                 format!(
-                    "the queue {FORMER_UNROUTED} holds {messages} unroutable messages from an earlier \
+                    "the queue {LEGACY_UNROUTED} holds {messages} unroutable messages from an earlier \
                      release. Run `grapevine republish` to resend their changes, then remove the queue with \
                      {removal}"
                 )
@@ -294,10 +304,14 @@ impl Lookout {
         }
     }
 
-    fn tell(&self, condition: Condition, detail: Option<String>) {
+    fn set_condition(&self, condition: Condition, detail: Option<String>) {
         match detail {
             Some(detail) => self.hub.raise(condition, detail),
             None => self.hub.clear(condition),
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{QueueMonitorConfig as LookoutConfig, QueueMonitorDeps as Parts};

@@ -27,7 +27,7 @@ fn main() -> ExitCode {
     }
     match app::run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if output::ended(&error) => ExitCode::SUCCESS,
+        Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
         Err(error) => {
             let bad_input = error.downcast_ref::<app::BadInput>().is_some();
             fail(&error, if bad_input { BAD_INPUT } else { 1 })

@@ -18,20 +18,20 @@ use crate::cluster::Cluster;
 use crate::hub::Hub;
 use crate::store::Store;
 use crate::store::error::StoreError;
-use crate::transfer::direct::{self, Direct, DirectError};
+use crate::transfer::direct::{self, BlobClient, BlobClientError};
 
 /// Interval between checks for blobs that need repair.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff when no peer has a blob. A peer that has it may join later.
-const AGAIN: Backoff = Backoff { first: Duration::from_secs(5), longest: Duration::from_mins(10) };
+const BACKOFF: Backoff = Backoff { first: Duration::from_secs(5), longest: Duration::from_mins(10) };
 /// Time for a peer to send the manifest and confirm that it has the whole blob. Allows 4 MiB at 140 kB/s.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An error repairing a blob from one peer.
 #[derive(Debug, thiserror::Error)]
-enum MendError {
+enum RepairError {
     #[error(transparent)]
-    Peer(#[from] DirectError),
+    Peer(#[from] BlobClientError),
     #[error("failed to store the downloaded blob")]
     Store(#[from] StoreError),
 }
@@ -39,11 +39,11 @@ enum MendError {
 /// Repairs blobs from the peers known to `hub` until `token` is cancelled.
 pub async fn run(store: Store, hub: Hub, cluster: Cluster, token: CancellationToken) {
     let rng = Rng::from_seed(getrandom::u64().unwrap_or_default());
-    let mender = Mender { store, hub, cluster, failed: BTreeMap::new(), rng };
-    token.run_until_cancelled_owned(Box::pin(mender.watch())).await;
+    let repairer = Repairer { store, hub, cluster, failed: BTreeMap::new(), rng };
+    token.run_until_cancelled_owned(Box::pin(repairer.watch())).await;
 }
 
-struct Mender {
+struct Repairer {
     store: Store,
     hub: Hub,
     cluster: Cluster,
@@ -52,24 +52,25 @@ struct Mender {
     rng: Rng,
 }
 
-impl Mender {
+impl Repairer {
     async fn watch(mut self) -> Infallible {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let bad = self.store.bad_contents();
             self.failed.retain(|content, _| bad.contains(content));
             for content in bad {
-                if self.failed.get(&content).is_none_or(|(_, at)| *at <= Instant::now()) && !self.mend(content).await {
-                    let (times, at) = self.failed.entry(content).or_insert((0, Instant::now()));
-                    *at = Instant::now() + AGAIN.delay(*times, &mut self.rng);
-                    *times = times.saturating_add(1);
+                if self.failed.get(&content).is_none_or(|(_, at)| *at <= Instant::now()) && !self.repair(content).await
+                {
+                    let (attempts, at) = self.failed.entry(content).or_insert((0, Instant::now()));
+                    *at = Instant::now() + BACKOFF.delay(*attempts, &mut self.rng);
+                    *attempts = attempts.saturating_add(1);
                 }
             }
         }
     }
 
     /// Tries each reachable peer in turn. Returns whether the blob was repaired.
-    async fn mend(&self, content: ContentHash) -> bool {
+    async fn repair(&self, content: ContentHash) -> bool {
         let Ok(Some(manifest)) = self.store.manifest_of(content).await else { return false };
         let peers = self.hub.read(|overview| overview.reachable().collect::<Vec<_>>());
         for (peer, addr) in peers {
@@ -79,22 +80,22 @@ impl Mender {
                     return true;
                 }
                 Err(error) => {
-                    debug!(%content, "failed to repair a blob from peer {}: {}", peer.short(), explain(&error))
+                    debug!(%content, "failed to repair a blob from peer {}: {}", peer.short(), explain(&error));
                 }
             }
         }
         false
     }
 
-    async fn fetch(&self, manifest: ManifestHash, peer: PeerId, addr: SocketAddr) -> Result<(), MendError> {
-        let asked = async {
-            let mut direct = Direct::open(addr, peer, &direct::asking(&self.cluster)?).await?;
+    async fn fetch(&self, manifest: ManifestHash, peer: PeerId, addr: SocketAddr) -> Result<(), RepairError> {
+        let query = async {
+            let mut direct = BlobClient::open(addr, peer, &direct::client_identity(&self.cluster)?).await?;
             let manifest = direct.manifest(manifest).await?;
             let is_whole = direct.held_bytes(&manifest).await? == manifest.size_bytes();
-            if is_whole { Ok((direct, manifest)) } else { Err(DirectError::Lacks) }
+            if is_whole { Ok((direct, manifest)) } else { Err(BlobClientError::Lacks) }
         };
-        let silent = |_elapsed| DirectError::Unreachable("timed out waiting for a response".to_owned());
-        let (direct, manifest) = timeout(ANSWER_WITHIN, asked).await.map_err(silent)??;
+        let timed_out = |_elapsed| BlobClientError::Unreachable("timed out waiting for a response".to_owned());
+        let (direct, manifest) = timeout(RESPONSE_TIMEOUT, query).await.map_err(timed_out)??;
         let mut incoming = self.store.receive(manifest.size_bytes()).await?;
         let chunks = direct.read(manifest);
         pin_mut!(chunks);

@@ -5,10 +5,10 @@ use tracing::debug;
 
 /// Descriptors reserved for the server: about 30 for databases, logs and the runtime, and as many again for concurrent
 /// changes.
-const SERVER: u64 = 64;
+const SERVER_FDS: u64 = 64;
 /// Descriptors reserved per local peer: three journal files, a listener, both ends of up to eight links, and slack for
 /// churn.
-const PEER: u64 = 24;
+const PEER_FDS: u64 = 24;
 
 /// Raises the soft limit on open files to the hard limit. Returns the limit in effect.
 pub fn raise_limit() -> u64 {
@@ -25,7 +25,7 @@ pub fn raise_limit() -> u64 {
 /// Returns how many connections fit in `limit` descriptors with `peers` local peers, but at least 16. Each connection
 /// may need a second descriptor for a blob.
 pub fn connections_within(limit: u64, peers: u32) -> u64 {
-    let reserved = SERVER.saturating_add(PEER.saturating_mul(u64::from(peers)));
+    let reserved = SERVER_FDS.saturating_add(PEER_FDS.saturating_mul(u64::from(peers)));
     (limit.saturating_sub(reserved) / 2).max(16)
 }
 

@@ -5,9 +5,9 @@ use std::io::{self, Stdout, Write};
 /// Distinguishes a broken stdout pipe from other broken pipes.
 #[derive(Debug, thiserror::Error)]
 #[error("standard output was closed")]
-struct ReaderGone;
+struct StdoutClosed;
 
-/// A stdout writer that tags broken-pipe errors so that [`ended`] can recognise them.
+/// A stdout writer that tags broken-pipe errors so that [`is_stdout_closed`] can recognise them.
 #[derive(Debug)]
 pub struct Output(Stdout);
 
@@ -19,20 +19,24 @@ impl Default for Output {
 
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes).map_err(known)
+        self.0.write(bytes).map_err(tag_broken_pipe)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush().map_err(known)
+        self.0.flush().map_err(tag_broken_pipe)
     }
 }
 
-fn known(error: io::Error) -> io::Error {
-    if error.kind() == io::ErrorKind::BrokenPipe { io::Error::new(error.kind(), ReaderGone) } else { error }
+fn tag_broken_pipe(error: io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::BrokenPipe { io::Error::new(error.kind(), StdoutClosed) } else { error }
 }
 
 /// Returns whether `error` was caused by standard output being closed.
-pub fn ended(error: &anyhow::Error) -> bool {
+pub fn is_stdout_closed(error: &anyhow::Error) -> bool {
     let mut inner = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
-    inner.any(|inner| inner.downcast_ref::<ReaderGone>().is_some())
+    inner.any(|inner| inner.downcast_ref::<StdoutClosed>().is_some())
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::is_stdout_closed as ended;

@@ -20,12 +20,12 @@ use crate::cluster::credentials::CredentialsError;
 use crate::cluster::key::{Key, KeyError};
 use crate::db::DbError;
 use crate::dial::{HostPort, Resolver};
-use crate::fault_injection::Faults;
+use crate::fault_injection::InjectedFaults;
 use crate::peer::actor::{Actor, Command};
 use crate::peer::conn::Traffic;
-use crate::peer::observer::{Observer as _, Observers, Place};
-use crate::peer::pool::Pool;
-use crate::peer::state::{Identity, Kept};
+use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
+use crate::peer::pool::Interner;
+use crate::peer::state::{Identity, PersistedState};
 use crate::shutdown::Tasks;
 use crate::transfer::TransferConfig;
 
@@ -45,7 +45,7 @@ pub mod state;
 pub mod teller;
 
 /// Time allowed for a graceful shutdown: notifying neighbours and flushing the journal.
-pub const LEAVE_LIMIT: Duration = Duration::from_secs(2);
+pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Capacity of the command queue. A full queue applies backpressure to publishers.
 const COMMAND_QUEUE: usize = 64;
 
@@ -69,14 +69,14 @@ pub struct PeerConfig {
     /// Counters for outgoing traffic.
     pub traffic: Arc<Traffic>,
     /// Deduplicates updates and census records in memory across the peers of this process.
-    pub pool: Option<Pool>,
+    pub pool: Option<Interner>,
     /// Blob transfer settings. With `None`, the peer replicates metadata only.
     pub transfer: Option<TransferConfig>,
     /// Identity key to use instead of loading or generating one.
     pub key: Option<Key>,
     pub cluster: Cluster,
     /// Injected faults that apply to this peer and its links.
-    pub faults: Faults,
+    pub faults: InjectedFaults,
 }
 
 /// An error starting a peer.
@@ -150,51 +150,51 @@ impl PeerHandle {
 
     /// Requests the peer's links and counters. Returns `None` if its command queue is full or closed.
     pub fn describe(&self) -> Option<oneshot::Receiver<PeerSaysOut>> {
-        self.ask(Command::Describe)
+        self.request(Command::Describe)
     }
 
     /// Requests the peer's catalogue, including tombstones. Returns `None` if its command queue is full or closed.
     pub fn known(&self) -> Option<oneshot::Receiver<Vec<Arc<FileUpdate>>>> {
-        self.ask(Command::Known)
+        self.request(Command::Known)
     }
 
-    fn ask<T>(&self, question: fn(oneshot::Sender<T>) -> Command) -> Option<oneshot::Receiver<T>> {
-        let (answer, answered) = oneshot::channel();
-        self.commands.try_send(question(answer)).ok().map(|()| answered)
+    fn request<T>(&self, command: fn(oneshot::Sender<T>) -> Command) -> Option<oneshot::Receiver<T>> {
+        let (reply, response) = oneshot::channel();
+        self.commands.try_send(command(reply)).ok().map(|()| response)
     }
 
-    /// Shuts the peer down gracefully. Kills it if that takes longer than [`LEAVE_LIMIT`].
+    /// Shuts the peer down gracefully. Kills it if that takes longer than [`LEAVE_TIMEOUT`].
     pub async fn leave(mut self) {
         // The actor has already stopped.
         if let Err(SendError(_)) = self.commands.send(Command::Leave).await {
             return self.kill().await;
         }
-        let ended = tokio::time::timeout(LEAVE_LIMIT, &mut self.actor).await;
+        let ended = tokio::time::timeout(LEAVE_TIMEOUT, &mut self.actor).await;
         if ended.is_err() {
             return self.kill().await;
         }
         self.tasks.cancel();
-        end_of(self.transfer).await;
+        join_transfer(self.transfer).await;
     }
 
     /// Stops the peer without notifying neighbours. Unwritten changes are lost.
     ///
-    /// Waits up to [`LEAVE_LIMIT`] for the journal to close, so that it can be reopened.
+    /// Waits up to [`LEAVE_TIMEOUT`] for the journal to close, so that it can be reopened.
     pub async fn kill(self) {
         self.tasks.cancel();
         // The runtime has already reported any panic.
         drop(self.actor.await);
-        end_of(self.transfer).await;
+        join_transfer(self.transfer).await;
         if let Some(stored) = self.stored {
-            drop(tokio::time::timeout(LEAVE_LIMIT, actor::flushed(stored)).await);
+            drop(tokio::time::timeout(LEAVE_TIMEOUT, actor::flushed(stored)).await);
         }
     }
 }
 
-/// Waits up to [`LEAVE_LIMIT`] for the transfer task to finish.
-async fn end_of(transfer: Option<JoinHandle<()>>) {
+/// Waits up to [`LEAVE_TIMEOUT`] for the transfer task to finish.
+async fn join_transfer(transfer: Option<JoinHandle<()>>) {
     if let Some(transfer) = transfer {
-        drop(tokio::time::timeout(LEAVE_LIMIT, transfer).await);
+        drop(tokio::time::timeout(LEAVE_TIMEOUT, transfer).await);
     }
 }
 
@@ -214,11 +214,11 @@ pub async fn spawn(
         None if config.new_identity => Identity::New,
         None => Identity::Kept,
     };
-    let kept = state::load(config.data_dir.as_deref(), identity, &tasks).await?;
-    if let Some((aside, why)) = &kept.set_aside {
-        observers.state_was_damaged(aside, why);
+    let persisted = state::load(config.data_dir.as_deref(), identity, &tasks).await?;
+    if let Some((quarantined, error)) = &persisted.set_aside {
+        observers.state_was_damaged(quarantined, error);
     }
-    start(listener, config, kept, observers, tasks)
+    start(listener, config, persisted, observers, tasks)
 }
 
 /// Starts a peer from already loaded state. It runs until `tasks` is cancelled.
@@ -228,16 +228,20 @@ pub async fn spawn(
 pub fn start(
     listener: TcpListener,
     config: PeerConfig,
-    kept: Kept,
+    persisted: PersistedState,
     observers: Observers,
     tasks: Tasks,
 ) -> Result<PeerHandle, PeerError> {
     let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
-    let stored = kept.journal.as_ref().map(|journal| journal.stored.clone());
+    let stored = persisted.journal.as_ref().map(|journal| journal.stored.clone());
     // Boxed because a future reserves space for every move of the actor: four times 4 KiB.
-    let mut actor = Box::new(Actor::new(listener, config, kept, observers, tasks.clone())?);
+    let mut actor = Box::new(Actor::new(listener, config, persisted, observers, tasks.clone())?);
     let transfer = actor.begin_transfers()?;
-    let Place { peer: id, addr, bound: _ } = actor.place();
+    let PeerEndpoint { peer: id, addr, bound: _ } = actor.place();
     let actor = tasks.spawn(actor.run(inbox));
     Ok(PeerHandle { id, addr, commands, tasks, actor, transfer, stored })
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::LEAVE_TIMEOUT as LEAVE_LIMIT;

@@ -7,11 +7,11 @@ use std::path::Path;
 
 use tempfile::NamedTempFile;
 
-const OWNERS: u32 = 0o600;
+const FILE_MODE: u32 = 0o600;
 /// Any user who can open a data directory could lock it and keep the server from starting.
-const OWNERS_FOLDER: u32 = 0o700;
+const DIR_MODE: u32 = 0o700;
 /// Permission bits for group and others.
-const OTHERS: u32 = 0o077;
+const GROUP_OTHER_MASK: u32 = 0o077;
 
 /// Atomically creates or replaces an owner-only file and syncs it to disk. Blocking.
 ///
@@ -19,7 +19,7 @@ const OTHERS: u32 = 0o077;
 ///
 /// Fails if the file cannot be written.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let dir = folder_of(path);
+    let dir = parent_dir(path);
     let mut file = NamedTempFile::new_in(dir)?;
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
@@ -33,10 +33,10 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 ///
 /// Fails if a directory cannot be created.
 pub fn make_folder(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(OWNERS_FOLDER).create(path)
+    DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     // The parent of a bare file name is empty.
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
@@ -47,20 +47,20 @@ fn folder_of(path: &Path) -> &Path {
 ///
 /// Fails if the file cannot be opened or locked.
 pub fn lock(path: &Path) -> io::Result<File> {
-    let held = OpenOptions::new().write(true).create(true).truncate(false).mode(OWNERS).open(path)?;
+    let held = OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
     held.lock()?;
     Ok(held)
 }
 
 /// File metadata used to detect modification or replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
+pub struct FileStamp {
     inode: u64,
     changed: (i64, i64),
     len: u64,
 }
 
-impl Mark {
+impl FileStamp {
     /// Reads the current metadata of `path`. Blocking.
     ///
     /// # Errors
@@ -78,5 +78,9 @@ impl Mark {
 ///
 /// Fails if its metadata cannot be read.
 pub fn is_exposed(path: &Path) -> io::Result<bool> {
-    Ok(fs::metadata(path)?.permissions().mode() & OTHERS != 0)
+    Ok(fs::metadata(path)?.permissions().mode() & GROUP_OTHER_MASK != 0)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::FileStamp as Mark;

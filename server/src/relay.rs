@@ -14,14 +14,14 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use crate::broker::{Broker, BrokerError, Message, Outcome, Publisher, RECONNECT, WINDOW, explain};
+use crate::broker::{Broker, BrokerError, Message, Outcome, Publisher, RECONNECT_BACKOFF, WINDOW, explain};
 use crate::hub::Hub;
-use crate::outage::Outage;
+use crate::outage::LogThrottle;
 use crate::store::error::StoreError;
 use crate::store::{OutboxRow, Store};
 
 /// Interval for polling the outbox in the absence of change notifications.
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Publishes outbox rows until `token` is cancelled.
 ///
@@ -40,16 +40,16 @@ pub async fn run<B: Broker>(
     }
     let rng = Rng::from_seed(u64::from_le_bytes(seed));
     let relay = Relay {
-        place: broker.place(),
+        broker_name: broker.place(),
         store,
         hub,
         changes,
         rng,
         failures: 0,
         refused: false,
-        outage: Outage::default(),
+        outage: LogThrottle::default(),
         state: None,
-        under_way: BTreeMap::new(),
+        in_flight: BTreeMap::new(),
         cursor: 0,
         content_at,
     };
@@ -63,12 +63,12 @@ enum RelayError {
     #[error("failed to access the outbox")]
     Store(#[from] StoreError),
     #[error("the broker refused a message: {0}")]
-    NotTaken(String),
+    Refused(String),
 }
 
 struct Relay {
     /// Description of the broker for log messages.
-    place: String,
+    broker_name: String,
     store: Store,
     hub: Hub,
     changes: watch::Receiver<u64>,
@@ -77,32 +77,32 @@ struct Relay {
     failures: u32,
     /// Whether the last attempt connected but had a message refused.
     refused: bool,
-    outage: Outage,
+    outage: LogThrottle,
     /// The last reported state.
     state: Option<PartState>,
     /// Messages sent but not settled. At most [`WINDOW`].
-    under_way: BTreeMap<Uuid, UnderWay>,
+    in_flight: BTreeMap<Uuid, InFlight>,
     /// Sequence number of the last row sent.
     cursor: i64,
     content_at: watch::Receiver<Option<SocketAddr>>,
 }
 
-struct UnderWay {
+struct InFlight {
     row: OutboxRow,
     /// Whether the publication has been reported on the event bus.
-    told: bool,
+    reported: bool,
 }
 
 impl Relay {
     async fn supervise<B: Broker>(mut self, broker: B) {
         loop {
             // Resend everything that was in flight. Consumers deduplicate by message ID.
-            self.under_way.clear();
+            self.in_flight.clear();
             self.cursor = 0;
             let Err(error) = self.connect_and_pump(&broker).await;
-            self.refused = matches!(error, RelayError::NotTaken(_));
+            self.refused = matches!(error, RelayError::Refused(_));
             self.report(PartState::Down { reason: explain(&error) });
-            let delay = RECONNECT.delay(self.failures, &mut self.rng);
+            let delay = RECONNECT_BACKOFF.delay(self.failures, &mut self.rng);
             self.failures = self.failures.saturating_add(1);
             sleep(delay).await;
         }
@@ -113,7 +113,7 @@ impl Relay {
         if !self.refused {
             self.report(PartState::Up);
         }
-        let mut poll = interval(POLL);
+        let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.fill(&mut publisher).await?;
@@ -127,15 +127,15 @@ impl Relay {
 
     /// Sends pending rows until the window is full.
     async fn fill(&mut self, publisher: &mut impl Publisher) -> Result<(), RelayError> {
-        let room = WINDOW.saturating_sub(self.under_way.len());
-        if room == 0 {
+        let capacity = WINDOW.saturating_sub(self.in_flight.len());
+        if capacity == 0 {
             return Ok(());
         }
-        if self.under_way.is_empty() {
+        if self.in_flight.is_empty() {
             // With nothing in flight, rescanning cannot cause duplicates and picks up any missed row.
             self.cursor = 0;
         }
-        let rows = self.store.outbox_pending(self.cursor, u32::try_from(room).unwrap_or(u32::MAX)).await?;
+        let rows = self.store.outbox_pending(self.cursor, u32::try_from(capacity).unwrap_or(u32::MAX)).await?;
         let mut messages = Vec::with_capacity(rows.len());
         for mut row in rows {
             self.cursor = row.seq;
@@ -143,12 +143,12 @@ impl Relay {
             match message(&row) {
                 Ok(message) => {
                     messages.push(message);
-                    self.under_way.insert(row.message_id, UnderWay { row, told: false });
+                    self.in_flight.insert(row.message_id, InFlight { row, reported: false });
                 }
                 Err(error) => {
                     let reason = format!("failed to encode the event as JSON: {error}");
-                    self.tell_dead(row.message_id, &reason);
-                    self.set_aside(row.message_id, reason).await?;
+                    self.report_dead_letter(row.message_id, &reason);
+                    self.dead_letter(row.message_id, reason).await?;
                 }
             }
         }
@@ -159,48 +159,48 @@ impl Relay {
     }
 
     async fn settle(&mut self, outcomes: Vec<(Uuid, Outcome)>) -> Result<(), RelayError> {
-        let mut taken = BTreeSet::new();
-        let mut not_taken = None;
+        let mut confirmed = BTreeSet::new();
+        let mut refusal = None;
         for (id, outcome) in outcomes {
             match outcome {
-                Outcome::Held => self.tell_published(id),
+                Outcome::Held => self.report_published(id),
                 Outcome::Taken => {
-                    self.tell_published(id);
-                    taken.insert(id);
+                    self.report_published(id);
+                    confirmed.insert(id);
                 }
-                Outcome::Rejected(reason) => self.set_aside(id, reason).await?,
+                Outcome::Rejected(reason) => self.dead_letter(id, reason).await?,
                 Outcome::DeadLettered(reason) => {
-                    self.tell_dead(id, &reason);
-                    self.set_aside(id, reason).await?;
+                    self.report_dead_letter(id, &reason);
+                    self.dead_letter(id, reason).await?;
                 }
-                Outcome::NotTaken(reason) => not_taken = Some(reason),
+                Outcome::NotTaken(reason) => refusal = Some(reason),
             }
         }
-        if !taken.is_empty() {
+        if !confirmed.is_empty() {
             self.failures = 0;
             self.report(PartState::Up);
-            self.store.outbox_sent(taken.iter().copied().collect()).await?;
-            self.under_way.retain(|id, _| !taken.contains(id));
+            self.store.outbox_sent(confirmed.iter().copied().collect()).await?;
+            self.in_flight.retain(|id, _| !confirmed.contains(id));
         }
-        not_taken.map_or(Ok(()), |reason| Err(RelayError::NotTaken(reason)))
+        refusal.map_or(Ok(()), |reason| Err(RelayError::Refused(reason)))
     }
 
     /// Marks an outbox row as a dead letter so that it is not sent again.
-    async fn set_aside(&mut self, id: Uuid, reason: String) -> Result<(), StoreError> {
+    async fn dead_letter(&mut self, id: Uuid, reason: String) -> Result<(), StoreError> {
         self.failures = 0;
-        self.under_way.remove(&id);
+        self.in_flight.remove(&id);
         self.store.outbox_dead(id, reason).await
     }
 
-    fn tell_dead(&self, id: Uuid, reason: &str) {
+    fn report_dead_letter(&self, id: Uuid, reason: &str) {
         warn!(message.id = %id, reason, "event was dead-lettered");
         self.hub.emit(Event::DeadLettered { message_id: id.to_string(), reason: reason.to_owned() });
     }
 
-    fn tell_published(&mut self, id: Uuid) {
-        let Some(under_way) = self.under_way.get_mut(&id).filter(|under_way| !under_way.told) else { return };
-        under_way.told = true;
-        let event = &under_way.row.event;
+    fn report_published(&mut self, id: Uuid) {
+        let Some(in_flight) = self.in_flight.get_mut(&id).filter(|in_flight| !in_flight.reported) else { return };
+        in_flight.reported = true;
+        let event = &in_flight.row.event;
         if event.event != ChangeKind::Shared {
             let (file, owner) = (event.file_id.clone(), event.owner.clone());
             self.hub.emit(Event::FilePublished { file, version: event.version, owner });
@@ -218,7 +218,7 @@ impl Relay {
         }
         if state == PartState::Up {
             let again = self.outage.over(Instant::now()).map(|line| format!(" again, {line}"));
-            info!("[Broker] connected{} to {}", again.unwrap_or_default(), self.place);
+            info!("[Broker] connected{} to {}", again.unwrap_or_default(), self.broker_name);
         }
         self.hub.emit(Event::Broker { state: state.clone() });
         self.state = Some(state);

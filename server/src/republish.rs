@@ -7,12 +7,12 @@ use axum::http::Method;
 use jiff::Timestamp;
 use shared::wire::rest::RepublishOut;
 
-use crate::call::{CallError, call};
-use crate::site::Site;
+use crate::call::{RequestError, call};
+use crate::site::Endpoint;
 use crate::tls::Trust;
 
 /// Request timeout. The server processes about 10,000 files per second.
-const LIMIT: Duration = Duration::from_mins(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Asks the server to republish versions stored since `since`, and prints their count. TLS URLs require `trust`.
 ///
@@ -20,13 +20,14 @@ const LIMIT: Duration = Duration::from_mins(10);
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn run(
-    site: &Site,
+    endpoint: &Endpoint,
     trust: Option<&Trust>,
     since: Option<Timestamp>,
     out: &mut impl Write,
-) -> Result<(), CallError> {
+) -> Result<(), RequestError> {
     let query = since.map(|since| format!("?since={since}")).unwrap_or_default();
-    let answer = call(site, trust, (Method::POST, &format!("/republish{query}")), None, LIMIT).await?;
-    let answer: RepublishOut = serde_json::from_slice(&answer).map_err(|error| CallError::Answer(error.to_string()))?;
-    Ok(writeln!(out, "{} versions queued for republishing", answer.versions)?)
+    let response = call(endpoint, trust, (Method::POST, &format!("/republish{query}")), None, REQUEST_TIMEOUT).await?;
+    let response: RepublishOut =
+        serde_json::from_slice(&response).map_err(|error| RequestError::Answer(error.to_string()))?;
+    Ok(writeln!(out, "{} versions queued for republishing", response.versions)?)
 }

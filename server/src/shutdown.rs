@@ -74,8 +74,8 @@ impl StopSignals {
     /// # Errors
     ///
     /// Fails if a handler cannot be installed.
-    pub fn take(outlives_its_terminal: bool) -> io::Result<Self> {
-        let hang_up = outlives_its_terminal.then(|| signal(SignalKind::hangup())).transpose()?;
+    pub fn take(ignore_sighup: bool) -> io::Result<Self> {
+        let hang_up = ignore_sighup.then(|| signal(SignalKind::hangup())).transpose()?;
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use shared::sim::check::Violation;
 use shared::sim::outcome::{self, Outcome};
 use shared::sim::report::Report;
-use shared::sim::scenario::Name;
+use shared::sim::scenario::ScenarioName;
 
 /// Definitions of the standard broadcast metrics, printed after the reports.
 const LEGEND: &str = "\
@@ -16,8 +16,8 @@ Both are defined in: Leitão, Pereira, Rodrigues, Epidemic Broadcast Trees, SRDS
 
 /// Options for `grapevine simulate`.
 #[derive(Debug, Clone, Copy)]
-pub struct Order {
-    pub scenario: Name,
+pub struct SimulateOptions {
+    pub scenario: ScenarioName,
     pub peers: usize,
     /// Random seed of the first run.
     pub seed: u64,
@@ -32,7 +32,7 @@ pub struct Order {
 pub enum SimulateError {
     /// A protocol invariant was violated.
     #[error("{violation}; replay with: grapevine simulate --scenario {scenario} --peers {peers} --seed {seed}")]
-    Broken { violation: Violation, scenario: Name, peers: usize, seed: u64 },
+    Broken { violation: Violation, scenario: ScenarioName, peers: usize, seed: u64 },
     #[error("failed to print the report")]
     Print(#[from] io::Error),
     #[error("failed to encode the report as JSON")]
@@ -43,22 +43,22 @@ pub enum SimulateError {
 ///
 /// # Errors
 /// Fails if an invariant is violated or writing to `out` fails.
-pub fn run(order: Order, out: &mut impl Write) -> Result<(), SimulateError> {
-    for seed in order.seed..order.seed.saturating_add(order.runs) {
-        let Order { scenario, peers, .. } = order;
+pub fn run(options: SimulateOptions, out: &mut impl Write) -> Result<(), SimulateError> {
+    for seed in options.seed..options.seed.saturating_add(options.runs) {
+        let SimulateOptions { scenario, peers, .. } = options;
         let outcome = outcome::simulate(scenario, peers, seed).map_err(|violation| SimulateError::Broken {
             violation,
             scenario,
             peers,
             seed,
         })?;
-        if order.json {
+        if options.json {
             writeln!(out, "{}", serde_json::to_string(&outcome)?)?;
         } else {
             print(&outcome, out)?;
         }
     }
-    if !order.json {
+    if !options.json {
         writeln!(out, "\n{LEGEND}")?;
     }
     Ok(())
@@ -95,7 +95,7 @@ fn print(outcome: &Outcome, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "  time to heal         {:.0} ms", report.heal_ms)?;
     }
     writeln!(out, "  converged            {converged_ms} ms after the last fault")?;
-    writeln!(out, "  sent                 {}", sent(report))?;
+    writeln!(out, "  sent                 {}", message_counts(report))?;
     writeln!(out, "  trace digest         {digest}")
 }
 
@@ -111,29 +111,33 @@ fn verdict(report: &Report) -> String {
     }
 }
 
-fn sent(report: &Report) -> String {
+fn message_counts(report: &Report) -> String {
     let mut kinds: Vec<(&str, u64)> = report.sent.iter().map(|(kind, sent)| (*kind, sent.frames)).collect();
     kinds.sort_by_key(|(_, frames)| std::cmp::Reverse(*frames));
     kinds.iter().map(|(kind, frames)| format!("{frames} {kind}")).collect::<Vec<_>>().join(", ")
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::SimulateOptions as Order;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn printed(scenario: Name, peers: usize, seed: u64) -> (Outcome, String) {
+    fn printed(scenario: ScenarioName, peers: usize, seed: u64) -> (Outcome, String) {
         let mut out = Vec::new();
-        run(Order { scenario, peers, seed, runs: 1, json: false }, &mut out).unwrap();
+        run(SimulateOptions { scenario, peers, seed, runs: 1, json: false }, &mut out).unwrap();
         (outcome::simulate(scenario, peers, seed).unwrap(), String::from_utf8(out).unwrap())
     }
 
     #[test]
     fn report_has_verdict_and_legend() {
-        let (_, text) = printed(Name::OneSender, 16, 1);
+        let (_, text) = printed(ScenarioName::OneSender, 16, 1);
         assert_eq!(text.lines().nth(1).unwrap(), "  all 30 updates reached every live, reachable peer");
         for name in ["RMR", "LDH"] {
-            let told = text.lines().filter(|line| line.starts_with(&format!("{name}, ")));
-            assert_eq!(told.count(), 1, "{text}");
+            let definitions = text.lines().filter(|line| line.starts_with(&format!("{name}, ")));
+            assert_eq!(definitions.count(), 1, "{text}");
         }
         assert!(!text.contains("unreachable") && !text.contains("lost"), "{text}");
     }
@@ -142,7 +146,7 @@ mod tests {
     fn chaos_reports_unreachable_separately_from_lost() {
         let mut out_of_reach = 0;
         for seed in 1..=20 {
-            let (outcome, text) = printed(Name::Chaos, 8, seed);
+            let (outcome, text) = printed(ScenarioName::Chaos, 8, seed);
             let Report { lost, rmr, unreachable, updates, .. } = outcome.report;
             assert!(lost == 0 && rmr >= 0.0, "{text}");
             let verdict = format!("all {updates} updates reached every live, reachable peer");
@@ -155,9 +159,9 @@ mod tests {
 
     #[test]
     fn json_output_has_one_object_per_run() {
-        let order = Order { scenario: Name::OneSender, peers: 16, seed: 1, runs: 2, json: true };
+        let options = SimulateOptions { scenario: ScenarioName::OneSender, peers: 16, seed: 1, runs: 2, json: true };
         let mut out = Vec::new();
-        run(order, &mut out).unwrap();
+        run(options, &mut out).unwrap();
         let runs: Vec<serde_json::Value> =
             serde_json::Deserializer::from_slice(&out).into_iter().map(Result::unwrap).collect();
         assert_eq!(runs.len(), 2);

@@ -12,11 +12,11 @@ use crate::dial::{self, HostPort, Resolver};
 use crate::tls::{self, Stream, Trust};
 
 /// Timeout for connecting, including the TLS handshake.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A parsed server URL with an optional API token.
 #[derive(Debug, Clone)]
-pub struct Site {
+pub struct Endpoint {
     /// Value of the HTTP `Host` header.
     pub authority: String,
     /// Host and port to connect to.
@@ -54,25 +54,25 @@ impl FromStr for Token {
 /// The server URL is malformed or has an unsupported scheme.
 #[derive(Debug, thiserror::Error)]
 #[error("expected an http, https, ws or wss URL: {0}")]
-pub struct NoSite(String);
+pub struct InvalidEndpoint(String);
 
-impl FromStr for Site {
-    type Err = NoSite;
+impl FromStr for Endpoint {
+    type Err = InvalidEndpoint;
 
     /// Accepts the server's base URL, dashboard URL or WebSocket URL.
-    fn from_str(url: &str) -> Result<Self, NoSite> {
-        let wrong = || NoSite(url.to_owned());
+    fn from_str(url: &str) -> Result<Self, InvalidEndpoint> {
+        let invalid = || InvalidEndpoint(url.to_owned());
         let with_scheme = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-        let uri: Uri = with_scheme.parse().map_err(|_invalid| wrong())?;
-        let (encrypted, usual_port) = match uri.scheme_str() {
+        let uri: Uri = with_scheme.parse().map_err(|_invalid| invalid())?;
+        let (encrypted, default_port) = match uri.scheme_str() {
             Some("http" | "ws") => (false, 80),
             Some("https" | "wss") => (true, 443),
-            Some(_) | None => return Err(wrong()),
+            Some(_) | None => return Err(invalid()),
         };
-        let authority = uri.authority().ok_or_else(wrong)?;
+        let authority = uri.authority().ok_or_else(invalid)?;
         let host = authority.host().to_owned();
-        let port = authority.port_u16().unwrap_or(usual_port);
-        let place = HostPort::new(tls::bare(&host), port).map_err(|_no_host| wrong())?;
+        let port = authority.port_u16().unwrap_or(default_port);
+        let place = HostPort::new(tls::strip_brackets(&host), port).map_err(|_no_host| invalid())?;
         // The path without a trailing `/ui` or `/ws` is the reverse proxy's prefix.
         let path = uri.path().trim_end_matches('/');
         let base = path.strip_suffix("/ui").or(path.strip_suffix("/ws")).unwrap_or(path).to_owned();
@@ -80,7 +80,7 @@ impl FromStr for Site {
     }
 }
 
-impl Site {
+impl Endpoint {
     /// Sets the API token to send with requests.
     #[must_use]
     pub fn with(self, token: Option<Token>) -> Self {
@@ -99,17 +99,22 @@ impl Site {
     /// Fails if the connection or TLS handshake fails, or if they take more than 5 seconds.
     pub async fn connect(&self, trust: Option<&Trust>) -> io::Result<Stream> {
         let connecting = async {
-            let (stream, _addr) = dial::connect(&self.place, &Resolver::System, CONNECT_LIMIT).await?;
+            let (stream, _addr) = dial::connect(&self.place, &Resolver::System, CONNECT_TIMEOUT).await?;
             match (self.encrypted, trust) {
                 (false, _) => Ok(Stream::Plain(stream)),
                 (true, Some(trust)) => trust.encrypt(&self.host, stream).await,
                 (true, None) => Err(io::Error::other("cannot use TLS: no trusted CA certificates are configured")),
             }
         };
-        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {CONNECT_LIMIT:?}"));
-        timeout(CONNECT_LIMIT, connecting).await.unwrap_or_else(|_elapsed| Err(late()))
+        let timed_out =
+            || io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {CONNECT_TIMEOUT:?}"));
+        timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| Err(timed_out()))
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{Endpoint as Site, InvalidEndpoint as NoSite};
 
 #[cfg(test)]
 mod tests {
@@ -118,8 +123,8 @@ mod tests {
     #[test]
     fn parses_base_dashboard_and_websocket_urls() {
         let check = |url: &str| {
-            let site = url.parse::<Site>().ok()?;
-            Some((site.authority, site.place.to_string(), site.encrypted, site.base))
+            let endpoint = url.parse::<Endpoint>().ok()?;
+            Some((endpoint.authority, endpoint.place.to_string(), endpoint.encrypted, endpoint.base))
         };
         let at = |authority: &str, place: &str, encrypted, base: &str| {
             Some((authority.to_owned(), place.to_owned(), encrypted, base.to_owned()))
@@ -131,8 +136,8 @@ mod tests {
             assert_eq!(check(url), at("h", "h:443", true, "/vine"), "{url}");
         }
         assert_eq!(check("http://[::1]"), at("[::1]", "[::1]:80", false, ""));
-        for wrong in ["ftp://h", "http://", "http:///ui", ""] {
-            assert_eq!(check(wrong), None, "{wrong}");
+        for invalid in ["ftp://h", "http://", "http:///ui", ""] {
+            assert_eq!(check(invalid), None, "{invalid}");
         }
     }
 }

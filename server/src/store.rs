@@ -40,28 +40,28 @@ use tracing::warn;
 use uuid::Uuid;
 
 use crate::cluster::key::Key;
-use crate::contents::Contents;
-use crate::contents::error::ContentsError;
-use crate::contents::fault::{Fault, Inode};
-use crate::contents::incoming::{Incoming, Received};
+use crate::contents::BlobStore;
+use crate::contents::error::BlobError;
+use crate::contents::fault::{BlobFault, Inode};
+use crate::contents::incoming::{BlobWriter, StagedBlob};
 use crate::contents::manifests;
-use crate::contents::outgoing::{Outgoing, Wanted};
-use crate::contents::space::Space;
+use crate::contents::outgoing::{BlobRange, BlobReader};
+use crate::contents::space::DiskSpace;
 use crate::db::Db;
-use crate::db::anchor::Anchor;
+use crate::db::anchor::InodeGuard;
 use crate::hub::Hub;
-use crate::outage::Outage;
+use crate::outage::LogThrottle;
 use crate::store::error::StoreError;
-use crate::store::faults::{Faults, Found};
+use crate::store::faults::{BadBlob, BadBlobs};
 use crate::store::metadata::{FileRecord, ShareRecord, describe};
-use crate::store::opening::{Opened, Place};
+use crate::store::opening::{OpenParams, Opened};
 use crate::store::outbox::Change;
-use crate::store::overtaken::Overtaken;
+use crate::store::overtaken::Divergence;
 use crate::store::precondition::Precondition;
 use crate::wall;
 
 /// Name of the lock file that restricts a data directory to one server.
-pub const LOCK: &str = "lock";
+pub const LOCK_FILE: &str = "lock";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreConfig {
@@ -81,7 +81,7 @@ pub struct NewContent {
     pub name: String,
     /// The media type.
     pub content_type: String,
-    pub received: Received,
+    pub received: StagedBlob,
 }
 
 /// The result of an upload.
@@ -107,16 +107,16 @@ pub struct OutboxRow {
 #[derive(Debug, Clone)]
 pub struct Store {
     db: Db,
-    keeper: Arc<Keeper>,
+    inner: Arc<StoreInner>,
 }
 
 /// State shared by all store handles and their database jobs.
 #[derive(Debug)]
-struct Keeper {
-    contents: Contents,
-    space: Arc<Space>,
-    room_outage: Mutex<Outage>,
-    faults: Faults,
+struct StoreInner {
+    contents: BlobStore,
+    space: Arc<DiskSpace>,
+    space_errors: Mutex<LogThrottle>,
+    bad_blobs: BadBlobs,
     hub: Hub,
     key: Key,
     clock: Mutex<Clock>,
@@ -126,9 +126,9 @@ struct Keeper {
     /// Number of most recent versions per file whose blobs are retained. 0 retains all.
     keep_versions: u64,
     /// Detects when the lock file is moved, replaced or removed.
-    lock: Anchor,
+    lock: InodeGuard,
     /// Files for which peers have newer versions than the catalogue.
-    overtaken: Mutex<Overtaken>,
+    divergence: Mutex<Divergence>,
 }
 
 impl Store {
@@ -143,44 +143,44 @@ impl Store {
         let (store, forgotten) = task::spawn_blocking(move || Self::open_blocking(&dir, config, hub))
             .await
             .map_err(|_panicked| StoreError::Interrupted)??;
-        store.clear_forgotten(forgotten).await;
+        store.clear_pending_deletions(forgotten).await;
         Ok(store)
     }
 
     fn open_blocking(dir: &Path, config: StoreConfig, hub: Hub) -> Result<(Self, Vec<ContentHash>), StoreError> {
         // Must come first: on a full disk, the later steps need the reserve released.
-        let space = Arc::new(Space::open(dir, config.reserve_bytes));
+        let space = Arc::new(DiskSpace::open(dir, config.reserve_bytes));
         // The directory is created only after the catalogue has been validated.
-        let contents = Contents::at(dir.join("contents"));
-        let place = Place {
+        let contents = BlobStore::at(dir.join("contents"));
+        let options = OpenParams {
             dir,
             contents: &contents,
             space: &space,
             new_catalogue: config.new_catalogue,
             new_identity: config.new_identity,
         };
-        let (db, Opened { key, last, forgotten }) = opening::open(place)?;
-        let keeper = Keeper {
+        let (db, Opened { key, last, forgotten }) = opening::open(options)?;
+        let inner = StoreInner {
             contents,
             space,
-            room_outage: Mutex::default(),
-            faults: Faults::new(hub.clone()),
+            space_errors: Mutex::default(),
+            bad_blobs: BadBlobs::new(hub.clone()),
             hub,
             key,
             clock: Mutex::new(Clock::after(last)),
             outbox: watch::Sender::new(0),
             republishing: Semaphore::new(1),
             keep_versions: config.keep_versions,
-            lock: Anchor::of([dir.join(LOCK)]),
-            overtaken: Mutex::default(),
+            lock: InodeGuard::of([dir.join(LOCK_FILE)]),
+            divergence: Mutex::default(),
         };
-        keeper.look_for_room();
-        keeper.count_lost();
-        Ok((Self { db, keeper: Arc::new(keeper) }, forgotten))
+        inner.check_free_space();
+        inner.count_lost();
+        Ok((Self { db, inner: Arc::new(inner) }, forgotten))
     }
 
     pub fn contents_dir(&self) -> &Path {
-        self.keeper.contents.dir()
+        self.inner.contents.dir()
     }
 
     /// Checkpoints and closes the database so that its file can be copied. Waits at most `limit`.
@@ -190,12 +190,12 @@ impl Store {
 
     /// Returns the peer ID recorded as the origin of this host's changes.
     pub fn node(&self) -> PeerId {
-        self.keeper.key.peer()
+        self.inner.key.peer()
     }
 
     /// Returns this host's identity key.
     pub fn key(&self) -> &Key {
-        &self.keeper.key
+        &self.inner.key
     }
 
     /// Checks that the catalogue and the blob directory are writable.
@@ -203,16 +203,16 @@ impl Store {
     /// # Errors
     /// Returns the database or I/O error if they are not.
     pub async fn check(&self) -> Result<(), StoreError> {
-        let keeper = Arc::clone(&self.keeper);
-        self.db.write(move |_connection| Ok(keeper.contents.check()?)).await
+        let inner = Arc::clone(&self.inner);
+        self.db.write(move |_connection| Ok(inner.contents.check()?)).await
     }
 
     /// Checks that there is space for an upload with a declared size of `bytes`.
     ///
     /// # Errors
-    /// Returns [`ContentsError::NoRoom`] or an I/O error.
+    /// Returns [`BlobError::NoRoom`] or an I/O error.
     pub async fn admit(&self, bytes: u64) -> Result<(), StoreError> {
-        let space = Arc::clone(&self.keeper.space);
+        let space = Arc::clone(&self.inner.space);
         let admitted = task::spawn_blocking(move || space.admit(bytes)).await;
         Ok(admitted.map_err(|_panicked| StoreError::Interrupted)??)
     }
@@ -221,36 +221,38 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the temporary file cannot be created.
-    pub async fn receive(&self, bytes_max: u64) -> Result<Incoming, StoreError> {
-        Ok(self.keeper.contents.receive(bytes_max, Arc::clone(&self.keeper.space)).await?)
+    pub async fn receive(&self, bytes_max: u64) -> Result<BlobWriter, StoreError> {
+        Ok(self.inner.contents.receive(bytes_max, Arc::clone(&self.inner.space)).await?)
     }
 
     /// Opens a byte range of a version's blob. Each chunk is verified before it is returned. Fails immediately if the
     /// blob is already known to be bad.
     ///
     /// # Errors
-    /// Returns [`StoreError::NotFound`] if the file was deleted concurrently, [`ContentsError::Bad`] if the blob is
+    /// Returns [`StoreError::NotFound`] if the file was deleted concurrently, [`BlobError::Bad`] if the blob is
     /// missing or damaged, or an I/O error.
-    pub async fn open_content(&self, file: &FileRecord, part: Range<u64>) -> Result<Outgoing, StoreError> {
+    pub async fn open_content(&self, file: &FileRecord, part: Range<u64>) -> Result<BlobReader, StoreError> {
         let hash = file.content.ok_or(StoreError::NotFound)?;
-        if let Some(fault) = self.keeper.faults.of(hash) {
-            return Err(ContentsError::Bad(fault).into());
+        if let Some(fault) = self.inner.bad_blobs.of(hash) {
+            return Err(BlobError::Bad(fault).into());
         }
-        let wanted = Wanted { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
-        let opened = self.keeper.contents.read(wanted).await;
-        if let Err(ContentsError::Bad(fault)) = opened {
-            if fault == Fault::Missing && !self.db.read(move |connection| metadata::is_used(connection, hash)).await? {
+        let wanted = BlobRange { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
+        let opened = self.inner.contents.read(wanted).await;
+        if let Err(BlobError::Bad(fault)) = opened {
+            if fault == BlobFault::Missing
+                && !self.db.read(move |connection| metadata::is_used(connection, hash)).await?
+            {
                 return Err(StoreError::NotFound);
             }
-            self.keeper.found_bad(file, hash, fault);
+            self.inner.mark_bad(file, hash, fault);
         }
         Ok(opened?)
     }
 
     /// Records an error that occurred during a download, marking the blob as bad if it is missing or damaged.
-    pub fn report_content(&self, file: &FileRecord, error: &ContentsError) {
-        if let (Some(hash), ContentsError::Bad(fault)) = (file.content, error) {
-            self.keeper.found_bad(file, hash, *fault);
+    pub fn report_content(&self, file: &FileRecord, error: &BlobError) {
+        if let (Some(hash), BlobError::Bad(fault)) = (file.content, error) {
+            self.inner.mark_bad(file, hash, *fault);
         } else {
             warn!(error = error as &dyn std::error::Error, file.id = %file.id, "download aborted");
         }
@@ -260,14 +262,14 @@ impl Store {
     pub fn report_damage(&self, update: &FileUpdate, read: Inode) {
         let Some(content) = update.content else { return };
         let files = describe(&update.file, update.version, &update.name);
-        let found = Found { content, fault: Fault::Bytes { read }, files };
-        let contents = &self.keeper.contents;
-        self.keeper.faults.found(vec![found], |found| contents.still_has(found.fault, content, update.size_bytes));
+        let found = BadBlob { content, fault: BlobFault::Bytes { read }, files };
+        let contents = &self.inner.contents;
+        self.inner.bad_blobs.found(vec![found], |found| contents.still_has(found.fault, content, update.size_bytes));
     }
 
     /// Returns the blobs known to be missing or damaged.
     pub fn bad_contents(&self) -> Vec<ContentHash> {
-        self.keeper.faults.all()
+        self.inner.bad_blobs.all()
     }
 
     /// Returns a blob's manifest hash, or `None` if the blob is unreferenced or not chunked yet.
@@ -282,12 +284,12 @@ impl Store {
     ///
     /// # Errors
     /// Fails on a database or I/O error.
-    pub async fn bring_back(&self, received: Received) -> Result<(), StoreError> {
-        let keeper = Arc::clone(&self.keeper);
+    pub async fn bring_back(&self, received: StagedBlob) -> Result<(), StoreError> {
+        let inner = Arc::clone(&self.inner);
         let keep = move |connection: &Connection| -> Result<(), StoreError> {
             if metadata::is_used(connection, received.hash)? {
                 metadata::set_sha256(connection, received.hash, received.sha256)?;
-                keeper.keep(received)?;
+                inner.persist_blob(received)?;
             }
             Ok(())
         };
@@ -300,11 +302,12 @@ impl Store {
     /// Fails if `key` was used for a different upload, or on a database or I/O error. Nothing is stored.
     pub async fn create(&self, owner: UserId, new: NewContent, key: Option<String>) -> Result<Created, StoreError> {
         let hash = new.received.hash;
-        let keeper = Arc::clone(&self.keeper);
-        let done = self.db.write(move |connection| keeper.create_once(connection, owner, new, key.as_deref())).await;
-        let created = self.settle(done, &[hash]).await?;
+        let inner = Arc::clone(&self.inner);
+        let result =
+            self.db.write(move |connection| inner.create_idempotent(connection, owner, new, key.as_deref())).await;
+        let created = self.clean_up_on_error(result, &[hash]).await?;
         if !created.is_repeated {
-            self.tell(ChangeKind::Uploaded, &created.file, Vec::new());
+            self.notify_change(ChangeKind::Uploaded, &created.file, Vec::new());
         }
         Ok(created)
     }
@@ -324,25 +327,25 @@ impl Store {
         new: NewContent,
     ) -> Result<FileRecord, StoreError> {
         let hash = new.received.hash;
-        let keeper = Arc::clone(&self.keeper);
+        let inner = Arc::clone(&self.inner);
         let replace = move |connection: &Connection| {
-            let former = owned(connection, &file, &user, &Precondition::ANY)?;
-            if let Err(refused) = precondition.check(former.version) {
-                if !(precondition.was_met_before(former.version) && new.is_in(&former)) {
+            let previous = latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
+            if let Err(refused) = precondition.check(previous.version) {
+                if !(precondition.was_met_before(previous.version) && new.matches(&previous)) {
                     return Err(refused);
                 }
-                keeper.keep(new.received)?;
-                return Ok((former, None));
+                inner.persist_blob(new.received)?;
+                return Ok((previous, None));
             }
-            let (file, older) = keeper.replace(connection, former, new)?;
+            let (file, older) = inner.replace(connection, previous, new)?;
             let shared_with = metadata::targets(connection, &file.id)?;
             Ok((file, Some((older, shared_with))))
         };
-        let done = self.db.write(replace).await;
-        let (file, news) = self.settle(done, &[hash]).await?;
-        if let Some((older, shared_with)) = news {
-            self.tell(ChangeKind::Updated, &file, shared_with);
-            self.forget_unused(older).await;
+        let result = self.db.write(replace).await;
+        let (file, change) = self.clean_up_on_error(result, &[hash]).await?;
+        if let Some((older, shared_with)) = change {
+            self.notify_change(ChangeKind::Updated, &file, shared_with);
+            self.delete_unreferenced(older).await;
         }
         Ok(file)
     }
@@ -357,15 +360,15 @@ impl Store {
         user: UserId,
         precondition: Precondition,
     ) -> Result<FileRecord, StoreError> {
-        let keeper = Arc::clone(&self.keeper);
+        let inner = Arc::clone(&self.inner);
         let delete = move |connection: &Connection| {
-            let former = owned(connection, &file, &user, &precondition)?;
+            let previous = latest_if_owner(connection, &file, &user, &precondition)?;
             let shared_with = metadata::targets(connection, &file)?;
-            Ok::<_, StoreError>((keeper.delete(connection, former)?, shared_with))
+            Ok::<_, StoreError>((inner.delete(connection, previous)?, shared_with))
         };
         let ((tombstone, contents), shared_with) = self.db.write(delete).await?;
-        self.tell(ChangeKind::Deleted, &tombstone, shared_with);
-        self.forget_unused(contents).await;
+        self.notify_change(ChangeKind::Deleted, &tombstone, shared_with);
+        self.delete_unreferenced(contents).await;
         Ok(tombstone)
     }
 
@@ -375,7 +378,7 @@ impl Store {
     /// Returns [`StoreError::NotFound`] if it does not exist or `user` has no access.
     pub async fn file(&self, file: FileId, user: UserId, version: Option<Version>) -> Result<FileRecord, StoreError> {
         let find = move |connection: &Connection| {
-            let latest = visible(connection, &file, &user)?;
+            let latest = latest_if_visible(connection, &file, &user)?;
             match version {
                 Some(version) => metadata::version(connection, &file, version)?.ok_or(StoreError::NotFound),
                 None => Ok(latest),
@@ -402,8 +405,8 @@ impl Store {
         let (dir, size_bytes) = (self.contents_dir().to_owned(), file.size_bytes);
         // The cached manifest may be a different one, announced by another peer for the same blob.
         let read = move || {
-            let kept = manifests::kept(&dir, name, content, size_bytes);
-            kept.or_else(|| manifests::anew(&dir, content, size_bytes).ok())
+            let kept = manifests::load_cached(&dir, name, content, size_bytes);
+            kept.or_else(|| manifests::rebuild(&dir, content, size_bytes).ok())
         };
         // The runtime has already reported any panic.
         Ok(task::spawn_blocking(read).await.ok().flatten().filter(|manifest| manifest.name() == name))
@@ -421,7 +424,7 @@ impl Store {
         limit: u32,
     ) -> Result<(Version, Vec<FileRecord>), StoreError> {
         let find = move |connection: &Connection| {
-            let latest = visible(connection, &file, &user)?.version;
+            let latest = latest_if_visible(connection, &file, &user)?.version;
             Ok((latest, metadata::history(connection, &file, before, limit)?))
         };
         self.db.read(find).await
@@ -457,14 +460,14 @@ impl Store {
     /// # Errors
     /// Fails if `user` is not the owner, if `target` is the owner, or on a database error.
     pub async fn share(&self, file: FileId, user: UserId, target: UserId) -> Result<ShareRecord, StoreError> {
-        let keeper = Arc::clone(&self.keeper);
+        let inner = Arc::clone(&self.inner);
         let share = move |connection: &Connection| {
-            let known = owned(connection, &file, &user, &Precondition::ANY)?;
-            Ok::<_, StoreError>((keeper.share(connection, known, target)?, metadata::targets(connection, &file)?))
+            let known = latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
+            Ok::<_, StoreError>((inner.share(connection, known, target)?, metadata::targets(connection, &file)?))
         };
-        let ((share, news), shared_with) = self.db.write(share).await?;
-        if let Some(file) = news {
-            self.tell(ChangeKind::Shared, &file, shared_with);
+        let ((share, change), shared_with) = self.db.write(share).await?;
+        if let Some(file) = change {
+            self.notify_change(ChangeKind::Shared, &file, shared_with);
         }
         Ok(share)
     }
@@ -475,7 +478,7 @@ impl Store {
     /// Fails if `user` is not the owner, or on a database error.
     pub async fn shares(&self, file: FileId, user: UserId) -> Result<Vec<ShareRecord>, StoreError> {
         let find = move |connection: &Connection| {
-            owned(connection, &file, &user, &Precondition::ANY)?;
+            latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
             Ok(metadata::shares(connection, &file)?)
         };
         self.db.read(find).await
@@ -487,13 +490,13 @@ impl Store {
     /// Fails if `user` is not the owner, if the share does not exist, or on a database error.
     pub async fn unshare(&self, file: FileId, user: UserId, target: UserId) -> Result<(), StoreError> {
         let unshare = move |connection: &Connection| {
-            let known = owned(connection, &file, &user, &Precondition::ANY)?;
+            let known = latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
             // Also notify the user who is losing access.
-            let told = metadata::targets(connection, &file)?;
-            metadata::remove_share(connection, &file, &target)?.then_some((known, told)).ok_or(StoreError::NotFound)
+            let audience = metadata::targets(connection, &file)?;
+            metadata::remove_share(connection, &file, &target)?.then_some((known, audience)).ok_or(StoreError::NotFound)
         };
-        let (file, told) = self.db.write(unshare).await?;
-        self.tell(ChangeKind::Shared, &file, told);
+        let (file, audience) = self.db.write(unshare).await?;
+        self.notify_change(ChangeKind::Shared, &file, audience);
         Ok(())
     }
 
@@ -502,42 +505,46 @@ impl Store {
     }
 
     fn outbox_sender(&self) -> &watch::Sender<u64> {
-        &self.keeper.outbox
+        &self.inner.outbox
     }
 
     /// Emits the event for a committed change, then wakes the relay, so that the relay's events follow this one.
-    fn tell(&self, change: ChangeKind, file: &FileRecord, shared_with: Vec<UserId>) {
+    fn notify_change(&self, change: ChangeKind, file: &FileRecord, shared_with: Vec<UserId>) {
         let audience = Audience { owner: Some(file.owner.clone()), shared_with };
         let (file, version, size_bytes) = (file.id.clone(), file.version, file.size_bytes);
-        self.keeper.hub.emit(Event::FileStored { file, version, change, size_bytes, audience });
+        self.inner.hub.emit(Event::FileStored { file, version, change, size_bytes, audience });
         self.wake_relay();
     }
 
     fn wake_relay(&self) {
-        self.keeper.outbox.send_modify(|count| *count = count.wrapping_add(1));
+        self.inner.outbox.send_modify(|count| *count = count.wrapping_add(1));
     }
 
     /// Passes a result through, first deleting the unreferenced blobs in `contents` if it is an error.
-    async fn settle<T>(&self, done: Result<T, StoreError>, contents: &[ContentHash]) -> Result<T, StoreError> {
-        if done.is_err() {
-            self.forget_unused(contents.to_vec()).await;
+    async fn clean_up_on_error<T>(
+        &self,
+        result: Result<T, StoreError>,
+        contents: &[ContentHash],
+    ) -> Result<T, StoreError> {
+        if result.is_err() {
+            self.delete_unreferenced(contents.to_vec()).await;
         }
-        done
+        result
     }
 
     /// Deletes the blobs in `contents` that no version references. Failures are left for the next start.
-    async fn forget_unused(&self, contents: Vec<ContentHash>) {
+    async fn delete_unreferenced(&self, contents: Vec<ContentHash>) {
         if contents.is_empty() {
             return;
         }
-        let keeper = Arc::clone(&self.keeper);
+        let inner = Arc::clone(&self.inner);
         let forget = move |connection: &Connection| -> Result<(), StoreError> {
             for hash in contents {
                 if !metadata::is_used(connection, hash)? {
-                    keeper.contents.forget(hash)?;
-                    keeper.faults.gone(hash);
+                    inner.contents.forget(hash)?;
+                    inner.bad_blobs.gone(hash);
                 }
-                metadata::remove_forgotten(connection, hash)?;
+                metadata::remove_pending_deletion(connection, hash)?;
             }
             Ok(())
         };
@@ -547,12 +554,12 @@ impl Store {
     }
 
     /// Removes the pending-deletion records that were processed at startup.
-    async fn clear_forgotten(&self, contents: Vec<ContentHash>) {
+    async fn clear_pending_deletions(&self, contents: Vec<ContentHash>) {
         if contents.is_empty() {
             return;
         }
         let clear = move |connection: &Connection| {
-            contents.iter().try_for_each(|hash| metadata::remove_forgotten(connection, *hash))
+            contents.iter().try_for_each(|hash| metadata::remove_pending_deletion(connection, *hash))
         };
         if let Err(error) = self.db.write(clear).await {
             warn!(
@@ -564,7 +571,7 @@ impl Store {
 }
 
 /// Returns the latest version of a file if `user` has read access.
-fn visible(connection: &Connection, file: &FileId, user: &UserId) -> Result<FileRecord, StoreError> {
+fn latest_if_visible(connection: &Connection, file: &FileId, user: &UserId) -> Result<FileRecord, StoreError> {
     let latest = metadata::latest(connection, file)?.ok_or(StoreError::NotFound)?;
     if latest.owner == *user || metadata::share(connection, file, user)?.is_some() {
         Ok(latest)
@@ -574,13 +581,13 @@ fn visible(connection: &Connection, file: &FileId, user: &UserId) -> Result<File
 }
 
 /// Returns the latest version of a file if `user` owns it and `precondition` holds.
-fn owned(
+fn latest_if_owner(
     connection: &Connection,
     file: &FileId,
     user: &UserId,
     precondition: &Precondition,
 ) -> Result<FileRecord, StoreError> {
-    let latest = visible(connection, file, user)?;
+    let latest = latest_if_visible(connection, file, user)?;
     if latest.owner != *user {
         return Err(StoreError::NotOwner);
     }
@@ -590,22 +597,22 @@ fn owned(
 
 /// Drops a deleted file's shares and blob references, and schedules the blobs for deletion. Returns the blobs, which
 /// other files may still reference.
-fn forget_contents(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
-    let contents = metadata::forget_contents(connection, file)?;
-    metadata::insert_forgotten(connection, &contents, wall::now_ms())?;
+fn release_blobs(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
+    let contents = metadata::release_blobs(connection, file)?;
+    metadata::insert_pending_deletions(connection, &contents, wall::now_ms())?;
     Ok(contents)
 }
 
 /// Methods that take a connection run on the database writer, inside a transaction.
-impl Keeper {
+impl StoreInner {
     /// Records that a read found the blob of `file` missing or damaged.
-    fn found_bad(&self, file: &FileRecord, hash: ContentHash, fault: Fault) {
-        let found = Found { content: hash, fault, files: describe(&file.id, file.version, &file.name) };
+    fn mark_bad(&self, file: &FileRecord, hash: ContentHash, fault: BlobFault) {
+        let found = BadBlob { content: hash, fault, files: describe(&file.id, file.version, &file.name) };
         // Check again: the blob may have been repaired since the reader opened it.
-        self.faults.found(vec![found], |found| self.contents.still_has(found.fault, hash, file.size_bytes));
+        self.bad_blobs.found(vec![found], |found| self.contents.still_has(found.fault, hash, file.size_bytes));
     }
 
-    fn create_once(
+    fn create_idempotent(
         &self,
         connection: &Connection,
         owner: UserId,
@@ -615,23 +622,23 @@ impl Keeper {
         let Some(key) = key else {
             return Ok(Created { file: self.create(connection, owner, new)?, is_repeated: false });
         };
-        if let Some(file) = idempotency::first_answer(connection, &owner, key, &new)? {
+        if let Some(file) = idempotency::lookup(connection, &owner, key, &new)? {
             if metadata::is_used(connection, new.received.hash)? {
                 // Prefer the freshly hashed copy; the stored one may have been damaged since.
-                self.keep(new.received)?;
+                self.persist_blob(new.received)?;
             }
             return Ok(Created { file, is_repeated: true });
         }
         let fingerprint = new.fingerprint();
         let file = self.create(connection, owner, new)?;
-        idempotency::remember(connection, key, fingerprint, &file)?;
+        idempotency::record(connection, key, fingerprint, &file)?;
         Ok(Created { file, is_repeated: false })
     }
 
     fn create(&self, connection: &Connection, owner: UserId, new: NewContent) -> Result<FileRecord, StoreError> {
         let id = Uuid::now_v7().to_string().parse().map_err(|_invalid| StoreError::Interrupted)?;
         let file = new.first_version(id, owner, wall::now_ms());
-        self.keep(new.received)?;
+        self.persist_blob(new.received)?;
         metadata::insert_file(connection, &file)?;
         self.add_version(connection, &file, ChangeKind::Uploaded)?;
         Ok(file)
@@ -641,7 +648,7 @@ impl Keeper {
     fn replace(
         &self,
         connection: &Connection,
-        former: FileRecord,
+        previous: FileRecord,
         new: NewContent,
     ) -> Result<(FileRecord, Vec<ContentHash>), StoreError> {
         let file = FileRecord {
@@ -651,39 +658,39 @@ impl Keeper {
             content: Some(new.received.hash),
             sha256: Some(new.received.sha256),
             manifest: Some(new.received.manifest.name),
-            ..self.next(connection, former, false)?
+            ..self.next_version(connection, previous, false)?
         };
-        self.keep(new.received)?;
+        self.persist_blob(new.received)?;
         self.add_version(connection, &file, ChangeKind::Updated)?;
-        let older = self.forget_older(connection, &file.id)?;
+        let older = self.prune_versions(connection, &file.id)?;
         Ok((file, older))
     }
 
     fn delete(
         &self,
         connection: &Connection,
-        former: FileRecord,
+        previous: FileRecord,
     ) -> Result<(FileRecord, Vec<ContentHash>), StoreError> {
         let file = FileRecord {
             size_bytes: 0,
             content: None,
             sha256: None,
             manifest: None,
-            ..self.next(connection, former, true)?
+            ..self.next_version(connection, previous, true)?
         };
-        let contents = forget_contents(connection, &file.id)?;
+        let contents = release_blobs(connection, &file.id)?;
         self.add_version(connection, &file, ChangeKind::Deleted)?;
         Ok((file, contents))
     }
 
     /// Drops the blob references of versions beyond the retention limit. Returns the blobs, which other versions may
     /// still reference.
-    fn forget_older(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
+    fn prune_versions(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
         let older = match self.keep_versions {
             0 => Vec::new(),
-            kept => metadata::forget_older(connection, file, kept)?,
+            kept => metadata::prune_versions(connection, file, kept)?,
         };
-        metadata::insert_forgotten(connection, &older, wall::now_ms())?;
+        metadata::insert_pending_deletions(connection, &older, wall::now_ms())?;
         Ok(older)
     }
 
@@ -707,23 +714,28 @@ impl Keeper {
         Ok((share, Some(file)))
     }
 
-    fn keep(&self, received: Received) -> Result<(), StoreError> {
+    fn persist_blob(&self, received: StagedBlob) -> Result<(), StoreError> {
         let hash = received.hash;
         self.contents.keep(received)?;
-        self.faults.gone(hash);
+        self.bad_blobs.gone(hash);
         Ok(())
     }
 
     /// Advances the file to its next version number. Skips past versions that peers already have, since they would
     /// ignore a lower one, unless the number would be too high for a new peer to accept.
-    fn next(&self, connection: &Connection, former: FileRecord, deleted: bool) -> Result<FileRecord, StoreError> {
-        let known = self.overtaken().there(&former.id).filter(|known| known.0 < VERSION_STEP);
-        let latest = known.map_or(former.version, |known| known.max(former.version));
+    fn next_version(
+        &self,
+        connection: &Connection,
+        previous: FileRecord,
+        deleted: bool,
+    ) -> Result<FileRecord, StoreError> {
+        let known = self.divergence().peer_version(&previous.id).filter(|known| known.0 < VERSION_STEP);
+        let latest = known.map_or(previous.version, |known| known.max(previous.version));
         let version = latest.next().ok_or(StoreError::NoMoreVersions)?;
-        if !metadata::advance(connection, &former.id, former.version, version, deleted)? {
-            return Err(StoreError::VersionMismatch { current: former.version });
+        if !metadata::advance(connection, &previous.id, previous.version, version, deleted)? {
+            return Err(StoreError::VersionMismatch { current: previous.version });
         }
-        Ok(FileRecord { version, stored_ms: wall::now_ms(), ..former })
+        Ok(FileRecord { version, stored_ms: wall::now_ms(), ..previous })
     }
 
     fn add_version(&self, connection: &Connection, file: &FileRecord, kind: ChangeKind) -> Result<(), StoreError> {
@@ -737,3 +749,7 @@ impl Keeper {
         self.clock.lock().unwrap_or_else(PoisonError::into_inner).tick(wall::now_ms())
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::LOCK_FILE as LOCK;

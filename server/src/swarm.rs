@@ -21,39 +21,39 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::cluster::Cluster;
-use crate::dial::{HostPort, seen_from_here};
+use crate::dial::{HostPort, wildcard_to_loopback};
 use crate::export::Exporter;
 use crate::fault_injection::FaultInjection;
 use crate::hub::Hub;
-use crate::peer::counts::Counts;
+use crate::peer::counts::EventCounters;
 use crate::peer::door;
-use crate::peer::log::Logs;
+use crate::peer::log::PeerLoggers;
 use crate::peer::observer::{Observer, Observers};
-use crate::peer::pool::Pool;
-use crate::peer::teller::{OriginTeller, Teller};
+use crate::peer::pool::Interner;
+use crate::peer::teller::{EventPublisher, OriginEventPublisher};
 use crate::peer::{self, PeerConfig, PeerError, PeerHandle};
 use crate::shutdown::Tasks;
 use crate::store::Store;
-use crate::transfer::depot::Depot;
-use crate::transfer::{Follow, Rules, TransferConfig};
+use crate::transfer::depot::SharedBlobs;
+use crate::transfer::{Follow, TransferConfig, TransferPolicy};
 
 mod beginning;
 
 /// Capacity of the command queue. Each sender waits for its reply.
 const COMMAND_QUEUE: usize = 16;
 /// Number of ports to try before giving up on starting a peer.
-const PORTS_TRIED: u16 = 100;
+const MAX_PORT_ATTEMPTS: u16 = 100;
 
 /// Timeout for a peer's status reply. A frozen peer never replies.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for copying the origin peer's catalogue. A million entries take under a second, but the peer may be busy.
-const CATALOGUE_LIMIT: Duration = Duration::from_secs(10);
+const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of stopped peers retained for a restart.
-const STOPPED_LIMIT: usize = 1000;
+const MAX_STOPPED: usize = 1000;
 
 /// An error managing a local peer.
 #[derive(Debug, thiserror::Error)]
-pub enum SwarmError {
+pub enum SupervisorError {
     #[error("there is no local peer {0}")]
     NotFound(PeerId),
     /// The operation is not valid in the peer's current state.
@@ -76,7 +76,7 @@ pub enum SwarmError {
 
 /// Configuration for the server's local peers.
 #[derive(Debug, Clone)]
-pub struct SwarmConfig {
+pub struct SupervisorConfig {
     /// IP address on which the peers listen.
     pub host: IpAddr,
     /// Port of the first peer; later peers use the following ports. 0 selects any free port.
@@ -93,25 +93,25 @@ pub struct SwarmConfig {
     /// Gossip protocol parameters.
     pub gossip: Config,
     /// Blob storage settings. With `None`, peers replicate metadata only and there is no origin peer.
-    pub contents: Option<Contents>,
+    pub contents: Option<LocalBlobConfig>,
 }
 
 /// Blob storage settings for local peers.
 #[derive(Debug, Clone)]
-pub struct Contents {
+pub struct LocalBlobConfig {
     /// The server's store of uploaded files.
     pub store: Store,
     /// Stores a separate copy of each blob per peer instead of hard-linking.
     pub own_copies: bool,
     /// Download filter, bandwidth limits and quota.
-    pub rules: Rules,
+    pub rules: TransferPolicy,
     /// Runtime for blob transfers.
     pub runtime: Handle,
 }
 
 /// Handle to the supervisor of the local peers. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Swarm {
+pub struct Supervisor {
     commands: mpsc::Sender<Command>,
     entries: watch::Receiver<Vec<HostPort>>,
     content_at: watch::Receiver<Option<SocketAddr>>,
@@ -119,34 +119,34 @@ pub struct Swarm {
     faults: FaultInjection,
 }
 
-type Answer<T> = oneshot::Sender<Result<T, SwarmError>>;
+type Reply<T> = oneshot::Sender<Result<T, SupervisorError>>;
 
 #[derive(Debug)]
 enum Command {
-    Start(Answer<PeerId>),
-    StartOrigin(Answer<()>),
-    Leave(PeerId, Answer<()>),
-    Forget(PeerId, Answer<()>),
-    Kill(PeerId, Answer<()>),
-    Rejoin(PeerId, Answer<PeerId>),
-    Describe(PeerId, Answer<Option<oneshot::Receiver<PeerSaysOut>>>),
-    Known(Answer<Option<oneshot::Receiver<Vec<Arc<FileUpdate>>>>>),
-    Close(Answer<()>),
+    Start(Reply<PeerId>),
+    StartOrigin(Reply<()>),
+    Leave(PeerId, Reply<()>),
+    Forget(PeerId, Reply<()>),
+    Kill(PeerId, Reply<()>),
+    Rejoin(PeerId, Reply<PeerId>),
+    Describe(PeerId, Reply<Option<oneshot::Receiver<PeerSaysOut>>>),
+    Known(Reply<Option<oneshot::Receiver<Vec<Arc<FileUpdate>>>>>),
+    Close(Reply<()>),
 }
 
-impl Swarm {
+impl Supervisor {
     /// Starts a supervisor with no peers. `exporter` is notified of the files that its peers store.
-    pub fn new(config: SwarmConfig, exporter: Option<Arc<Exporter>>, hub: Hub, tasks: &Tasks) -> Self {
+    pub fn new(config: SupervisorConfig, exporter: Option<Arc<Exporter>>, hub: Hub, tasks: &Tasks) -> Self {
         let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
         let (running, entries) = watch::channel(Vec::new());
         let (origin_at, content_at) = watch::channel(None);
         let (next_port, cluster) = (config.first_port, config.cluster.clone());
-        let (peers, pool) = (BTreeMap::new(), Pool::default());
-        let (logs, teller) = (Logs::default(), Arc::new(Teller::new(hub.clone())));
+        let (peers, interner) = (BTreeMap::new(), Interner::default());
+        let (logs, publisher) = (PeerLoggers::default(), Arc::new(EventPublisher::new(hub.clone())));
         let faults = FaultInjection::new(hub.clone());
-        let (depot, origin, tasks_of_peers) = (Depot::default(), None, tasks.clone());
+        let (shared_blobs, origin, tasks_of_peers) = (SharedBlobs::default(), None, tasks.clone());
         if let Some(contents) = &config.contents {
-            depot.add(contents.store.contents_dir());
+            shared_blobs.add(contents.store.contents_dir());
         }
         let actor = Actor {
             config,
@@ -154,15 +154,15 @@ impl Swarm {
             faults: faults.clone(),
             hub,
             logs,
-            teller,
+            publisher,
             tasks: tasks_of_peers,
             peers,
             origin,
             running,
             origin_at,
             next_port,
-            pool,
-            depot,
+            interner,
+            shared_blobs,
         };
         tasks.spawn(actor.run(inbox));
         Self { commands, entries, content_at, cluster, faults }
@@ -191,8 +191,8 @@ impl Swarm {
     ///
     /// # Errors
     /// Fails if a peer limit is reached or the peer cannot start.
-    pub async fn start_peer(&self) -> Result<PeerId, SwarmError> {
-        self.ask(Command::Start).await
+    pub async fn start_peer(&self) -> Result<PeerId, SupervisorError> {
+        self.request(Command::Start).await
     }
 
     /// Starts the origin peer, which serves uploaded files. It cannot be stopped individually and does not count as a
@@ -200,32 +200,32 @@ impl Swarm {
     ///
     /// # Errors
     /// Fails if the peer cannot start.
-    pub async fn start_origin(&self) -> Result<(), SwarmError> {
-        self.ask(Command::StartOrigin).await
+    pub async fn start_origin(&self) -> Result<(), SupervisorError> {
+        self.request(Command::StartOrigin).await
     }
 
     /// Shuts a peer down gracefully.
     ///
     /// # Errors
     /// Fails if the peer is unknown, stopped or frozen.
-    pub async fn leave(&self, peer: PeerId) -> Result<(), SwarmError> {
-        self.ask(|answer| Command::Leave(peer, answer)).await
+    pub async fn leave(&self, peer: PeerId) -> Result<(), SupervisorError> {
+        self.request(|reply| Command::Leave(peer, reply)).await
     }
 
     /// Removes a stopped peer and deletes its data directory.
     ///
     /// # Errors
     /// Fails if the peer is unknown or running, or the directory cannot be removed.
-    pub async fn forget(&self, peer: PeerId) -> Result<(), SwarmError> {
-        self.ask(|answer| Command::Forget(peer, answer)).await
+    pub async fn forget(&self, peer: PeerId) -> Result<(), SupervisorError> {
+        self.request(|reply| Command::Forget(peer, reply)).await
     }
 
     /// Stops a peer without notifying its neighbours or flushing its state.
     ///
     /// # Errors
     /// Fails if the peer is unknown or stopped.
-    pub async fn kill(&self, peer: PeerId) -> Result<(), SwarmError> {
-        self.ask(|answer| Command::Kill(peer, answer)).await
+    pub async fn kill(&self, peer: PeerId) -> Result<(), SupervisorError> {
+        self.request(|reply| Command::Kill(peer, reply)).await
     }
 
     /// Restarts a stopped peer with its previous address and state. Returns its ID, which changes if its key was
@@ -233,52 +233,52 @@ impl Swarm {
     ///
     /// # Errors
     /// Fails if the peer is unknown, is running or cannot start.
-    pub async fn rejoin(&self, peer: PeerId) -> Result<PeerId, SwarmError> {
-        self.ask(|answer| Command::Rejoin(peer, answer)).await
+    pub async fn rejoin(&self, peer: PeerId) -> Result<PeerId, SupervisorError> {
+        self.request(|reply| Command::Rejoin(peer, reply)).await
     }
 
     /// Returns a peer's links and counters, or `None` if it is not running here or does not reply.
     ///
     /// # Errors
     /// Fails if the server is shutting down.
-    pub async fn describe(&self, peer: PeerId) -> Result<Option<PeerSaysOut>, SwarmError> {
-        Ok(heard(self.ask(|answer| Command::Describe(peer, answer)).await?, ANSWER_LIMIT).await)
+    pub async fn describe(&self, peer: PeerId) -> Result<Option<PeerSaysOut>, SupervisorError> {
+        Ok(await_reply(self.request(|reply| Command::Describe(peer, reply)).await?, REPLY_TIMEOUT).await)
     }
 
     /// Returns the origin peer's catalogue, including tombstones, or `None` if it is not running or does not reply.
     ///
     /// # Errors
     /// Fails if the server is shutting down.
-    pub async fn known(&self) -> Result<Option<Vec<Arc<FileUpdate>>>, SwarmError> {
-        Ok(heard(self.ask(Command::Known).await?, CATALOGUE_LIMIT).await)
+    pub async fn known(&self) -> Result<Option<Vec<Arc<FileUpdate>>>, SupervisorError> {
+        Ok(await_reply(self.request(Command::Known).await?, CATALOGUE_TIMEOUT).await)
     }
 
     /// Shuts down all peers gracefully and stops the supervisor.
     pub async fn close(&self) {
         // An error means that the supervisor has already stopped.
-        drop(self.ask(Command::Close).await);
+        drop(self.request(Command::Close).await);
     }
 
-    async fn ask<T>(&self, command: impl FnOnce(Answer<T>) -> Command) -> Result<T, SwarmError> {
-        let (answer, answered) = oneshot::channel();
-        self.commands.send(command(answer)).await.map_err(|_gone| SwarmError::ShuttingDown)?;
-        answered.await.map_err(|_gone| SwarmError::ShuttingDown)?
+    async fn request<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, SupervisorError> {
+        let (reply, response) = oneshot::channel();
+        self.commands.send(command(reply)).await.map_err(|_gone| SupervisorError::ShuttingDown)?;
+        response.await.map_err(|_gone| SupervisorError::ShuttingDown)?
     }
 }
 
 /// Waits up to `limit` for a peer's reply.
-async fn heard<T>(asked: Option<oneshot::Receiver<T>>, limit: Duration) -> Option<T> {
-    timeout(limit, asked?).await.ok()?.ok()
+async fn await_reply<T>(response: Option<oneshot::Receiver<T>>, limit: Duration) -> Option<T> {
+    timeout(limit, response?).await.ok()?.ok()
 }
 
 #[derive(Debug)]
 struct Actor {
-    config: SwarmConfig,
+    config: SupervisorConfig,
     exporter: Option<Arc<Exporter>>,
     faults: FaultInjection,
     hub: Hub,
-    logs: Logs,
-    teller: Arc<Teller>,
+    logs: PeerLoggers,
+    publisher: Arc<EventPublisher>,
     tasks: Tasks,
     /// Running and stopped peers. A stopped peer keeps its address and slot number.
     peers: BTreeMap<PeerId, Slot>,
@@ -287,8 +287,8 @@ struct Actor {
     running: watch::Sender<Vec<HostPort>>,
     origin_at: watch::Sender<Option<SocketAddr>>,
     next_port: u16,
-    pool: Pool,
-    depot: Depot,
+    interner: Interner,
+    shared_blobs: SharedBlobs,
 }
 
 #[derive(Debug)]
@@ -304,21 +304,21 @@ impl Actor {
         while let Some(command) = inbox.recv().await {
             // Ignore send errors: the requester may have gone.
             match command {
-                Command::Start(answer) => drop(answer.send(self.start().await)),
-                Command::StartOrigin(answer) => drop(answer.send(self.start_origin().await)),
-                Command::Leave(peer, answer) => drop(answer.send(self.leave(peer).await)),
-                Command::Forget(peer, answer) => drop(answer.send(self.forget(peer).await)),
-                Command::Kill(peer, answer) => drop(answer.send(self.kill(peer).await)),
-                Command::Rejoin(peer, answer) => drop(answer.send(self.rejoin(peer).await)),
-                Command::Describe(peer, answer) => drop(answer.send(Ok(self.describe(peer)))),
-                Command::Known(answer) => drop(answer.send(Ok(self.known()))),
-                Command::Close(answer) => {
+                Command::Start(reply) => drop(reply.send(self.start().await)),
+                Command::StartOrigin(reply) => drop(reply.send(self.start_origin().await)),
+                Command::Leave(peer, reply) => drop(reply.send(self.leave(peer).await)),
+                Command::Forget(peer, reply) => drop(reply.send(self.forget(peer).await)),
+                Command::Kill(peer, reply) => drop(reply.send(self.kill(peer).await)),
+                Command::Rejoin(peer, reply) => drop(reply.send(self.rejoin(peer).await)),
+                Command::Describe(peer, reply) => drop(reply.send(Ok(self.describe(peer)))),
+                Command::Known(reply) => drop(reply.send(Ok(self.known()))),
+                Command::Close(reply) => {
                     self.close().await;
-                    drop(answer.send(Ok(())));
+                    drop(reply.send(Ok(())));
                     return;
                 }
             }
-            self.announce();
+            self.publish_addrs();
         }
     }
 
@@ -333,10 +333,10 @@ impl Actor {
         origin.known()
     }
 
-    async fn start(&mut self) -> Result<PeerId, SwarmError> {
-        self.check_room()?;
-        if self.peers.len() - self.running_count() >= STOPPED_LIMIT {
-            return Err(SwarmError::Crowded(STOPPED_LIMIT));
+    async fn start(&mut self) -> Result<PeerId, SupervisorError> {
+        self.check_peer_limit()?;
+        if self.peers.len() - self.running_count() >= MAX_STOPPED {
+            return Err(SupervisorError::Crowded(MAX_STOPPED));
         }
         let (first, listener) = (self.next_port, self.bind_next()?);
         let taken: BTreeSet<usize> = self.peers.values().map(|slot| slot.number).collect();
@@ -349,9 +349,9 @@ impl Actor {
         started
     }
 
-    fn check_room(&self) -> Result<(), SwarmError> {
+    fn check_peer_limit(&self) -> Result<(), SupervisorError> {
         let limit = usize::try_from(self.config.limit).unwrap_or(usize::MAX);
-        if self.running_count() >= limit { Err(SwarmError::Full(self.config.limit)) } else { Ok(()) }
+        if self.running_count() >= limit { Err(SupervisorError::Full(self.config.limit)) } else { Ok(()) }
     }
 
     fn running_count(&self) -> usize {
@@ -359,7 +359,7 @@ impl Actor {
     }
 
     /// Binds the next port, skipping ports that are in use.
-    fn bind_next(&mut self) -> Result<TcpListener, SwarmError> {
+    fn bind_next(&mut self) -> Result<TcpListener, SupervisorError> {
         let mut tried = 0;
         loop {
             let addr = SocketAddr::new(self.config.host, self.next_port);
@@ -370,25 +370,30 @@ impl Actor {
             tried += 1;
             match bound {
                 Ok(listener) => return Ok(listener),
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse && tried < PORTS_TRIED => {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && tried < MAX_PORT_ATTEMPTS => {
                     warn!("[P2P] {addr} is in use; trying the next port");
                 }
-                Err(source) => return Err(SwarmError::Bind { addr, source }),
+                Err(source) => return Err(SupervisorError::Bind { addr, source }),
             }
         }
     }
 
-    async fn start_origin(&mut self) -> Result<(), SwarmError> {
-        let Some(Contents { store, runtime, rules, .. }) = self.config.contents.clone() else { return Ok(()) };
+    async fn start_origin(&mut self) -> Result<(), SupervisorError> {
+        let Some(LocalBlobConfig { store, runtime, rules, .. }) = self.config.contents.clone() else { return Ok(()) };
         let (first, listener) = (self.next_port, self.bind_next()?);
         let addr = listener.local_addr().map_err(PeerError::Listen)?;
-        let (depot, rules) = (self.depot.clone(), Rules { follow: Follow::Origin, ..rules });
+        let (shared_blobs, rules) = (self.shared_blobs.clone(), TransferPolicy { follow: Follow::Origin, ..rules });
         let config = PeerConfig {
             key: Some(store.key().clone()),
-            transfer: Some(TransferConfig { dir: store.contents_dir().to_owned(), depot, rules, runtime }),
+            transfer: Some(TransferConfig {
+                dir: store.contents_dir().to_owned(),
+                depot: shared_blobs,
+                rules,
+                runtime,
+            }),
             ..self.peer_config("origin")
         };
-        let observers = self.observers(Arc::new(OriginTeller(self.teller.clone(), store)));
+        let observers = self.observers(Arc::new(OriginEventPublisher(self.publisher.clone(), store)));
         let started = peer::spawn(listener, config, observers, &self.tasks).await;
         if started.is_err() {
             self.next_port = first;
@@ -401,13 +406,13 @@ impl Actor {
     fn peer_config(&self, name: &str) -> PeerConfig {
         let running = self.peers.values().filter(|slot| slot.handle.is_some()).map(|slot| slot.addr);
         let first_running = running.chain(self.origin.as_ref().map(|(addr, _)| *addr)).next();
-        let first_running = first_running.map(|addr| seen_from_here(addr).into());
+        let first_running = first_running.map(|addr| wildcard_to_loopback(addr).into());
         PeerConfig {
             contacts: first_running.into_iter().chain(self.config.contacts.iter().cloned()).collect(),
             data_dir: self.config.data_dir.as_ref().map(|dir| dir.join(name)),
             gossip: self.config.gossip.clone(),
             cluster: self.config.cluster.clone(),
-            pool: Some(self.pool.clone()),
+            pool: Some(self.interner.clone()),
             faults: self.faults.faults(),
             ..PeerConfig::default()
         }
@@ -416,17 +421,22 @@ impl Actor {
     /// Builds the transfer configuration of the peer whose data directory is `name`.
     fn transfer(&self, name: &str) -> Option<TransferConfig> {
         let (contents, dir) = (self.config.contents.as_ref()?, self.config.data_dir.as_ref()?);
-        let depot = if contents.own_copies { Depot::default() } else { self.depot.clone() };
+        let shared_blobs = if contents.own_copies { SharedBlobs::default() } else { self.shared_blobs.clone() };
         let (rules, runtime) = (contents.rules.clone(), contents.runtime.clone());
-        Some(TransferConfig { dir: dir.join(name).join("contents"), depot, rules, runtime })
+        Some(TransferConfig { dir: dir.join(name).join("contents"), depot: shared_blobs, rules, runtime })
     }
 
     /// Starts the peer in slot `number`. The slot names its data directory, so its state survives a port change.
-    async fn spawn(&mut self, number: usize, listener: TcpListener, new_identity: bool) -> Result<PeerId, SwarmError> {
+    async fn spawn(
+        &mut self,
+        number: usize,
+        listener: TcpListener,
+        new_identity: bool,
+    ) -> Result<PeerId, SupervisorError> {
         let addr = listener.local_addr().map_err(PeerError::Listen)?;
         let name = number.to_string();
         let config = PeerConfig { new_identity, transfer: self.transfer(&name), ..self.peer_config(&name) };
-        let handle = peer::spawn(listener, config, self.observers(self.teller.clone()), &self.tasks).await?;
+        let handle = peer::spawn(listener, config, self.observers(self.publisher.clone()), &self.tasks).await?;
         let id = handle.id();
         self.peers.retain(|_, slot| slot.number != number);
         self.peers.insert(id, Slot { number, addr, handle: Some(handle) });
@@ -434,57 +444,58 @@ impl Actor {
     }
 
     /// Builds the observers for a new peer.
-    fn observers(&self, teller: Arc<dyn Observer>) -> Observers {
-        let observers = Observers::default().and(self.logs.of_a_peer()).and(teller).and(Arc::new(Counts::default()));
+    fn observers(&self, publisher: Arc<dyn Observer>) -> Observers {
+        let observers =
+            Observers::default().and(self.logs.of_a_peer()).and(publisher).and(Arc::new(EventCounters::default()));
         match &self.exporter {
             Some(exporter) => observers.and(exporter.clone()),
             None => observers,
         }
     }
 
-    async fn leave(&mut self, peer: PeerId) -> Result<(), SwarmError> {
-        let slot = self.peers.get_mut(&peer).ok_or(SwarmError::NotFound(peer))?;
+    async fn leave(&mut self, peer: PeerId) -> Result<(), SupervisorError> {
+        let slot = self.peers.get_mut(&peer).ok_or(SupervisorError::NotFound(peer))?;
         if slot.handle.is_some() && self.faults.faults().is_frozen(&peer) {
-            return Err(SwarmError::WrongState(
+            return Err(SupervisorError::WrongState(
                 "is frozen and cannot shut down gracefully; heal the fault first, or kill the peer",
             ));
         }
         let handle = slot
             .handle
             .take()
-            .ok_or(SwarmError::WrongState("is already stopped; add ?forget=true to remove it and its data"))?;
+            .ok_or(SupervisorError::WrongState("is already stopped; add ?forget=true to remove it and its data"))?;
         handle.leave().await;
         Ok(())
     }
 
-    async fn forget(&mut self, peer: PeerId) -> Result<(), SwarmError> {
-        let slot = self.peers.get(&peer).ok_or(SwarmError::NotFound(peer))?;
+    async fn forget(&mut self, peer: PeerId) -> Result<(), SupervisorError> {
+        let slot = self.peers.get(&peer).ok_or(SupervisorError::NotFound(peer))?;
         if slot.handle.is_some() {
-            return Err(SwarmError::WrongState("is running; stop it before removing it"));
+            return Err(SupervisorError::WrongState("is running; stop it before removing it"));
         }
         if let Some(dir) = self.config.data_dir.as_deref().map(|peers| peers.join(slot.number.to_string())) {
             let removed = dir.clone();
-            let gone = tokio::task::spawn_blocking(move || remove_for_good(&removed)).await;
-            gone.map_err(io::Error::other).flatten().map_err(|source| SwarmError::Forget { dir, source })?;
+            let gone = tokio::task::spawn_blocking(move || remove_dir_atomically(&removed)).await;
+            gone.map_err(io::Error::other).flatten().map_err(|source| SupervisorError::Forget { dir, source })?;
         }
         self.peers.remove(&peer);
         self.hub.emit(Event::PeerForgotten { peer });
         Ok(())
     }
 
-    async fn kill(&mut self, peer: PeerId) -> Result<(), SwarmError> {
+    async fn kill(&mut self, peer: PeerId) -> Result<(), SupervisorError> {
         self.take(peer)?.kill().await;
         Ok(())
     }
 
-    async fn rejoin(&mut self, peer: PeerId) -> Result<PeerId, SwarmError> {
-        let slot = self.peers.get(&peer).ok_or(SwarmError::NotFound(peer))?;
+    async fn rejoin(&mut self, peer: PeerId) -> Result<PeerId, SupervisorError> {
+        let slot = self.peers.get(&peer).ok_or(SupervisorError::NotFound(peer))?;
         if slot.handle.is_some() {
-            return Err(SwarmError::WrongState("is already running"));
+            return Err(SupervisorError::WrongState("is already running"));
         }
-        self.check_room()?;
+        self.check_peer_limit()?;
         let (number, addr) = (slot.number, slot.addr);
-        let listener = door::bind(addr).map_err(|source| SwarmError::Bind { addr, source })?;
+        let listener = door::bind(addr).map_err(|source| SupervisorError::Bind { addr, source })?;
         self.spawn(number, listener, false).await
     }
 
@@ -502,36 +513,42 @@ impl Actor {
         }
     }
 
-    fn take(&mut self, peer: PeerId) -> Result<PeerHandle, SwarmError> {
-        let slot = self.peers.get_mut(&peer).ok_or(SwarmError::NotFound(peer))?;
-        slot.handle.take().ok_or(SwarmError::WrongState("is not running"))
+    fn take(&mut self, peer: PeerId) -> Result<PeerHandle, SupervisorError> {
+        let slot = self.peers.get_mut(&peer).ok_or(SupervisorError::NotFound(peer))?;
+        slot.handle.take().ok_or(SupervisorError::WrongState("is not running"))
     }
 
-    fn announce(&self) {
+    fn publish_addrs(&self) {
         let running = self.peers.values().filter(|slot| slot.handle.is_some()).map(|slot| slot.addr);
         // Prefer the origin peer for publishing uploads: the others may be partitioned or killed.
         let origin = self.origin.iter().map(|(addr, _)| *addr);
-        self.running.send_replace(origin.chain(running).map(|addr| seen_from_here(addr).into()).collect());
+        self.running.send_replace(origin.chain(running).map(|addr| wildcard_to_loopback(addr).into()).collect());
         let at = self.origin.as_ref().map(|(addr, _)| *addr).filter(|addr| !addr.ip().is_unspecified());
         self.origin_at.send_if_modified(|known| std::mem::replace(known, at) != at);
     }
 }
 
 /// Removes a directory atomically by renaming it before deleting its files.
-fn remove_for_good(dir: &Path) -> io::Result<()> {
+fn remove_dir_atomically(dir: &Path) -> io::Result<()> {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".forgotten");
-    let away = dir.with_file_name(name);
+    let trash = dir.with_file_name(name);
     // Left over from an interrupted removal.
-    if away.try_exists()? {
-        fs::remove_dir_all(&away)?;
+    if trash.try_exists()? {
+        fs::remove_dir_all(&trash)?;
     }
-    match fs::rename(dir, &away) {
+    match fs::rename(dir, &trash) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         renamed => renamed?,
     }
     if let Some(parent) = dir.parent() {
         fs::File::open(parent)?.sync_all()?;
     }
-    fs::remove_dir_all(&away)
+    fs::remove_dir_all(&trash)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    LocalBlobConfig as Contents, Supervisor as Swarm, SupervisorConfig as SwarmConfig, SupervisorError as SwarmError,
+};

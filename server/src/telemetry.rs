@@ -34,9 +34,10 @@ pub enum LogOutput {
 /// `RUST_LOG` sets the filter. The default is `info`, without the list of dashboard assets. `lapin` is always silenced
 /// because the relay and the bridge already report lost connections.
 pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
-    let wanted: Option<Targets> = std::env::var("RUST_LOG").ok().and_then(|directives| directives.parse().ok());
-    let usual = || Targets::new().with_default(LevelFilter::INFO).with_target("memory_serve", LevelFilter::WARN);
-    let filter = wanted.unwrap_or_else(usual);
+    let configured: Option<Targets> = std::env::var("RUST_LOG").ok().and_then(|directives| directives.parse().ok());
+    let default_filter =
+        || Targets::new().with_default(LevelFilter::INFO).with_target("memory_serve", LevelFilter::WARN);
+    let filter = configured.unwrap_or_else(default_filter);
     let subscriber = tracing_subscriber::registry().with(filter.with_target("lapin", LevelFilter::OFF));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(move || output)

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tracing::{info, warn};
 
-use crate::private_file::Mark;
+use crate::private_file::FileStamp;
 
 pub mod self_signed;
 
@@ -82,23 +82,25 @@ impl Trust {
     ///
     /// Fails if the server is untrusted or does not use TLS. No application data has been sent then.
     pub async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
-        let name = ServerName::try_from(bare(host).to_owned());
+        let name = ServerName::try_from(strip_brackets(host).to_owned());
         let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let shaken = TlsConnector::from(self.config()).connect(name, stream).await;
-        shaken.map(|stream| Stream::Encrypted(Box::new(stream.into()))).map_err(|error| refused(host, &error))
+        let handshake = TlsConnector::from(self.config()).connect(name, stream).await;
+        handshake
+            .map(|stream| Stream::Encrypted(Box::new(stream.into())))
+            .map_err(|error| handshake_error(host, &error))
     }
 }
 
 /// Strips the brackets from an IPv6 host, as certificates omit them.
-pub fn bare(host: &str) -> &str {
+pub fn strip_brackets(host: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
 /// Adds the host and a suggested remedy to a TLS handshake error.
-pub fn refused(host: &str, error: &io::Error) -> io::Error {
+pub fn handshake_error(host: &str, error: &io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     let hint = match cause {
-        Some(rustls::Error::InvalidCertificate(why)) if format!("{why:?}").contains("CaUsedAsEndEntity") => {
+        Some(rustls::Error::InvalidCertificate(reason)) if format!("{reason:?}").contains("CaUsedAsEndEntity") => {
             "; the server presented a CA certificate: recreate it with -addext basicConstraints=critical,CA:FALSE"
         }
         Some(rustls::Error::InvalidCertificate(_)) => "; use --ca-file to trust a private CA",
@@ -110,24 +112,24 @@ pub fn refused(host: &str, error: &io::Error) -> io::Error {
 
 /// A server's TLS certificate and key, reloaded when their files change. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Presented(Arc<Files>);
+pub struct ServerCertificate(Arc<Files>);
 
 #[derive(Debug)]
 struct Files {
     certificate: PathBuf,
     key: PathBuf,
     /// The files' last seen metadata and the active configuration.
-    read: Mutex<(Option<[Mark; 2]>, Arc<ServerConfig>)>,
+    read: Mutex<(Option<[FileStamp; 2]>, Arc<ServerConfig>)>,
 }
 
-impl Presented {
+impl ServerCertificate {
     /// Loads a certificate chain and its private key from PEM files. Blocking.
     ///
     /// # Errors
     ///
     /// Fails if a file is unreadable or the key does not match the certificate.
     pub fn new(certificate: &Path, key: &Path) -> Result<Self, TrustError> {
-        let read = Mutex::new((marks(certificate, key), read_presented(certificate, key)?));
+        let read = Mutex::new((file_stamps(certificate, key), load_server_config(certificate, key)?));
         Ok(Self(Arc::new(Files { certificate: certificate.to_owned(), key: key.to_owned(), read })))
     }
 
@@ -137,17 +139,17 @@ impl Presented {
     ///
     /// Fails if the client does not complete the handshake.
     pub async fn encrypt(&self, stream: TcpStream) -> io::Result<Stream> {
-        let shaken = TlsAcceptor::from(self.config()).accept(stream).await?;
-        Ok(Stream::Encrypted(Box::new(shaken.into())))
+        let handshake = TlsAcceptor::from(self.config()).accept(stream).await?;
+        Ok(Stream::Encrypted(Box::new(handshake.into())))
     }
 
     fn config(&self) -> Arc<ServerConfig> {
         let Files { certificate, key, read } = &*self.0;
         let mut read = read.lock().unwrap_or_else(PoisonError::into_inner);
-        let marks = marks(certificate, key);
-        if marks != read.0 {
-            read.0 = marks;
-            match read_presented(certificate, key) {
+        let stamps = file_stamps(certificate, key);
+        if stamps != read.0 {
+            read.0 = stamps;
+            match load_server_config(certificate, key) {
                 Ok(config) => {
                     info!("loaded the new certificate from {}", certificate.display());
                     read.1 = config;
@@ -162,11 +164,11 @@ impl Presented {
     }
 }
 
-fn marks(certificate: &Path, key: &Path) -> Option<[Mark; 2]> {
-    Some([Mark::of(certificate).ok()?, Mark::of(key).ok()?])
+fn file_stamps(certificate: &Path, key: &Path) -> Option<[FileStamp; 2]> {
+    Some([FileStamp::of(certificate).ok()?, FileStamp::of(key).ok()?])
 }
 
-fn read_presented(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TrustError> {
+fn load_server_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TrustError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| TrustError::File { path, source }
@@ -242,3 +244,7 @@ impl AsyncWrite for Stream {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{ServerCertificate as Presented, handshake_error as refused, strip_brackets as bare};

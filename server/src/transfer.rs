@@ -18,11 +18,11 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::cluster::credentials::Credentials;
-use crate::connection::{Connection, HELLO_LIMIT};
-use crate::fault_injection::Faults;
+use crate::connection::{Connection, HELLO_TIMEOUT};
+use crate::fault_injection::InjectedFaults;
 use crate::shutdown::Tasks;
 use crate::transfer::actor::Actor;
-use crate::transfer::depot::Depot;
+use crate::transfer::depot::SharedBlobs;
 use crate::transfer::mailbox::Mailbox;
 use crate::transfer::news::Reporter;
 use crate::transfer::talk::LinkError;
@@ -50,7 +50,7 @@ mod writer;
 
 /// Maximum incoming transfer connections per peer. Further ones are closed, and their peers try elsewhere or retry.
 /// Several times the neighbour count, to leave capacity for non-neighbours searching for a blob.
-pub const MOST_GUESTS: usize = 256;
+pub const MAX_INBOUND_CONNECTIONS: usize = 256;
 
 /// A peer's blob storage and transfer settings.
 #[derive(Debug, Clone)]
@@ -58,15 +58,15 @@ pub struct TransferConfig {
     /// The peer's blob directory.
     pub dir: PathBuf,
     /// Blobs of other peers in this process that can be hard-linked.
-    pub depot: Depot,
-    pub rules: Rules,
+    pub depot: SharedBlobs,
+    pub rules: TransferPolicy,
     /// Runtime for transfer tasks.
     pub runtime: Handle,
 }
 
 /// Download filter and resource limits. Clones share the bandwidth limits.
 #[derive(Debug, Clone, Default)]
-pub struct Rules {
+pub struct TransferPolicy {
     /// Selects the files to download.
     pub follow: Follow,
     /// Upload bandwidth limit.
@@ -119,7 +119,7 @@ pub async fn decline(connection: Connection) {
         Ok::<_, LinkError>(bulk.write_all(&encode(&ContentMessage::Goodbye { reason })?).await?)
     };
     // The remote peer may have disconnected.
-    drop(timeout(HELLO_LIMIT, decline).await);
+    drop(timeout(HELLO_TIMEOUT, decline).await);
 }
 
 impl Transfer {
@@ -129,7 +129,7 @@ impl Transfer {
     /// # Errors
     /// Fails if system randomness is unavailable.
     pub fn start(
-        (me, cluster, faults): (Credentials, &ClusterName, Faults),
+        (me, cluster, faults): (Credentials, &ClusterName, InjectedFaults),
         config: TransferConfig,
         known: Vec<Arc<FileUpdate>>,
         reporter: Reporter,
@@ -154,3 +154,7 @@ impl Transfer {
         &self.mailbox
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{MAX_INBOUND_CONNECTIONS as MOST_GUESTS, TransferPolicy as Rules};

@@ -10,7 +10,7 @@ use shared::backoff::Backoff;
 use shared::rng::Rng;
 use shared::wire::event::Entry;
 use shared::wire::overview::Overview;
-use shared::wire::stream::{Place, SILENCE, StreamFrame};
+use shared::wire::stream::{HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition};
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -18,8 +18,8 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::outage::Outage;
-use crate::site::Site;
+use crate::outage::LogThrottle;
+use crate::site::Endpoint;
 use crate::tls::{Stream, Trust};
 use crate::wall;
 
@@ -49,25 +49,25 @@ pub enum WatchError {
 ///
 /// Fails if the first connection attempt fails or `out` cannot be written.
 pub async fn run(
-    site: &Site,
+    endpoint: &Endpoint,
     trust: Option<Trust>,
     json: bool,
     out: &mut impl Write,
     token: &CancellationToken,
 ) -> Result<(), WatchError> {
     let mut rng = Rng::from_seed(getrandom::u64()?);
-    let (mut outage, mut failures, mut was_there, mut place) = (Outage::default(), 0, false, None);
+    let (mut outage, mut failures, mut has_connected, mut position) = (LogThrottle::default(), 0, false, None);
     while !token.is_cancelled() {
-        let reason = match connect(site, trust.as_ref(), place, token).await {
+        let reason = match connect(endpoint, trust.as_ref(), position, token).await {
             Some(Ok(mut socket)) => {
                 if let Some(text) = outage.over(Instant::now()) {
-                    info!("reconnected to {}, {text}", site.place);
+                    info!("reconnected to {}, {text}", endpoint.place);
                 }
-                (failures, was_there) = (0, true);
-                follow(&mut socket, &mut place, json, out, token).await?
+                (failures, has_connected) = (0, true);
+                print_frames(&mut socket, &mut position, json, out, token).await?
             }
-            Some(Err(reason)) if !was_there => {
-                return Err(WatchError::NoServer { place: site.place.to_string(), reason });
+            Some(Err(reason)) if !has_connected => {
+                return Err(WatchError::NoServer { place: endpoint.place.to_string(), reason });
             }
             Some(Err(reason)) => reason,
             None => return Ok(()),
@@ -78,7 +78,7 @@ pub async fn run(
         let pause = RECONNECT.delay(failures, &mut rng);
         failures = failures.saturating_add(1);
         if let Some(text) = outage.failed(&reason, Instant::now()) {
-            warn!("disconnected from {}, retrying: {text}", site.place);
+            warn!("disconnected from {}, retrying: {text}", endpoint.place);
         }
         tokio::select! {
             () = token.cancelled() => {}
@@ -92,40 +92,45 @@ type Socket = tokio_tungstenite::WebSocketStream<Stream>;
 
 /// Opens the event stream with a timeout. Returns `None` if `token` is cancelled.
 async fn connect(
-    site: &Site,
+    endpoint: &Endpoint,
     trust: Option<&Trust>,
-    place: Option<Place>,
+    position: Option<StreamPosition>,
     token: &CancellationToken,
 ) -> Option<Result<Socket, String>> {
-    let opened = token.run_until_cancelled(timeout(SILENCE, open(site, trust, place))).await?;
+    let opened = token.run_until_cancelled(timeout(HEARTBEAT_TIMEOUT, open(endpoint, trust, position))).await?;
     Some(match opened {
         Ok(opened) => opened.map_err(|error| error.to_string()),
-        Err(_elapsed) => Err(silence()),
+        Err(_elapsed) => Err(timeout_message()),
     })
 }
 
-async fn open(site: &Site, trust: Option<&Trust>, place: Option<Place>) -> Result<Socket, tungstenite::Error> {
-    let stream = site.connect(trust).await?;
+async fn open(
+    endpoint: &Endpoint,
+    trust: Option<&Trust>,
+    position: Option<StreamPosition>,
+) -> Result<Socket, tungstenite::Error> {
+    let stream = endpoint.connect(trust).await?;
     // Always use `ws://`: any TLS handshake has already happened.
-    let place = place.map(|place| format!("?began_ms={}&after={}", place.began_ms, place.seq)).unwrap_or_default();
-    let mut request = format!("ws://{}{}/ws{place}", site.authority, site.base).into_client_request()?;
-    request.headers_mut().extend(site.authorization().map(|value| (AUTHORIZATION, value)));
+    let position =
+        position.map(|position| format!("?began_ms={}&after={}", position.began_ms, position.seq)).unwrap_or_default();
+    let mut request = format!("ws://{}{}/ws{position}", endpoint.authority, endpoint.base).into_client_request()?;
+    request.headers_mut().extend(endpoint.authorization().map(|value| (AUTHORIZATION, value)));
     match client_async(request, stream).await {
-        Err(tungstenite::Error::Http(answer)) if answer.status() == StatusCode::UNAUTHORIZED => {
+        Err(tungstenite::Error::Http(response)) if response.status() == StatusCode::UNAUTHORIZED => {
             Err(io::Error::other("the server requires a valid API token; set GRAPEVINE_TOKEN").into())
         }
         opened => Ok(opened?.0),
     }
 }
 
-fn silence() -> String {
-    format!("no data received from the server for {} s", SILENCE.as_secs())
+fn timeout_message() -> String {
+    format!("no data received from the server for {} s", HEARTBEAT_TIMEOUT.as_secs())
 }
 
-/// Prints frames and advances `place` until the connection ends. Returns the reason for the disconnect.
-async fn follow(
+/// Prints frames and advances `position` until the connection ends. Returns the reason for the disconnect.
+async fn print_frames(
     socket: &mut Socket,
-    place: &mut Option<Place>,
+    position: &mut Option<StreamPosition>,
     json: bool,
     out: &mut impl Write,
     token: &CancellationToken,
@@ -137,15 +142,15 @@ async fn follow(
                 drop(socket.close(None).await);
                 return Ok("stopped".to_owned());
             }
-            message = timeout(SILENCE, socket.next()) => match message {
+            message = timeout(HEARTBEAT_TIMEOUT, socket.next()) => match message {
                 Ok(message) => message,
-                Err(_elapsed) => return Ok(silence()),
+                Err(_elapsed) => return Ok(timeout_message()),
             },
         };
         match message {
             Some(Ok(Message::Text(text))) => {
                 let frame = serde_json::from_str(&text);
-                *place = frame.as_ref().ok().and_then(|frame| behind(frame, *place));
+                *position = frame.as_ref().ok().and_then(|frame| position_after(frame, *position));
                 match frame {
                     _ if json => print_json(&text, out)?,
                     Ok(frame) => print(&frame, out)?,
@@ -164,13 +169,15 @@ async fn follow(
 }
 
 /// Returns the stream position after `frame`, given the previous position.
-fn behind(frame: &StreamFrame, place: Option<Place>) -> Option<Place> {
+fn position_after(frame: &StreamFrame, position: Option<StreamPosition>) -> Option<StreamPosition> {
     match frame {
-        StreamFrame::Snapshot { began_ms, overview, .. } => Some(Place { began_ms: *began_ms, seq: overview.seq }),
-        StreamFrame::Batch { entries } => {
-            Some(Place { seq: entries.last().map_or(place?.seq, |entry| entry.seq), ..place? })
+        StreamFrame::Snapshot { began_ms, overview, .. } => {
+            Some(StreamPosition { began_ms: *began_ms, seq: overview.seq })
         }
-        StreamFrame::Kept(_) | StreamFrame::Heartbeat { .. } => place,
+        StreamFrame::Batch { entries } => {
+            Some(StreamPosition { seq: entries.last().map_or(position?.seq, |entry| entry.seq), ..position? })
+        }
+        StreamFrame::Kept(_) | StreamFrame::Heartbeat { .. } => position,
     }
 }
 

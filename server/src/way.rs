@@ -8,14 +8,14 @@ use shared::ids::UserId;
 use shared::wire::rest::FileOut;
 use url::form_urlencoded::byte_serialize;
 
-use crate::call::{CallError, call};
-use crate::site::Site;
+use crate::call::{RequestError, call};
+use crate::site::Endpoint;
 use crate::tls::Trust;
 
 /// Timeout per request, including connecting. The server responds without contacting peers.
-const LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Files per page, small enough to fit the response size limit even with the longest names.
-const PAGE: usize = 20;
+const PAGE_SIZE: usize = 20;
 
 /// Prints the propagation trace of a file's latest version.
 ///
@@ -26,31 +26,32 @@ const PAGE: usize = 20;
 ///
 /// Fails if a request fails or the file does not exist.
 pub async fn run(
-    site: &Site,
+    endpoint: &Endpoint,
     trust: Option<&Trust>,
     file: &str,
     user: Option<&UserId>,
     out: &mut impl Write,
-) -> Result<(), CallError> {
-    let ask = async |path: String| call(site, trust, (Method::GET, &path), user, LIMIT).await;
-    let first = format!("/files?limit={PAGE}&name={}", encoded(file));
+) -> Result<(), RequestError> {
+    let get = async |path: String| call(endpoint, trust, (Method::GET, &path), user, REQUEST_TIMEOUT).await;
+    let first = format!("/files?limit={PAGE_SIZE}&name={}", percent_encode(file));
     let mut next = first.clone();
     // The server matches substrings, so page through the results to find an exact match.
     let id = loop {
-        let page = ask(next).await?;
-        let page: Vec<FileOut> = serde_json::from_slice(&page).map_err(|error| CallError::Answer(error.to_string()))?;
+        let page = get(next).await?;
+        let page: Vec<FileOut> =
+            serde_json::from_slice(&page).map_err(|error| RequestError::Answer(error.to_string()))?;
         if let Some(named) = page.iter().find(|found| found.filename == file) {
             break named.id.clone();
         }
         match page.last() {
-            Some(last) if page.len() == PAGE => next = format!("{first}&after={}", encoded(&last.id)),
+            Some(last) if page.len() == PAGE_SIZE => next = format!("{first}&after={}", percent_encode(&last.id)),
             _ => break file.to_owned(),
         }
     };
     // Request `/way` because 0.1.0 servers have no `/trace` route.
-    Ok(out.write_all(&ask(format!("/files/{}/way", encoded(&id))).await?)?)
+    Ok(out.write_all(&get(format!("/files/{}/way", percent_encode(&id))).await?)?)
 }
 
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }

@@ -111,18 +111,18 @@ fn delivery(c: &mut Criterion) {
         b.iter_batched(
             || (relay(), Decoder::default()),
             |(mut node, mut decoder)| {
-                let mut said = 0;
+                let mut sent_bytes = 0;
                 for read in bytes.chunks(READ_BYTES) {
                     decoder.push(read);
                     let messages = std::iter::from_fn(|| decoder.next_message().unwrap()).collect();
                     node.handle(Instant::START, Input::Messages { link: LinkId(1), messages });
                     while let Some(output) = node.poll_output() {
                         if let Output::Send { to, message } = output {
-                            said += to.len() * encode(&message).unwrap().len();
+                            sent_bytes += to.len() * encode(&message).unwrap().len();
                         }
                     }
                 }
-                (node, said)
+                (node, sent_bytes)
             },
             BatchSize::LargeInput,
         );

@@ -18,8 +18,8 @@ impl Backoff {
     /// Returns the delay before the next retry, after `attempt` failed attempts.
     pub fn delay(&self, attempt: u32, rng: &mut Rng) -> Duration {
         let doubled = self.first.saturating_mul(1_u32.checked_shl(attempt).unwrap_or(u32::MAX));
-        let whole = doubled.min(self.longest);
-        rng.duration(whole / 2, whole)
+        let capped = doubled.min(self.longest);
+        rng.duration(capped / 2, capped)
     }
 }
 

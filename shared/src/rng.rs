@@ -49,8 +49,8 @@ impl Rng {
     /// Returns a random subset of at most `limit` items.
     pub fn sample<T>(&mut self, mut items: Vec<T>, limit: usize) -> Vec<T> {
         while items.len() > limit {
-            let place = self.pick(0..items.len()).unwrap_or(0);
-            items.swap_remove(place);
+            let index = self.pick(0..items.len()).unwrap_or(0);
+            items.swap_remove(index);
         }
         items
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const COUNTER_BITS: u32 = 16;
 /// How far a timestamp may be ahead of wall time before a clock is considered wrong. Far above the skew of synchronized
 /// clocks.
-pub const MOST_AHEAD: Duration = Duration::from_mins(10);
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_mins(10);
 
 /// A hybrid logical timestamp: Unix time in milliseconds in the upper 48 bits and a counter in the lower 16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -23,10 +23,10 @@ impl Stamp {
         self.0 >> COUNTER_BITS
     }
 
-    /// Returns whether this timestamp is ahead of `wall_ms` by more than [`MOST_AHEAD`].
+    /// Returns whether this timestamp is ahead of `wall_ms` by more than [`MAX_CLOCK_SKEW`].
     fn is_ahead(self, wall_ms: u64) -> bool {
         let ahead = Duration::from_millis(self.wall_ms().saturating_sub(wall_ms));
-        ahead > MOST_AHEAD
+        ahead > MAX_CLOCK_SKEW
     }
 }
 
@@ -43,7 +43,7 @@ impl Clock {
     }
 
     /// Returns the next timestamp, given the current Unix time in milliseconds. The result is greater than all earlier
-    /// ones, unless it would lead wall time by more than [`MOST_AHEAD`]; the clock then resets to wall time.
+    /// ones, unless it would lead wall time by more than [`MAX_CLOCK_SKEW`]; the clock then resets to wall time.
     pub fn tick(&mut self, wall_ms: u64) -> Stamp {
         let wall = Stamp(wall_ms.checked_shl(COUNTER_BITS).unwrap_or(u64::MAX));
         let next = wall.max(Stamp(self.last.0.saturating_add(1)));
@@ -51,6 +51,10 @@ impl Clock {
         self.last
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::MAX_CLOCK_SKEW as MOST_AHEAD;
 
 #[cfg(test)]
 mod tests {
@@ -71,7 +75,7 @@ mod tests {
         let stamps = [DAY_MS, DAY_MS].map(|ms| clock.tick(ms));
         assert_eq!(stamps.map(Stamp::wall_ms), [DAY_MS; 2]);
         assert!(stamps[0] < stamps[1]);
-        let most = u64::try_from(MOST_AHEAD.as_millis()).unwrap();
+        let most = u64::try_from(MAX_CLOCK_SKEW.as_millis()).unwrap();
         assert!(clock.tick(DAY_MS - most) > stamps[1], "skew within the limit should not reset the clock");
     }
 }

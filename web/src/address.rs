@@ -4,7 +4,7 @@
 pub fn api() -> String {
     let document = web_sys::window().and_then(|window| window.document());
     let page = document.and_then(|document| document.base_uri().ok().flatten());
-    page.and_then(|page| dashboard::api::address(&page)).unwrap_or_else(|| "..".to_owned())
+    page.and_then(|page| dashboard::api::base_url(&page)).unwrap_or_else(|| "..".to_owned())
 }
 
 /// Returns the WebSocket URL of the event stream.
@@ -13,7 +13,11 @@ pub fn stream() -> String {
 }
 
 /// Returns the decoded URL fragment, including the `#`.
-pub fn place() -> String {
+pub fn fragment() -> String {
     let hash = web_sys::window().and_then(|window| window.location().hash().ok()).unwrap_or_default();
     js_sys::decode_uri_component(&hash).map_or(hash, Into::into)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::fragment as place;

@@ -1,13 +1,13 @@
 //! The application shell: navigation, header and current view. Opens the event stream.
 
 use dashboard::model::Model;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use leptos::callback::Callback;
 use leptos::prelude::*;
 use shared::wire::rest::FileOut;
 
 use crate::components::changing::{click, flag, text};
-use crate::components::later::{Fetch, Later};
+use crate::components::later::{Later, Loader};
 use crate::pages::files::Listing;
 use crate::pages::header::Header;
 use crate::pages::live::Live;
@@ -34,7 +34,7 @@ pub fn App() -> impl IntoView {
         >
             <a class="skip" href="#content">"Skip to content"</a>
             <nav class="rail" aria-label="Views">
-                {Place::ALL.map(|place| link(session, place)).into_iter().collect_view()}
+                {Tab::ALL.map(|place| link(session, place)).into_iter().collect_view()}
                 <button
                     type="button"
                     class="quiet"
@@ -56,11 +56,11 @@ pub fn App() -> impl IntoView {
             </nav>
             <Header session=session />
             <main id="content" tabindex="-1">
-                <div class="place live" hidden=flag(move || session.view().place != Place::Live)><Live session=session uploads=uploads faults=|| Box::pin(parts::faults()) /></div>
-                {later(session, Place::Files, || Box::pin(parts::files()))}
-                {later(session, Place::Time, || Box::pin(parts::time()))}
-                {later(session, Place::Lab, || Box::pin(parts::lab()))}
-                {later(session, Place::Simulator, || Box::pin(parts::simulator()))}
+                <div class="place live" hidden=flag(move || session.view().place != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(parts::faults()) /></div>
+                {lazy_view(session, Tab::Files, || Box::pin(parts::files()))}
+                {lazy_view(session, Tab::Time, || Box::pin(parts::time()))}
+                {lazy_view(session, Tab::Lab, || Box::pin(parts::lab()))}
+                {lazy_view(session, Tab::Simulator, || Box::pin(parts::simulator()))}
             </main>
             <aside class="lessons" aria-label="Lessons" hidden=flag(move || !session.learns.get())>
                 <Later session=session is_shown=flag(move || session.learns.get()) fetch=|| Box::pin(parts::lessons()) />
@@ -70,16 +70,16 @@ pub fn App() -> impl IntoView {
 }
 
 /// Renders a view whose code is loaded on the first visit.
-fn later(session: Session, place: Place, fetch: Fetch) -> impl IntoView {
+fn lazy_view(session: Session, place: Tab, fetch: Loader) -> impl IntoView {
     let is_shown = move || session.view().place == place;
     view! {
-        <div class="place" class:live=matches!(place, Place::Simulator | Place::Time) class:film=place == Place::Simulator hidden=flag(move || !is_shown())>
+        <div class="place" class:live=matches!(place, Tab::Simulator | Tab::Time) class:film=place == Tab::Simulator hidden=flag(move || !is_shown())>
             <Later session=session is_shown=flag(is_shown) fetch=fetch />
         </div>
     }
 }
 
-fn link(session: Session, place: Place) -> impl IntoView {
+fn link(session: Session, place: Tab) -> impl IntoView {
     let current = text(move || if session.view().place == place { "page" } else { "false" });
     view! {
         <a href=place.address() aria-current=current>
@@ -89,14 +89,14 @@ fn link(session: Session, place: Place) -> impl IntoView {
     }
 }
 
-fn icon(place: Place) -> &'static str {
+fn icon(place: Tab) -> &'static str {
     match place {
-        Place::Live => {
+        Tab::Live => {
             "M12 10a2 2 0 1 0 0 4 2 2 0 1 0 0-4M12 6a6 6 0 1 0 0 12 6 6 0 1 0 0-12M12 2a10 10 0 1 0 0 20 10 10 0 1 0 0-20"
         }
-        Place::Files => "M3 6h18M3 12h18M3 18h12",
-        Place::Time => "M3 20v-5m4.5 5V9M12 20V4m4.5 16v-9M21 20v-4",
-        Place::Lab => "M3 6h6m4 0h8M3 12h12m4 0h2M3 18h3m4 0h11",
-        Place::Simulator => "M4 20 9 4l3 8 3-8 5 16",
+        Tab::Files => "M3 6h18M3 12h18M3 18h12",
+        Tab::Time => "M3 20v-5m4.5 5V9M12 20V4m4.5 16v-9M21 20v-4",
+        Tab::Lab => "M3 6h6m4 0h8M3 12h12m4 0h2M3 18h3m4 0h11",
+        Tab::Simulator => "M4 20 9 4l3 8 3-8 5 16",
     }
 }

@@ -3,24 +3,24 @@
 use shared::wire::stream::StreamFrame;
 
 /// Buffer limit in bytes, roughly the size of the server's recording. After an overflow the recording is fetched again.
-const LATEST_LIMIT: usize = 5_000_000;
+const BUFFER_LIMIT: usize = 5_000_000;
 
 /// Recently received frames and the time of the last one.
 #[derive(Debug, Default)]
-pub struct Heard {
+pub struct RecentFrames {
     /// When the last frame arrived, in Unix milliseconds by the browser's clock.
     pub at_ms: Option<u64>,
     /// The JSON of the frames received since the buffer was last taken, or `None` if any are missing.
     pub latest: Option<String>,
 }
 
-impl Heard {
+impl RecentFrames {
     /// Records a received frame and its JSON `text`.
     pub fn note(&mut self, frame: &StreamFrame, text: &str) {
         self.at_ms = Some(now_ms());
         match (frame, &mut self.latest) {
             (StreamFrame::Heartbeat { .. }, _) => {}
-            (_, Some(before)) if before.len() < LATEST_LIMIT => {
+            (_, Some(before)) if before.len() < BUFFER_LIMIT => {
                 before.push_str(text);
                 before.push(',');
             }
@@ -34,3 +34,7 @@ impl Heard {
 pub fn now_ms() -> u64 {
     js_sys::Date::now() as u64
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::RecentFrames as Heard;

@@ -4,7 +4,7 @@
 use leptos::prelude::*;
 use wasm_split_helpers::SplitLoaderError;
 
-use crate::components::later::Make;
+use crate::components::later::Constructor;
 use crate::pages::concurrency::Concurrency;
 use crate::pages::faults::Faults;
 use crate::pages::files::Files;
@@ -23,7 +23,7 @@ macro_rules! parts {
         /// Fails if the WASM module cannot be loaded.
         #[cfg(not(debug_assertions))]
         #[wasm_split_helpers::wasm_split($name, fallible)]
-        pub fn $name() -> Result<Make, SplitLoaderError> {
+        pub fn $name() -> Result<Constructor, SplitLoaderError> {
             Ok($make)
         }
 
@@ -33,7 +33,7 @@ macro_rules! parts {
         ///
         /// Never fails in debug builds.
         #[cfg(debug_assertions)]
-        pub async fn $name() -> Result<Make, SplitLoaderError> {
+        pub async fn $name() -> Result<Constructor, SplitLoaderError> {
             Ok($make)
         }
     )*};

@@ -14,7 +14,7 @@ use shared::wire::rest::{
 use wasm_bindgen::JsCast;
 use wasm_bindgen_futures::JsFuture;
 
-use crate::rest::call::{Call, decode, text};
+use crate::rest::call::{ApiRequest, decode, text};
 
 /// One page of the list of files.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,13 +30,13 @@ pub fn first_page(limit: usize, name: &str, order: &str) -> String {
     format!("/files?limit={limit}&sort={order}{name}")
 }
 
-/// Fetches recent events, newest first. `wanted` is the query string for `GET /events`.
+/// Fetches recent events, newest first. `query` is the query string for `GET /events`.
 ///
 /// # Errors
 ///
 /// Fails if the server is unreachable or rejects the request.
-pub async fn events(user: &UserId, wanted: &str) -> Result<Vec<Entry>, RestError> {
-    decode(&Call::new("GET", &format!("/events?{wanted}"), user).send().await?).await
+pub async fn events(user: &UserId, query: &str) -> Result<Vec<Entry>, RestError> {
+    decode(&ApiRequest::new("GET", &format!("/events?{query}"), user).send().await?).await
 }
 
 /// Returns a file's API path, with the ID percent-encoded.
@@ -50,9 +50,9 @@ pub fn file_path(id: &str) -> String {
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn list_files(user: &UserId, path: &str) -> Result<FilePage, RestError> {
-    let answer = Call::new("GET", path, user).send().await?;
-    let next = answer.headers().get("link").ok().flatten().as_deref().and_then(next_page);
-    Ok(FilePage { files: decode(&answer).await?, next })
+    let response = ApiRequest::new("GET", path, user).send().await?;
+    let next = response.headers().get("link").ok().flatten().as_deref().and_then(next_page);
+    Ok(FilePage { files: decode(&response).await?, next })
 }
 
 /// Deletes a file, provided `version` is still its latest version.
@@ -61,7 +61,7 @@ pub async fn list_files(user: &UserId, path: &str) -> Result<FilePage, RestError
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn delete_file(user: &UserId, id: &str, version: Version) -> Result<(), RestError> {
-    let call = Call::new("DELETE", &file_path(id), user).with("if-match", format!("\"{version}\""));
+    let call = ApiRequest::new("DELETE", &file_path(id), user).with_header("if-match", format!("\"{version}\""));
     call.send().await.map(drop)
 }
 
@@ -73,7 +73,7 @@ pub async fn delete_file(user: &UserId, id: &str, version: Version) -> Result<()
 pub async fn share_file(user: &UserId, id: &str, target: &UserId) -> Result<(), RestError> {
     let path = format!("/shares/{}", js_sys::encode_uri_component(id));
     let body = ShareIn { target_user_id: target.to_string() };
-    Call::new("POST", &path, user).with_json(&body).send().await.map(drop)
+    ApiRequest::new("POST", &path, user).with_json(&body).send().await.map(drop)
 }
 
 /// Fetches a file's retained versions, newest first.
@@ -82,7 +82,7 @@ pub async fn share_file(user: &UserId, id: &str, target: &UserId) -> Result<(), 
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn history(user: &UserId, id: &str) -> Result<Vec<FileOut>, RestError> {
-    decode(&Call::new("GET", &format!("{}/history", file_path(id)), user).send().await?).await
+    decode(&ApiRequest::new("GET", &format!("{}/history", file_path(id)), user).send().await?).await
 }
 
 /// Queries how much of a file's content each peer holds.
@@ -91,7 +91,7 @@ pub async fn history(user: &UserId, id: &str) -> Result<Vec<FileOut>, RestError>
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
-    decode(&Call::new("GET", &format!("{}/holders", file_path(id)), user).send().await?).await
+    decode(&ApiRequest::new("GET", &format!("{}/holders", file_path(id)), user).send().await?).await
 }
 
 /// Lists the shares of a file that `user` owns.
@@ -100,7 +100,7 @@ pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn shares(user: &UserId, id: &str) -> Result<Vec<ShareOut>, RestError> {
-    decode(&Call::new("GET", &format!("/shares/{}", js_sys::encode_uri_component(id)), user).send().await?).await
+    decode(&ApiRequest::new("GET", &format!("/shares/{}", js_sys::encode_uri_component(id)), user).send().await?).await
 }
 
 /// Revokes `target`'s access to a file.
@@ -110,7 +110,7 @@ pub async fn shares(user: &UserId, id: &str) -> Result<Vec<ShareOut>, RestError>
 /// Fails if the server is unreachable or rejects the request.
 pub async fn unshare(user: &UserId, id: &str, target: &str) -> Result<(), RestError> {
     let (id, target) = (js_sys::encode_uri_component(id), js_sys::encode_uri_component(target));
-    Call::new("DELETE", &format!("/shares/{id}/{target}"), user).send().await.map(drop)
+    ApiRequest::new("DELETE", &format!("/shares/{id}/{target}"), user).send().await.map(drop)
 }
 
 /// Downloads the content at `path` and saves it as `name`.
@@ -119,9 +119,9 @@ pub async fn unshare(user: &UserId, id: &str, target: &str) -> Result<(), RestEr
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn download(user: &UserId, path: &str, name: &str) -> Result<(), RestError> {
-    let answer = Call::new("GET", path, user).send().await?;
-    let blob = answer.blob().map_err(|error| browser(&error))?;
-    let blob = JsFuture::from(blob).await.map_err(|error| browser(&error))?;
+    let response = ApiRequest::new("GET", path, user).send().await?;
+    let blob = response.blob().map_err(|error| browser_error(&error))?;
+    let blob = JsFuture::from(blob).await.map_err(|error| browser_error(&error))?;
     save(&blob.unchecked_into(), name)
 }
 
@@ -131,7 +131,7 @@ pub async fn download(user: &UserId, path: &str, name: &str) -> Result<(), RestE
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn start_peer(user: &UserId) -> Result<PeerOut, RestError> {
-    decode(&Call::new("POST", "/peers", user).send().await?).await
+    decode(&ApiRequest::new("POST", "/peers", user).send().await?).await
 }
 
 /// Shuts a peer down gracefully.
@@ -140,7 +140,7 @@ pub async fn start_peer(user: &UserId) -> Result<PeerOut, RestError> {
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn leave_peer(user: &UserId, peer: PeerId) -> Result<(), RestError> {
-    Call::new("DELETE", &format!("/peers/{peer}"), user).send().await.map(drop)
+    ApiRequest::new("DELETE", &format!("/peers/{peer}"), user).send().await.map(drop)
 }
 
 /// Applies `action` to a local peer.
@@ -150,7 +150,7 @@ pub async fn leave_peer(user: &UserId, peer: PeerId) -> Result<(), RestError> {
 /// Fails if the server is unreachable or rejects the request.
 pub async fn act_on_peer(user: &UserId, peer: PeerId, action: PeerAction) -> Result<(), RestError> {
     let path = format!("/peers/{peer}/actions");
-    Call::new("POST", &path, user).with_json(&PeerActionIn { action }).send().await.map(drop)
+    ApiRequest::new("POST", &path, user).with_json(&PeerActionIn { action }).send().await.map(drop)
 }
 
 /// Injects a fault.
@@ -158,8 +158,8 @@ pub async fn act_on_peer(user: &UserId, peer: PeerId, action: PeerAction) -> Res
 /// # Errors
 ///
 /// Fails if the server is unreachable or rejects the request.
-pub async fn make_fault(user: &UserId, fault: &Fault) -> Result<(), RestError> {
-    Call::new("POST", "/faults", user).with_json(fault).send().await.map(drop)
+pub async fn inject_fault(user: &UserId, fault: &Fault) -> Result<(), RestError> {
+    ApiRequest::new("POST", "/faults", user).with_json(fault).send().await.map(drop)
 }
 
 /// Heals the given fault, or all faults if `number` is `None`.
@@ -169,7 +169,7 @@ pub async fn make_fault(user: &UserId, fault: &Fault) -> Result<(), RestError> {
 /// Fails if the server is unreachable or rejects the request.
 pub async fn heal(user: &UserId, number: Option<u32>) -> Result<(), RestError> {
     let path = number.map_or_else(|| "/faults".to_owned(), |number| format!("/faults/{number}"));
-    Call::new("DELETE", &path, user).send().await.map(drop)
+    ApiRequest::new("DELETE", &path, user).send().await.map(drop)
 }
 
 /// Fetches the server's event recording as JSON for [`dashboard::replay::Replay::read`].
@@ -178,7 +178,7 @@ pub async fn heal(user: &UserId, number: Option<u32>) -> Result<(), RestError> {
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn recording(user: &UserId) -> Result<String, RestError> {
-    text(&Call::new("GET", "/recording", user).send().await?).await
+    text(&ApiRequest::new("GET", "/recording", user).send().await?).await
 }
 
 /// Starts a concurrency lab run, unless one is in progress.
@@ -187,7 +187,7 @@ pub async fn recording(user: &UserId) -> Result<String, RestError> {
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn start_lab(user: &UserId, config: &LabConfig) -> Result<LabRunOut, RestError> {
-    decode(&Call::new("POST", "/lab/runs", user).with_json(config).send().await?).await
+    decode(&ApiRequest::new("POST", "/lab/runs", user).with_json(config).send().await?).await
 }
 
 /// Fetches the report of a concurrency lab run.
@@ -197,7 +197,7 @@ pub async fn start_lab(user: &UserId, config: &LabConfig) -> Result<LabRunOut, R
 /// Fails if the server is unreachable or rejects the request.
 pub async fn lab_run(user: &UserId, id: &str) -> Result<LabRunOut, RestError> {
     let path = format!("/lab/runs/{}", js_sys::encode_uri_component(id));
-    decode(&Call::new("GET", &path, user).send().await?).await
+    decode(&ApiRequest::new("GET", &path, user).send().await?).await
 }
 
 /// Cancels a concurrency lab run.
@@ -207,7 +207,7 @@ pub async fn lab_run(user: &UserId, id: &str) -> Result<LabRunOut, RestError> {
 /// Fails if the server is unreachable or rejects the request.
 pub async fn cancel_lab(user: &UserId, id: &str) -> Result<(), RestError> {
     let path = format!("/lab/runs/{}", js_sys::encode_uri_component(id));
-    Call::new("DELETE", &path, user).send().await.map(drop)
+    ApiRequest::new("DELETE", &path, user).send().await.map(drop)
 }
 
 /// Fetches a peer's links and counters. Returns `None` if the peer is remote or does not respond.
@@ -215,16 +215,16 @@ pub async fn cancel_lab(user: &UserId, id: &str) -> Result<(), RestError> {
 /// # Errors
 ///
 /// Fails if the server is unreachable or rejects the request.
-pub async fn peer_says(user: &UserId, peer: PeerId) -> Result<Option<PeerSaysOut>, RestError> {
-    let detail: PeerDetailOut = decode(&Call::new("GET", &format!("/peers/{peer}"), user).send().await?).await?;
+pub async fn peer_report(user: &UserId, peer: PeerId) -> Result<Option<PeerSaysOut>, RestError> {
+    let detail: PeerDetailOut = decode(&ApiRequest::new("GET", &format!("/peers/{peer}"), user).send().await?).await?;
     Ok(detail.says)
 }
 
 /// Checks the browser's credentials. Returns `false` only if the server responds with 401.
-pub async fn is_let_in(user: &UserId) -> bool {
-    const SIGN_IN: u16 = 401;
-    let answer = Call::new("HEAD", "/files", user).send().await;
-    !matches!(answer, Err(RestError::Refused { status: SIGN_IN, .. }))
+pub async fn is_authenticated(user: &UserId) -> bool {
+    const UNAUTHORIZED: u16 = 401;
+    let response = ApiRequest::new("HEAD", "/files", user).send().await;
+    !matches!(response, Err(RestError::Refused { status: UNAUTHORIZED, .. }))
 }
 
 /// Posts to a repair endpoint, such as `/requeue` or `/recover`.
@@ -232,11 +232,11 @@ pub async fn is_let_in(user: &UserId) -> bool {
 /// # Errors
 ///
 /// Fails if the server is unreachable or rejects the request.
-pub async fn mend(path: &str, user: &UserId) -> Result<(), RestError> {
-    Call::new("POST", path, user).send().await.map(drop)
+pub async fn repair(path: &str, user: &UserId) -> Result<(), RestError> {
+    ApiRequest::new("POST", path, user).send().await.map(drop)
 }
 
-fn browser(error: &wasm_bindgen::JsValue) -> RestError {
+fn browser_error(error: &wasm_bindgen::JsValue) -> RestError {
     RestError::Browser(format!("{error:?}"))
 }
 
@@ -244,12 +244,16 @@ fn browser(error: &wasm_bindgen::JsValue) -> RestError {
 fn save(blob: &web_sys::Blob, name: &str) -> Result<(), RestError> {
     let document = web_sys::window().and_then(|window| window.document());
     let document = document.ok_or_else(|| RestError::Browser("no document".to_owned()))?;
-    let url = web_sys::Url::create_object_url_with_blob(blob).map_err(|error| browser(&error))?;
-    let link = document.create_element("a").map_err(|error| browser(&error))?;
+    let url = web_sys::Url::create_object_url_with_blob(blob).map_err(|error| browser_error(&error))?;
+    let link = document.create_element("a").map_err(|error| browser_error(&error))?;
     let link: web_sys::HtmlAnchorElement = link.unchecked_into();
     link.set_href(&url);
     link.set_download(name);
     link.click();
     // The browser holds its own reference to the blob once `click` returns.
-    web_sys::Url::revoke_object_url(&url).map_err(|error| browser(&error))
+    web_sys::Url::revoke_object_url(&url).map_err(|error| browser_error(&error))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{inject_fault as make_fault, is_authenticated as is_let_in, peer_report as peer_says, repair as mend};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dashboard::api::RestError;
 use dashboard::format;
-use dashboard::layout::scene::Pointed;
+use dashboard::layout::scene::SelectionKind;
 use dashboard::model::connection::Connection;
 use dashboard::model::{ApplyError, Model};
 use dashboard::place::View;
@@ -20,12 +20,12 @@ use leptos::prelude::*;
 use leptos::reactive::spawn_local_scoped_with_cancellation;
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::rest::FileOut;
-use shared::wire::stream::{Place, StreamFrame};
+use shared::wire::stream::{StreamFrame, StreamPosition};
 use wasm_bindgen::JsCast;
 use web_sys::Window;
 
 use crate::address;
-use crate::heard::{Heard, now_ms};
+use crate::heard::{RecentFrames, now_ms};
 use crate::rest;
 use crate::socket::{self, Listener};
 use crate::tasks::{self, Task};
@@ -37,18 +37,18 @@ const RELOADED_KEY: &str = "grapevine.reloaded-for";
 const NAME_LIMIT: usize = 2000;
 
 /// Maximum number of notifications shown at once.
-const NOTICES: usize = 3;
+const MAX_NOTICES: usize = 3;
 
 /// The key that toggles presentation mode.
 const PRESENT_KEY: &str = "p";
 /// The target of the "Skip to content" link.
 const CONTENT: &str = "#content";
 /// Minimum interval between redraws, which keeps changing text readable.
-const READ_MS: u64 = 200;
+const MIN_REDRAW_INTERVAL_MS: u64 = 200;
 /// Idle time after a redraw, as a multiple of its duration. Limits redrawing to a quarter of the browser's time.
-const REST: u64 = 3;
+const IDLE_FACTOR: u64 = 3;
 /// Cap on the redraw delay, in case the clock changed or the machine slept.
-const LONGEST_REST_MS: u64 = 2000;
+const MAX_REDRAW_DELAY_MS: u64 = 2000;
 /// How often the displayed age of the data is updated.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -80,24 +80,24 @@ pub struct Session {
     /// The selected peers.
     pub chosen: RwSignal<BTreeSet<PeerId>>,
     /// Whether the selection is of peers, a link or a server component.
-    pub pointed: RwSignal<Pointed>,
+    pub pointed: RwSignal<SelectionKind>,
     /// Whether the lessons panel is open.
     pub learns: RwSignal<bool>,
     /// Whether presentation mode, which enlarges all text, is on.
     pub presents: RwSignal<bool>,
     /// The visible notifications, oldest first.
     pub notices: RwSignal<Vec<Notice>>,
-    heard: StoredValue<Heard>,
+    recent: StoredValue<RecentFrames>,
     hurry: StoredValue<bool>,
-    telling: StoredValue<Telling>,
+    redraw: StoredValue<RedrawThrottle>,
 }
 
 /// Throttling state for notifying the model's subscribers.
 #[derive(Debug, Clone, Copy, Default)]
-struct Telling {
+struct RedrawThrottle {
     is_due: bool,
     /// The earliest time for the next notification, in Unix milliseconds.
-    rests_until_ms: u64,
+    not_before_ms: u64,
 }
 
 impl Session {
@@ -111,22 +111,22 @@ impl Session {
             connection,
             age_s,
             stale: Memo::new(move |_| connection.get().is_stale(age_s.get())),
-            heard: StoredValue::default(),
+            recent: StoredValue::default(),
             names: RwSignal::new(SmallMap::new()),
-            address: RwSignal::new(address::place()),
+            address: RwSignal::new(address::fragment()),
             chosen: RwSignal::default(),
             pointed: RwSignal::default(),
             learns: RwSignal::new(false),
             presents: RwSignal::new(false),
             notices: RwSignal::default(),
             hurry: StoredValue::new(false),
-            telling: StoredValue::default(),
+            redraw: StoredValue::default(),
         })
     }
 
     /// Opens the event stream, which closes when the current reactive owner is disposed.
     pub fn connect(self) {
-        self.grow_older();
+        self.install_listeners();
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "any number is a good seed")]
         let seed = (js_sys::Math::random() * 9e15) as u64;
         let stream: Task = Box::pin(async move { socket::run(&address::stream(), seed, &self).await });
@@ -135,19 +135,19 @@ impl Session {
 
     /// Installs the data age timer and the window listeners for navigation, shortcuts and reconnecting when the tab
     /// becomes visible or goes online.
-    fn grow_older(self) {
-        if let Ok(timer) = set_interval_with_handle(move || self.tell_age(), TICK) {
+    fn install_listeners(self) {
+        if let Ok(timer) = set_interval_with_handle(move || self.update_age(), TICK) {
             on_cleanup(move || timer.clear());
         }
         let back = move || {
-            self.tell_age();
-            if is_seen() && matches!(self.connection.get_untracked(), Connection::Waiting { .. }) {
+            self.update_age();
+            if is_tab_visible() && matches!(self.connection.get_untracked(), Connection::Waiting { .. }) {
                 self.hurry();
             }
         };
         let online = window_event_listener(ev::online, move |_| back());
         let moved = window_event_listener_untyped("hashchange", move |_| {
-            let address = address::place();
+            let address = address::fragment();
             // The skip link does not change the view.
             if address != CONTENT {
                 self.address.set(address);
@@ -156,7 +156,7 @@ impl Session {
         let typed = window_event_listener_untyped("keydown", move |event| {
             let event: ev::KeyboardEvent = event.unchecked_into();
             let has_modifier = event.ctrl_key() || event.alt_key() || event.meta_key();
-            if event.key() == PRESENT_KEY && !has_modifier && !is_writing() {
+            if event.key() == PRESENT_KEY && !has_modifier && !is_typing() {
                 self.presents.update(|presents| *presents = !*presents);
             }
             if event.key() == "Escape" {
@@ -175,11 +175,11 @@ impl Session {
 
     /// Clears the selection.
     pub fn point_at_nothing(self) {
-        self.pointed.set(Pointed::Peers);
+        self.pointed.set(SelectionKind::Peers);
         self.chosen.update(BTreeSet::clear);
     }
 
-    fn tell_age(self) {
+    fn update_age(self) {
         let age_s = self.heard_ms().map(|heard_ms| now_ms().saturating_sub(heard_ms) / 1000);
         if self.age_s.get_untracked() != age_s {
             self.age_s.set(age_s);
@@ -193,7 +193,7 @@ impl Session {
 
     /// Returns when the last stream frame arrived, in Unix milliseconds.
     pub fn heard_ms(self) -> Option<u64> {
-        self.heard.with_value(|heard| heard.at_ms)
+        self.recent.with_value(|recent| recent.at_ms)
     }
 
     /// Returns whether the server is reachable, and shows an error if it is not.
@@ -208,7 +208,7 @@ impl Session {
     /// Takes the JSON frames received since the last call, each followed by a comma. Returns `None` on the first call
     /// or if frames are missing.
     pub fn take_latest(self) -> Option<String> {
-        self.heard.try_update_value(|heard| heard.latest.replace(String::new())).flatten()
+        self.recent.try_update_value(|recent| recent.latest.replace(String::new())).flatten()
     }
 
     /// Skips the remaining reconnect delay.
@@ -265,24 +265,24 @@ impl Session {
 
     /// Shows a temporary notification. It replaces earlier ones, except for errors.
     fn show(self, text: String, is_error: bool) {
-        let long_ms = if is_error { 12_000 } else { 4_000 };
-        let until_ms = now_ms() + u64::from(long_ms);
+        let duration_ms = if is_error { 12_000 } else { 4_000 };
+        let until_ms = now_ms() + u64::from(duration_ms);
         self.notices.update(|notices| {
             notices.retain(|shown| shown.is_error && shown.text != text);
-            let too_many = (notices.len() + 1).saturating_sub(NOTICES);
+            let too_many = (notices.len() + 1).saturating_sub(MAX_NOTICES);
             notices.drain(..too_many);
             notices.push(Notice { text, is_error, until_ms });
         });
         tasks::spawn(async move {
-            TimeoutFuture::new(long_ms).await;
+            TimeoutFuture::new(duration_ms).await;
             self.notices.try_update(|notices| notices.retain(|shown| shown.until_ms != until_ms));
         });
     }
 
     /// Reloads the page if the token is no longer valid, which redirects to the sign-in page.
-    fn ask_for_token(self) {
+    fn reload_if_signed_out(self) {
         tasks::spawn(async move {
-            if !rest::is_let_in(&self.user.get_untracked()).await {
+            if !rest::is_authenticated(&self.user.get_untracked()).await {
                 drop(window().map(|window| window.location().reload()));
             }
         });
@@ -290,18 +290,19 @@ impl Session {
 
     /// Notifies the model's subscribers on an animation frame, batching changes that arrive close together.
     fn notify_soon(self) {
-        let Telling { is_due: false, rests_until_ms } = self.telling.get_value() else { return };
-        self.telling.set_value(Telling { is_due: true, rests_until_ms });
-        let wait_ms = rests_until_ms.saturating_sub(now_ms()).min(LONGEST_REST_MS);
+        let RedrawThrottle { is_due: false, not_before_ms } = self.redraw.get_value() else { return };
+        self.redraw.set_value(RedrawThrottle { is_due: true, not_before_ms });
+        let wait_ms = not_before_ms.saturating_sub(now_ms()).min(MAX_REDRAW_DELAY_MS);
         let notify = move || {
             let begun_ms = now_ms();
-            self.telling.try_set_value(Telling { is_due: false, rests_until_ms: begun_ms + READ_MS });
+            self.redraw
+                .try_set_value(RedrawThrottle { is_due: false, not_before_ms: begun_ms + MIN_REDRAW_INTERVAL_MS });
             self.model.notify();
             // The next frame starts once this one is drawn, which measures the cost of the redraw.
             request_animation_frame(move || {
                 let took_ms = now_ms().saturating_sub(begun_ms);
-                let rests_until_ms = begun_ms + READ_MS.max((REST + 1) * took_ms);
-                self.telling.try_update_value(|telling| telling.rests_until_ms = rests_until_ms);
+                let not_before_ms = begun_ms + MIN_REDRAW_INTERVAL_MS.max((IDLE_FACTOR + 1) * took_ms);
+                self.redraw.try_update_value(|redraw| redraw.not_before_ms = not_before_ms);
             });
         };
         if wait_ms == 0 {
@@ -315,7 +316,7 @@ impl Session {
 impl Listener for Session {
     fn connection(&self, state: Connection) {
         if state == Connection::Reconnecting && user::is_signed_in() {
-            self.ask_for_token();
+            self.reload_if_signed_out();
         }
         if self.connection.get_untracked() != state {
             self.connection.set(state);
@@ -323,16 +324,16 @@ impl Listener for Session {
     }
 
     fn frame(&self, frame: StreamFrame, text: &str) -> Result<(), ApplyError> {
-        self.heard.update_value(|heard| heard.note(&frame, text));
-        self.tell_age();
+        self.recent.update_value(|recent| recent.note(&frame, text));
+        self.update_age();
         // Do not animate events that occurred while disconnected.
-        let is_now = is_seen() && self.connection.get_untracked() == Connection::Connected;
+        let is_now = is_tab_visible() && self.connection.get_untracked() == Connection::Connected;
         let applied = self.model.try_update_untracked(|model| model.apply(frame, is_now));
         self.notify_soon();
         applied.unwrap_or(Ok(()))
     }
 
-    fn place(&self) -> Option<Place> {
+    fn place(&self) -> Option<StreamPosition> {
         self.model.with_untracked(Model::place)
     }
 
@@ -352,19 +353,19 @@ impl Listener for Session {
 }
 
 /// Returns the local UTC offset in minutes.
-pub fn ahead_min() -> i32 {
+pub fn utc_offset_min() -> i32 {
     #[expect(clippy::cast_possible_truncation, reason = "whole minutes, less than a day")]
     let behind = js_sys::Date::new_0().get_timezone_offset() as i32;
     -behind
 }
 
 /// Whether the browser tab is visible.
-fn is_seen() -> bool {
+fn is_tab_visible() -> bool {
     window().and_then(|window| window.document()).is_none_or(|document| !document.hidden())
 }
 
 /// Whether a form field has keyboard focus.
-fn is_writing() -> bool {
+fn is_typing() -> bool {
     let focused = window().and_then(|window| window.document()).and_then(|document| document.active_element());
     focused.is_some_and(|element| matches!(element.tag_name().as_str(), "INPUT" | "SELECT" | "TEXTAREA"))
 }
@@ -372,3 +373,7 @@ fn is_writing() -> bool {
 fn window() -> Option<Window> {
     web_sys::window()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::utc_offset_min as ahead_min;

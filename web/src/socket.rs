@@ -14,7 +14,7 @@ use js_sys::{Array, Uint8Array};
 use serde::Deserialize;
 use shared::backoff::Backoff;
 use shared::rng::Rng;
-use shared::wire::stream::{Place, SILENCE, StreamFrame};
+use shared::wire::stream::{HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition};
 use wasm_bindgen::prelude::wasm_bindgen;
 use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
@@ -30,7 +30,7 @@ pub trait Listener {
     /// Called when the connection state changes.
     fn connection(&self, state: Connection);
     /// Returns the stream position to resume from, or `None` to start with a snapshot.
-    fn place(&self) -> Option<Place>;
+    fn place(&self) -> Option<StreamPosition>;
     /// Handles a frame and its JSON `text`.
     ///
     /// # Errors
@@ -49,9 +49,9 @@ pub async fn run(url: &str, seed: u64, listener: &impl Listener) {
     let mut failed = 0;
     loop {
         match attempt(url, listener).await {
-            Lost::AfterFrames => failed = 0,
-            Lost::BeforeFrames => {}
-            Lost::Outdated(found) => {
+            Disconnect::AfterFrames => failed = 0,
+            Disconnect::BeforeFrames => {}
+            Disconnect::Outdated(found) => {
                 if !listener.outdated(found) {
                     listener.connection(Connection::Incompatible);
                 }
@@ -65,14 +65,14 @@ pub async fn run(url: &str, seed: u64, listener: &impl Listener) {
 }
 
 /// How one connection ended.
-enum Lost {
+enum Disconnect {
     AfterFrames,
     BeforeFrames,
     Outdated(u32),
 }
 
-async fn attempt(url: &str, listener: &impl Listener) -> Lost {
-    let Ok(mut socket) = WebSocket::open(&address(url, listener.place())) else { return Lost::BeforeFrames };
+async fn attempt(url: &str, listener: &impl Listener) -> Disconnect {
+    let Ok(mut socket) = WebSocket::open(&address(url, listener.place())) else { return Disconnect::BeforeFrames };
     let mut connected = false;
     while let Some(Ok(message)) = next(&mut socket).await {
         let text = match message {
@@ -84,7 +84,7 @@ async fn attempt(url: &str, listener: &impl Listener) -> Lost {
         };
         let frame = match json::read(&text) {
             Ok(frame) => frame,
-            Err(error) => return unreadable(&text, &error, connected),
+            Err(error) => return classify_parse_error(&text, &error, connected),
         };
         match listener.frame(frame, &text) {
             Ok(()) if connected => {}
@@ -92,20 +92,21 @@ async fn attempt(url: &str, listener: &impl Listener) -> Lost {
                 connected = true;
                 listener.connection(Connection::Connected);
             }
-            Err(ApplyError::Format { found }) => return Lost::Outdated(found),
+            Err(ApplyError::Format { found }) => return Disconnect::Outdated(found),
             Err(error @ (ApplyError::Gap { .. } | ApplyError::NoSnapshot)) => {
                 leptos::logging::warn!("{error}; requesting a new snapshot");
                 break;
             }
         }
     }
-    if connected { Lost::AfterFrames } else { Lost::BeforeFrames }
+    if connected { Disconnect::AfterFrames } else { Disconnect::BeforeFrames }
 }
 
-/// Returns the URL that resumes the stream from `place`.
-fn address(url: &str, place: Option<Place>) -> String {
-    let place = place.map(|place| format!("&began_ms={}&after={}", place.began_ms, place.seq)).unwrap_or_default();
-    format!("{url}?compressed=true{place}")
+/// Returns the URL that resumes the stream from `position`.
+fn address(url: &str, position: Option<StreamPosition>) -> String {
+    let position =
+        position.map(|position| format!("&began_ms={}&after={}", position.began_ms, position.seq)).unwrap_or_default();
+    format!("{url}?compressed=true{position}")
 }
 
 #[wasm_bindgen]
@@ -127,7 +128,7 @@ async fn decompressed(bytes: &[u8]) -> Result<String, JsValue> {
 
 /// Returns the next message, or `None` if the connection closes or heartbeats stop.
 async fn next(socket: &mut WebSocket) -> Option<Result<Message, WebSocketError>> {
-    let silence = TimeoutFuture::new(u32::try_from(SILENCE.as_millis()).unwrap_or(u32::MAX));
+    let silence = TimeoutFuture::new(u32::try_from(HEARTBEAT_TIMEOUT.as_millis()).unwrap_or(u32::MAX));
     match select(socket.next(), silence).await {
         Either::Left((message, _)) => message,
         Either::Right(((), _)) => None,
@@ -135,16 +136,16 @@ async fn next(socket: &mut WebSocket) -> Option<Result<Message, WebSocketError>>
 }
 
 /// Classifies a frame that failed to parse by reading only its `format` field, which is stable across versions.
-fn unreadable(text: &str, error: &serde_json::Error, connected: bool) -> Lost {
+fn classify_parse_error(text: &str, error: &serde_json::Error, connected: bool) -> Disconnect {
     #[derive(Deserialize)]
     struct Head {
         format: u32,
     }
     leptos::logging::warn!("failed to parse a stream frame: {error}");
     match json::read::<Head>(text) {
-        Ok(head) if head.format != shared::wire::stream::VERSION => Lost::Outdated(head.format),
-        Ok(_) | Err(_) if connected => Lost::AfterFrames,
-        Ok(_) | Err(_) => Lost::BeforeFrames,
+        Ok(head) if head.format != shared::wire::stream::VERSION => Disconnect::Outdated(head.format),
+        Ok(_) | Err(_) if connected => Disconnect::AfterFrames,
+        Ok(_) | Err(_) => Disconnect::BeforeFrames,
     }
 }
 

@@ -15,7 +15,7 @@ const DEFAULT_USER: &str = "alice";
 /// Returns the saved user, or else the default. Returns `None` only if the default name is invalid.
 pub fn remembered() -> Option<UserId> {
     let stored = storage().and_then(|storage| storage.get_item(USER_KEY).ok().flatten());
-    stored.and_then(|name| user_named(&name)).or_else(|| DEFAULT_USER.parse().ok())
+    stored.and_then(|name| parse_user(&name)).or_else(|| DEFAULT_USER.parse().ok())
 }
 
 /// Saves the user in local storage.
@@ -28,7 +28,7 @@ pub fn remember(user: &UserId) {
 }
 
 /// Returns the curl options that authenticate as `user`.
-pub fn curl_who(user: &UserId) -> String {
+pub fn curl_auth(user: &UserId) -> String {
     let name = format::quoted(&format!("X-User-Id: {user}"));
     let token = if is_signed_in() { "-H \"Authorization: Bearer $GRAPEVINE_TOKEN\" " } else { "" };
     format!("{token}-H {name}")
@@ -40,7 +40,7 @@ pub fn is_signed_in() -> bool {
 }
 
 /// Parses a user name. Returns `None` if it is invalid or cannot be sent in an HTTP header.
-pub fn user_named(text: &str) -> Option<UserId> {
+pub fn parse_user(text: &str) -> Option<UserId> {
     let text = text.trim();
     UserId::from_str(text).ok().filter(|_| text.is_ascii())
 }
@@ -48,3 +48,7 @@ pub fn user_named(text: &str) -> Option<UserId> {
 fn storage() -> Option<Storage> {
     web_sys::window()?.local_storage().ok().flatten()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{curl_auth as curl_who, parse_user as user_named};

@@ -14,28 +14,28 @@ pub const HOP_MS: f64 = 550.0;
 /// Maximum number of messages animated at once. An estimate of how many a viewer can distinguish.
 const PARTICLE_LIMIT: usize = 400;
 /// Fraction of its remaining distance that a node moves per millisecond: 90% in about a third of a second.
-const GLIDE: f64 = 0.007;
+const EASING_RATE: f64 = 0.007;
 /// A node snaps to its target within this distance, in CSS pixels.
-const ARRIVED: f64 = 0.3;
+const SNAP_DISTANCE: f64 = 0.3;
 /// Radii at which the axis starts and ends, as fractions of the graph's radius.
 const INNER_RING: f64 = 0.18;
 const OUTER_RING: f64 = 0.88;
 /// Hit-test radius: half of the 24-pixel minimum target size in WCAG 2.2, 2.5.8.
-const TOUCH: f64 = 12.0;
+const HIT_RADIUS: f64 = 12.0;
 /// Number of points sampled when hit-testing a link, enough to keep them less than a touch target apart.
-const PLACES: u32 = 64;
+const LINK_SAMPLES: u32 = 64;
 /// Margin for a node and its label, in CSS pixels.
 const MARGIN: f64 = 30.0;
 /// Space reserved for server components and their labels, when drawn beside or below the peers.
-const BESIDE: f64 = 70.0;
-const BELOW: f64 = 36.0;
+const SIDE_SPACE: f64 = 70.0;
+const BOTTOM_SPACE: f64 = 36.0;
 /// Distance of server components from the outermost peers, and from each other.
-const STEM: f64 = 30.0;
-const PARTS_APART: f64 = 72.0;
+const COMPONENT_OFFSET: f64 = 30.0;
+const COMPONENT_SPACING: f64 = 72.0;
 /// Spacing of server components when they are drawn unlabelled on the rings.
-const NAMELESS_APART: f64 = 22.0;
+const UNLABELLED_SPACING: f64 = 22.0;
 /// Number of candidate angles for the ring labels. Chosen so that candidates are less than a label's height apart.
-const DIRECTIONS: u32 = 32;
+const LABEL_ANGLES: u32 = 32;
 
 /// A peer to draw.
 #[derive(Debug, Clone, PartialEq)]
@@ -45,7 +45,7 @@ pub struct Node {
     /// Index of the peer's position in [`Slots`].
     pub slot: u32,
     /// The peer's progress on the traced file version, if it has received the update.
-    pub told: Option<Told>,
+    pub told: Option<PeerProgress>,
     /// Current animated position.
     pub at: Polar,
     goal: Polar,
@@ -53,7 +53,7 @@ pub struct Node {
 
 /// A peer's progress in receiving a file version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Told {
+pub struct PeerProgress {
     /// Delivery delay in milliseconds since the version was stored, or hop count, depending on the axis. `None` if
     /// unknown.
     pub after: Option<u64>,
@@ -63,9 +63,9 @@ pub struct Told {
 
 /// Propagation of one file version through the overlay.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Wave {
+pub struct Propagation {
     /// Peers that have received the update.
-    pub told: SmallMap<PeerId, Told>,
+    pub told: SmallMap<PeerId, PeerProgress>,
     /// Links that delivered the update, as (sender, receiver).
     pub links: Vec<(PeerId, PeerId)>,
     /// The peer to which the bridge submitted the update.
@@ -76,7 +76,7 @@ pub struct Wave {
 
 /// A server component in the publishing pipeline: API, outbox, broker or bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct ServerComponent {
     /// Label text.
     pub words: String,
     /// Colour name: `ink` (healthy), `wait` or `bad`.
@@ -88,8 +88,8 @@ pub struct Part {
 
 /// A server component and its position in the graph.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Station {
-    pub part: Part,
+pub struct ComponentNode {
+    pub part: ServerComponent,
     /// Current animated position.
     pub at: Polar,
     goal: Polar,
@@ -97,7 +97,7 @@ pub struct Station {
 
 /// The kind of graph element that the user last selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Pointed {
+pub enum SelectionKind {
     /// Zero or more peers.
     #[default]
     Peers,
@@ -132,9 +132,9 @@ pub struct Topology {
     pub peers: Vec<(PeerId, u32, PeerState, String)>,
     pub links: Vec<(PeerId, PeerId)>,
     /// Server components in pipeline order. Empty on a standalone peer's dashboard.
-    pub parts: Vec<Part>,
+    pub parts: Vec<ServerComponent>,
     /// The propagation to display, if any. Peers that received the update later are drawn further from the centre.
-    pub wave: Option<Wave>,
+    pub wave: Option<Propagation>,
 }
 
 /// The laid-out topology graph and its running animations.
@@ -145,7 +145,7 @@ pub struct Scene {
     /// Messages in flight.
     pub particles: Vec<Particle>,
     /// Server components.
-    pub stations: Vec<Station>,
+    pub stations: Vec<ComponentNode>,
     /// The peer to which the bridge submitted the traced version.
     pub entry: Option<PeerId>,
     pub slots: Slots,
@@ -166,27 +166,28 @@ impl Scene {
     pub fn arrange(&mut self, topology: &Topology, size: Size, still: bool) {
         let still = still || self.size != size || self.nodes.entries().is_empty();
         self.size = size;
-        (self.radius, self.is_tall) = room(size, !topology.parts.is_empty());
+        (self.radius, self.is_tall) = fit_radius(size, !topology.parts.is_empty());
         let last = topology.peers.iter().map(|(_, slot, ..)| slot).max();
         self.slots = Slots::fit(last.map_or(0, |last| last + 1), self.radius);
         let wave = topology.wave.as_ref();
         self.axis = wave.map(|wave| {
-            let last = wave.told.entries().iter().filter_map(|(_, told)| told.after).max().unwrap_or(0);
+            let last = wave.told.entries().iter().filter_map(|(_, progress)| progress.after).max().unwrap_or(0);
             if wave.is_by_hops { Axis::of_hops(last) } else { Axis::until(last) }
         });
         self.entry = wave.and_then(|wave| wave.entry);
         let mut nodes = SmallMap::new();
         for (peer, slot, state, label) in &topology.peers {
-            let told = wave.and_then(|wave| wave.told.get(peer).copied());
+            let progress = wave.and_then(|wave| wave.told.get(peer).copied());
             let place = self.slots.place(*slot);
-            let reach = self.axis.map_or(place.reach, |axis| self.ring(axis, told.and_then(|told| told.after)));
+            let reach =
+                self.axis.map_or(place.reach, |axis| self.ring(axis, progress.and_then(|progress| progress.after)));
             let goal = Polar { reach, ..place };
             let at = self.nodes.get(peer).map_or(Polar { reach: 0.0, ..goal }, |node| node.at);
             let at = if still { goal } else { at };
-            nodes.put(*peer, Node { state: *state, label: label.clone(), slot: *slot, told, at, goal });
+            nodes.put(*peer, Node { state: *state, label: label.clone(), slot: *slot, told: progress, at, goal });
         }
         self.nodes = nodes;
-        self.place_parts(&topology.parts, still);
+        self.place_components(&topology.parts, still);
         self.names_at = self.widest_gap();
         let shown = |(a, b): &&(PeerId, PeerId)| self.nodes.has(a) && self.nodes.has(b);
         self.links = wave.map_or(&topology.links, |wave| &wave.links).iter().filter(shown).copied().collect();
@@ -194,17 +195,17 @@ impl Scene {
 
     /// Positions the server components in a column beside the peers or a row below them. A component that handled the
     /// traced version moves to the ring for that time.
-    fn place_parts(&mut self, parts: &[Part], still: bool) {
-        let reach = self.radius + STEM;
+    fn place_components(&mut self, parts: &[ServerComponent], still: bool) {
+        let reach = self.radius + COMPONENT_OFFSET;
         let middle = if self.is_tall { 0.5 } else { 0.75 };
         let mut before_middle = f64::from(u32::try_from(parts.len()).unwrap_or(0).saturating_sub(1)) / 2.0;
         let mut stations = Vec::with_capacity(parts.len());
         for part in parts {
             let ring = self.axis.zip(part.after_ms).map(|(axis, ms)| self.ring(axis, Some(ms)));
-            let (apart, reach) = ring.map_or((PARTS_APART, reach), |ring| (NAMELESS_APART, ring));
-            let goal = Polar { turn: middle + before_middle * apart / (TAU * reach), reach };
+            let (spacing, reach) = ring.map_or((COMPONENT_SPACING, reach), |ring| (UNLABELLED_SPACING, ring));
+            let goal = Polar { turn: middle + before_middle * spacing / (TAU * reach), reach };
             let before = self.stations.get(stations.len()).filter(|_| !still);
-            stations.push(Station { part: part.clone(), at: before.map_or(goal, |station| station.at), goal });
+            stations.push(ComponentNode { part: part.clone(), at: before.map_or(goal, |station| station.at), goal });
             before_middle -= 1.0;
         }
         self.stations = stations;
@@ -216,10 +217,10 @@ impl Scene {
         let taken: Vec<Polar> = nodes.chain(self.stations.iter().map(|station| station.goal)).collect();
         let gap = |turn: f64| {
             let names = Polar { turn, reach: 0.0 };
-            taken.iter().map(|goal| names.round_to(*goal).abs()).fold(1.0, f64::min)
+            taken.iter().map(|goal| names.angle_to(*goal).abs()).fold(1.0, f64::min)
         };
         let (mut widest, mut found) = (0.0, 0.0);
-        for turn in (0..DIRECTIONS).map(|step| f64::from(step) / f64::from(DIRECTIONS)) {
+        for turn in (0..LABEL_ANGLES).map(|step| f64::from(step) / f64::from(LABEL_ANGLES)) {
             if gap(turn) > widest {
                 (widest, found) = (gap(turn), turn);
             }
@@ -238,24 +239,24 @@ impl Scene {
         let distance = |node: &Node| node.at.from(self.middle()).distance(at);
         let near = self.nodes.entries().iter().map(|(peer, node)| (*peer, distance(node)));
         let nearest = near.min_by(|(_, one), (_, other)| one.total_cmp(other));
-        nearest.filter(|(_, distance)| *distance <= TOUCH).map(|(peer, _)| peer)
+        nearest.filter(|(_, distance)| *distance <= HIT_RADIUS).map(|(peer, _)| peer)
     }
 
     /// Returns the index of the server component at `at`.
     pub fn part_at(&self, at: Point) -> Option<usize> {
-        self.stations.iter().position(|station| station.at.from(self.middle()).distance(at) <= TOUCH)
+        self.stations.iter().position(|station| station.at.from(self.middle()).distance(at) <= HIT_RADIUS)
     }
 
     /// Returns the endpoints of the link nearest to `at`, if it is within half the hit-test radius.
     pub fn link_at(&self, at: Point) -> Option<(PeerId, PeerId)> {
         let distance = |(from, to): &(PeerId, PeerId)| {
             let (from, to) = (self.nodes.get(from)?.at, self.nodes.get(to)?.at);
-            let places = (0..=PLACES).map(|place| from.towards(to, f64::from(place) / f64::from(PLACES)));
+            let places = (0..=LINK_SAMPLES).map(|place| from.towards(to, f64::from(place) / f64::from(LINK_SAMPLES)));
             Some(places.map(|place| place.from(self.middle()).distance(at)).fold(f64::MAX, f64::min))
         };
         let near = self.links.iter().filter_map(|link| Some((*link, distance(link)?)));
         let nearest = near.min_by(|(_, one), (_, other)| one.total_cmp(other));
-        nearest.filter(|(_, distance)| *distance <= TOUCH / 2.0).map(|(link, _)| link)
+        nearest.filter(|(_, distance)| *distance <= HIT_RADIUS / 2.0).map(|(link, _)| link)
     }
 
     /// Returns the peers inside the polygon `line`.
@@ -297,11 +298,11 @@ impl Scene {
         let elapsed_ms = (now_ms - self.last_ms).clamp(0.0, 50.0);
         self.last_ms = now_ms;
         // Always below 1, so a long frame cannot overshoot the target.
-        let share = GLIDE * elapsed_ms / (1.0 + GLIDE * elapsed_ms);
+        let share = EASING_RATE * elapsed_ms / (1.0 + EASING_RATE * elapsed_ms);
         let mut moving = false;
         let nodes = self.nodes.values_mut().map(|node| (&mut node.at, node.goal));
         for (at, goal) in nodes.chain(self.stations.iter_mut().map(|station| (&mut station.at, station.goal))) {
-            if (at.reach - goal.reach).abs() > ARRIVED {
+            if (at.reach - goal.reach).abs() > SNAP_DISTANCE {
                 *at = at.towards(goal, share);
                 moving = true;
             } else {
@@ -317,12 +318,19 @@ impl Scene {
 }
 
 /// Returns the largest graph radius that fits, and whether it requires placing server components below the peers.
-fn room(size: Size, has_parts: bool) -> (f64, bool) {
+fn fit_radius(size: Size, has_parts: bool) -> (f64, bool) {
     let (width, height) = (size.width / 2.0 - MARGIN, size.height / 2.0 - MARGIN);
-    let (beside, below) = if has_parts { (BESIDE, BELOW) } else { (0.0, 0.0) };
+    let (beside, below) = if has_parts { (SIDE_SPACE, BOTTOM_SPACE) } else { (0.0, 0.0) };
     let (beside, below) = ((width - beside).min(height), width.min(height - below));
     (beside.max(below).max(10.0), below > beside)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    ComponentNode as Station, PeerProgress as Told, Propagation as Wave, SelectionKind as Pointed,
+    ServerComponent as Part,
+};
 
 #[cfg(test)]
 mod tests {
@@ -375,9 +383,9 @@ mod tests {
         let mut shown = topology(4, &[(a, b), (b, c)]);
         scene.arrange(&shown, SIZE, true);
         let before = scene.nodes.clone();
-        let mut wave = Wave { links: vec![(a, b)], ..Wave::default() };
+        let mut wave = Propagation { links: vec![(a, b)], ..Propagation::default() };
         for (peer, after) in [(a, Some(0)), (b, Some(40)), (c, None)] {
-            wave.told.put(peer, Told { after, held_percent: 0 });
+            wave.told.put(peer, PeerProgress { after, held_percent: 0 });
         }
         shown.wave = Some(wave);
         scene.arrange(&shown, SIZE, true);
@@ -386,7 +394,7 @@ mod tests {
         assert!(before.entries().iter().all(|(peer, node)| (at(*peer).turn - node.at.turn).abs() < 1e-9));
         let names = Polar { turn: scene.names_at, reach: 0.0 };
         assert!(
-            before.entries().iter().all(|(_, node)| names.round_to(node.at).abs() > 0.1),
+            before.entries().iter().all(|(_, node)| names.angle_to(node.at).abs() > 0.1),
             "ring labels avoid peers"
         );
         assert_eq!(scene.links, [(a, b)], "only links that delivered the update are shown");
@@ -394,7 +402,7 @@ mod tests {
 
     #[test]
     fn server_components_move_to_their_time_ring() {
-        let part = |after_ms| Part { words: "broker".to_owned(), tone: "ink", after_ms };
+        let part = |after_ms| ServerComponent { words: "broker".to_owned(), tone: "ink", after_ms };
         for size in [SIZE, Size { width: 300.0, height: 420.0 }] {
             let mut scene = Scene::default();
             let mut shown = Topology { parts: vec![part(None); 4], ..topology(12, &[]) };
@@ -407,7 +415,7 @@ mod tests {
             }
             let before = scene.stations.clone();
             shown.parts = vec![part(Some(0)), part(Some(40)), part(Some(99)), part(None)];
-            shown.wave = Some(Wave::default());
+            shown.wave = Some(Propagation::default());
             scene.arrange(&shown, size, true);
             let reaches: Vec<f64> = scene.stations.iter().map(|station| station.at.reach).collect();
             assert!(reaches.is_sorted() && reaches.last() == Some(&before[3].at.reach), "{reaches:?}");

@@ -1,6 +1,6 @@
 //! Connection state of the event stream, and detection of stale data.
 
-use shared::wire::stream::SILENCE;
+use shared::wire::stream::HEARTBEAT_TIMEOUT;
 
 /// The state of the event stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -35,7 +35,7 @@ impl Connection {
     pub fn is_stale(self, age_s: Option<u64>) -> bool {
         match self {
             Self::Connecting => false, // nothing is shown yet
-            Self::Connected => age_s.is_some_and(|age_s| age_s >= SILENCE.as_secs()),
+            Self::Connected => age_s.is_some_and(|age_s| age_s >= HEARTBEAT_TIMEOUT.as_secs()),
             Self::Reconnecting | Self::Waiting { .. } | Self::Incompatible => true,
         }
     }

@@ -21,27 +21,27 @@ impl Headline {
     /// Summarises the model. Returns `None` before the first snapshot.
     pub fn of(model: &Model) -> Option<Self> {
         let overview = model.overview()?;
-        let by_hand = u64::try_from(overview.faults.len()).unwrap_or(u64::MAX);
-        let by_hand = (by_hand > 0).then(|| format!("{} injected", counted(by_hand, "fault")));
+        let injected = u64::try_from(overview.faults.len()).unwrap_or(u64::MAX);
+        let injected = (injected > 0).then(|| format!("{} injected", counted(injected, "fault")));
         let alarm = |words: String| {
-            let words = [Some(words), by_hand.clone()].into_iter().flatten().collect::<Vec<_>>().join(" · ");
+            let words = [Some(words), injected.clone()].into_iter().flatten().collect::<Vec<_>>().join(" · ");
             Self { words, is_alarm: true }
         };
         let waiting = model.outbox().map_or(0, |outbox| outbox.waiting);
-        Some(match (away(overview), overview.conditions.keys().next()) {
+        Some(match (unavailable_component(overview), overview.conditions.keys().next()) {
             (Some(part), _) => {
                 let time =
                     model.away_s().filter(|count| *count > 0).map(|count| format!(" for {}", format::seconds(count)));
-                let away = format!("{part} unreachable{}", time.unwrap_or_default());
+                let outage = format!("{part} unreachable{}", time.unwrap_or_default());
                 alarm(match waiting {
-                    0 => format!("{away}; uploads are still accepted"),
-                    count => format!("{away}; {} safe in the outbox", changes_are(count)),
+                    0 => format!("{outage}; uploads are still accepted"),
+                    count => format!("{outage}; {} safe in the outbox", changes_are(count)),
                 })
             }
             (None, Some(condition)) => alarm(capitalised(&condition.to_string())),
-            (None, None) => match out(model, overview) {
+            (None, None) => match unavailable_peers(model, overview) {
                 Some(out) => alarm(format!("{out} · {}", peers(overview).words)),
-                None if by_hand.is_some() => alarm(peers(overview).words),
+                None if injected.is_some() => alarm(peers(overview).words),
                 None => peers(overview),
             },
         })
@@ -49,30 +49,30 @@ impl Headline {
 }
 
 /// Describes killed, frozen and isolated peers: by name if there is one, otherwise as counts.
-fn out(model: &Model, overview: &Overview) -> Option<String> {
+fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
     let is_cut = |peer: &PeerId| {
         overview
             .faults
             .values()
             .any(|fault| fault.kind == FaultKind::Cut && fault.others.is_none() && fault.peers.contains(peer))
     };
-    let how = |(peer, view): (&PeerId, &PeerView)| match view.state {
+    let status = |(peer, view): (&PeerId, &PeerView)| match view.state {
         PeerState::Killed => Some((*peer, "down")),
         PeerState::Frozen => Some((*peer, "frozen")),
         _ if is_cut(peer) => Some((*peer, "isolated")),
         _ => None,
     };
-    let out: Vec<(PeerId, &str)> = overview.peers.iter().filter_map(how).collect();
-    if let [(only, how)] = out.as_slice() {
-        return Some(format!("{} is {how}", model.peer_label(only)));
+    let out: Vec<(PeerId, &str)> = overview.peers.iter().filter_map(status).collect();
+    if let [(only, status)] = out.as_slice() {
+        return Some(format!("{} is {status}", model.peer_label(only)));
     }
     let mut words = String::new();
-    for how in ["down", "frozen", "isolated"] {
-        match out.iter().filter(|(_, other)| *other == how).count() {
+    for status in ["down", "frozen", "isolated"] {
+        match out.iter().filter(|(_, other)| *other == status).count() {
             0 => {}
-            count if !words.is_empty() => words = format!("{words}, {count} {how}"),
-            1 => words = format!("1 peer is {how}"),
-            count => words = format!("{count} peers are {how}"),
+            count if !words.is_empty() => words = format!("{words}, {count} {status}"),
+            1 => words = format!("1 peer is {status}"),
+            count => words = format!("{count} peers are {status}"),
         }
     }
     Some(words).filter(|words| !words.is_empty())
@@ -83,7 +83,7 @@ fn changes_are(count: u64) -> String {
 }
 
 /// Returns the name of the first unavailable server component.
-fn away(overview: &Overview) -> Option<&'static str> {
+fn unavailable_component(overview: &Overview) -> Option<&'static str> {
     let is_down = |state: &PartState| matches!(state, PartState::Down { .. });
     let parts = [(overview.broker.as_ref(), "Broker"), (overview.bridge.as_ref(), "Bridge")];
     parts.into_iter().find(|(state, _)| state.is_some_and(is_down)).map(|(_, name)| name)
@@ -91,9 +91,9 @@ fn away(overview: &Overview) -> Option<&'static str> {
 
 fn peers(overview: &Overview) -> Headline {
     let count = |state| overview.peers.values().filter(|view| view.state == state).count();
-    let elsewhere = count(PeerState::Remote) + count(PeerState::Unknown);
+    let remote = count(PeerState::Remote) + count(PeerState::Unknown);
     let (up, down) = (count(PeerState::Up), count(PeerState::Killed) + count(PeerState::Frozen));
-    if up + down + elsewhere == 0 {
+    if up + down + remote == 0 {
         return Headline { words: "No peers yet".to_owned(), is_alarm: false };
     }
     // Killed and frozen peers may still count deleted files.
@@ -102,8 +102,8 @@ fn peers(overview: &Overview) -> Headline {
     let files = files.map(|files| format!(" · {}", counted(files.into(), "file"))).unwrap_or_default();
     let peer = |count| counted(u64::try_from(count).unwrap_or(u64::MAX), "peer");
     let mut words = format!("{up} of {} up", peer(up + down));
-    if elsewhere > 0 {
-        words = format!("{words}, {elsewhere} remote");
+    if remote > 0 {
+        words = format!("{words}, {remote} remote");
     }
     Headline { words: format!("{words}{files}"), is_alarm: down > 0 }
 }
@@ -122,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    fn said(events: impl IntoIterator<Item = Event>, waiting: u64) -> (String, bool) {
+    fn headline_after(events: impl IntoIterator<Item = Event>, waiting: u64) -> (String, bool) {
         let mut model = Model::default();
         let overview = Overview { broker: Some(PartState::Up), ..Overview::new(10, false) };
         model.apply(StreamFrame::snapshot(overview), true).unwrap();
@@ -152,17 +152,17 @@ mod tests {
             lost_percent: 0,
         };
         let freeze = || Event::FaultMade { number: 1, fault: freeze() };
-        let away = || Event::Broker { state: PartState::Down { reason: String::new() } };
-        let says = |words: &str, is_alarm| (words.to_owned(), is_alarm);
-        assert_eq!(said([], 0), says("No peers yet", false));
-        assert_eq!(said([started(1), started(2)], 0), says("2 of 2 peers up · 3 files", false));
+        let outage = || Event::Broker { state: PartState::Down { reason: String::new() } };
+        let expected = |words: &str, is_alarm| (words.to_owned(), is_alarm);
+        assert_eq!(headline_after([], 0), expected("No peers yet", false));
+        assert_eq!(headline_after([started(1), started(2)], 0), expected("2 of 2 peers up · 3 files", false));
         assert_eq!(
-            said([started(1), started(2), killed()], 0),
-            says(":9002 is down · 1 of 2 peers up · 3 files", true)
+            headline_after([started(1), started(2), killed()], 0),
+            expected(":9002 is down · 1 of 2 peers up · 3 files", true)
         );
         assert_eq!(
-            said([started(2), killed()], 0),
-            says(":9002 is down · 0 of 1 peer up", true),
+            headline_after([started(2), killed()], 0),
+            expected(":9002 is down · 0 of 1 peer up", true),
             "no running peer reports a file count"
         );
         let cut = |others| Event::FaultMade {
@@ -175,20 +175,26 @@ mod tests {
                 lost_percent: 0,
             },
         };
-        let [off, link] =
-            [None, Some([PeerId([2; 32])].into())].map(|others| said([started(1), started(2), cut(others)], 0));
+        let [off, link] = [None, Some([PeerId([2; 32])].into())]
+            .map(|others| headline_after([started(1), started(2), cut(others)], 0));
         assert!(
             off.0.starts_with(":9001 is isolated · ") && link.0.starts_with("2 of 2 peers up · "),
             "{off:?} {link:?}"
         );
-        let both = said([started(1), started(2), started(3), killed(), cut(None)], 0).0;
+        let both = headline_after([started(1), started(2), started(3), killed(), cut(None)], 0).0;
         assert!(both.starts_with("1 peer is down, 1 isolated · 2 of 3 peers up"), "{both}");
-        let frozen = says(":9002 is frozen · 1 of 2 peers up · 3 files · 1 fault injected", true);
-        assert_eq!(said([started(1), started(2), freeze()], 0), frozen);
-        assert_eq!(said([killed(), fault()], 0), says("Disk full", true));
-        assert_eq!(said([freeze(), fault()], 0), says("Disk full · 1 fault injected", true));
-        assert_eq!(said([fault(), away()], 0), says("Broker unreachable for 11 s; uploads are still accepted", true));
-        assert_eq!(said([away()], 2), says("Broker unreachable for 11 s; 2 changes are safe in the outbox", true));
+        let frozen = expected(":9002 is frozen · 1 of 2 peers up · 3 files · 1 fault injected", true);
+        assert_eq!(headline_after([started(1), started(2), freeze()], 0), frozen);
+        assert_eq!(headline_after([killed(), fault()], 0), expected("Disk full", true));
+        assert_eq!(headline_after([freeze(), fault()], 0), expected("Disk full · 1 fault injected", true));
+        assert_eq!(
+            headline_after([fault(), outage()], 0),
+            expected("Broker unreachable for 11 s; uploads are still accepted", true)
+        );
+        assert_eq!(
+            headline_after([outage()], 2),
+            expected("Broker unreachable for 11 s; 2 changes are safe in the outbox", true)
+        );
         assert_eq!(Headline::of(&Model::default()), None);
     }
 }

@@ -35,7 +35,7 @@ pub struct LabView {
 pub struct Lane {
     /// The thread's latest step.
     pub step: LabStep,
-    /// Time and new value of each change of [`mood`], oldest first. A run has at most a few thousand steps.
+    /// Time and new value of each change of [`step_category`], oldest first. A run has at most a few thousand steps.
     pub past: Vec<(u64, &'static str)>,
 }
 
@@ -95,20 +95,20 @@ impl LabView {
             self.lines.push_back(line);
         }
         let mut past = self.lanes.take(&thread).map_or(Vec::new(), |lane| lane.past);
-        if past.last().is_none_or(|(_, last)| *last != mood(step)) {
-            past.push((self.now_ms, mood(step)));
+        if past.last().is_none_or(|(_, last)| *last != step_category(step)) {
+            past.push((self.now_ms, step_category(step)));
         }
         self.lanes.put(thread, Lane { step: step.clone(), past });
     }
 }
 
 /// Describes a step as the log does, omitting the text of a logged message.
-pub fn words(step: &LabStep) -> String {
+pub fn step_label(step: &LabStep) -> String {
     if let LabStep::Logged { .. } = step { "logged message".to_owned() } else { step.to_string() }
 }
 
 /// Returns the category that sets a step's colour: `wait`, `work`, `lock` or `done`.
-pub fn mood(step: &LabStep) -> &'static str {
+pub fn step_category(step: &LabStep) -> &'static str {
     match step {
         LabStep::WaitsForPermit | LabStep::WaitsForPacket | LabStep::WaitsForLock => "wait",
         LabStep::Works
@@ -120,6 +120,10 @@ pub fn mood(step: &LabStep) -> &'static str {
         LabStep::ReleasedPermit | LabStep::Finished => "done",
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{step_category as mood, step_label as words};
 
 #[cfg(test)]
 mod tests {

@@ -70,18 +70,18 @@ impl UploadPhase {
 }
 
 /// Estimates the seconds remaining at `speed` bytes per second, rounded up. `None` if `speed` is zero.
-pub fn left_s(sent: u64, total: u64, speed: u64) -> Option<u64> {
+pub fn remaining_secs(sent: u64, total: u64, speed: u64) -> Option<u64> {
     (speed > 0).then(|| total.saturating_sub(sent).div_ceil(speed))
 }
 
 /// Measures the speed of one upload from its progress.
 #[derive(Debug, Clone)]
-pub struct Meter {
+pub struct SpeedMeter {
     /// Pairs of (time in milliseconds, total bytes sent).
     samples: VecDeque<(u64, u64)>,
 }
 
-impl Meter {
+impl SpeedMeter {
     /// Creates a meter for an upload that starts at `now_ms`.
     pub fn new(now_ms: u64) -> Self {
         Self { samples: [(now_ms, 0)].into() }
@@ -99,13 +99,17 @@ impl Meter {
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{SpeedMeter as Meter, remaining_secs as left_s};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn speed_uses_two_second_window() {
-        let mut meter = Meter::new(0);
+        let mut meter = SpeedMeter::new(0);
         assert_eq!(meter.note(1000, 5000), Some(5000));
         let speeds: Vec<_> = (2..10).map(|s| meter.note(s * 1000, 5000 + (s - 1) * 1000)).collect();
         assert_eq!(speeds.last(), Some(&Some(1000)));
@@ -115,15 +119,15 @@ mod tests {
     #[test]
     fn remaining_time_follows_speed() {
         assert_eq!(
-            [left_s(0, 1000, 100), left_s(950, 1000, 100), left_s(1000, 1000, 100)],
+            [remaining_secs(0, 1000, 100), remaining_secs(950, 1000, 100), remaining_secs(1000, 1000, 100)],
             [Some(10), Some(1), Some(0)]
         );
-        assert_eq!(left_s(0, 1000, 0), None, "a stalled upload has no estimate");
+        assert_eq!(remaining_secs(0, 1000, 0), None, "a stalled upload has no estimate");
     }
 
     #[test]
     fn short_interval_gives_no_speed() {
-        let mut meter = Meter::new(0);
+        let mut meter = SpeedMeter::new(0);
         assert_eq!(meter.note(20, 1_000_000), None);
     }
 }

@@ -36,7 +36,7 @@ pub struct Arrival {
 
 /// Propagation trace of one file version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Way {
+pub struct Trace {
     /// Written to the server's stable storage.
     pub stored: Step,
     /// Confirmed by the broker.
@@ -58,14 +58,14 @@ pub struct Way {
     pub is_deleted: bool,
 }
 
-impl Way {
+impl Trace {
     /// Builds the trace of a file version that the server has acknowledged.
     pub fn of(overview: &Overview, file: &FileId, version: Version) -> Self {
         let stored = Step::Done { after_ms: None };
         match overview.files.get(file) {
             Some(view) if view.version == version => {
                 let (reach, copies) = (overview.reach(file), Some(view.spread(&overview.peers)));
-                Self { stored, reach, copies, ..Self::told(view, overview.bridge.is_some()) }
+                Self { stored, reach, copies, ..Self::from_view(view, overview.bridge.is_some()) }
             }
             Some(view) if view.version > version => {
                 let is_deleted = view.change == Some(ChangeKind::Deleted);
@@ -76,12 +76,13 @@ impl Way {
         }
     }
 
-    fn told(view: &FileView, bridge: bool) -> Self {
+    fn from_view(view: &FileView, bridge: bool) -> Self {
         let after = |at_ms: u64| view.stored_ms.map(|stored_ms| at_ms.saturating_sub(stored_ms));
         let arrival = |Reached { peers, members, at_ms }| Arrival { peers, members, after_ms: after(at_ms) };
         let done = |at_ms: Option<u64>| at_ms.map(|at_ms| Step::Done { after_ms: after(at_ms) });
         // A stream that reported the store also reports later stages, except those of a bridge in another process.
-        let open = |tells: bool| if tells && view.stored_ms.is_some() { Step::NotYet } else { Step::Unknown };
+        let open =
+            |is_reported: bool| if is_reported && view.stored_ms.is_some() { Step::NotYet } else { Step::Unknown };
         let entered = done(view.forwarded_ms).unwrap_or(open(bridge));
         // The bridge consumes from the broker, so forwarded implies published.
         let published = match entered {
@@ -119,12 +120,12 @@ impl Way {
 
     /// Describes delivery of the update: the final result, or the progress so far.
     pub fn result(&self) -> String {
-        arrived(self.arrival, self.reach)
+        delivery_summary(self.arrival, self.reach)
     }
 
     /// Describes replication of the content: the final result, or the progress so far.
     pub fn bytes(&self) -> String {
-        format!("content: {}", arrived(self.held, self.copies))
+        format!("content: {}", delivery_summary(self.held, self.copies))
     }
 
     /// Returns the status of the content replication stage.
@@ -142,7 +143,7 @@ impl Way {
         }
         let (arrival, reach) = (self.arrival?, self.reach?);
         let same = (reach.have, reach.members()) == (arrival.peers, arrival.members);
-        (!same).then(|| format!("now {}", reach_words(&reach)))
+        (!same).then(|| format!("now {}", reach_summary(&reach)))
     }
 
     /// Returns whether every peer, including offline ones, had the update when delivery completed or has it now.
@@ -168,9 +169,9 @@ fn step_of(arrival: Option<Arrival>, reach: Option<Reach>) -> Step {
     }
 }
 
-fn arrived(arrival: Option<Arrival>, reach: Option<Reach>) -> String {
+fn delivery_summary(arrival: Option<Arrival>, reach: Option<Reach>) -> String {
     let Some(Arrival { peers, members, after_ms }) = arrival else {
-        return reach.map_or_else(|| "peers".to_owned(), |reach| reach_words(&reach));
+        return reach.map_or_else(|| "peers".to_owned(), |reach| reach_summary(&reach));
     };
     let time = after_ms.map(|ms| format!(", {} after it was stored", format::millis(ms))).unwrap_or_default();
     let down = members.saturating_sub(peers);
@@ -179,7 +180,7 @@ fn arrived(arrival: Option<Arrival>, reach: Option<Reach>) -> String {
 }
 
 /// Returns a progress line for each peer that is downloading or waiting for the file's content.
-pub fn copies_on_their_way(view: &FileView, name: impl Fn(&PeerId) -> String) -> Vec<String> {
+pub fn pending_downloads(view: &FileView, name: impl Fn(&PeerId) -> String) -> Vec<String> {
     let line = |(peer, copy): (&PeerId, &CopyView)| match &copy.state {
         CopyState::Whole => None,
         CopyState::Coming { held_bytes, bytes_per_second, from } => {
@@ -198,15 +199,19 @@ pub fn copies_on_their_way(view: &FileView, name: impl Fn(&PeerId) -> String) ->
 }
 
 /// Formats peer counts, such as `2 of 5 peers, 1 behind, 2 down`.
-pub fn reach_words(reach: &Reach) -> String {
+pub fn reach_summary(reach: &Reach) -> String {
     let all = match reach.members() {
         0 => "no local peers".to_owned(),
         members => format!("{} of {}", reach.have, format::counted(members.into(), "peer")),
     };
     let others = [(reach.behind, "behind"), (reach.down, "down"), (reach.elsewhere, "remote (status unknown)")];
-    let others = others.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
+    let others = others.into_iter().filter(|(count, _)| *count > 0).map(|(count, label)| format!("{count} {label}"));
     std::iter::once(all).chain(others).collect::<Vec<_>>().join(", ")
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{Trace as Way, pending_downloads as copies_on_their_way, reach_summary as reach_words};
 
 #[cfg(test)]
 mod tests {
@@ -265,36 +270,40 @@ mod tests {
         overview
     }
 
-    fn way(overview: &Overview) -> Way {
-        Way::of(overview, &file(), V1)
+    fn trace_of(overview: &Overview) -> Trace {
+        Trace::of(overview, &file(), V1)
     }
 
     const STORED: Step = Step::Done { after_ms: None };
 
     #[test]
     fn upload_is_stored_while_broker_is_down() {
-        let way = way(&after([(1, started(1)), (10, stored())]));
-        assert_eq!((way.stored, way.published, way.entered), (STORED, Step::NotYet, Step::NotYet));
-        assert_eq!((way.spread(), way.result().as_str()), (Step::NotYet, "0 of 1 peer, 1 behind"));
+        let trace = trace_of(&after([(1, started(1)), (10, stored())]));
+        assert_eq!((trace.stored, trace.published, trace.entered), (STORED, Step::NotYet, Step::NotYet));
+        assert_eq!((trace.spread(), trace.result().as_str()), (Step::NotYet, "0 of 1 peer, 1 behind"));
     }
 
     #[test]
     fn upload_is_stored_without_peers() {
-        let way = way(&after([(10, stored()), (12, published())]));
-        assert_eq!((way.stored, way.published), (STORED, Step::Done { after_ms: Some(2) }));
-        assert_eq!((way.spread(), way.result().as_str()), (Step::NotYet, "no local peers"));
+        let trace = trace_of(&after([(10, stored()), (12, published())]));
+        assert_eq!((trace.stored, trace.published), (STORED, Step::Done { after_ms: Some(2) }));
+        assert_eq!((trace.spread(), trace.result().as_str()), (Step::NotYet, "no local peers"));
     }
 
     #[test]
     fn later_stages_are_unknown_after_restart() {
         let mut overview = Overview::new(10, true);
-        assert_eq!(way(&overview), Way { stored: STORED, ..Way::default() }, "the overview has no entry for the file");
+        assert_eq!(
+            trace_of(&overview),
+            Trace { stored: STORED, ..Trace::default() },
+            "the overview has no entry for the file"
+        );
         overview.load_catalogue(peer(1), [(file(), V1)]);
         feed(&mut overview, [(5, started(1))]);
-        let way = way(&overview);
-        assert_eq!((way.stored, way.published, way.entered), (STORED, Step::Unknown, Step::Unknown));
+        let trace = trace_of(&overview);
+        assert_eq!((trace.stored, trace.published, trace.entered), (STORED, Step::Unknown, Step::Unknown));
         assert_eq!(
-            (way.spread(), way.result().as_str()),
+            (trace.spread(), trace.result().as_str()),
             (STORED, "1 of 1 peer"),
             "holders are known but delivery times are not"
         );
@@ -304,22 +313,25 @@ mod tests {
     fn external_bridge_stage_is_unknown() {
         let mut overview = Overview::new(10, false);
         feed(&mut overview, [(10, stored()), (12, published())]);
-        assert_eq!(way(&overview).entered, Step::Unknown);
+        assert_eq!(trace_of(&overview).entered, Step::Unknown);
     }
 
     #[test]
     fn entry_acknowledgement_may_follow_delivery() {
         let mut overview = after([(1, started(1)), (10, stored()), (11, published()), (12, applied(1))]);
-        assert_eq!((way(&overview).spread(), way(&overview).entered), (Step::Done { after_ms: Some(2) }, Step::NotYet));
+        assert_eq!(
+            (trace_of(&overview).spread(), trace_of(&overview).entered),
+            (Step::Done { after_ms: Some(2) }, Step::NotYet)
+        );
         feed(&mut overview, [(87, forwarded())]);
-        assert_eq!(way(&overview).spread(), Step::Done { after_ms: Some(2) });
-        assert_eq!(way(&overview).entered, Step::Done { after_ms: Some(77) });
+        assert_eq!(trace_of(&overview).spread(), Step::Done { after_ms: Some(2) });
+        assert_eq!(trace_of(&overview).entered, Step::Done { after_ms: Some(77) });
     }
 
     #[test]
     fn forwarded_implies_published() {
         let overview = after([(10, stored()), (20, forwarded())]);
-        assert_eq!(way(&overview).published, Step::Done { after_ms: None });
+        assert_eq!(trace_of(&overview).published, Step::Done { after_ms: None });
     }
 
     #[test]
@@ -327,16 +339,16 @@ mod tests {
         let mut overview =
             after([(1, started(1)), (1, started(2)), (10, stored()), (11, applied(1)), (12, applied(2))]);
         let result = "2 of 2 peers, 2 ms after it was stored";
-        assert_eq!((way(&overview).result().as_str(), way(&overview).since()), (result, None));
+        assert_eq!((trace_of(&overview).result().as_str(), trace_of(&overview).since()), (result, None));
         feed(&mut overview, [(1000, killed(2))]);
-        assert_eq!(way(&overview).result(), result);
-        assert_eq!(way(&overview).since().as_deref(), Some("now 1 of 2 peers, 1 down"));
+        assert_eq!(trace_of(&overview).result(), result);
+        assert_eq!(trace_of(&overview).since().as_deref(), Some("now 1 of 2 peers, 1 down"));
         overview.load_catalogue(peer(2), [(file(), V1)]);
         feed(&mut overview, [(5710, started(2))]);
-        assert_eq!((way(&overview).result().as_str(), way(&overview).since()), (result, None));
+        assert_eq!((trace_of(&overview).result().as_str(), trace_of(&overview).since()), (result, None));
         feed(&mut overview, [(7000, started(3)), (7300, applied(3))]);
-        assert_eq!(way(&overview).result(), result);
-        assert_eq!(way(&overview).since().as_deref(), Some("now 3 of 3 peers"));
+        assert_eq!(trace_of(&overview).result(), result);
+        assert_eq!(trace_of(&overview).since().as_deref(), Some("now 3 of 3 peers"));
     }
 
     #[test]
@@ -344,11 +356,11 @@ mod tests {
         let mut overview = after((1..=5).map(|n| (1, started(n))));
         feed(&mut overview, [(2, killed(4)), (2, killed(5)), (10, stored())]);
         feed(&mut overview, (1..=3).map(|n| (12, applied(n))));
-        let way = way(&overview);
-        assert_eq!(way.result(), "3 of 5 peers, 2 ms after it was stored; 2 offline at the time");
-        assert!(!way.is_whole());
+        let trace = trace_of(&overview);
+        assert_eq!(trace.result(), "3 of 5 peers, 2 ms after it was stored; 2 offline at the time");
+        assert!(!trace.is_whole());
         assert_eq!(
-            way.reach.map(|reach| (reach_words(&reach), reach.is_whole())),
+            trace.reach.map(|reach| (reach_summary(&reach), reach.is_whole())),
             Some(("3 of 5 peers, 2 down".to_owned(), false))
         );
     }
@@ -356,13 +368,13 @@ mod tests {
     #[test]
     fn summary_lists_each_peer_category() {
         let reach = Reach { have: 2, behind: 1, down: 2, elsewhere: 3 };
-        assert_eq!(reach_words(&reach), "2 of 5 peers, 1 behind, 2 down, 3 remote (status unknown)");
+        assert_eq!(reach_summary(&reach), "2 of 5 peers, 1 behind, 2 down, 3 remote (status unknown)");
     }
 
     #[test]
     fn trace_survives_server_restart() {
-        let seen = way(&after([(1, started(1)), (10, stored()), (11, published()), (12, applied(1))]));
-        let restarted = way(&Overview::new(10, true)).after(Some(&seen));
+        let seen = trace_of(&after([(1, started(1)), (10, stored()), (11, published()), (12, applied(1))]));
+        let restarted = trace_of(&Overview::new(10, true)).after(Some(&seen));
         assert_eq!(restarted.published, Step::Done { after_ms: Some(1) });
         assert_eq!(restarted.result(), "1 of 1 peer, 2 ms after it was stored");
     }
@@ -370,12 +382,12 @@ mod tests {
     #[test]
     fn superseded_version_keeps_its_trace() {
         let mut overview = after([(1, started(1)), (10, stored()), (12, applied(1))]);
-        let seen = way(&overview);
+        let seen = trace_of(&overview);
         feed(&mut overview, [(50, changed(Version(2), ChangeKind::Updated))]);
-        let replaced = way(&overview).after(Some(&seen));
+        let replaced = trace_of(&overview).after(Some(&seen));
         assert_eq!(replaced.result(), "1 of 1 peer, 2 ms after it was stored");
         assert_eq!(replaced.since().as_deref(), Some("superseded by v2"));
         feed(&mut overview, [(60, changed(Version(3), ChangeKind::Deleted))]);
-        assert_eq!(way(&overview).after(Some(&replaced)).since().as_deref(), Some("since deleted"));
+        assert_eq!(trace_of(&overview).after(Some(&replaced)).since().as_deref(), Some("since deleted"));
     }
 }

@@ -5,12 +5,12 @@ use std::collections::HashSet;
 use leptos::prelude::*;
 use leptos::tachys::view::keyed::keyed;
 use shared::ids::FileId;
-use shared::wire::event::{Entry, Names};
+use shared::wire::event::{DisplayNames, Entry};
 
 use super::list;
 use crate::format;
 use crate::model::Model;
-use crate::place::Place;
+use crate::place::Tab;
 
 /// A row's content, which is also its key: a row keeps its DOM nodes and focus when newer events arrive.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -30,11 +30,11 @@ pub fn log<'a>(
     utc_offset_min: i32,
     has_links: bool,
 ) -> AnyView {
-    let names = Names { peer: &|peer| model.peer_label(peer), file: file_name };
+    let names = DisplayNames { peer: &|peer| model.peer_label(peer), file: file_name };
     let rows = entries.map(|entry| Row {
         seq: entry.seq,
         time: format::clock(entry.at_ms, utc_offset_min),
-        href: has_links.then(|| Place::moment(entry.at_ms, entry.event.file())),
+        href: has_links.then(|| Tab::moment(entry.at_ms, entry.event.file())),
         topic: entry.event.topic(),
         sentence: entry.event.sentence(&names),
     });

@@ -10,7 +10,7 @@ use shared::wire::rest::{LinkOut, PeerSaysOut};
 
 use super::{list, table};
 use crate::model::Model;
-use crate::place::Place;
+use crate::place::Tab;
 use crate::{format, picture};
 
 const MAX_FILES: usize = 50;
@@ -27,9 +27,9 @@ pub fn links(model: &Model, report: &PeerSaysOut, other: Option<&PeerId>) -> Any
     list(report.links.iter().filter(is_selected).map(row))
 }
 
-/// Describes the role and state of the server component at `index` in [`picture::parts`], if there is one.
+/// Describes the role and state of the server component at `index` in [`picture::server_components`], if there is one.
 pub fn server_component(model: &Model, index: usize) -> Option<AnyView> {
-    let title = picture::parts(model, None).into_iter().nth(index)?.words;
+    let title = picture::server_components(model, None).into_iter().nth(index)?.words;
     let (overview, outbox) = (model.overview()?, model.outbox().unwrap_or_default());
     let outage = |state: &Option<PartState>| match state {
         Some(PartState::Down { reason }) => format!(" Unavailable: {reason}"),
@@ -70,7 +70,7 @@ pub fn files(model: &Model, peer: &PeerId, name: &dyn Fn(&FileId) -> String) -> 
             Some(CopyState::Waits { reason }) => format!("waiting: {reason}"),
             None => "metadata only".to_owned(),
         };
-        let href = format!("{}/{file}", Place::Files.address());
+        let href = format!("{}/{file}", Tab::Files.address());
         Some(view! { <li><a href=href>{name(file)}</a>{format!(" v{}: {state}", held.version)}</li> }.into_any())
     };
     // File IDs sort by creation time.

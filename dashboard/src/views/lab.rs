@@ -6,7 +6,7 @@ use shared::wire::lab::{DeadlockOut, LabThread, RaceOut, TurnsOut};
 use super::{list, table};
 use crate::format;
 use crate::interleavings::{ORDERS, run};
-use crate::model::lab::{LabView, Lane, mood, words};
+use crate::model::lab::{LabView, Lane, step_category, step_label};
 
 /// Renders a list item per thread, with its current step and a strip of its past activity.
 pub fn lanes(lab: &LabView) -> AnyView {
@@ -19,7 +19,7 @@ pub fn lanes(lab: &LabView) -> AnyView {
     let item = |(thread, lane): &(LabThread, Lane)| {
         let ends = lane.past.iter().skip(1).map(|(at_ms, _)| *at_ms).chain([lab.now_ms]);
         let strip = list(lane.past.iter().zip(ends).map(rect));
-        let (category, label) = (mood(&lane.step), words(&lane.step));
+        let (category, label) = (step_category(&lane.step), step_label(&lane.step));
         view! {
             <li data-mood=category>
                 <strong>{thread.to_string()}</strong>
@@ -124,7 +124,7 @@ mod tests {
             "x=\"250\" width=\"750\" height=\"1\" data-mood=\"work\"",
         ];
         assert!(rects.iter().all(|rect| html.contains(rect)), "{html}");
-        assert!(html.contains(&words(&LabStep::ReleasedPermit)), "{html}");
+        assert!(html.contains(&step_label(&LabStep::ReleasedPermit)), "{html}");
     }
 
     #[test]

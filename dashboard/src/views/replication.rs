@@ -12,7 +12,7 @@ use super::list;
 use crate::format;
 use crate::layout::clockwise;
 use crate::model::Model;
-use crate::model::way::{copies_on_their_way, reach_words};
+use crate::model::way::{pending_downloads, reach_summary};
 
 /// Renders a bar and a summary of the peers that have the metadata and content of a file's latest version.
 pub fn status(model: &Model, file: &FileOut) -> AnyView {
@@ -24,13 +24,13 @@ pub fn status(model: &Model, file: &FileOut) -> AnyView {
         return label(replicas.unwrap_or_else(|| "unknown".to_owned()));
     };
     let (metadata, content) = (state.reach(&overview.peers), state.spread(&overview.peers));
-    let summary = label(reach_words(&metadata));
+    let summary = label(reach_summary(&metadata));
     if metadata.is_whole() && content.is_whole() {
         return list([complete_bar(&metadata), summary]);
     }
-    let mut details = copies_on_their_way(state, |peer| model.peer_label(peer));
+    let mut details = pending_downloads(state, |peer| model.peer_label(peer));
     if content != metadata || !details.is_empty() {
-        details.insert(0, format!("content: {}", reach_words(&content)));
+        details.insert(0, format!("content: {}", reach_summary(&content)));
     }
     list([cells(overview, state), summary, view! { <small class="muted">{details.join("; ")}</small> }.into_any()])
 }

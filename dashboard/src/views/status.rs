@@ -3,7 +3,7 @@
 use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
-use shared::wire::overview::Ledger;
+use shared::wire::overview::DeliveryCounters;
 
 use super::list;
 use crate::model::Model;
@@ -52,7 +52,7 @@ pub fn state_label(state: PeerState) -> &'static str {
 
 /// Renders the server components as list items, as a text alternative to the graph.
 pub fn pipeline(model: &Model) -> AnyView {
-    let components = picture::parts(model, None).into_iter();
+    let components = picture::server_components(model, None).into_iter();
     list(components.map(|component| view! { <li data-tone=component.tone>{component.words}</li> }.into_any()))
 }
 
@@ -60,7 +60,7 @@ pub fn pipeline(model: &Model) -> AnyView {
 pub fn ledger(model: &Model) -> String {
     let overview = model.overview().filter(|overview| overview.ledger.acknowledged > 0);
     let Some(overview) = overview else { return String::new() };
-    let Ledger { acknowledged, delivered, repeated, .. } = overview.ledger;
+    let DeliveryCounters { acknowledged, delivered, repeated, .. } = overview.ledger;
     let counts = [
         Some(format!("{} acknowledged", format::counted(acknowledged, "change"))),
         // An external bridge does not report its deliveries.

@@ -8,9 +8,9 @@ use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 
 use super::list;
-use crate::lane::{Lane, WIDTH, place};
+use crate::lane::{Timeline, WIDTH, x_position};
 use crate::model::Model;
-use crate::model::way::Way;
+use crate::model::way::Trace;
 use crate::place::Ripple;
 use crate::{format, picture};
 
@@ -28,8 +28,8 @@ pub fn is_available(model: &Model, file: &FileId) -> bool {
 pub fn summary(model: &Model, file: &FileId, name: &str, has_content: bool) -> Option<AnyView> {
     let overview = model.overview()?;
     let state = overview.files.get(file)?;
-    let trace = Way::of(overview, file, state.version);
-    let chart = Lane::of(state, &overview.peers).as_ref().map(timeline);
+    let trace = Trace::of(overview, file, state.version);
+    let chart = Timeline::of(state, &overview.peers).as_ref().map(timeline);
     let is_deleted = state.change == Some(ChangeKind::Deleted);
     let reach = format!("{} to {}", if is_deleted { "Deletion known" } else { "Known" }, trace.result());
     let view = view! {
@@ -42,15 +42,15 @@ pub fn summary(model: &Model, file: &FileId, name: &str, has_content: bool) -> O
 }
 
 /// Returns the timeline of `version`, or `None` if the event stream no longer covers it.
-pub fn timeline_of(model: &Model, file: &FileId, version: Version) -> Option<Lane> {
+pub fn timeline_of(model: &Model, file: &FileId, version: Version) -> Option<Timeline> {
     let overview = model.overview()?;
-    Lane::of(overview.files.get(file).filter(|state| state.version == version)?, &overview.peers)
+    Timeline::of(overview.files.get(file).filter(|state| state.version == version)?, &overview.peers)
 }
 
 /// Renders a timeline's curves, axis labels and server stages.
-pub fn timeline(data: &Lane) -> AnyView {
+pub fn timeline(data: &Timeline) -> AnyView {
     let axis = data.axis();
-    let left = |ms| format!("{}%", place(axis, ms) / 10);
+    let left = |ms| format!("{}%", x_position(axis, ms) / 10);
     let mark = |ms| view! { <i style:left=left(ms)>{format::millis(ms)}</i> }.into_any();
     let stage = |&(ms, name): &(u64, &'static str)| view! { <b style:left=left(ms)><span>{name}</span></b> }.into_any();
     view! {
@@ -65,10 +65,10 @@ pub fn timeline(data: &Lane) -> AnyView {
 }
 
 /// Returns an SVG path that rises by one step at each of the given times.
-fn curve(data: &Lane, times: &[u64]) -> String {
+fn curve(data: &Timeline, times: &[u64]) -> String {
     let axis = data.axis();
     let mut path = format!("M0 {HEIGHT}");
-    let mut steps = times.iter().map(|ms| place(axis, *ms)).enumerate().peekable();
+    let mut steps = times.iter().map(|ms| x_position(axis, *ms)).enumerate().peekable();
     while let Some((number, x)) = steps.next() {
         // Of several steps at the same x, draw only the last, which is the highest.
         if steps.peek().is_none_or(|(_, next)| *next != x) {
@@ -82,7 +82,7 @@ fn curve(data: &Lane, times: &[u64]) -> String {
 /// Explains why the graph cannot show the requested trace. Returns an empty string if it can.
 pub fn unavailable_notice(model: &Model, ripple: &Ripple) -> &'static str {
     let has_data = |overview: &Overview| {
-        overview.files.get(&ripple.file).is_some_and(|view| picture::is_told(overview, ripple, view))
+        overview.files.get(&ripple.file).is_some_and(|view| picture::has_trace_data(overview, ripple, view))
     };
     if model.overview().is_none_or(has_data) {
         ""
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn curves_rise_with_each_peer() {
-        let data = Lane { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 };
+        let data = Timeline { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 };
         let html = render(timeline(&data));
         for expected in ["\"M0 100H152V50H513V0H1000\"", "\"M0 100H997V50H1000V100Z\"", "left:51%;\">10 ms</i>"] {
             assert!(html.contains(expected), "{expected}: {html}");
@@ -107,6 +107,6 @@ mod tests {
 
     #[test]
     fn empty_timeline_has_a_flat_curve() {
-        assert!(render(timeline(&Lane::default())).contains("d=\"M0 100H1000\""));
+        assert!(render(timeline(&Timeline::default())).contains("d=\"M0 100H1000\""));
     }
 }

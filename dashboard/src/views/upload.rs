@@ -4,7 +4,7 @@ use leptos::prelude::*;
 
 use super::list;
 use crate::format;
-use crate::model::way::{Step, Way};
+use crate::model::way::{Step, Trace};
 
 /// A step's `data-step` value, icon and screen reader label.
 #[derive(Clone, Copy)]
@@ -15,7 +15,7 @@ struct Mark {
 }
 
 /// Renders an upload's progress as a list. The server's stages are omitted once every peer has the content.
-pub fn steps(trace: &Way) -> AnyView {
+pub fn steps(trace: &Trace) -> AnyView {
     let mut items = Vec::new();
     let is_everywhere = trace.held.is_some() && trace.is_whole();
     let steps = [("Stored", trace.stored), ("Broker", trace.published), ("Entry peer", trace.entered)];
@@ -66,7 +66,7 @@ mod tests {
     fn steps_show_their_state() {
         let published = Step::Done { after_ms: Some(2) };
         let arrival = Some(Arrival { peers: 3, members: 4, after_ms: Some(7) });
-        let trace = Way { stored: Step::Done { after_ms: None }, published, arrival, ..Way::default() };
+        let trace = Trace { stored: Step::Done { after_ms: None }, published, arrival, ..Trace::default() };
         let html = render(steps(&trace));
         for expected in [
             "</span>Stored<span class=\"hidden\"> (done)",
@@ -78,7 +78,7 @@ mod tests {
             assert!(html.contains(expected), "{expected}: {html}");
         }
         let arrival = Some(Arrival { peers: 4, members: 4, after_ms: Some(7) });
-        let html = render(steps(&Way { arrival, held: arrival, ..trace }));
+        let html = render(steps(&Trace { arrival, held: arrival, ..trace }));
         assert!(html.contains("4 of 4 peers, 7 ms after") && !html.contains("Broker"), "{html}");
     }
 }

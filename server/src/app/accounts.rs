@@ -8,9 +8,9 @@ use shared::wire::accounts::Accounts;
 use crate::accounts::{add_user, change_role, create_token, load, remove_user, revoke_token};
 use crate::app::BadInput;
 use crate::cli::accounts::{Token, User};
-use crate::cli::cluster::Directory;
+use crate::cli::cluster::DataDirFlag;
 use crate::output::Output;
-use crate::store::opening::CATALOGUE;
+use crate::store::opening::CATALOGUE_FILE;
 use crate::wall;
 
 pub(super) fn run_user(command: User) -> anyhow::Result<()> {
@@ -19,7 +19,7 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
         User::Add(flags) => {
             let dir = &flags.directory.data_dir;
             let is_first = add_user(dir, &flags.name, flags.role).map_err(BadInput::from)?;
-            if !dir.join(CATALOGUE).exists() {
+            if !dir.join(CATALOGUE_FILE).exists() {
                 writeln!(
                     out,
                     "No server has run in {} yet. Check that --data-dir is correct.",
@@ -75,6 +75,6 @@ pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn accounts(directory: &Directory) -> Result<Accounts, BadInput> {
+fn accounts(directory: &DataDirFlag) -> Result<Accounts, BadInput> {
     Ok(load(&directory.data_dir)?.unwrap_or_default())
 }

@@ -14,13 +14,13 @@ use crate::app::BadInput;
 use crate::app::data_dir::lock;
 use crate::broker::explain;
 use crate::cli::cluster::{
-    Backup, Cluster as Command, Directory, Init, Invite, Join, Members, Renew, Restore, Revoke, Status as StatusFlags,
-    Verify,
+    Backup, Cluster as Command, DataDirFlag, Init, Invite, Join, Members, Renew, Restore, Revoke,
+    Status as StatusFlags, Verify,
 };
 use crate::cluster::admin::Revoked;
 use crate::cluster::backup::{self, RecoveryKey};
-use crate::cluster::invitation::Word;
-use crate::cluster::receipts::{Checker, Proof, hash_of};
+use crate::cluster::invitation::EncodedInvitation;
+use crate::cluster::receipts::{ReceiptVerifier, VerifiedReceipt, hash_of};
 use crate::cluster::succession::{self, Rotated};
 use crate::cluster::{self, ClusterError, admin, renewal};
 use crate::dial::HostPort;
@@ -28,13 +28,13 @@ use crate::output::Output;
 use crate::wall;
 
 /// A member that has not renewed for this long (twice the renewal interval) is probably offline or unreachable.
-const SILENT: Duration = Duration::from_hours(48);
+const RENEWAL_OVERDUE: Duration = Duration::from_hours(48);
 /// Timeout for checking that a peer listens at the invitation's address.
-const CONNECT_LIMIT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Default port of a server's first local peer.
-const USUAL_PORT: u16 = 9001;
+const DEFAULT_PEER_PORT: u16 = 9001;
 /// A documentation address (RFC 5737, section 3), used only for a route lookup. No packets are sent to it.
-const ELSEWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const ROUTE_LOOKUP_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
@@ -47,16 +47,16 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Backup(flags) => back_up(&flags),
         Command::Restore(flags) => restore(flags),
         Command::Renew(flags) => renew_through(flags).await,
-        Command::Rotate(Directory { data_dir }) => rotate(&data_dir),
+        Command::Rotate(DataDirFlag { data_dir }) => rotate(&data_dir),
         Command::Verify(flags) => verify(&flags),
-        Command::Leave(Directory { data_dir }) => leave(&data_dir),
+        Command::Leave(DataDirFlag { data_dir }) => leave(&data_dir),
     }
 }
 
 fn init(Init { name, directory }: &Init) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let _lock = lock(dir)?;
-    let machine = cluster::begin(dir, name).map_err(BadInput::from)?;
+    let machine = cluster::init(dir, name).map_err(BadInput::from)?;
     let mut out = Output::default();
     writeln!(out, "Created the cluster {name}. Its first member is this machine, {}.", machine.short())?;
     writeln!(
@@ -72,25 +72,25 @@ fn init(Init { name, directory }: &Init) -> anyhow::Result<()> {
 }
 
 fn invite(flags: &Invite) -> anyhow::Result<()> {
-    let place = flags.address.clone().map_or_else(own_place, Ok)?;
-    let invited = admin::invite(&flags.directory.data_dir, &place, flags.role, flags.uses, flags.expires);
-    writeln!(Output::default(), "grapevine cluster join {}", Word(invited.map_err(BadInput::from)?))?;
-    let answers = place.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_LIMIT).is_ok());
-    let missing = if answers { "" } else { ", where no peer is listening yet" };
+    let address = flags.address.clone().map_or_else(guess_own_address, Ok)?;
+    let invited = admin::invite(&flags.directory.data_dir, &address, flags.role, flags.uses, flags.expires);
+    writeln!(Output::default(), "grapevine cluster join {}", EncodedInvitation(invited.map_err(BadInput::from)?))?;
+    let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());
+    let missing = if is_listening { "" } else { ", where no peer is listening yet" };
     // Use stderr so that stdout contains only the runnable command.
     let mut stderr = std::io::stderr();
     writeln!(
         stderr,
-        "The new machine will connect to {place}{missing}. To use another address, create the invitation \
+        "The new machine will connect to {address}{missing}. To use another address, create the invitation \
          with --address HOST:PORT"
     )?;
     Ok(())
 }
 
-async fn join(Join { invitation: Word(invitation), directory }: Join) -> anyhow::Result<()> {
+async fn join(Join { invitation: EncodedInvitation(invitation), directory }: Join) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let _lock = lock(dir)?;
-    let admission = cluster::join(dir, &invitation).await.map_err(not_let_in)?;
+    let admission = cluster::join(dir, &invitation).await.map_err(classify_join_error)?;
     let mut out = Output::default();
     writeln!(out, "This machine is now a member of the cluster {}.", admission.cluster)?;
     let start = match admission.role {
@@ -102,7 +102,7 @@ async fn join(Join { invitation: Word(invitation), directory }: Join) -> anyhow:
 }
 
 /// Classifies enrolment failures as runtime errors, since the network may be at fault, and the rest as bad input.
-fn not_let_in(error: ClusterError) -> anyhow::Error {
+fn classify_join_error(error: ClusterError) -> anyhow::Error {
     match error {
         ClusterError::Join(error) => error.into(),
         error => BadInput::from(error).into(),
@@ -116,12 +116,12 @@ fn members(Members { json, directory }: &Members) -> anyhow::Result<()> {
     }
     let own = cluster::status(&directory.data_dir)?.machine;
     for member in members {
-        writeln!(out, "{}{}", line(&member), if member.machine == own { "  (this machine)" } else { "" })?;
+        writeln!(out, "{}{}", format_member(&member), if member.machine == own { "  (this machine)" } else { "" })?;
     }
     Ok(())
 }
 
-fn line(MemberOut { machine, role, since, host, revoked, .. }: &MemberOut) -> String {
+fn format_member(MemberOut { machine, role, since, host, revoked, .. }: &MemberOut) -> String {
     format!("{}  {role}  since {since}  {host}{}", machine.short(), if *revoked { "  revoked" } else { "" })
 }
 
@@ -166,7 +166,7 @@ fn restore(Restore { backup: file, recovery_key, directory }: Restore) -> anyhow
     let _lock = lock(dir)?;
     let key = match recovery_key {
         Some(key) => key,
-        None => asked_for_key()?,
+        None => prompt_recovery_key()?,
     };
     let Status { cluster, machine, .. } = backup::restore(dir, &file, &key).map_err(BadInput::from)?;
     let mut out = Output::default();
@@ -188,7 +188,7 @@ fn restore(Restore { backup: file, recovery_key, directory }: Restore) -> anyhow
     Ok(writeln!(out, "grapevine cluster renew HOST:PORT")?)
 }
 
-fn asked_for_key() -> anyhow::Result<RecoveryKey> {
+fn prompt_recovery_key() -> anyhow::Result<RecoveryKey> {
     writeln!(std::io::stderr(), "Enter the recovery key printed by `grapevine cluster backup`:")?;
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
@@ -198,7 +198,7 @@ fn asked_for_key() -> anyhow::Result<RecoveryKey> {
 async fn renew_through(Renew { address, directory }: Renew) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let could_invite = cluster::status(dir).map_err(BadInput::from)?.invites;
-    renewal::renew_through(dir, &address).await.map_err(not_let_in)?;
+    renewal::renew_through(dir, &address).await.map_err(classify_join_error)?;
     let mut out = Output::default();
     writeln!(out, "Renewed this machine's certificate.")?;
     if could_invite && !cluster::status(dir)?.invites {
@@ -211,14 +211,15 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
     let Rotated { follow, left } = succession::rotate(dir).map_err(BadInput::from)?;
     let mut out = Output::default();
     writeln!(out, "Rotated the CA key. These machines will switch to it when they next renew through this machine:")?;
-    let lately = wall::rfc3339(wall::now_ms().saturating_sub(u64::try_from(SILENT.as_millis()).unwrap_or_default()));
+    let cutoff =
+        wall::rfc3339(wall::now_ms().saturating_sub(u64::try_from(RENEWAL_OVERDUE.as_millis()).unwrap_or_default()));
     for member in follow {
-        let silent = if member.renewed < lately {
+        let overdue_note = if member.renewed < cutoff {
             "  (no renewal for over 48 hours; it may be offline or unable to reach this machine)"
         } else {
             ""
         };
-        writeln!(out, "{}{silent}", line(&member))?;
+        writeln!(out, "{}{overdue_note}", format_member(&member))?;
     }
     writeln!(
         out,
@@ -234,7 +235,7 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
         )?;
     }
     for member in left {
-        writeln!(out, "{}", line(&member))?;
+        writeln!(out, "{}", format_member(&member))?;
     }
     writeln!(
         out,
@@ -252,30 +253,30 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
 }
 
 fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
-    let checker = Checker::of(&directory.data_dir).map_err(BadInput::from)?;
+    let checker = ReceiptVerifier::of(&directory.data_dir).map_err(BadInput::from)?;
     let text = fs::read(receipts).map_err(|error| BadInput::Unreadable(receipts.clone(), error))?;
     let response = serde_json::from_slice(&text).map_err(|error| BadInput::NoReceipts(receipts.clone(), error));
     let hash = |file: &PathBuf| hash_of(file).map_err(|error| BadInput::Unreadable(file.clone(), error));
     let (response, expected): (ReceiptsOut, _) = (response?, file.as_ref().map(hash).transpose()?);
-    let (mut out, mut proven) = (Output::default(), 0);
-    for word in &response.receipts {
-        match checker.check(word) {
+    let (mut out, mut valid) = (Output::default(), 0);
+    for encoded in &response.receipts {
+        match checker.check(encoded) {
             Ok(proof) if expected.is_some_and(|expected| expected != proof.receipt.content) => {
-                writeln!(out, "{}, which does not match --file", sentence(&proof))?;
+                writeln!(out, "{}, which does not match --file", format_proof(&proof))?;
             }
             Ok(proof) => {
-                proven += 1;
-                writeln!(out, "{}", sentence(&proof))?;
+                valid += 1;
+                writeln!(out, "{}", format_proof(&proof))?;
             }
             Err(error) => writeln!(out, "invalid receipt: {}", explain(&error))?,
         }
     }
     let all = response.receipts.len();
-    anyhow::ensure!(proven == all && all > 0, "verification failed: {proven} of {all} receipts are valid");
+    anyhow::ensure!(valid == all && all > 0, "verification failed: {valid} of {all} receipts are valid");
     Ok(())
 }
 
-fn sentence(Proof { receipt, peer, machine, is_revoked }: &Proof) -> String {
+fn format_proof(VerifiedReceipt { receipt, peer, machine, is_revoked }: &VerifiedReceipt) -> String {
     let (at, since) = (wall::rfc3339(receipt.at_ms), if *is_revoked { " (now revoked)" } else { "" });
     format!(
         "{at}  {} on machine {}{since} held {} bytes with the BLAKE3 hash {}",
@@ -299,7 +300,7 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
         writeln!(out, "{}", serde_json::to_string(&status)?)?;
         return Ok(());
     }
-    let more = if status.revoked && status.invites {
+    let note = if status.revoked && status.invites {
         " This machine was revoked, so other members reject its connections, but it holds the CA key. Unless \
          you revoked it from another machine with that key, the key was stolen: run `grapevine cluster \
          rotate` here."
@@ -315,7 +316,7 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
     };
     writeln!(
         out,
-        "{} is a member of the cluster {} with role {} and machine ID {}.{more}",
+        "{} is a member of the cluster {} with role {} and machine ID {}.{note}",
         dir.display(),
         status.cluster,
         status.role,
@@ -325,10 +326,10 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
 }
 
 /// Guesses the peer address at which other machines can reach this one.
-fn own_place() -> std::io::Result<HostPort> {
+fn guess_own_address() -> std::io::Result<HostPort> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     // Connecting a UDP socket selects the source address without sending a packet.
-    let reached = socket.connect(ELSEWHERE).and_then(|()| socket.local_addr());
+    let reached = socket.connect(ROUTE_LOOKUP_ADDR).and_then(|()| socket.local_addr());
     let own = reached.map_or(Ipv4Addr::LOCALHOST.into(), |addr| addr.ip());
-    Ok(SocketAddr::new(own, USUAL_PORT).into())
+    Ok(SocketAddr::new(own, DEFAULT_PEER_PORT).into())
 }

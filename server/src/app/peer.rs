@@ -11,54 +11,55 @@ use tracing::info;
 
 use crate::app::data_dir::lock;
 use crate::app::{
-    BadInput, OVERVIEW_FILES, SHUTDOWN_LIMIT, check_exposure, content_rules, export, gossip, listen, membership,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, content_rules, gossip_config, listen, membership,
+    start_exporter,
 };
 use crate::cli::peer::Peer;
-use crate::contents::Contents;
+use crate::contents::BlobStore;
 use crate::http::limits::Limits;
-use crate::http::window::{self, Window};
+use crate::http::window::{self, PeerUi};
 use crate::http::{self, HttpConfig};
 use crate::hub::Hub;
 use crate::log_lines::Line;
-use crate::peer::counts::Counts;
+use crate::peer::counts::EventCounters;
 use crate::peer::known::KnownFiles;
-use crate::peer::log::Logs;
+use crate::peer::log::PeerLoggers;
 use crate::peer::observer::Observers;
-use crate::peer::teller::Teller;
+use crate::peer::teller::EventPublisher;
 use crate::peer::{self, PeerConfig, door};
 use crate::shutdown::{StopSignals, Tasks};
-use crate::store::opening::CATALOGUE;
+use crate::store::opening::CATALOGUE_FILE;
 use crate::transfer::TransferConfig;
-use crate::transfer::depot::Depot;
+use crate::transfer::depot::SharedBlobs;
 
 /// Runs the peer until a shutdown signal arrives.
 pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle) -> anyhow::Result<()> {
     let (tasks, data_dir) = (Tasks::default(), flags.data_dir.as_deref());
-    if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE).exists()) {
+    if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
         return Err(BadInput::Servers(dir.display().to_string()).into());
     }
-    let cluster = membership::enter(&flags.overlay.cluster, data_dir, Role::Peer).await?;
+    let cluster = membership::load(&flags.overlay.cluster, data_dir, Role::Peer).await?;
     membership::refuse_new_identity(flags.new_identity, &cluster)?;
     check_exposure(flags.host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
     if let Some(address) = flags.ui_listen {
         check_exposure(address.ip(), flags.overlay.allow_unauthenticated)?;
     }
     let _lock = flags.data_dir.as_deref().map(lock).transpose()?;
-    membership::stay(&cluster, data_dir, None, &tasks);
+    membership::spawn_maintenance(&cluster, data_dir, None, &tasks);
     let address = SocketAddr::new(flags.host, flags.port);
     let listener = door::bind(address).map_err(|source| BadInput::Listen(address, source))?;
     let exporter = match &flags.data_dir {
-        Some(dir) => export(&flags.contents, dir, &tasks).await?,
+        Some(dir) => start_exporter(&flags.contents, dir, &tasks).await?,
         None => None,
     };
     let transfer = flags.data_dir.as_ref().map(|dir| TransferConfig {
         dir: dir.join("contents"),
-        depot: Depot::default(),
+        depot: SharedBlobs::default(),
         rules: content_rules(&flags.contents),
         runtime: contents,
     });
     // Disable dashboard downloads in a cluster, where only servers know each file's permissions.
-    let contents = transfer.as_ref().filter(|_| cluster.role().is_none()).map(|kept| Contents::at(kept.dir.clone()));
+    let contents = transfer.as_ref().filter(|_| cluster.role().is_none()).map(|kept| BlobStore::at(kept.dir.clone()));
     let config = PeerConfig {
         transfer,
         advertise: flags.advertise,
@@ -67,12 +68,13 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle)
         inject: flags.inject,
         data_dir: flags.data_dir,
         new_identity: flags.new_identity,
-        gossip: gossip(&flags.overlay),
+        gossip: gossip_config(&flags.overlay),
         ..PeerConfig::default()
     };
-    let mut observers = Observers::default().and(Logs::default().of_a_peer()).and(Arc::new(Counts::default()));
+    let mut observers =
+        Observers::default().and(PeerLoggers::default().of_a_peer()).and(Arc::new(EventCounters::default()));
     if let Some(address) = flags.ui_listen {
-        observers = show(listen(address).await?, contents, observers, &tasks)?;
+        observers = start_dashboard(listen(address).await?, contents, observers, &tasks)?;
     }
     if let Some(exporter) = exporter {
         observers = observers.and(exporter);
@@ -80,23 +82,23 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle)
     let peer = peer::spawn(listener, config, observers, &tasks).await?;
     signals.asked_to_stop().await;
     peer.leave().await;
-    tasks.shut_down(SHUTDOWN_LIMIT).await;
+    tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(())
 }
 
 /// Starts the peer's dashboard, offering downloads from `contents`. Returns `observers` plus the dashboard's own.
-fn show(
+fn start_dashboard(
     listener: TcpListener,
-    contents: Option<Contents>,
+    contents: Option<BlobStore>,
     observers: Observers,
     tasks: &Tasks,
 ) -> anyhow::Result<Observers> {
     let address = listener.local_addr().context("failed to get the listen address")?;
-    let (hub, known) = (Hub::of_a_peer(OVERVIEW_FILES), Arc::new(KnownFiles::default()));
-    let window = Window { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
+    let (hub, known) = (Hub::of_a_peer(MAX_OVERVIEW_FILES), Arc::new(KnownFiles::default()));
+    let window = PeerUi { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
     let config = HttpConfig::new(0, address.ip(), Vec::new());
     let routes = window::router(window, config);
     tasks.spawn(http::door::serve(listener, routes, Limits::default(), None, tasks.clone()));
     info!("{}", Line::Ready(Some(("http", address))));
-    Ok(observers.and(Arc::new(Teller::new(hub))).and(known))
+    Ok(observers.and(Arc::new(EventPublisher::new(hub))).and(known))
 }

@@ -12,10 +12,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
-use crate::accounts::Register;
+use crate::accounts::AccountRegistry;
 use crate::app::data_dir::lock;
 use crate::app::{
-    BadInput, OVERVIEW_FILES, SHUTDOWN_LIMIT, amqp, check_exposure, content_rules, export, gossip, listen, membership,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, content_rules, gossip_config, listen,
+    membership, start_exporter,
 };
 use crate::bridge::{self, BridgeConfig};
 use crate::broker::Broker;
@@ -28,25 +29,25 @@ use crate::concurrency::Lab;
 use crate::front::AllowedHost;
 use crate::gauge;
 use crate::http::forwarded::Proxies;
-use crate::http::idempotency::KeysAtWork;
+use crate::http::idempotency::InFlightKeys;
 use crate::http::limits::Limits;
 use crate::http::{self, AppState, HttpConfig, door};
 use crate::hub::Hub;
 use crate::log_lines::Line;
-use crate::lookout::{self, LookoutConfig};
+use crate::lookout::{self, QueueMonitorConfig};
 use crate::mender;
 use crate::open_files;
 use crate::relay;
 use crate::shutdown::{StopSignals, Tasks};
 use crate::store::error::StoreError;
 use crate::store::{Store, StoreConfig};
-use crate::swarm::{Contents, Swarm, SwarmConfig};
-use crate::tls::{Presented, self_signed};
+use crate::swarm::{LocalBlobConfig, Supervisor, SupervisorConfig};
+use crate::tls::{ServerCertificate, self_signed};
 
 /// Shutdown timeout for the bridge, which only has pending waits to cancel.
-const BRIDGE_LIMIT: Duration = Duration::from_secs(2);
+const BRIDGE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for closing the catalogue, which checkpoints a WAL of a few MiB.
-const CLOSE_LIMIT: Duration = Duration::from_secs(10);
+const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the server until a shutdown signal arrives.
 pub(super) async fn run(
@@ -56,80 +57,87 @@ pub(super) async fn run(
     contents: Handle,
 ) -> anyhow::Result<()> {
     let tasks = Tasks::default();
-    let cluster = membership::enter(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
+    let cluster = membership::load(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
     membership::refuse_new_identity(flags.new_identity, &cluster)?;
-    let accounts = Register::at(&flags.data_dir);
+    let accounts = AccountRegistry::at(&flags.data_dir);
     let has_accounts = accounts.now().map_err(BadInput::from)?.is_some();
-    let is_guarded = has_accounts || flags.user_header.is_some();
-    check_exposure(flags.host, flags.overlay.allow_unauthenticated || is_guarded)?;
+    let requires_auth = has_accounts || flags.user_header.is_some();
+    check_exposure(flags.host, flags.overlay.allow_unauthenticated || requires_auth)?;
     let peer_host = flags.peer_host.unwrap_or(flags.host);
     check_exposure(peer_host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
-    if let Some(path) = http::path_like(&flags.base_path) {
+    if let Some(path) = http::conflicting_route(&flags.base_path) {
         return Err(BadInput::BasePath(flags.base_path, path).into());
     }
     flags.allowed_host.extend(AllowedHost::own(flags.port));
-    let presented = presented(&flags)?;
-    let scheme = if presented.is_some() { "https" } else { "http" };
+    let certificate = load_certificate(&flags)?;
+    let scheme = if certificate.is_some() { "https" } else { "http" };
     let broker = flags.amqp_url.as_deref().map(|url| amqp(url, &flags.queue, &flags.authorities)).transpose()?;
     // Bind first, so that clients connecting during startup wait instead of being refused.
     let listener = listen(SocketAddr::new(flags.host, flags.port)).await?;
     let _lock = lock(&flags.data_dir)?;
-    let hub = Hub::new(OVERVIEW_FILES, !flags.no_bridge);
+    let hub = Hub::new(MAX_OVERVIEW_FILES, !flags.no_bridge);
     // The integrity check of a large catalogue is slow and safe to abandon on shutdown.
     let Some(store) = unless_stopped(&mut signals, open_store(&flags, &hub)).await.transpose()? else { return Ok(()) };
     store.start_upkeep(&tasks);
-    membership::stay(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
+    membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
-    let exporter = export(&flags.contents, &flags.data_dir, &tasks).await?;
-    let swarm = Swarm::new(swarm_config(&flags, cluster, &store, contents), exporter, hub.clone(), &tasks);
+    let exporter = start_exporter(&flags.contents, &flags.data_dir, &tasks).await?;
+    let swarm = Supervisor::new(swarm_config(&flags, cluster, &store, contents), exporter, hub.clone(), &tasks);
     let started = unless_stopped(&mut signals, swarm.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
-        Ending { bridge: None, swarm, tasks, store }.end().await;
+        ShutdownSequence { bridge: None, swarm, tasks, store }.run().await;
         return Ok(());
     };
-    compare(&store, &swarm).await?;
-    let bridging = tasks.child();
+    reconcile_with_peers(&store, &swarm).await?;
+    let bridge_tasks = tasks.child();
     let alone_from = watch::Sender::new(None);
-    let parts = Parts { store: &store, hub: &hub, swarm: &swarm, tasks: &tasks, bridging: &bridging, alone_from };
+    let parts = PipelineParts {
+        store: &store,
+        hub: &hub,
+        swarm: &swarm,
+        tasks: &tasks,
+        bridge_tasks: &bridge_tasks,
+        alone_from,
+    };
     let rabbit = broker.clone();
     let (bridge, depths) = if let Some(broker) = broker {
-        (parts.join(&flags, broker.clone())?, Some(parts.look_after(broker)))
+        (parts.start(&flags, broker.clone())?, Some(parts.start_queue_monitor(broker)))
     } else {
-        (parts.join(&flags, Embedded::default())?, None)
+        (parts.start(&flags, Embedded::default())?, None)
     };
     let lab = Lab::new(hub.clone());
     let state = AppState {
         lab: lab.clone(),
         rabbit,
         depths,
-        keys: KeysAtWork::default(),
+        keys: InFlightKeys::default(),
         accounts,
         config: HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host)
             .under(flags.base_path)
             .with_limits(limits)
             .behind(Proxies::new(flags.trusted_proxy, flags.user_header))
-            .encrypting(presented.is_some()),
+            .encrypting(certificate.is_some()),
         store: store.clone(),
         hub: hub.clone(),
         swarm: swarm.clone(),
         tasks: tasks.clone(),
     };
     let bound = listener.local_addr().context("failed to get the listen address")?;
-    tasks.spawn(door::serve(listener, http::router(state), limits, presented, tasks.clone()));
-    say_ready(scheme, bound, is_guarded);
+    tasks.spawn(door::serve(listener, http::router(state), limits, certificate, tasks.clone()));
+    log_ready(scheme, bound, requires_auth);
     signals.asked_to_stop().await;
     info!("stopping");
     hub.close();
-    bridging.cancel();
+    bridge_tasks.cancel();
     // Joins the lab's threads, which stop within milliseconds.
     drop(tokio::task::spawn_blocking(move || lab.stop()).await);
-    Ending { bridge, swarm, tasks, store }.end().await;
+    ShutdownSequence { bridge, swarm, tasks, store }.run().await;
     Ok(())
 }
 
 /// Republishes updates that peers have lost and reports versions missing from the catalogue. Runs before the API
 /// starts, so that clients cannot modify a file for which peers have a newer version.
-async fn compare(store: &Store, swarm: &Swarm) -> anyhow::Result<()> {
+async fn reconcile_with_peers(store: &Store, swarm: &Supervisor) -> anyhow::Result<()> {
     store.tell_forgetful_peers().await;
     if let Some(known) = swarm.known().await? {
         store.compare(&known).await;
@@ -137,22 +145,22 @@ async fn compare(store: &Store, swarm: &Swarm) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn say_ready(scheme: &'static str, bound: SocketAddr, is_guarded: bool) {
+fn log_ready(scheme: &'static str, bound: SocketAddr, requires_auth: bool) {
     info!("{}", Line::Ready(Some((scheme, bound))));
-    if !is_guarded {
+    if !requires_auth {
         info!("the API is unauthenticated and trusts the X-User-Id header; run `grapevine user add` to require tokens");
     }
 }
 
 /// Loads or generates the HTTPS certificate. Returns `None` if TLS is disabled.
-fn presented(flags: &Serve) -> Result<Option<Presented>, BadInput> {
+fn load_certificate(flags: &Serve) -> Result<Option<ServerCertificate>, BadInput> {
     if flags.tls_self_signed {
         let names = flags.allowed_host.iter().map(|host| host.name().to_owned());
         let (certificate, key) = self_signed::files(&flags.data_dir, flags.host, names)?;
-        return Ok(Some(Presented::new(&certificate, &key)?));
+        return Ok(Some(ServerCertificate::new(&certificate, &key)?));
     }
     let files = flags.tls_cert.as_deref().zip(flags.tls_key.as_deref());
-    Ok(files.map(|(certificate, key)| Presented::new(certificate, key)).transpose()?)
+    Ok(files.map(|(certificate, key)| ServerCertificate::new(certificate, key)).transpose()?)
 }
 
 /// Awaits `work`, or drops it and returns `None` if a shutdown signal arrives first.
@@ -167,24 +175,24 @@ async fn unless_stopped<T>(signals: &mut StopSignals, work: impl Future<Output =
 }
 
 /// The components to shut down, in order.
-struct Ending {
+struct ShutdownSequence {
     /// The bridge task, which must already be cancelled.
     bridge: Option<JoinHandle<()>>,
-    swarm: Swarm,
+    swarm: Supervisor,
     tasks: Tasks,
     store: Store,
 }
 
-impl Ending {
-    async fn end(self) {
+impl ShutdownSequence {
+    async fn run(self) {
         if let Some(bridge) = self.bridge {
             // Stop the bridge before its peers leave, or it would report a failure. The runtime has already reported
             // any panic.
-            drop(timeout(BRIDGE_LIMIT, bridge).await);
+            drop(timeout(BRIDGE_STOP_TIMEOUT, bridge).await);
         }
         self.swarm.close().await;
-        self.tasks.shut_down(SHUTDOWN_LIMIT).await;
-        self.store.close(CLOSE_LIMIT).await;
+        self.tasks.shut_down(SHUTDOWN_TIMEOUT).await;
+        self.store.close(STORE_CLOSE_TIMEOUT).await;
     }
 }
 
@@ -209,8 +217,8 @@ async fn open_store(flags: &Serve, hub: &Hub) -> anyhow::Result<Store> {
 /// Builds the HTTP limits from flags, capping connections to fit the open file limit.
 fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
     let limits = Limits::of(&flags.limits);
-    let room = open_files::connections_within(open_files, flags.peers);
-    let connections = limits.connections.min(usize::try_from(room).unwrap_or(usize::MAX));
+    let capacity = open_files::connections_within(open_files, flags.peers);
+    let connections = limits.connections.min(usize::try_from(capacity).unwrap_or(usize::MAX));
     if connections < limits.connections {
         hub.raise(
             Condition::FewOpenFiles,
@@ -224,10 +232,14 @@ fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
     Limits { connections, ..limits }
 }
 
-fn swarm_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SwarmConfig {
-    let contents =
-        Contents { store: store.clone(), own_copies: flags.own_copies, rules: content_rules(&flags.contents), runtime };
-    SwarmConfig {
+fn swarm_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SupervisorConfig {
+    let contents = LocalBlobConfig {
+        store: store.clone(),
+        own_copies: flags.own_copies,
+        rules: content_rules(&flags.contents),
+        runtime,
+    };
+    SupervisorConfig {
         host: flags.peer_host.unwrap_or(flags.host),
         first_port: flags.peer_port,
         limit: flags.max_peers,
@@ -235,42 +247,48 @@ fn swarm_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle)
         new_identity: flags.new_identity,
         contacts: membership::contacts(&flags.contacts, &cluster),
         cluster,
-        gossip: gossip(&flags.overlay),
+        gossip: gossip_config(&flags.overlay),
         contents: Some(contents),
     }
 }
 
 /// Handles needed to start the pipeline from the outbox through the broker to the peers.
-struct Parts<'a> {
+struct PipelineParts<'a> {
     store: &'a Store,
     hub: &'a Hub,
-    swarm: &'a Swarm,
+    swarm: &'a Supervisor,
     tasks: &'a Tasks,
     /// A separate task group, so that the bridge can stop first.
-    bridging: &'a Tasks,
+    bridge_tasks: &'a Tasks,
     /// The time from which the bridge should be its queue's only consumer.
     alone_from: watch::Sender<Option<Instant>>,
 }
 
-impl Parts<'_> {
+impl PipelineParts<'_> {
     /// Starts the RabbitMQ queue monitor and returns a receiver for the queue depths.
-    fn look_after(&self, broker: Amqp) -> watch::Receiver<Option<Depths>> {
+    fn start_queue_monitor(&self, broker: Amqp) -> watch::Receiver<Option<Depths>> {
         let (found, depths) = watch::channel(None);
         let (store, hub, alone_from) = (self.store.clone(), self.hub.clone(), self.alone_from.subscribe());
-        let parts = lookout::Parts { broker, store, hub, depths: found, alone_from };
-        self.tasks.spawn(lookout::run(parts, LookoutConfig::default(), self.tasks.token().clone()));
+        let parts = lookout::QueueMonitorDeps { broker, store, hub, depths: found, alone_from };
+        self.tasks.spawn(lookout::run(parts, QueueMonitorConfig::default(), self.tasks.token().clone()));
         depths
     }
 
     /// Starts the relay, outbox depth monitor, blob repair and bridge. Returns the bridge task unless it is disabled.
-    fn join<B: Broker>(&self, flags: &Serve, broker: B) -> anyhow::Result<Option<JoinHandle<()>>> {
+    fn start<B: Broker>(&self, flags: &Serve, broker: B) -> anyhow::Result<Option<JoinHandle<()>>> {
         let (token, cluster) = (self.tasks.token(), self.swarm.cluster().clone());
         let bridge = if flags.no_bridge {
             None
         } else {
             let config = BridgeConfig::new(&cluster, self.alone_from.clone())?;
             let (broker, entries, hub) = (broker.clone(), self.swarm.entries(), self.hub.clone());
-            Some(self.bridging.spawn(bridge::run(broker, entries, Some(hub), config, self.bridging.token().clone())))
+            Some(self.bridge_tasks.spawn(bridge::run(
+                broker,
+                entries,
+                Some(hub),
+                config,
+                self.bridge_tasks.token().clone(),
+            )))
         };
         let content_at = self.swarm.content_at();
         self.tasks.spawn(relay::run(self.store.clone(), broker, self.hub.clone(), content_at, token.clone()));
@@ -287,9 +305,9 @@ mod tests {
     use super::*;
     use crate::cli::{Cli, Command};
 
-    fn limits_of(words: &[&str], open_files: u64) -> (Limits, Hub) {
-        let words = ["grapevine", "serve"].iter().chain(words);
-        let Command::Serve(flags) = Cli::parse_from(words).command else { panic!("expected the serve command") };
+    fn limits_of(args: &[&str], open_files: u64) -> (Limits, Hub) {
+        let args = ["grapevine", "serve"].iter().chain(args);
+        let Command::Serve(flags) = Cli::parse_from(args).command else { panic!("expected the serve command") };
         let hub = Hub::new(1, true);
         (limits(&flags, open_files, &hub), hub)
     }

@@ -16,7 +16,7 @@ use crate::bench::file_names::{Arrival, VERSION_FILES};
 use crate::bench::procfs::now_ns;
 
 /// Size of a node's counter in the progress file, in bytes.
-const SLOT: u64 = 8;
+const SLOT_BYTES: u64 = 8;
 /// Deliveries between counter writes. A delivery also triggers a write if the last one is over 1 ms old.
 const WRITE_EVERY: u64 = 8;
 const MILLISECOND_NS: u64 = 1_000_000;
@@ -32,7 +32,7 @@ impl Progress {
     /// Creates the counters in a memfd, so that even a killed run leaves no file behind.
     pub(super) fn new(nodes: usize) -> io::Result<Self> {
         let file = File::from(memfd_create("grapevine-bench", MemfdFlags::empty())?);
-        file.set_len(slot(nodes))?;
+        file.set_len(slot_offset(nodes))?;
         Ok(Self { file, nodes })
     }
 
@@ -49,19 +49,19 @@ impl Progress {
 
     /// Returns the number of updates each node has received.
     pub(super) fn read(&self) -> io::Result<Vec<u64>> {
-        let mut bytes = vec![0; usize::try_from(slot(self.nodes)).unwrap_or(0)];
+        let mut bytes = vec![0; usize::try_from(slot_offset(self.nodes)).unwrap_or(0)];
         self.file.read_exact_at(&mut bytes, 0)?;
         Ok(bytes.as_chunks().0.iter().map(|count| u64::from_le_bytes(*count)).collect())
     }
 
     fn write(&self, node: usize, count: u64) {
         // A failed write only delays readers. Results come from the timestamps.
-        drop(self.file.write_all_at(&count.to_le_bytes(), slot(node)));
+        drop(self.file.write_all_at(&count.to_le_bytes(), slot_offset(node)));
     }
 }
 
-fn slot(node: usize) -> u64 {
-    u64::try_from(node).unwrap_or(u64::MAX).saturating_mul(SLOT)
+fn slot_offset(node: usize) -> u64 {
+    u64::try_from(node).unwrap_or(u64::MAX).saturating_mul(SLOT_BYTES)
 }
 
 /// The delivery timestamps of one node.
@@ -86,14 +86,14 @@ struct Inner {
 
 impl Inner {
     /// Records a delivery. Returns `false` for a duplicate or out-of-range update.
-    fn note(&mut self, update: usize, now_ns: u64) -> bool {
+    fn record(&mut self, update: usize, now_ns: u64) -> bool {
         let Some(time) = self.times.get_mut(update).filter(|time| **time == 0) else { return false };
         *time = now_ns;
         self.count += 1;
         true
     }
 
-    fn know(&mut self, file: usize, version: usize) {
+    fn record_version(&mut self, file: usize, version: usize) {
         if let Some(known) = self.versions.get_mut(file) {
             *known = version.max(*known);
         }
@@ -117,22 +117,22 @@ impl Arrivals {
     /// Records the delivery of a file version, ignoring preloaded files.
     pub(super) fn arrived(&self, arrival: &Arrival) {
         match *arrival {
-            Arrival::Update { base, stride, version } => self.note(|inner, now_ns| {
+            Arrival::Update { base, stride, version } => self.record(|inner, now_ns| {
                 let mut updates = (0..version).rev().map(|round| base + round * stride);
-                while updates.next().is_some_and(|update| inner.note(update, now_ns)) {}
+                while updates.next().is_some_and(|update| inner.record(update, now_ns)) {}
             }),
-            Arrival::Untimed { file, version } => self.note(|inner, _now| {
+            Arrival::Untimed { file, version } => self.record(|inner, _now| {
                 inner.versions.resize(VERSION_FILES, 0);
-                inner.know(file, version);
+                inner.record_version(file, version);
             }),
-            Arrival::Kept => {}
+            Arrival::Preloaded => {}
         }
     }
 
-    fn note(&self, note: impl FnOnce(&mut Inner, u64)) {
+    fn record(&self, apply: impl FnOnce(&mut Inner, u64)) {
         let mut inner = self.lock();
         let (now_ns, before) = (now_ns(), inner.count);
-        note(&mut inner, now_ns);
+        apply(&mut inner, now_ns);
         let write = inner.count / WRITE_EVERY > before / WRITE_EVERY || now_ns - inner.written_ns > MILLISECOND_NS;
         if write {
             inner.written_ns = now_ns;
@@ -145,7 +145,7 @@ impl Arrivals {
     }
 
     /// Counts the files that are missing or stale on this node, given that `updates` untimed updates were published.
-    pub(super) fn behind(&self, updates: usize) -> usize {
+    pub(super) fn stale_files(&self, updates: usize) -> usize {
         let inner = self.lock();
         let last = |file: usize| updates.saturating_sub(file).div_ceil(VERSION_FILES);
         (0..VERSION_FILES).filter(|file| inner.versions.get(*file).copied().unwrap_or(0) < last(*file)).count()

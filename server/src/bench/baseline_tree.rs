@@ -20,8 +20,8 @@ use crate::shutdown::Tasks;
 /// Number of children per node.
 pub(super) const FAN_OUT: usize = 4;
 /// Size of a frame header, which holds the frame length and the update index.
-const HEADER: usize = 12;
-const READ_BYTES: usize = 64 * 1024;
+const HEADER_BYTES: usize = 12;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 type Links = Arc<Mutex<BTreeMap<SocketAddr, Arc<Mutex<OwnedWriteHalf>>>>>;
 
@@ -60,7 +60,7 @@ impl Node {
     /// Broadcasts an update of `payload` bytes.
     pub(super) async fn publish(&self, update: usize, payload: usize) {
         self.arrivals.delivered(update);
-        let mut frame = vec![0xa5; HEADER + payload];
+        let mut frame = vec![0xa5; HEADER_BYTES + payload];
         let length = u32::try_from(frame.len() - 4).unwrap_or(u32::MAX).to_le_bytes();
         let number = u64::try_from(update).unwrap_or(u64::MAX).to_le_bytes();
         for (byte, value) in frame.iter_mut().zip(length.into_iter().chain(number)) {
@@ -78,23 +78,23 @@ impl Node {
     }
 
     async fn read(self, mut input: OwnedReadHalf, from: SocketAddr) -> io::Result<()> {
-        let (mut chunk, mut buffer) = (vec![0; READ_BYTES], Vec::new());
+        let (mut chunk, mut buffer) = (vec![0; READ_BUFFER_BYTES], Vec::new());
         loop {
             let count = input.read(&mut chunk).await?;
             if count == 0 {
                 return Ok(());
             }
             buffer.extend_from_slice(chunk.get(..count).unwrap_or_default());
-            let whole = self.note(&buffer);
-            if whole > 0 {
-                self.write(buffer.get(..whole).unwrap_or_default(), Some(from)).await;
-                buffer.drain(..whole);
+            let consumed = self.record_frames(&buffer);
+            if consumed > 0 {
+                self.write(buffer.get(..consumed).unwrap_or_default(), Some(from)).await;
+                buffer.drain(..consumed);
             }
         }
     }
 
     /// Records a delivery for each complete frame in `buffer`. Returns the number of bytes consumed.
-    fn note(&self, buffer: &[u8]) -> usize {
+    fn record_frames(&self, buffer: &[u8]) -> usize {
         let mut rest = buffer;
         while let Some((update, frame)) = first_frame(rest) {
             self.arrivals.delivered(update);

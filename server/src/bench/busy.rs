@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use crate::bench::BenchError;
 use crate::bench::cluster::Cluster;
 use crate::bench::control::Stream;
-use crate::bench::latency::{Latency, ns};
-use crate::bench::limits::{LOST_AFTER, SETTLE, whole_seconds};
+use crate::bench::latency::{Latency, ns_to_ms};
+use crate::bench::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::bench::procfs::now_ns;
 
 /// Busy-loop threads per core.
@@ -25,14 +25,14 @@ const SPINNERS_PER_CORE: usize = 2;
 /// Updates published per second.
 const RATE: usize = 5;
 /// Number of processes paused, one at a time, after the CPU load ends.
-const STOPS: usize = 5;
+const PAUSE_COUNT: usize = 5;
 /// Maximum wait for a paused process to be suspected.
-const NOTICE_LIMIT: Duration = Duration::from_secs(20);
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Results of the `busy` phase, which saturates all cores.
 #[derive(Debug, Clone, Serialize)]
-pub struct Busy {
+pub struct BusyReport {
     pub seconds: f64,
     /// Number of false suspicions under load.
     pub suspected: u64,
@@ -46,9 +46,9 @@ pub struct Busy {
     pub stopped_suspected_after_ms: Latency,
 }
 
-impl Busy {
-    pub(super) fn line(&self) -> String {
-        let (last, noticed) = (self.last_delivery_ms, self.stopped_suspected_after_ms);
+impl BusyReport {
+    pub(super) fn summary(&self) -> String {
+        let (last, detection) = (self.last_delivery_ms, self.stopped_suspected_after_ms);
         format!(
             "busy            for {:.0} s: {} suspected, neighbours lost: {:?}; {} lost; last delivery p50 {:.2} p99 {:.2} max {:.2} ms; time to suspect a paused process p50 {:.0} max {:.0} ms",
             self.seconds,
@@ -58,89 +58,93 @@ impl Busy {
             last.p50,
             last.p99,
             last.max,
-            noticed.p50,
-            noticed.max
+            detection.p50,
+            detection.max
         )
     }
 }
 
 /// Number of updates this phase publishes.
-pub(super) fn updates(busy: Duration) -> usize {
-    RATE * whole_seconds(busy)
+pub(super) fn update_count(busy: Duration) -> usize {
+    RATE * ceil_seconds(busy)
 }
 
-pub(super) async fn run(cluster: &mut Cluster) -> Result<Busy, BenchError> {
-    let busy = cluster.order.busy;
-    let count = updates(busy);
+pub(super) async fn run(cluster: &mut Cluster) -> Result<BusyReport, BenchError> {
+    let busy = cluster.args.busy;
+    let count = update_count(busy);
     let before = cluster.status(None).await?;
     let spinners = Spinners::start();
     let first = cluster.publish(0, Stream::paced(count, RATE)).await?;
     sleep(busy).await;
-    cluster.published(0, 2 * LOST_AFTER).await?;
-    let times = cluster.settle(first, count, LOST_AFTER).await?;
+    cluster.wait_published(0, 2 * LOST_AFTER).await?;
+    let times = cluster.wait_delivered(first, count, LOST_AFTER).await?;
     drop(spinners);
     let after = cluster.status(None).await?;
-    let newly = |reason: &String, count: u64| count - before.lost.get(reason).copied().unwrap_or(0);
-    let lost = after.lost.into_iter().map(|(reason, count)| (newly(&reason, count), reason));
-    Ok(Busy {
+    let increase = |reason: &String, count: u64| count - before.lost.get(reason).copied().unwrap_or(0);
+    let lost = after.lost.into_iter().map(|(reason, count)| (increase(&reason, count), reason));
+    Ok(BusyReport {
         seconds: busy.as_secs_f64(),
         suspected: after.suspected - before.suspected,
         neighbours_lost: lost.filter(|(count, _)| *count > 0).map(|(count, reason)| (reason, count)).collect(),
         lost: times.missing(),
-        last_delivery_ms: Latency::of(times.last_deliveries(count).map(|(_, ms)| ms).collect()),
-        stopped_suspected_after_ms: stops(cluster).await?,
+        last_delivery_ms: Latency::from_samples(times.last_deliveries(count).map(|(_, ms)| ms).collect()),
+        stopped_suspected_after_ms: measure_detection(cluster).await?,
     })
 }
 
 /// Pauses random processes one at a time and measures how long each takes to be suspected.
-async fn stops(cluster: &mut Cluster) -> Result<Latency, BenchError> {
-    let mut rng = Rng::from_seed(cluster.order.seed);
-    let mut noticed = Vec::new();
-    for victim in rng.sample((1..cluster.processes()).collect(), STOPS) {
-        sleep(SETTLE).await;
+async fn measure_detection(cluster: &mut Cluster) -> Result<Latency, BenchError> {
+    let mut rng = Rng::from_seed(cluster.args.seed);
+    let mut detection = Vec::new();
+    for victim in rng.sample((1..cluster.processes()).collect(), PAUSE_COUNT) {
+        sleep(SETTLE_TIME).await;
         cluster.signal(victim, Signal::STOP)?;
         let (stopped_at, began) = (now_ns(), Instant::now());
         let mut suspected_at = 0;
-        while suspected_at < stopped_at && began.elapsed() < NOTICE_LIMIT {
-            sleep(ASK_EVERY).await;
+        while suspected_at < stopped_at && began.elapsed() < DETECTION_TIMEOUT {
+            sleep(POLL_INTERVAL).await;
             suspected_at = cluster.status(Some(victim)).await?.suspected_at_ns;
         }
         let after =
             if suspected_at < stopped_at { began.elapsed() } else { Duration::from_nanos(suspected_at - stopped_at) };
-        noticed.push(ns(u64::try_from(after.as_nanos()).unwrap_or(u64::MAX)));
+        detection.push(ns_to_ms(u64::try_from(after.as_nanos()).unwrap_or(u64::MAX)));
         cluster.signal(victim, Signal::CONT)?;
     }
-    Ok(Latency::of(noticed))
+    Ok(Latency::from_samples(detection))
 }
 
 /// Threads that keep all cores busy until this is dropped.
 struct Spinners {
-    over: Arc<AtomicBool>,
+    done: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Spinners {
     fn start() -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
-        let over = Arc::new(AtomicBool::new(false));
-        let spin = |over: Arc<AtomicBool>| {
+        let done = Arc::new(AtomicBool::new(false));
+        let spin = |done: Arc<AtomicBool>| {
             thread::spawn(move || {
-                while !over.load(Ordering::Relaxed) {
+                while !done.load(Ordering::Relaxed) {
                     std::hint::spin_loop();
                 }
             })
         };
-        let threads = (0..cores * SPINNERS_PER_CORE).map(|_| spin(over.clone())).collect();
-        Self { over, threads }
+        let threads = (0..cores * SPINNERS_PER_CORE).map(|_| spin(done.clone())).collect();
+        Self { done, threads }
     }
 }
 
 impl Drop for Spinners {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
+        self.done.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             // A busy loop cannot panic.
             drop(thread.join());
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::BusyReport as Busy;

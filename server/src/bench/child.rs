@@ -14,18 +14,18 @@ use tokio::time::Instant;
 use crate::bench::BenchError;
 use crate::bench::arrivals::{Arrivals, Progress};
 use crate::bench::baseline_tree;
-use crate::bench::control::{Answer, Order, Publication, Status, Written};
+use crate::bench::control::{ChildRequest, ChildResponse, Publication, Status, WriteCounters};
 use crate::bench::overlay::{self, Shared};
 use crate::cli::bench::{BenchChild, System};
 use crate::peer::conn::Traffic;
-use crate::peer::log::Logs;
-use crate::peer::pool::Pool;
+use crate::peer::log::PeerLoggers;
+use crate::peer::pool::Interner;
 use crate::shutdown::Tasks;
 
 /// Delays shorter than this are skipped when pacing updates.
-const TIMER_GRAIN: Duration = Duration::from_micros(800);
+const MIN_SLEEP: Duration = Duration::from_micros(800);
 /// A publisher waiting for the slowest node gives up after this long without progress.
-const STUCK_AFTER: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 enum Node {
@@ -35,7 +35,7 @@ enum Node {
 
 #[derive(Debug)]
 struct Child {
-    charge: BenchChild,
+    args: BenchChild,
     nodes: Vec<Node>,
     arrivals: Vec<Arc<Arrivals>>,
     progress: Arc<Progress>,
@@ -46,24 +46,24 @@ struct Child {
 ///
 /// # Errors
 /// Fails if a node cannot start or communication with the parent fails.
-pub async fn run(charge: BenchChild) -> Result<(), BenchError> {
+pub async fn run(args: BenchChild) -> Result<(), BenchError> {
     let tasks = Tasks::default();
-    let (mut child, addrs) = Child::start(charge, &tasks).await?;
+    let (mut child, addrs) = Child::start(args, &tasks).await?;
     let mut out = tokio::io::stdout();
-    let mut answer = Answer::Listening(addrs);
-    let mut orders = BufReader::new(tokio::io::stdin()).lines();
+    let mut response = ChildResponse::Listening(addrs);
+    let mut requests = BufReader::new(tokio::io::stdin()).lines();
     loop {
-        let mut line = serde_json::to_vec(&answer)?;
+        let mut line = serde_json::to_vec(&response)?;
         line.push(b'\n');
         match out.write_all(&line).await.and(out.flush().await) {
             // The parent was interrupted.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
-            told => told?,
+            result => result?,
         }
-        let Some(order) = orders.next_line().await? else { break };
-        answer = match child.obey(serde_json::from_str(&order)?).await {
-            Ok(answer) => answer,
-            Err(error) => Answer::Failed(format!("{:#}", anyhow::Error::from(error))),
+        let Some(request) = requests.next_line().await? else { break };
+        response = match child.handle(serde_json::from_str(&request)?).await {
+            Ok(response) => response,
+            Err(error) => ChildResponse::Failed(format!("{:#}", anyhow::Error::from(error))),
         };
     }
     tasks.cancel();
@@ -71,32 +71,38 @@ pub async fn run(charge: BenchChild) -> Result<(), BenchError> {
 }
 
 impl Child {
-    async fn start(charge: BenchChild, tasks: &Tasks) -> Result<(Self, Vec<SocketAddr>), BenchError> {
-        let progress = Arc::new(Progress::open(&charge.progress, charge.nodes)?);
+    async fn start(args: BenchChild, tasks: &Tasks) -> Result<(Self, Vec<SocketAddr>), BenchError> {
+        let progress = Arc::new(Progress::open(&args.progress, args.nodes)?);
         let traffic = Arc::new(Traffic::default());
-        let pool = charge.has_several().then(Pool::default);
-        let shared = Shared { traffic: traffic.clone(), pool, logs: Logs::default() };
+        let pool = args.has_several().then(Interner::default);
+        let shared = Shared { traffic: traffic.clone(), pool, logs: PeerLoggers::default() };
         let (mut nodes, mut arrivals, mut addrs) = (Vec::new(), Vec::new(), Vec::new());
-        let mut ports = charge.ports.iter().copied();
-        for node in charge.from..charge.to {
+        let mut ports = args.ports.iter().copied();
+        for node in args.from..args.to {
             let listener = listen(ports.next()).await?;
             addrs.push(listener.local_addr()?);
-            let noted = Arc::new(Arrivals::new(node, charge.updates, progress.clone()));
-            arrivals.push(noted.clone());
-            nodes.push(match charge.system {
-                System::Tree => Node::Tree(baseline_tree::Node::start(listener, noted, traffic.clone(), tasks)),
+            let node_arrivals = Arc::new(Arrivals::new(node, args.updates, progress.clone()));
+            arrivals.push(node_arrivals.clone());
+            nodes.push(match args.system {
+                System::Tree => Node::Tree(baseline_tree::Node::start(listener, node_arrivals, traffic.clone(), tasks)),
                 System::Grapevine => {
-                    let kept = overlay::kept(charge.files, charge.payload)?;
-                    Node::Overlay(Box::new(overlay::Node::new(listener, kept, noted, shared.clone(), tasks)))
+                    let catalogue = overlay::preloaded(args.files, args.payload)?;
+                    Node::Overlay(Box::new(overlay::Node::new(
+                        listener,
+                        catalogue,
+                        node_arrivals,
+                        shared.clone(),
+                        tasks,
+                    )))
                 }
             });
         }
-        Ok((Self { charge, nodes, arrivals, progress, traffic }, addrs))
+        Ok((Self { args, nodes, arrivals, progress, traffic }, addrs))
     }
 
-    async fn obey(&mut self, order: Order) -> Result<Answer, BenchError> {
-        Ok(match order {
-            Order::Join { node, contact } => {
+    async fn handle(&mut self, request: ChildRequest) -> Result<ChildResponse, BenchError> {
+        Ok(match request {
+            ChildRequest::Join { node, contact } => {
                 match self.node(node)? {
                     Node::Tree(tree) => {
                         if let Some(parent) = contact {
@@ -105,17 +111,17 @@ impl Child {
                     }
                     Node::Overlay(peer) => peer.join(contact).await?,
                 }
-                Answer::Joined
+                ChildResponse::Joined
             }
-            Order::Status => Answer::Status(self.status().await),
-            Order::Publish(publication) => Answer::Published(self.publish(publication).await?),
-            Order::Times { first, count } => {
-                Answer::Times(self.arrivals.iter().map(|arrivals| arrivals.times(first, count)).collect())
+            ChildRequest::Status => ChildResponse::Status(self.status().await),
+            ChildRequest::Publish(publication) => ChildResponse::Published(self.publish(publication).await?),
+            ChildRequest::Times { first, count } => {
+                ChildResponse::Times(self.arrivals.iter().map(|arrivals| arrivals.times(first, count)).collect())
             }
-            Order::Behind { updates } => {
-                Answer::Behind(self.arrivals.iter().map(|arrivals| arrivals.behind(updates)).sum())
+            ChildRequest::Behind { updates } => {
+                ChildResponse::Behind(self.arrivals.iter().map(|arrivals| arrivals.stale_files(updates)).sum())
             }
-            Order::Traffic => Answer::Traffic(Written {
+            ChildRequest::Traffic => ChildResponse::Traffic(WriteCounters {
                 writes: self.traffic.writes.load(Ordering::Relaxed),
                 bytes: self.traffic.bytes.load(Ordering::Relaxed),
                 control: self.traffic.control.load(Ordering::Relaxed),
@@ -124,15 +130,15 @@ impl Child {
     }
 
     fn node(&mut self, node: usize) -> Result<&mut Node, BenchError> {
-        let place = node.checked_sub(self.charge.from).and_then(|place| self.nodes.get_mut(place));
-        place.ok_or(BenchError::NoSuchNode(node))
+        let slot = node.checked_sub(self.args.from).and_then(|slot| self.nodes.get_mut(slot));
+        slot.ok_or(BenchError::NoSuchNode(node))
     }
 
     async fn status(&self) -> Status {
-        let mut status = Status::none();
+        let mut status = Status::empty();
         for node in &self.nodes {
-            status = status.and(match node {
-                Node::Tree(tree) => Status { neighbours: tree.neighbours().await, ..Status::none() },
+            status = status.merge(match node {
+                Node::Tree(tree) => Status { neighbours: tree.neighbours().await, ..Status::empty() },
                 Node::Overlay(peer) => peer.status(),
             });
         }
@@ -145,19 +151,19 @@ impl Child {
         let window = Window { size: stream.window, alive };
         let before = self.progress.read()?;
         let begin = Instant::now();
-        let payload = self.charge.payload;
-        for place in 0..stream.count {
-            let done = u64::try_from(place).unwrap_or(u64::MAX);
-            if !window.opens(done, &self.progress, &before).await? {
-                return Ok(place);
+        let payload = self.args.payload;
+        for slot in 0..stream.count {
+            let done = u64::try_from(slot).unwrap_or(u64::MAX);
+            if !window.wait_for_capacity(done, &self.progress, &before).await? {
+                return Ok(slot);
             }
             let due = begin + Duration::from_micros(stream.gap_us.saturating_mul(done));
-            if due > Instant::now() + TIMER_GRAIN {
+            if due > Instant::now() + MIN_SLEEP {
                 tokio::time::sleep_until(due).await;
             }
             match self.node(node)? {
-                Node::Tree(tree) => tree.publish(first + place, payload).await,
-                Node::Overlay(peer) => peer.publish(stream.files, first, place, payload).await?,
+                Node::Tree(tree) => tree.publish(first + slot, payload).await,
+                Node::Overlay(peer) => peer.publish(stream.files, first, slot, payload).await?,
             }
         }
         Ok(stream.count)
@@ -181,8 +187,8 @@ struct Window {
 
 impl Window {
     /// Waits until the window admits another update. Returns `false` if delivery stalls.
-    async fn opens(&self, done: u64, progress: &Progress, before: &[u64]) -> Result<bool, BenchError> {
-        let mut moved = (0, Instant::now());
+    async fn wait_for_capacity(&self, done: u64, progress: &Progress, before: &[u64]) -> Result<bool, BenchError> {
+        let mut last_progress = (0, Instant::now());
         if self.size == 0 {
             return Ok(true);
         }
@@ -193,9 +199,9 @@ impl Window {
             if done < slowest.saturating_add(self.size) {
                 return Ok(true);
             }
-            if slowest > moved.0 {
-                moved = (slowest, Instant::now());
-            } else if moved.1.elapsed() > STUCK_AFTER {
+            if slowest > last_progress.0 {
+                last_progress = (slowest, Instant::now());
+            } else if last_progress.1.elapsed() > STALL_TIMEOUT {
                 return Ok(false);
             }
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -10,26 +10,26 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::bench::arrivals::Progress;
-use crate::bench::control::{Answer, Order, Publication, Status, Stream, Written};
-use crate::bench::file_names::Files;
+use crate::bench::control::{ChildRequest, ChildResponse, Publication, Status, Stream, WriteCounters};
+use crate::bench::file_names::FilePattern;
 use crate::bench::procfs::{self, Memory};
-use crate::bench::times::Times;
+use crate::bench::times::DeliveryTimes;
 use crate::bench::{BenchError, baseline_tree};
 use crate::cli::bench::{BenchGossip, Phase, System};
 
 /// Group ID (`nogroup`) of the upper half of the processes. The partition's firewall rules match on it.
-pub(super) const UPPER_GROUP: u32 = 65_534;
+pub(super) const UPPER_HALF_GID: u32 = 65_534;
 /// Timeout for every request to a child except publishing.
-const ANSWER_LIMIT: Duration = Duration::from_mins(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum wait for all nodes to find a neighbour.
-const JOIN_LIMIT: Duration = Duration::from_mins(2);
+const JOIN_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long the progress counters must be unchanged before the nodes are queried directly.
-const QUIET: Duration = Duration::from_millis(50);
+const QUIET_PERIOD: Duration = Duration::from_millis(50);
 
 /// The child processes of one benchmark run.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    pub(super) order: BenchGossip,
+    pub(super) args: BenchGossip,
     system: System,
     children: Vec<ChildProcess>,
     addrs: Vec<SocketAddr>,
@@ -43,8 +43,8 @@ pub(super) struct Cluster {
 struct ChildProcess {
     process: Child,
     pid: u32,
-    orders: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
     from: usize,
     to: usize,
     alive: bool,
@@ -58,46 +58,46 @@ pub(super) struct Usage {
     pub(super) cpu_us: u64,
     /// Bytes sent over loopback, including TCP and IP headers.
     pub(super) wire_bytes: u64,
-    pub(super) written: Written,
+    pub(super) written: WriteCounters,
 }
 
 impl ChildProcess {
-    async fn send(&mut self, request: &Order) -> Result<(), BenchError> {
+    async fn send(&mut self, request: &ChildRequest) -> Result<(), BenchError> {
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
-        Ok(self.orders.write_all(&line).await?)
+        Ok(self.stdin.write_all(&line).await?)
     }
 
-    async fn hear(&mut self, limit: Duration) -> Result<Answer, BenchError> {
+    async fn receive(&mut self, limit: Duration) -> Result<ChildResponse, BenchError> {
         let line =
-            timeout(limit, self.answers.next_line()).await.map_err(|_elapsed| BenchError::Silent(self.from))??;
+            timeout(limit, self.stdout.next_line()).await.map_err(|_elapsed| BenchError::Silent(self.from))??;
         match serde_json::from_str(&line.ok_or(BenchError::Ended(self.from))?)? {
-            Answer::Failed(reason) => Err(BenchError::Failed { node: self.from, reason }),
-            answer => Ok(answer),
+            ChildResponse::Failed(reason) => Err(BenchError::Failed { node: self.from, reason }),
+            response => Ok(response),
         }
     }
 
     async fn listening(&mut self) -> Result<Vec<SocketAddr>, BenchError> {
-        match self.hear(ANSWER_LIMIT).await? {
-            Answer::Listening(addrs) => Ok(addrs),
+        match self.receive(RESPONSE_TIMEOUT).await? {
+            ChildResponse::Listening(addrs) => Ok(addrs),
             _ => Err(BenchError::Ended(self.from)),
         }
     }
 
-    async fn ask(&mut self, request: &Order) -> Result<Answer, BenchError> {
+    async fn request(&mut self, request: &ChildRequest) -> Result<ChildResponse, BenchError> {
         self.send(request).await?;
-        self.hear(ANSWER_LIMIT).await
+        self.receive(RESPONSE_TIMEOUT).await
     }
 }
 
 impl Cluster {
     /// Spawns the processes and waits until all nodes listen. The nodes have not joined yet.
-    pub(super) async fn start(system: System, order: &BenchGossip, updates: usize) -> Result<Self, BenchError> {
-        let progress = Progress::new(order.nodes)?;
+    pub(super) async fn start(system: System, args: &BenchGossip, updates: usize) -> Result<Self, BenchError> {
+        let progress = Progress::new(args.nodes)?;
         let (children, addrs) = (Vec::new(), Vec::new());
-        let mut cluster = Self { order: order.clone(), system, children, addrs, progress, updates, next_update: 0 };
-        for number in 0..order.processes() {
-            let child = cluster.spawn(number, order.files)?;
+        let mut cluster = Self { args: args.clone(), system, children, addrs, progress, updates, next_update: 0 };
+        for number in 0..args.processes() {
+            let child = cluster.spawn(number, args.files)?;
             cluster.children.push(child);
         }
         for child in &mut cluster.children {
@@ -108,8 +108,8 @@ impl Cluster {
 
     /// Spawns process `number`, reusing its ports on a restart.
     fn spawn(&self, number: usize, files: usize) -> Result<ChildProcess, BenchError> {
-        let BenchGossip { nodes, payload, .. } = self.order;
-        let processes = self.order.processes();
+        let BenchGossip { nodes, payload, .. } = self.args;
+        let processes = self.args.processes();
         let (from, to) = (number * nodes / processes, (number + 1) * nodes / processes);
         let numbers = [nodes, from, to, files, self.updates, payload];
         let flags = ["--nodes", "--from", "--to", "--files", "--updates", "--payload"];
@@ -122,15 +122,14 @@ impl Cluster {
         for addr in self.addrs.iter().take(to).skip(from) {
             command.arg("--ports").arg(addr.port().to_string());
         }
-        if self.order.phases.contains(&Phase::Split) && number >= processes / 2 {
-            command.gid(UPPER_GROUP);
+        if self.args.phases.contains(&Phase::Split) && number >= processes / 2 {
+            command.gid(UPPER_HALF_GID);
         }
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let (Some(orders), Some(answers), Some(pid)) = (process.stdin.take(), process.stdout.take(), process.id())
-        else {
+        let (Some(stdin), Some(stdout), Some(pid)) = (process.stdin.take(), process.stdout.take(), process.id()) else {
             return Err(BenchError::Ended(from));
         };
-        Ok(ChildProcess { process, pid, orders, answers: BufReader::new(answers).lines(), from, to, alive: true })
+        Ok(ChildProcess { process, pid, stdin, stdout: BufReader::new(stdout).lines(), from, to, alive: true })
     }
 
     /// Restarts a killed process on its previous ports, with only `files` preloaded files. Its nodes have not joined
@@ -152,10 +151,10 @@ impl Cluster {
     /// Joins all nodes in sequence. Returns the time until every node had a neighbour.
     pub(super) async fn join(&mut self) -> Result<Duration, BenchError> {
         let began = Instant::now();
-        for node in 0..self.order.nodes {
+        for node in 0..self.args.nodes {
             self.join_node(node).await?;
         }
-        self.all_joined(began).await
+        self.wait_joined(began).await
     }
 
     /// Joins a node through its parent (baseline tree) or through node 0 (Grapevine).
@@ -165,28 +164,28 @@ impl Cluster {
             (System::Tree, Some(before)) => self.addrs.get(before / baseline_tree::FAN_OUT).copied(),
             (System::Grapevine, Some(_)) => self.addrs.first().copied(),
         };
-        self.child_of(node)?.ask(&Order::Join { node, contact }).await.map(drop)
+        self.child_of(node)?.request(&ChildRequest::Join { node, contact }).await.map(drop)
     }
 
     /// Waits until every node has a neighbour. Returns the time since `began`.
-    pub(super) async fn all_joined(&mut self, began: Instant) -> Result<Duration, BenchError> {
-        while self.order.nodes > 1 && self.status(None).await?.neighbours == 0 {
-            if began.elapsed() > JOIN_LIMIT {
+    pub(super) async fn wait_joined(&mut self, began: Instant) -> Result<Duration, BenchError> {
+        while self.args.nodes > 1 && self.status(None).await?.neighbours == 0 {
+            if began.elapsed() > JOIN_TIMEOUT {
                 return Err(BenchError::NeverJoined);
             }
-            sleep(QUIET).await;
+            sleep(QUIET_PERIOD).await;
         }
         Ok(began.elapsed())
     }
 
     /// Returns the combined status of all live nodes, optionally skipping one paused process.
-    pub(super) async fn status(&mut self, but: Option<usize>) -> Result<Status, BenchError> {
-        let mut status = Status::none();
+    pub(super) async fn status(&mut self, except: Option<usize>) -> Result<Status, BenchError> {
+        let mut status = Status::empty();
         for (_, child) in
-            self.children.iter_mut().enumerate().filter(|(number, child)| child.alive && Some(*number) != but)
+            self.children.iter_mut().enumerate().filter(|(number, child)| child.alive && Some(*number) != except)
         {
-            if let Answer::Status(more) = child.ask(&Order::Status).await? {
-                status = status.and(more);
+            if let ChildResponse::Status(more) = child.request(&ChildRequest::Status).await? {
+                status = status.merge(more);
             }
         }
         Ok(status)
@@ -195,8 +194,8 @@ impl Cluster {
     /// Returns the combined status of the nodes in one process.
     pub(super) async fn status_of(&mut self, process: usize) -> Result<Status, BenchError> {
         let child = self.children.get_mut(process).ok_or(BenchError::NoSuchNode(process))?;
-        match child.ask(&Order::Status).await? {
-            Answer::Status(status) => Ok(status),
+        match child.request(&ChildRequest::Status).await? {
+            ChildResponse::Status(status) => Ok(status),
             _ => Err(BenchError::Ended(child.from)),
         }
     }
@@ -223,83 +222,92 @@ impl Cluster {
     /// Starts publishing `stream` from `node`. Returns the index of the first update.
     pub(super) async fn publish(&mut self, node: usize, stream: Stream) -> Result<usize, BenchError> {
         let (first, alive) = (self.next_update, self.alive());
-        if !matches!(stream.files, Files::Untimed) {
+        if !matches!(stream.files, FilePattern::Untimed) {
             self.next_update += stream.count;
         }
-        self.child_of(node)?.send(&Order::Publish(Publication { node, first, stream, alive })).await?;
+        self.child_of(node)?.send(&ChildRequest::Publish(Publication { node, first, stream, alive })).await?;
         Ok(first)
     }
 
     /// Waits for `node` to finish publishing. Returns the number of updates published.
-    pub(super) async fn published(&mut self, node: usize, limit: Duration) -> Result<usize, BenchError> {
-        match self.child_of(node)?.hear(limit).await? {
-            Answer::Published(count) => Ok(count),
+    pub(super) async fn wait_published(&mut self, node: usize, limit: Duration) -> Result<usize, BenchError> {
+        match self.child_of(node)?.receive(limit).await? {
+            ChildResponse::Published(count) => Ok(count),
             _ => Err(BenchError::Ended(node)),
         }
     }
 
     /// Waits until every live node has `count` updates starting at `first`, or progress stalls for `limit`.
-    pub(super) async fn settle(&mut self, first: usize, count: usize, limit: Duration) -> Result<Times, BenchError> {
-        let (mut seen, mut moved) = (self.progress.read()?, Instant::now());
+    pub(super) async fn wait_delivered(
+        &mut self,
+        first: usize,
+        count: usize,
+        limit: Duration,
+    ) -> Result<DeliveryTimes, BenchError> {
+        let (mut seen, mut last_progress) = (self.progress.read()?, Instant::now());
         loop {
             sleep(Duration::from_micros(500)).await;
             let now = self.progress.read()?;
             if now != seen {
-                (seen, moved) = (now, Instant::now());
+                (seen, last_progress) = (now, Instant::now());
                 continue;
             }
             let all = self
                 .alive()
                 .iter()
                 .all(|node| usize::try_from(seen.get(*node).copied().unwrap_or(0)).unwrap_or(0) >= self.next_update);
-            if all || moved.elapsed() > QUIET {
+            if all || last_progress.elapsed() > QUIET_PERIOD {
                 let times = self.times(first, count).await?;
-                if times.missing() == 0 || moved.elapsed() > limit {
+                if times.missing() == 0 || last_progress.elapsed() > limit {
                     return Ok(times);
                 }
-                sleep(QUIET).await;
+                sleep(QUIET_PERIOD).await;
             }
         }
     }
 
     /// Collects the delivery times of a range of updates from all live nodes.
-    pub(super) async fn times(&mut self, first: usize, count: usize) -> Result<Times, BenchError> {
+    pub(super) async fn times(&mut self, first: usize, count: usize) -> Result<DeliveryTimes, BenchError> {
         let mut nodes = Vec::new();
         for child in self.children.iter_mut().filter(|child| child.alive) {
-            if let Answer::Times(times) = child.ask(&Order::Times { first, count }).await? {
+            if let ChildResponse::Times(times) = child.request(&ChildRequest::Times { first, count }).await? {
                 nodes.extend((child.from..child.to).zip(times));
             }
         }
-        Ok(Times { nodes })
+        Ok(DeliveryTimes { nodes })
     }
 
     /// Waits until every live node has the latest version of each untimed file, or progress stalls for `limit`. Returns
     /// the number of stale files, summed over nodes.
-    pub(super) async fn settle_untimed(&mut self, updates: usize, limit: Duration) -> Result<usize, BenchError> {
-        let (mut seen, mut moved) = (usize::MAX, Instant::now());
+    pub(super) async fn wait_delivered_untimed(
+        &mut self,
+        updates: usize,
+        limit: Duration,
+    ) -> Result<usize, BenchError> {
+        let (mut seen, mut last_progress) = (usize::MAX, Instant::now());
         loop {
             let mut behind = 0;
             for child in self.children.iter_mut().filter(|child| child.alive) {
-                if let Answer::Behind(files) = child.ask(&Order::Behind { updates }).await? {
+                if let ChildResponse::Behind(files) = child.request(&ChildRequest::Behind { updates }).await? {
                     behind += files;
                 }
             }
             if behind < seen {
-                (seen, moved) = (behind, Instant::now());
+                (seen, last_progress) = (behind, Instant::now());
             }
-            if behind == 0 || moved.elapsed() > limit {
+            if behind == 0 || last_progress.elapsed() > limit {
                 return Ok(behind);
             }
-            sleep(QUIET).await;
+            sleep(QUIET_PERIOD).await;
         }
     }
 
     /// Samples cumulative CPU time and traffic.
     pub(super) async fn usage(&mut self) -> Result<Usage, BenchError> {
-        let mut written = Written::default();
+        let mut written = WriteCounters::default();
         let mut cpu_us = 0;
         for child in self.children.iter_mut().filter(|child| child.alive) {
-            if let Answer::Traffic(more) = child.ask(&Order::Traffic).await? {
+            if let ChildResponse::Traffic(more) = child.request(&ChildRequest::Traffic).await? {
                 written.writes += more.writes;
                 written.bytes += more.bytes;
                 written.control += more.control;

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bench::file_names::Files;
+use crate::bench::file_names::FilePattern;
 
 /// A request from the parent to a child process.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum ChildRequest {
     /// Joins `node` to the overlay through `contact`.
     Join {
         node: usize,
@@ -22,7 +22,7 @@ pub(super) enum Order {
         first: usize,
         count: usize,
     },
-    /// Requests the number of stale files after `updates` updates to [`Files::Untimed`].
+    /// Requests the number of stale files after `updates` updates to [`FilePattern::Untimed`].
     Behind {
         updates: usize,
     },
@@ -49,12 +49,12 @@ pub(super) struct Stream {
     pub(super) gap_us: u64,
     /// Maximum updates in flight; 0 means unlimited.
     pub(super) window: u64,
-    pub(super) files: Files,
+    pub(super) files: FilePattern,
 }
 
 /// A child process's response to the parent.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) enum ChildResponse {
     /// Listen addresses, in node order.
     Listening(Vec<SocketAddr>),
     Joined,
@@ -63,7 +63,7 @@ pub(super) enum Answer {
     Published(usize),
     Times(Vec<Vec<u64>>),
     Behind(usize),
-    Traffic(Written),
+    Traffic(WriteCounters),
     Failed(String),
 }
 
@@ -86,7 +86,7 @@ pub(super) struct Status {
 
 /// Socket write counters.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Written {
+pub(super) struct WriteCounters {
     /// Number of write calls.
     pub(super) writes: u64,
     pub(super) bytes: u64,
@@ -98,28 +98,28 @@ impl Stream {
     /// A stream of `count` updates at a fixed rate.
     pub(super) fn paced(count: usize, per_second: usize) -> Self {
         let gap_us = 1_000_000 / u64::try_from(per_second.max(1)).unwrap_or(u64::MAX);
-        Self { count, gap_us, window: 0, files: Files::Own }
+        Self { count, gap_us, window: 0, files: FilePattern::Own }
     }
 
     /// An unpaced stream with at most `window` updates in flight; 0 means unlimited.
-    pub(super) fn quick(count: usize, window: usize) -> Self {
-        Self { count, gap_us: 0, window: u64::try_from(window).unwrap_or(u64::MAX), files: Files::Own }
+    pub(super) fn unpaced(count: usize, window: usize) -> Self {
+        Self { count, gap_us: 0, window: u64::try_from(window).unwrap_or(u64::MAX), files: FilePattern::Own }
     }
 
-    pub(super) fn of(self, files: Files) -> Self {
+    pub(super) fn with_files(self, files: FilePattern) -> Self {
         Self { files, ..self }
     }
 }
 
 impl Status {
     /// The status of an empty set of nodes, used as the starting value for merging.
-    pub(super) fn none() -> Self {
+    pub(super) fn empty() -> Self {
         let (neighbours, files) = (usize::MAX, usize::MAX);
         Self { neighbours, files, files_at_ns: 0, suspected: 0, suspected_at_ns: 0, lost: BTreeMap::new() }
     }
 
     /// Merges the statuses of two sets of nodes.
-    pub(super) fn and(mut self, other: Self) -> Self {
+    pub(super) fn merge(mut self, other: Self) -> Self {
         for (reason, count) in other.lost {
             *self.lost.entry(reason).or_default() += count;
         }

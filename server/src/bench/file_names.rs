@@ -3,12 +3,12 @@
 use serde::{Deserialize, Serialize};
 use shared::ids::{FileId, IdError, Version};
 
-/// Number of files that [`Files::Untimed`] cycles through.
+/// Number of files that [`FilePattern::Untimed`] cycles through.
 pub(super) const VERSION_FILES: usize = 10_000;
 
 /// How a stream's updates are distributed over files.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(super) enum Files {
+pub(super) enum FilePattern {
     /// Each update creates a new file.
     Own,
     /// Updates cycle through this many files. Receiving a version counts as receiving all earlier ones.
@@ -23,26 +23,26 @@ pub(super) enum Files {
 pub(super) enum Arrival {
     /// A timed update, which supersedes earlier updates to the same file.
     Update { base: usize, stride: usize, version: usize },
-    /// An update from a [`Files::Untimed`] stream.
+    /// An update from a [`FilePattern::Untimed`] stream.
     Untimed { file: usize, version: usize },
     /// A file from the preloaded catalogue.
-    Kept,
+    Preloaded,
 }
 
-impl Files {
+impl FilePattern {
     /// Returns the file and version for one update of a stream that starts at update `first`.
-    pub(super) fn name(self, first: usize, place: usize) -> Result<(FileId, Version), IdError> {
+    pub(super) fn name(self, first: usize, index: usize) -> Result<(FileId, Version), IdError> {
         let (name, round) = match self {
-            Self::Own => (format!("u-{}", first + place), 0),
-            Self::Shared(count) => (format!("s-{}-{count}", first + place % count), place / count),
-            Self::Untimed => (format!("v-{}", place % VERSION_FILES), place / VERSION_FILES),
+            Self::Own => (format!("u-{}", first + index), 0),
+            Self::Shared(count) => (format!("s-{}-{count}", first + index % count), index / count),
+            Self::Untimed => (format!("v-{}", index % VERSION_FILES), index / VERSION_FILES),
         };
         Ok((name.parse()?, Version(u64::try_from(round).unwrap_or(u64::MAX) + 1)))
     }
 }
 
 /// Returns the ID of a preloaded file.
-pub(super) fn kept(number: usize) -> Result<FileId, IdError> {
+pub(super) fn preloaded_id(number: usize) -> Result<FileId, IdError> {
     format!("f-{number}").parse()
 }
 
@@ -57,7 +57,7 @@ pub(super) fn arrival(file: &FileId, version: Version) -> Option<Arrival> {
             Some(Arrival::Update { base: base.parse().ok()?, stride: stride.parse().ok()?, version })
         }
         "v" => Some(Arrival::Untimed { file: numbers.parse().ok()?, version }),
-        "f" => Some(Arrival::Kept),
+        "f" => Some(Arrival::Preloaded),
         _ => None,
     }
 }
@@ -66,17 +66,17 @@ pub(super) fn arrival(file: &FileId, version: Version) -> Option<Arrival> {
 mod tests {
     use super::*;
 
-    fn check(files: Files, first: usize, place: usize, arrived: Arrival) {
-        let (file, version) = files.name(first, place).unwrap();
+    fn check(files: FilePattern, first: usize, index: usize, arrived: Arrival) {
+        let (file, version) = files.name(first, index).unwrap();
         assert_eq!(arrival(&file, version), Some(arrived));
     }
 
     #[test]
     fn file_ids_round_trip() {
-        check(Files::Own, 100, 7, Arrival::Update { base: 107, stride: 0, version: 1 });
-        check(Files::Shared(5), 100, 7, Arrival::Update { base: 102, stride: 5, version: 2 });
-        check(Files::Untimed, 100, 20_003, Arrival::Untimed { file: 3, version: 3 });
-        assert_eq!(arrival(&kept(1).unwrap(), Version(1)), Some(Arrival::Kept));
+        check(FilePattern::Own, 100, 7, Arrival::Update { base: 107, stride: 0, version: 1 });
+        check(FilePattern::Shared(5), 100, 7, Arrival::Update { base: 102, stride: 5, version: 2 });
+        check(FilePattern::Untimed, 100, 20_003, Arrival::Untimed { file: 3, version: 3 });
+        assert_eq!(arrival(&preloaded_id(1).unwrap(), Version(1)), Some(Arrival::Preloaded));
         assert_eq!(arrival(&"other".parse().unwrap(), Version(1)), None);
     }
 }

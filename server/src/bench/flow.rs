@@ -9,13 +9,13 @@ use tokio::time::sleep;
 use crate::bench::BenchError;
 use crate::bench::cluster::{Cluster, Usage};
 use crate::bench::control::Stream;
-use crate::bench::latency::{Latency, between, float, ns};
+use crate::bench::latency::{Latency, counter_delta, ns_to_ms, to_f64};
 use crate::bench::limits::LOST_AFTER;
 
 /// Range of the delay between single updates. It is random to avoid synchronising with protocol timers.
-const GAP: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(200));
+const DELAY_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(200));
 /// Timeout for publishing a stream: twice the time for a million updates at 1,000 per second.
-pub(super) const PUBLISH_LIMIT: Duration = Duration::from_mins(33);
+pub(super) const PUBLISH_TIMEOUT: Duration = Duration::from_mins(33);
 
 /// Average cost of delivering one update to one node.
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -34,7 +34,7 @@ pub struct Cost {
 
 /// Resource usage while no updates are published.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub struct Idle {
+pub struct IdleReport {
     /// Loopback bytes per second per node.
     pub wire_bytes: f64,
     /// CPU usage per node, in millionths of a core.
@@ -43,7 +43,7 @@ pub struct Idle {
 
 /// Latency, throughput and cost of a series of updates.
 #[derive(Debug, Clone, Serialize)]
-pub struct Flow {
+pub struct FlowReport {
     /// Updates published.
     pub updates: usize,
     /// Number of missing deliveries.
@@ -57,21 +57,21 @@ pub struct Flow {
 
 impl Cost {
     fn of(before: Usage, after: Usage, deliveries: usize, idle_bytes_per_second: f64) -> Self {
-        let each = float(deliveries.max(1));
+        let divisor = to_f64(deliveries.max(1));
         let idle = idle_bytes_per_second * after.at.duration_since(before.at).as_secs_f64();
         let (first, last) = (before.written, after.written);
         Self {
-            wire_bytes: (between(before.wire_bytes, after.wire_bytes) - idle) / each,
-            bytes: between(first.bytes, last.bytes) / each,
-            writes: between(first.writes, last.writes) / each,
-            control: between(first.control, last.control) / each,
-            cpu_us: between(before.cpu_us, after.cpu_us) / each,
+            wire_bytes: (counter_delta(before.wire_bytes, after.wire_bytes) - idle) / divisor,
+            bytes: counter_delta(first.bytes, last.bytes) / divisor,
+            writes: counter_delta(first.writes, last.writes) / divisor,
+            control: counter_delta(first.control, last.control) / divisor,
+            cpu_us: counter_delta(before.cpu_us, after.cpu_us) / divisor,
         }
     }
 }
 
-impl Flow {
-    pub(super) fn line(&self, name: &str) -> String {
+impl FlowReport {
+    pub(super) fn summary(&self, name: &str) -> String {
         let Self { last_delivery_ms: last, cost, lost, .. } = self;
         let rate = if self.updates_per_second > 0.0 {
             format!(", {:.0} updates/s to all", self.updates_per_second)
@@ -86,65 +86,69 @@ impl Flow {
 }
 
 /// Measures the traffic and CPU usage of an idle overlay.
-pub(super) async fn idle(cluster: &mut Cluster) -> Result<Idle, BenchError> {
+pub(super) async fn idle(cluster: &mut Cluster) -> Result<IdleReport, BenchError> {
     let before = cluster.usage().await?;
-    sleep(cluster.order.idle).await;
+    sleep(cluster.args.idle).await;
     let after = cluster.usage().await?;
     let seconds = after.at.duration_since(before.at).as_secs_f64();
-    let each = seconds * float(cluster.order.nodes);
-    Ok(Idle {
-        wire_bytes: between(before.wire_bytes, after.wire_bytes) / each,
-        cpu_ppm: between(before.cpu_us, after.cpu_us) / each,
+    let divisor = seconds * to_f64(cluster.args.nodes);
+    Ok(IdleReport {
+        wire_bytes: counter_delta(before.wire_bytes, after.wire_bytes) / divisor,
+        cpu_ppm: counter_delta(before.cpu_us, after.cpu_us) / divisor,
     })
 }
 
 /// Measures updates published one at a time. `idle_bytes` is the background traffic per node per second.
-pub(super) async fn alone(
+pub(super) async fn single_updates(
     cluster: &mut Cluster,
     rounds: usize,
     idle_bytes: f64,
-    mut by: impl FnMut() -> usize,
-) -> Result<Flow, BenchError> {
-    let mut rng = Rng::from_seed(cluster.order.seed ^ 1);
+    mut next_sender: impl FnMut() -> usize,
+) -> Result<FlowReport, BenchError> {
+    let mut rng = Rng::from_seed(cluster.args.seed ^ 1);
     let before = cluster.usage().await?;
     let mut first = None;
     for _ in 0..rounds {
-        let node = by();
-        let update = cluster.publish(node, Stream::quick(1, 0)).await?;
-        cluster.published(node, LOST_AFTER).await?;
+        let node = next_sender();
+        let update = cluster.publish(node, Stream::unpaced(1, 0)).await?;
+        cluster.wait_published(node, LOST_AFTER).await?;
         first.get_or_insert(update);
-        sleep(rng.duration(GAP.0, GAP.1)).await;
+        sleep(rng.duration(DELAY_RANGE.0, DELAY_RANGE.1)).await;
     }
     // Query only at the end, because a query costs the nodes more CPU than an update.
-    let times = cluster.settle(first.unwrap_or(0), rounds, LOST_AFTER).await?;
+    let times = cluster.wait_delivered(first.unwrap_or(0), rounds, LOST_AFTER).await?;
     let after = cluster.usage().await?;
     let lost = times.missing();
     let deliveries = rounds * (cluster.alive().len() - 1) - lost;
-    Ok(Flow {
+    Ok(FlowReport {
         updates: rounds,
         lost,
-        last_delivery_ms: Latency::of(times.last_deliveries(rounds).map(|(_, ms)| ms).collect()),
+        last_delivery_ms: Latency::from_samples(times.last_deliveries(rounds).map(|(_, ms)| ms).collect()),
         updates_per_second: 0.0,
-        cost: Cost::of(before, after, deliveries, idle_bytes * float(cluster.order.nodes)),
+        cost: Cost::of(before, after, deliveries, idle_bytes * to_f64(cluster.args.nodes)),
     })
 }
 
 /// Measures a stream of updates published by node 0.
-pub(super) async fn stream(cluster: &mut Cluster, stream: Stream) -> Result<Flow, BenchError> {
+pub(super) async fn stream(cluster: &mut Cluster, stream: Stream) -> Result<FlowReport, BenchError> {
     let count = stream.count;
     let before = cluster.usage().await?;
     let first = cluster.publish(0, stream).await?;
-    let published = cluster.published(0, PUBLISH_LIMIT).await?;
-    let times = cluster.settle(first, published, LOST_AFTER).await?;
+    let published = cluster.wait_published(0, PUBLISH_TIMEOUT).await?;
+    let times = cluster.wait_delivered(first, published, LOST_AFTER).await?;
     let after = cluster.usage().await?;
     let took_ns = times.last_ns().saturating_sub(times.published_ns(0).unwrap_or(0));
     let lost = times.missing() + (count - published) * cluster.alive().len();
     let deliveries = (count * (cluster.alive().len() - 1)).saturating_sub(lost);
-    Ok(Flow {
+    Ok(FlowReport {
         updates: count,
         lost,
-        last_delivery_ms: Latency::of(times.last_deliveries(published).map(|(_, ms)| ms).collect()),
-        updates_per_second: float(published) / (ns(took_ns) / 1000.0),
+        last_delivery_ms: Latency::from_samples(times.last_deliveries(published).map(|(_, ms)| ms).collect()),
+        updates_per_second: to_f64(published) / (ns_to_ms(took_ns) / 1000.0),
         cost: Cost::of(before, after, deliveries, 0.0),
     })
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{FlowReport as Flow, IdleReport as Idle};

@@ -9,19 +9,19 @@ use tokio::time::{Instant, sleep};
 
 use crate::bench::cluster::Cluster;
 use crate::bench::control::Stream;
-use crate::bench::latency::{Latency, ns};
-use crate::bench::limits::{LOST_AFTER, SETTLE, whole_seconds};
+use crate::bench::latency::{Latency, ns_to_ms};
+use crate::bench::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::bench::procfs::now_ns;
-use crate::bench::{BenchError, Say};
+use crate::bench::{BenchError, PrintLine};
 
 /// Updates published per second.
 const RATE: usize = 5;
 /// How long to publish before and after the kill.
-const AROUND: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
+const MARGINS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
 
 /// Results of the `kill` phase. Each run kills a new random set of processes.
 #[derive(Debug, Clone, Serialize)]
-pub struct Kill {
+pub struct KillReport {
     pub runs: usize,
     /// Processes killed per run.
     pub killed: usize,
@@ -40,7 +40,7 @@ pub struct Kill {
 }
 
 /// Results of one kill-and-restart run.
-struct Once {
+struct Trial {
     killed: usize,
     lost: usize,
     before: Vec<f64>,
@@ -50,23 +50,23 @@ struct Once {
     lost_at_return: usize,
 }
 
-impl Kill {
-    fn of(runs: &[Once]) -> Self {
-        let all = |of: fn(&Once) -> &[f64]| Latency::of(runs.iter().flat_map(of).copied().collect());
-        let worst = |of: fn(&Once) -> f64| runs.iter().map(of).fold(0.0, f64::max);
+impl KillReport {
+    fn of(runs: &[Trial]) -> Self {
+        let all = |field: fn(&Trial) -> &[f64]| Latency::from_samples(runs.iter().flat_map(field).copied().collect());
+        let worst = |field: fn(&Trial) -> f64| runs.iter().map(field).fold(0.0, f64::max);
         Self {
             runs: runs.len(),
-            killed: runs.last().map_or(0, |once| once.killed),
-            lost: runs.iter().map(|once| once.lost).sum(),
-            before_ms: all(|once| &once.before),
-            last_delivery_ms: all(|once| &once.after),
-            slow_until_ms: worst(|once| once.slow_until_ms),
-            back_after_ms: worst(|once| once.back_after_ms),
-            lost_at_return: runs.iter().map(|once| once.lost_at_return).sum(),
+            killed: runs.last().map_or(0, |trial| trial.killed),
+            lost: runs.iter().map(|trial| trial.lost).sum(),
+            before_ms: all(|trial| &trial.before),
+            last_delivery_ms: all(|trial| &trial.after),
+            slow_until_ms: worst(|trial| trial.slow_until_ms),
+            back_after_ms: worst(|trial| trial.back_after_ms),
+            lost_at_return: runs.iter().map(|trial| trial.lost_at_return).sum(),
         }
     }
 
-    pub(super) fn line(&self, name: &str) -> String {
+    pub(super) fn summary(&self, name: &str) -> String {
         let (before, last) = (self.before_ms, self.last_delivery_ms);
         format!(
             "{name:15} {} processes: {} lost; last delivery p50 {:.2} max {:.2} ms before, {:.2} {:.2} ms afterwards; slower than 100 ms until {:.0} ms; restarted nodes caught up in {:.0} ms, {} lost",
@@ -84,39 +84,39 @@ impl Kill {
 }
 
 /// Number of updates published per run.
-pub(super) fn updates() -> usize {
-    RATE * whole_seconds(AROUND.0 + AROUND.1)
+pub(super) fn update_count() -> usize {
+    RATE * ceil_seconds(MARGINS.0 + MARGINS.1)
 }
 
-pub(super) async fn run(cluster: &mut Cluster, say: &mut Say<'_>) -> Result<Kill, BenchError> {
+pub(super) async fn run(cluster: &mut Cluster, print: &mut PrintLine<'_>) -> Result<KillReport, BenchError> {
     let mut runs = Vec::new();
-    for run in 0..cluster.order.runs {
-        let mut rng = Rng::from_seed(cluster.order.seed.wrapping_add(u64::try_from(run).unwrap_or(0)));
-        let once = once(cluster, &mut rng).await?;
-        if cluster.order.runs > 1 {
-            say(Kill::of(slice::from_ref(&once)).line(&format!("kill {}", run + 1)))?;
+    for run in 0..cluster.args.runs {
+        let mut rng = Rng::from_seed(cluster.args.seed.wrapping_add(u64::try_from(run).unwrap_or(0)));
+        let trial = run_trial(cluster, &mut rng).await?;
+        if cluster.args.runs > 1 {
+            print(KillReport::of(slice::from_ref(&trial)).summary(&format!("kill {}", run + 1)))?;
         }
-        runs.push(once);
+        runs.push(trial);
     }
-    Ok(Kill::of(&runs))
+    Ok(KillReport::of(&runs))
 }
 
 /// Kills and restarts a random set of processes, sparing process 0, the publisher.
-async fn once(cluster: &mut Cluster, rng: &mut Rng) -> Result<Once, BenchError> {
+async fn run_trial(cluster: &mut Cluster, rng: &mut Rng) -> Result<Trial, BenchError> {
     let candidates: Vec<usize> = (1..cluster.processes()).collect();
-    let victims = rng.sample(candidates, cluster.processes() * cluster.order.kill / 100);
-    let count = updates();
+    let victims = rng.sample(candidates, cluster.processes() * cluster.args.kill / 100);
+    let count = update_count();
     let first = cluster.publish(0, Stream::paced(count, RATE)).await?;
-    sleep(AROUND.0).await;
+    sleep(MARGINS.0).await;
     let killed_at = now_ns();
     for victim in &victims {
         cluster.kill(*victim)?;
     }
-    cluster.published(0, 4 * AROUND.1).await?;
-    let times = cluster.settle(first, count, LOST_AFTER).await?;
+    cluster.wait_published(0, 4 * MARGINS.1).await?;
+    let times = cluster.wait_delivered(first, count, LOST_AFTER).await?;
     let (before, after): (Vec<_>, Vec<_>) = times.last_deliveries(count).partition(|(at, _)| *at < killed_at);
-    let (back_after_ms, lost_at_return) = bring_back(cluster, &victims, first, count).await?;
-    Ok(Once {
+    let (back_after_ms, lost_at_return) = restart_killed(cluster, &victims, first, count).await?;
+    Ok(Trial {
         killed: victims.len(),
         lost: times.missing(),
         before: before.into_iter().map(|(_, ms)| ms).collect(),
@@ -129,7 +129,7 @@ async fn once(cluster: &mut Cluster, rng: &mut Rng) -> Result<Once, BenchError> 
 
 /// Restarts the killed processes without their state. Returns the catch-up time in milliseconds and the number of
 /// missing deliveries.
-async fn bring_back(
+async fn restart_killed(
     cluster: &mut Cluster,
     dead: &[usize],
     first: usize,
@@ -137,13 +137,17 @@ async fn bring_back(
 ) -> Result<(f64, usize), BenchError> {
     let (began, began_ns) = (Instant::now(), now_ns());
     for process in dead {
-        cluster.restart(*process, cluster.order.files).await?;
+        cluster.restart(*process, cluster.args.files).await?;
         for node in cluster.nodes_of(*process) {
             cluster.join_node(node).await?;
         }
     }
-    cluster.all_joined(began).await?;
-    let times = cluster.settle(first, count, LOST_AFTER).await?;
-    sleep(SETTLE).await;
-    Ok((ns(times.last_ns().saturating_sub(began_ns)), times.missing()))
+    cluster.wait_joined(began).await?;
+    let times = cluster.wait_delivered(first, count, LOST_AFTER).await?;
+    sleep(SETTLE_TIME).await;
+    Ok((ns_to_ms(times.last_ns().saturating_sub(began_ns)), times.missing()))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::KillReport as Kill;

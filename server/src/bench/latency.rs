@@ -11,27 +11,27 @@ pub struct Latency {
 }
 
 impl Latency {
-    pub(super) fn of(mut values: Vec<f64>) -> Self {
+    pub(super) fn from_samples(mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
-        let at = |share: usize| {
-            let place = (values.len() * share / 100).min(values.len().saturating_sub(1));
-            values.get(place).copied().unwrap_or_default()
+        let percentile = |percent: usize| {
+            let index = (values.len() * percent / 100).min(values.len().saturating_sub(1));
+            values.get(index).copied().unwrap_or_default()
         };
-        Self { p50: at(50), p99: at(99), max: at(100) }
+        Self { p50: percentile(50), p99: percentile(99), max: percentile(100) }
     }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a run is far shorter than 2^52 ns")]
-pub(super) fn ns(nanoseconds: u64) -> f64 {
+pub(super) fn ns_to_ms(nanoseconds: u64) -> f64 {
     nanoseconds as f64 / 1e6
 }
 
 /// Returns the increase of a counter between two samples.
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
-pub(super) fn between(before: u64, after: u64) -> f64 {
+pub(super) fn counter_delta(before: u64, after: u64) -> f64 {
     after.saturating_sub(before) as f64
 }
 
-pub(super) fn float(count: usize) -> f64 {
-    between(0, u64::try_from(count).unwrap_or(u64::MAX))
+pub(super) fn to_f64(count: usize) -> f64 {
+    counter_delta(0, u64::try_from(count).unwrap_or(u64::MAX))
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 /// Missing deliveries count as lost after this long without progress.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(10);
 /// Delay before and after a fault, so that one phase does not affect the next.
-pub(super) const SETTLE: Duration = Duration::from_secs(5);
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Returns a duration in seconds, rounded up.
-pub(super) fn whole_seconds(duration: Duration) -> usize {
+pub(super) fn ceil_seconds(duration: Duration) -> usize {
     usize::try_from(duration.as_millis().div_ceil(1000)).unwrap_or(usize::MAX)
 }

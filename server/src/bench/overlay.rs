@@ -17,69 +17,69 @@ use tokio::net::TcpListener;
 use crate::bench::BenchError;
 use crate::bench::arrivals::Arrivals;
 use crate::bench::control::Status;
-use crate::bench::file_names::{self, Arrival, Files};
+use crate::bench::file_names::{self, Arrival, FilePattern};
 use crate::bench::procfs::now_ns;
 use crate::peer::conn::Traffic;
-use crate::peer::counts::Counts;
-use crate::peer::log::Logs;
-use crate::peer::observer::{Observer, Observers, Place};
-use crate::peer::pool::Pool;
+use crate::peer::counts::EventCounters;
+use crate::peer::log::PeerLoggers;
+use crate::peer::observer::{Observer, Observers, PeerEndpoint};
+use crate::peer::pool::Interner;
 use crate::peer::state::{self, Identity};
 use crate::peer::{self, PeerConfig, PeerError, PeerHandle};
 use crate::shutdown::Tasks;
 use crate::wall;
 
 /// Encoded size of an update with an empty name.
-const BARE_BYTES: usize = 56;
+const UPDATE_OVERHEAD_BYTES: usize = 56;
 
 /// Resources shared by the peers of one process.
 #[derive(Debug, Clone)]
 pub(super) struct Shared {
     pub(super) traffic: Arc<Traffic>,
     /// Set if the process hosts more than one peer.
-    pub(super) pool: Option<Pool>,
-    pub(super) logs: Logs,
+    pub(super) pool: Option<Interner>,
+    pub(super) logs: PeerLoggers,
 }
 
 #[derive(Debug)]
 pub(super) struct Node {
     listener: Option<TcpListener>,
-    kept: Catalogue,
+    preloaded: Catalogue,
     handle: Option<PeerHandle>,
-    watcher: Arc<Watcher>,
+    observer: Arc<TimingObserver>,
     shared: Shared,
     tasks: Tasks,
     clock: Clock,
 }
 
 #[derive(Debug)]
-struct Watcher {
+struct TimingObserver {
     arrivals: Arc<Arrivals>,
-    seen: Mutex<Status>,
+    statistics: Mutex<Status>,
 }
 
-impl Observer for Watcher {
-    fn started(&self, _at: Place, _kept: &Catalogue) {}
+impl Observer for TimingObserver {
+    fn started(&self, _at: PeerEndpoint, _catalogue: &Catalogue) {}
 
-    fn observe(&self, _at: Place, event: &NodeEvent) {
+    fn observe(&self, _at: PeerEndpoint, event: &NodeEvent) {
         match event {
             NodeEvent::Applied { update, .. } => {
                 let Some(arrival) = file_names::arrival(&update.file, update.version) else { return };
                 self.arrivals.arrived(&arrival);
-                if arrival == Arrival::Kept {
-                    let mut seen = self.seen();
+                if arrival == Arrival::Preloaded {
+                    let mut seen = self.statistics();
                     seen.files += 1;
                     seen.files_at_ns = now_ns();
                 }
             }
-            NodeEvent::NeighbourUp { .. } => self.seen().neighbours += 1,
+            NodeEvent::NeighbourUp { .. } => self.statistics().neighbours += 1,
             NodeEvent::NeighbourDown { reason, .. } => {
-                let mut seen = self.seen();
+                let mut seen = self.statistics();
                 seen.neighbours -= 1;
                 *seen.lost.entry(reason.to_string()).or_default() += 1;
             }
             NodeEvent::Suspected { .. } => {
-                let mut seen = self.seen();
+                let mut seen = self.statistics();
                 seen.suspected += 1;
                 seen.suspected_at_ns = now_ns();
             }
@@ -103,14 +103,14 @@ impl Observer for Watcher {
         }
     }
 
-    fn stopped(&self, _at: Place, _state: PeerState, _stats: &Stats) {}
+    fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
 
-    fn state_was_damaged(&self, _aside: &Path, _why: &PeerError) {}
+    fn state_was_damaged(&self, _quarantined: &Path, _error: &PeerError) {}
 }
 
-impl Watcher {
-    fn seen(&self) -> MutexGuard<'_, Status> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+impl TimingObserver {
+    fn statistics(&self) -> MutexGuard<'_, Status> {
+        self.statistics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -118,14 +118,22 @@ impl Node {
     /// Prepares a peer with a preloaded catalogue, without starting it.
     pub(super) fn new(
         listener: TcpListener,
-        kept: Catalogue,
+        initial: Catalogue,
         arrivals: Arc<Arrivals>,
         shared: Shared,
         tasks: &Tasks,
     ) -> Self {
-        let seen = Mutex::new(Status { neighbours: 0, files: 0, ..Status::none() });
-        let (watcher, tasks) = (Arc::new(Watcher { arrivals, seen }), tasks.clone());
-        Self { listener: Some(listener), kept, handle: None, watcher, shared, tasks, clock: Clock::default() }
+        let statistics = Mutex::new(Status { neighbours: 0, files: 0, ..Status::empty() });
+        let (observer, tasks) = (Arc::new(TimingObserver { arrivals, statistics }), tasks.clone());
+        Self {
+            listener: Some(listener),
+            preloaded: initial,
+            handle: None,
+            observer,
+            shared,
+            tasks,
+            clock: Clock::default(),
+        }
     }
 
     /// Starts the peer and joins the overlay through `contact`.
@@ -137,49 +145,50 @@ impl Node {
             pool: self.shared.pool.clone(),
             ..PeerConfig::default()
         };
-        let mut kept = state::load(None, Identity::Kept, &self.tasks).await?;
-        kept.catalogue = std::mem::take(&mut self.kept);
-        self.handle = Some(peer::start(listener, config, kept, self.observers(), self.tasks.child())?);
+        let mut initial = state::load(None, Identity::Kept, &self.tasks).await?;
+        initial.catalogue = std::mem::take(&mut self.preloaded);
+        self.handle = Some(peer::start(listener, config, initial, self.observers(), self.tasks.child())?);
         Ok(())
     }
 
     /// Puts the timing observer first, so that logging does not delay its timestamps.
     fn observers(&self) -> Observers {
-        let watcher = Observers::default().and(self.watcher.clone());
-        watcher.and(self.shared.logs.of_a_peer()).and(Arc::new(Counts::default()))
+        let observer = Observers::default().and(self.observer.clone());
+        observer.and(self.shared.logs.of_a_peer()).and(Arc::new(EventCounters::default()))
     }
 
     pub(super) fn status(&self) -> Status {
-        self.watcher.seen().clone()
+        self.observer.statistics().clone()
     }
 
     /// Publishes one update, of about `payload` bytes, from the stream that starts at update `first`.
     pub(super) async fn publish(
         &mut self,
-        files: Files,
+        files: FilePattern,
         first: usize,
-        place: usize,
+        index: usize,
         payload: usize,
     ) -> Result<(), BenchError> {
         let handle = self.handle.as_ref().ok_or(io::Error::from(io::ErrorKind::NotConnected))?;
-        let (file, version) = files.name(first, place).map_err(io::Error::other)?;
+        let (file, version) = files.name(first, index).map_err(io::Error::other)?;
         if let Some(arrival) = file_names::arrival(&file, version) {
-            self.watcher.arrivals.arrived(&arrival);
+            self.observer.arrivals.arrived(&arrival);
         }
-        handle.publish(change(file, version, self.clock.tick(wall::now_ms()), handle.id(), payload)).await;
+        handle.publish(padded_update(file, version, self.clock.tick(wall::now_ms()), handle.id(), payload)).await;
         Ok(())
     }
 }
 
 /// Builds the preloaded catalogue, which is identical on every peer.
-pub(super) fn kept(files: usize, payload: usize) -> Result<Catalogue, BenchError> {
-    let change =
-        |number| Ok(Arc::new(change(file_names::kept(number)?, Version(1), Stamp(0), PeerId([1; 32]), payload)));
-    let kept: Result<Catalogue, _> = (0..files).map(change).collect();
-    Ok(kept.map_err(|error: shared::ids::IdError| io::Error::other(error))?)
+pub(super) fn preloaded(files: usize, payload: usize) -> Result<Catalogue, BenchError> {
+    let change = |number| {
+        Ok(Arc::new(padded_update(file_names::preloaded_id(number)?, Version(1), Stamp(0), PeerId([1; 32]), payload)))
+    };
+    let initial: Result<Catalogue, _> = (0..files).map(change).collect();
+    Ok(initial.map_err(|error: shared::ids::IdError| io::Error::other(error))?)
 }
 
-fn change(file: FileId, version: Version, stamp: Stamp, origin: PeerId, payload: usize) -> FileUpdate {
-    let name = "x".repeat(payload.saturating_sub(BARE_BYTES).max(1));
+fn padded_update(file: FileId, version: Version, stamp: Stamp, origin: PeerId, payload: usize) -> FileUpdate {
+    let name = "x".repeat(payload.saturating_sub(UPDATE_OVERHEAD_BYTES).max(1));
     FileUpdate { name, ..FileUpdate::injected(file, version, stamp, origin) }
 }

@@ -2,43 +2,47 @@
 
 use serde::Serialize;
 
-use crate::bench::busy::Busy;
-use crate::bench::flow::{Flow, Idle};
-use crate::bench::kill::Kill;
-use crate::bench::rejoin::Rejoin;
-use crate::bench::split::Split;
-use crate::bench::stop::Stop;
-use crate::bench::versions::Versions;
+use crate::bench::busy::BusyReport;
+use crate::bench::flow::{FlowReport, IdleReport};
+use crate::bench::kill::KillReport;
+use crate::bench::rejoin::RejoinReport;
+use crate::bench::split::SplitReport;
+use crate::bench::stop::StopReport;
+use crate::bench::versions::VersionsReport;
 
 /// Results for Grapevine or the baseline. Phases that did not run are `None`.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Figures {
+pub struct GossipReport {
     /// Time until every node had a neighbour.
     pub joined_ms: f64,
     /// Private memory per node before the first phase, in KiB.
     pub private_kib: u64,
-    pub idle: Option<Idle>,
+    pub idle: Option<IdleReport>,
     /// Single updates published by node 0.
-    pub one_sender: Option<Flow>,
+    pub one_sender: Option<FlowReport>,
     /// Single updates published by random nodes.
-    pub random_senders: Option<Flow>,
+    pub random_senders: Option<FlowReport>,
     /// A stream of 1,000 updates per second.
-    pub paced: Option<Flow>,
+    pub paced: Option<FlowReport>,
     /// An unthrottled stream of updates.
-    pub burst: Option<Flow>,
+    pub burst: Option<FlowReport>,
     /// A stream with a bounded number of updates in flight.
-    pub window: Option<Flow>,
+    pub window: Option<FlowReport>,
     /// Private memory per node after the streams, in KiB.
     pub private_kib_after: Option<u64>,
-    pub stop: Option<Stop>,
-    pub kill: Option<Kill>,
-    pub split: Option<Split>,
+    pub stop: Option<StopReport>,
+    pub kill: Option<KillReport>,
+    pub split: Option<SplitReport>,
     /// Catch-up of a peer with an empty catalogue.
-    pub newcomer: Option<Rejoin>,
+    pub newcomer: Option<RejoinReport>,
     /// Catch-up of a peer that is missing one file.
-    pub difference: Option<Rejoin>,
-    pub versions: Option<Versions>,
-    pub busy: Option<Busy>,
+    pub difference: Option<RejoinReport>,
+    pub versions: Option<VersionsReport>,
+    pub busy: Option<BusyReport>,
     /// Missing deliveries, summed over all phases.
     pub lost: usize,
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::GossipReport as Figures;

@@ -15,10 +15,10 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::bench::BenchError;
-use crate::bench::cluster::{Cluster, UPPER_GROUP};
+use crate::bench::cluster::{Cluster, UPPER_HALF_GID};
 use crate::bench::control::Stream;
-use crate::bench::latency::{Latency, ns};
-use crate::bench::limits::{LOST_AFTER, SETTLE, whole_seconds};
+use crate::bench::latency::{Latency, ns_to_ms};
+use crate::bench::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::bench::procfs::now_ns;
 
 /// Family and name of the nftables table.
@@ -26,11 +26,11 @@ const TABLE: &str = "inet grapevine_bench";
 /// Updates published per second by each half.
 const RATE: usize = 2;
 /// How long to publish before the partition and after it heals.
-const AROUND: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
+const MARGINS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
 
 /// Results of the `split` (network partition) phase.
 #[derive(Debug, Clone, Serialize)]
-pub struct Split {
+pub struct SplitReport {
     /// Duration of the partition.
     pub seconds: f64,
     /// Number of missing deliveries.
@@ -45,8 +45,8 @@ pub struct Split {
     pub slow_until_ms: f64,
 }
 
-impl Split {
-    pub(super) fn line(&self) -> String {
+impl SplitReport {
+    pub(super) fn summary(&self) -> String {
         format!(
             "split           for {:.0} s: {} lost, {} leaked; last delivery within each half p50 {:.2} max {:.2} ms; converged {:.0} ms after healing; slower than 100 ms until {:.0} ms",
             self.seconds,
@@ -61,12 +61,12 @@ impl Split {
 }
 
 /// Number of updates this phase publishes.
-pub(super) fn updates(split: Duration) -> usize {
-    2 * half(split)
+pub(super) fn update_count(split: Duration) -> usize {
+    2 * updates_per_half(split)
 }
 
-fn half(split: Duration) -> usize {
-    RATE * whole_seconds(AROUND.0 + split + AROUND.1)
+fn updates_per_half(split: Duration) -> usize {
+    RATE * ceil_seconds(MARGINS.0 + split + MARGINS.1)
 }
 
 /// Checks that the network can be partitioned safely.
@@ -84,41 +84,42 @@ pub(super) fn check() -> Result<(), BenchError> {
     nft("list tables")
 }
 
-pub(super) async fn run(cluster: &mut Cluster) -> Result<Split, BenchError> {
-    let split = cluster.order.split;
-    let count = half(split);
+pub(super) async fn run(cluster: &mut Cluster) -> Result<SplitReport, BenchError> {
+    let split = cluster.args.split;
+    let count = updates_per_half(split);
     let upper = cluster.nodes_of(cluster.processes() / 2).first().copied().unwrap_or(0);
     let first = cluster.publish(0, Stream::paced(count, RATE)).await?;
     cluster.publish(upper, Stream::paced(count, RATE)).await?;
-    sleep(AROUND.0).await;
+    sleep(MARGINS.0).await;
     let (lower_addrs, upper_addrs) = cluster.addrs().split_at_checked(upper).unwrap_or_default();
     nft(&rules(lower_addrs, upper_addrs))?;
-    let cut_at = now_ns();
+    let partitioned_at = now_ns();
     sleep(split).await;
-    let mended_at = now_ns();
+    let healed_at = now_ns();
     nft(&format!("delete table {TABLE}"))?;
     for node in [0, upper] {
-        cluster.published(node, 4 * (AROUND.1 + SETTLE)).await?;
+        cluster.wait_published(node, 4 * (MARGINS.1 + SETTLE_TIME)).await?;
     }
-    let times = cluster.settle(first, 2 * count, LOST_AFTER).await?;
-    let (mut meanwhile, mut arrivals) = (Vec::new(), Vec::new());
-    for (updates, own) in [(0..count, 0..upper), (count..2 * count, upper..cluster.order.nodes)] {
-        let (here, there) = (times.only(|node| own.contains(&node)), times.only(|node| !own.contains(&node)));
+    let times = cluster.wait_delivered(first, 2 * count, LOST_AFTER).await?;
+    let (mut latencies, mut arrivals) = (Vec::new(), Vec::new());
+    for (updates, own) in [(0..count, 0..upper), (count..2 * count, upper..cluster.args.nodes)] {
+        let (same_half, other_half) =
+            (times.filter_nodes(|node| own.contains(&node)), times.filter_nodes(|node| !own.contains(&node)));
         for update in updates {
-            if let Some(at) = here.published_ns(update).filter(|at| (cut_at..mended_at).contains(at)) {
-                meanwhile.extend(here.last_delivery_ns(update, at).map(ns));
-                arrivals.extend(there.of(update).filter(|time| *time > 0));
+            if let Some(at) = same_half.published_ns(update).filter(|at| (partitioned_at..healed_at).contains(at)) {
+                latencies.extend(same_half.last_delivery_ns(update, at).map(ns_to_ms));
+                arrivals.extend(other_half.for_update(update).filter(|time| *time > 0));
             }
         }
     }
-    let merged_at = arrivals.iter().copied().max().unwrap_or(mended_at);
-    Ok(Split {
+    let merged_at = arrivals.iter().copied().max().unwrap_or(healed_at);
+    Ok(SplitReport {
         seconds: split.as_secs_f64(),
         lost: times.missing(),
-        leaked: arrivals.iter().filter(|time| **time < mended_at).count(),
-        meanwhile_ms: Latency::of(meanwhile),
-        merged_after_ms: ns(merged_at.saturating_sub(mended_at)),
-        slow_until_ms: times.slow_until_ms(2 * count, mended_at),
+        leaked: arrivals.iter().filter(|time| **time < healed_at).count(),
+        meanwhile_ms: Latency::from_samples(latencies),
+        merged_after_ms: ns_to_ms(merged_at.saturating_sub(healed_at)),
+        slow_until_ms: times.slow_until_ms(2 * count, healed_at),
     })
 }
 
@@ -129,8 +130,8 @@ fn rules(lower: &[SocketAddr], upper: &[SocketAddr]) -> String {
         "table {TABLE} {{
             chain output {{
                 type filter hook output priority 0
-                meta skgid {UPPER_GROUP} tcp dport {{ {} }} ct mark set 1
-                meta skgid != {UPPER_GROUP} tcp dport {{ {} }} ct mark set 1
+                meta skgid {UPPER_HALF_GID} tcp dport {{ {} }} ct mark set 1
+                meta skgid != {UPPER_HALF_GID} tcp dport {{ {} }} ct mark set 1
                 ct mark 1 drop
             }}
         }}",
@@ -145,6 +146,10 @@ fn nft(commands: &str) -> Result<(), BenchError> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(BenchError::Uncut(format!("nft: {}", said.lines().next().unwrap_or("failed"))))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(BenchError::Uncut(format!("nft: {}", stderr.lines().next().unwrap_or("failed"))))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::SplitReport as Split;

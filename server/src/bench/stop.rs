@@ -10,22 +10,22 @@ use tokio::time::{Instant, sleep};
 use crate::bench::BenchError;
 use crate::bench::cluster::Cluster;
 use crate::bench::control::Stream;
-use crate::bench::file_names::Files;
-use crate::bench::latency::{Latency, ns};
-use crate::bench::limits::{LOST_AFTER, SETTLE, whole_seconds};
+use crate::bench::file_names::FilePattern;
+use crate::bench::latency::{Latency, ns_to_ms};
+use crate::bench::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::bench::procfs::now_ns;
 
 /// How long to publish before and after the pause. The catch-up target is 2 s.
-const AROUND: Duration = Duration::from_secs(5);
+const MARGIN: Duration = Duration::from_secs(5);
 /// Unmeasured warm-up. The first updates of a stream are slow and would inflate the reference p99.
 const WARM_UP: Duration = Duration::from_secs(5);
 /// Updates cycle through this many files, so that catalogue growth does not affect the memory measurement.
 const FILES: usize = 1000;
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Results of the `stop` phase, which pauses one process.
 #[derive(Debug, Clone, Serialize)]
-pub struct Stop {
+pub struct StopReport {
     /// Duration of the pause.
     pub seconds: f64,
     /// Updates published per second.
@@ -42,8 +42,8 @@ pub struct Stop {
     pub whole_after_ms: f64,
 }
 
-impl Stop {
-    pub(super) fn line(&self) -> String {
+impl StopReport {
+    pub(super) fn summary(&self) -> String {
         format!(
             "stop            one process paused for {:.0} s at {}/s: {} lost; other nodes p50 {:.2} p99 {:.2} ms before, p50 {:.2} p99 {:.2} ms during, memory growth at most {} KiB; caught up in {:.0} ms",
             self.seconds,
@@ -60,60 +60,64 @@ impl Stop {
 }
 
 /// Number of updates this phase publishes.
-pub(super) fn updates(rate: usize, stop: Duration) -> usize {
-    rate * whole_seconds(WARM_UP + stop + 2 * AROUND)
+pub(super) fn update_count(rate: usize, stop: Duration) -> usize {
+    rate * ceil_seconds(WARM_UP + stop + 2 * MARGIN)
 }
 
-pub(super) async fn run(cluster: &mut Cluster) -> Result<Stop, BenchError> {
-    let (stop, rate) = (cluster.order.stop, cluster.order.stop_rate);
-    let count = updates(rate, stop);
+pub(super) async fn run(cluster: &mut Cluster) -> Result<StopReport, BenchError> {
+    let (stop, rate) = (cluster.args.stop, cluster.args.stop_rate);
+    let count = update_count(rate, stop);
     let victim = cluster.processes() / 2;
     let frozen = cluster.nodes_of(victim);
-    sleep(SETTLE).await;
-    let first = cluster.publish(0, Stream::paced(count, rate).of(Files::Shared(FILES))).await?;
+    sleep(SETTLE_TIME).await;
+    let first = cluster.publish(0, Stream::paced(count, rate).with_files(FilePattern::Shared(FILES))).await?;
     sleep(WARM_UP).await;
     let warm_at = now_ns();
-    sleep(AROUND).await;
-    let memory: BTreeMap<usize, u64> = private(cluster, victim).collect();
+    sleep(MARGIN).await;
+    let memory: BTreeMap<usize, u64> = private_memory(cluster, victim).collect();
     cluster.signal(victim, Signal::STOP)?;
     let stopped_at = now_ns();
     let private_growth_kib = watch_memory(cluster, victim, &memory).await;
     cluster.signal(victim, Signal::CONT)?;
     let resumed_at = now_ns();
-    cluster.published(0, 2 * (WARM_UP + stop + 2 * AROUND)).await?;
-    let times = cluster.settle(first, count, LOST_AFTER).await?;
-    let others: Vec<(u64, f64)> = times.only(|node| !frozen.contains(&node)).last_deliveries(count).collect();
+    cluster.wait_published(0, 2 * (WARM_UP + stop + 2 * MARGIN)).await?;
+    let times = cluster.wait_delivered(first, count, LOST_AFTER).await?;
+    let others: Vec<(u64, f64)> = times.filter_nodes(|node| !frozen.contains(&node)).last_deliveries(count).collect();
     let during = |from: u64, to: u64| {
-        Latency::of(others.iter().filter(|(at, _)| (from..to).contains(at)).map(|(_, ms)| *ms).collect())
+        Latency::from_samples(others.iter().filter(|(at, _)| (from..to).contains(at)).map(|(_, ms)| *ms).collect())
     };
     let until_resumed =
         (0..count).filter(|update| times.published_ns(*update).is_some_and(|at| at < resumed_at)).count();
-    let back = times.only(|node| frozen.contains(&node)).first(until_resumed);
-    Ok(Stop {
+    let back = times.filter_nodes(|node| frozen.contains(&node)).truncate(until_resumed);
+    Ok(StopReport {
         seconds: stop.as_secs_f64(),
         per_second: rate,
         lost: times.missing(),
         before_ms: during(warm_at, stopped_at),
         meanwhile_ms: during(stopped_at, resumed_at),
         private_growth_kib,
-        whole_after_ms: ns(back.last_ns().saturating_sub(resumed_at)),
+        whole_after_ms: ns_to_ms(back.last_ns().saturating_sub(resumed_at)),
     })
 }
 
 /// Private memory of each process except `victim`, in KiB.
-fn private(cluster: &Cluster, victim: usize) -> impl Iterator<Item = (usize, u64)> {
+fn private_memory(cluster: &Cluster, victim: usize) -> impl Iterator<Item = (usize, u64)> {
     cluster.memory().filter(move |(process, _)| *process != victim).map(|(process, memory)| (process, memory.private))
 }
 
 /// Samples memory for the duration of the pause. Returns the largest growth of any process, in KiB.
 async fn watch_memory(cluster: &Cluster, victim: usize, before: &BTreeMap<usize, u64>) -> u64 {
-    let end = Instant::now() + cluster.order.stop;
+    let end = Instant::now() + cluster.args.stop;
     let mut largest = 0;
     while Instant::now() < end {
-        tokio::time::sleep_until(end.min(Instant::now() + LOOK_EVERY)).await;
-        let growth = private(cluster, victim)
+        tokio::time::sleep_until(end.min(Instant::now() + MEMORY_SAMPLE_INTERVAL)).await;
+        let growth = private_memory(cluster, victim)
             .map(|(process, now)| now.saturating_sub(before.get(&process).copied().unwrap_or(now)));
         largest = largest.max(growth.max().unwrap_or(0));
     }
     largest
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::StopReport as Stop;

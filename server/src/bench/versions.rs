@@ -6,15 +6,15 @@ use serde::Serialize;
 use crate::bench::BenchError;
 use crate::bench::cluster::Cluster;
 use crate::bench::control::Stream;
-use crate::bench::file_names::{Files, VERSION_FILES};
-use crate::bench::flow::PUBLISH_LIMIT;
-use crate::bench::latency::{float, ns};
+use crate::bench::file_names::{FilePattern, VERSION_FILES};
+use crate::bench::flow::PUBLISH_TIMEOUT;
+use crate::bench::latency::{ns_to_ms, to_f64};
 use crate::bench::limits::LOST_AFTER;
 use crate::bench::procfs::{Memory, now_ns};
 
 /// Results of the `versions` phase, which updates the same files repeatedly.
 #[derive(Debug, Clone, Serialize)]
-pub struct Versions {
+pub struct VersionsReport {
     pub updates: usize,
     pub files: usize,
     /// Maximum updates in flight.
@@ -44,7 +44,7 @@ pub struct Footprint {
 
 impl Footprint {
     /// Samples the memory usage of all live processes.
-    pub(super) fn of(cluster: &Cluster) -> Self {
+    pub(super) fn sample(cluster: &Cluster) -> Self {
         let (mut sum, mut largest, mut processes) = (Memory::default(), Memory::default(), 0);
         for (_, memory) in cluster.memory() {
             sum.resident += memory.resident;
@@ -63,8 +63,8 @@ impl Footprint {
     }
 }
 
-impl Versions {
-    pub(super) fn line(&self) -> String {
+impl VersionsReport {
+    pub(super) fn summary(&self) -> String {
         let Self { before, after, .. } = self;
         format!(
             "versions        {} of {} files, {} in flight: {} lost, {:.0}/s; per process {} KiB resident, {} private before, {} and {} after ({} and {} at most)",
@@ -83,21 +83,25 @@ impl Versions {
     }
 }
 
-pub(super) async fn run(cluster: &mut Cluster) -> Result<Versions, BenchError> {
-    let (updates, window) = (cluster.order.versions, cluster.order.window);
-    let before = Footprint::of(cluster);
+pub(super) async fn run(cluster: &mut Cluster) -> Result<VersionsReport, BenchError> {
+    let (updates, window) = (cluster.args.versions, cluster.args.window);
+    let before = Footprint::sample(cluster);
     let began = now_ns();
-    cluster.publish(0, Stream::quick(updates, window).of(Files::Untimed)).await?;
-    let published = cluster.published(0, PUBLISH_LIMIT).await?;
+    cluster.publish(0, Stream::unpaced(updates, window).with_files(FilePattern::Untimed)).await?;
+    let published = cluster.wait_published(0, PUBLISH_TIMEOUT).await?;
     let took_ns = now_ns().saturating_sub(began);
-    let lost = cluster.settle_untimed(published, LOST_AFTER).await? + updates - published;
-    Ok(Versions {
+    let lost = cluster.wait_delivered_untimed(published, LOST_AFTER).await? + updates - published;
+    Ok(VersionsReport {
         updates,
         files: updates.min(VERSION_FILES),
         window,
         lost,
-        updates_per_second: float(published) / (ns(took_ns) / 1000.0),
+        updates_per_second: to_f64(published) / (ns_to_ms(took_ns) / 1000.0),
         before,
-        after: Footprint::of(cluster),
+        after: Footprint::sample(cluster),
     })
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::VersionsReport as Versions;

@@ -18,9 +18,9 @@ use crate::deadline::at;
 use crate::dial::HostPort;
 
 /// Maximum number of open links, and of concurrent dials.
-const AT_ONCE: usize = 2;
+const MAX_LINKS: usize = 2;
 /// Delay before dialling another entry peer in parallel. Also caps the delay before hedging a submission.
-pub(super) const HURRY: Duration = Duration::from_secs(1);
+pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 /// Identifies a link. Never reused while the bridge runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ pub(super) enum LinkEvent {
     /// An open link failed.
     Lost(LinkId, HostPort, LinkError),
     /// Dialling an entry peer failed.
-    Unreached(HostPort, LinkError),
+    DialFailed(HostPort, LinkError),
     /// The list of entry peers is empty.
     NoEntries,
 }
@@ -41,7 +41,7 @@ type Dialled = (HostPort, Result<Link, LinkError>);
 
 /// Connections to entry peers. The first in `open` is the primary.
 pub(super) struct Links {
-    me: Credentials,
+    credentials: Credentials,
     cluster: String,
     entries: watch::Receiver<Vec<HostPort>>,
     /// Round-robin index into `entries`, taken modulo its length.
@@ -57,15 +57,20 @@ pub(super) struct Links {
     dial_at: Instant,
     /// When the last dial began.
     dialled_at: Instant,
-    told_empty: bool,
+    reported_empty: bool,
     rng: Rng,
 }
 
 impl Links {
-    pub(super) fn new(me: Credentials, cluster: String, entries: watch::Receiver<Vec<HostPort>>, rng: Rng) -> Self {
+    pub(super) fn new(
+        credentials: Credentials,
+        cluster: String,
+        entries: watch::Receiver<Vec<HostPort>>,
+        rng: Rng,
+    ) -> Self {
         let now = Instant::now();
         Self {
-            me,
+            credentials,
             cluster,
             entries,
             next_entry: 0,
@@ -77,7 +82,7 @@ impl Links {
             failures: 0,
             dial_at: now,
             dialled_at: now,
-            told_empty: false,
+            reported_empty: false,
             rng,
         }
     }
@@ -98,7 +103,7 @@ impl Links {
 
     /// Requests a second link for hedging.
     pub(super) fn want_second(&mut self) {
-        self.wanted = AT_ONCE;
+        self.wanted = MAX_LINKS;
     }
 
     /// Makes `id` the primary link.
@@ -108,14 +113,14 @@ impl Links {
 
     /// Closes all links except the primary and returns their IDs.
     #[must_use]
-    pub(super) fn one_is_enough(&mut self) -> Vec<LinkId> {
+    pub(super) fn close_secondary(&mut self) -> Vec<LinkId> {
         self.wanted = 1;
         let others = self.open.split_off(self.open.len().min(1));
         others.into_iter().map(|(id, _closed)| id).collect()
     }
 
     /// Resets the dial backoff.
-    pub(super) fn works(&mut self) {
+    pub(super) fn reset_backoff(&mut self) {
         self.failures = 0;
     }
 
@@ -130,14 +135,14 @@ impl Links {
     /// Waits for the next event, dialling as needed. Cancel safe.
     pub(super) async fn next(&mut self) -> LinkEvent {
         loop {
-            if self.entries.borrow().is_empty() && self.open.is_empty() && !self.told_empty {
-                self.told_empty = true;
+            if self.entries.borrow().is_empty() && self.open.is_empty() && !self.reported_empty {
+                self.reported_empty = true;
                 return LinkEvent::NoEntries;
             }
-            self.dial_who_is_due();
+            self.start_due_dials();
             let wake_at = self.wake_at();
             tokio::select! {
-                (id, heard) = hear(&mut self.open) => match heard {
+                (id, received) = receive_any(&mut self.open) => match received {
                     Ok(message) => return LinkEvent::Received(id, message),
                     Err(error) => if let Some(entry) = self.lose(id) {
                         return LinkEvent::Lost(id, entry, error);
@@ -147,7 +152,7 @@ impl Links {
                     return event;
                 },
                 () = changed(&mut self.entries) => {
-                    self.told_empty = false;
+                    self.reported_empty = false;
                     self.dial_at = Instant::now();
                 }
                 () = at(wake_at) => {}
@@ -168,7 +173,7 @@ impl Links {
             Ok(_not_wanted) => None,
             Err(error) => {
                 self.failed();
-                Some(LinkEvent::Unreached(entry, error))
+                Some(LinkEvent::DialFailed(entry, error))
             }
         }
     }
@@ -183,14 +188,14 @@ impl Links {
         }
     }
 
-    fn dial_who_is_due(&mut self) {
+    fn start_due_dials(&mut self) {
         while self.dial_is_due_at().is_some_and(|due| due <= Instant::now()) {
             let Some(entry) = self.candidate() else { return };
             self.next_entry = self.next_entry.wrapping_add(1);
             self.dialling.push(entry.clone());
             self.dialled_at = Instant::now();
-            let (me, cluster) = (self.me.clone(), self.cluster.clone());
-            self.dials.push(Box::pin(async move { (entry.clone(), Link::open(entry, &me, &cluster).await) }));
+            let (credentials, cluster) = (self.credentials.clone(), self.cluster.clone());
+            self.dials.push(Box::pin(async move { (entry.clone(), Link::open(entry, &credentials, &cluster).await) }));
         }
     }
 
@@ -201,12 +206,12 @@ impl Links {
 
     fn dial_is_due_at(&self) -> Option<Instant> {
         let (open, dialling) = (self.open.len(), self.dialling.len());
-        if open >= self.wanted || dialling >= AT_ONCE {
+        if open >= self.wanted || dialling >= MAX_LINKS {
             return None;
         }
         // Exceed the target only when a dial has stalled.
-        let hurried = (open + dialling >= self.wanted).then_some(self.dialled_at + HURRY);
-        Some(hurried.unwrap_or(self.dial_at).max(self.dial_at))
+        let hedge_at = (open + dialling >= self.wanted).then_some(self.dialled_at + HEDGE_DELAY);
+        Some(hedge_at.unwrap_or(self.dial_at).max(self.dial_at))
     }
 
     /// Returns the next entry peer that is neither connected nor being dialled.
@@ -221,7 +226,7 @@ impl Links {
 }
 
 /// Receives a message from any link. Never completes if none is open.
-async fn hear(open: &mut [(LinkId, Link)]) -> (LinkId, Result<PeerMessage, LinkError>) {
+async fn receive_any(open: &mut [(LinkId, Link)]) -> (LinkId, Result<PeerMessage, LinkError>) {
     match open {
         [] => pending().await,
         [(id, link)] => (*id, link.receive().await),

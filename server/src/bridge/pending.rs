@@ -14,14 +14,14 @@ use crate::bridge::links::LinkId;
 use crate::bridge::source::BACKOFF;
 
 /// Timeout for an entry peer's response to a submission.
-const LIMIT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a change may be deferred before it is dead-lettered. Below RabbitMQ's 30-minute consumer timeout.
-const DEFERRED_LIMIT: Duration = Duration::from_mins(25);
+const DEFERRAL_TIMEOUT: Duration = Duration::from_mins(25);
 /// Shorter deferral timeout for when deferred changes are filling the prefetch window. Estimated to leave enough time
 /// to try another entry peer.
-const CROWDED_LIMIT: Duration = Duration::from_secs(10);
+const CONGESTED_DEFERRAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of forwarded message IDs kept for deduplication (256 relay windows).
-const REMEMBERED: usize = 65_536;
+const DEDUP_CAPACITY: usize = 65_536;
 
 /// A change waiting to be accepted by an entry peer.
 pub(super) struct Pending {
@@ -32,9 +32,9 @@ pub(super) struct Pending {
     /// Address of the origin peer, if the event included one.
     pub(super) content_at: Option<SocketAddr>,
     /// Links with an outstanding submission, and when each was sent.
-    asked: Vec<(LinkId, Instant)>,
+    submitted: Vec<(LinkId, Instant)>,
     /// Whether the change is submitted on all links instead of only the primary.
-    hurried: bool,
+    hedged: bool,
     deferred: Option<Deferred>,
 }
 
@@ -48,14 +48,14 @@ struct Deferred {
 
 impl Pending {
     pub(super) fn new(message: Uuid, tag: u64, update: Arc<FileUpdate>, content_at: Option<SocketAddr>) -> Self {
-        Self { message, tags: vec![tag], update, content_at, asked: Vec::new(), hurried: false, deferred: None }
+        Self { message, tags: vec![tag], update, content_at, submitted: Vec::new(), hedged: false, deferred: None }
     }
 
     /// Returns the links on which to submit the change now. `links` is in order of preference.
     pub(super) fn due_on(&self, links: &[LinkId], now: Instant) -> Vec<LinkId> {
-        let due = |link: LinkId| !self.is_asked(link) && self.deferred_until(link).is_none_or(|until| now >= until);
+        let due = |link: LinkId| !self.is_submitted(link) && self.deferred_until(link).is_none_or(|until| now >= until);
         let due = links.iter().copied().filter(|link| due(*link));
-        match (self.hurried, self.asked.is_empty()) {
+        match (self.hedged, self.submitted.is_empty()) {
             (true, _) => due.collect(),
             (false, true) => due.take(1).collect(),
             (false, false) => Vec::new(),
@@ -63,23 +63,23 @@ impl Pending {
     }
 
     /// Records a submission on `link`.
-    pub(super) fn asked(&mut self, link: LinkId, now: Instant) {
+    pub(super) fn submitted(&mut self, link: LinkId, now: Instant) {
         self.forget(link);
-        self.asked.push((link, now));
+        self.submitted.push((link, now));
     }
 
     /// Returns when the outstanding submission on `link` was sent.
-    pub(super) fn asked_at(&self, link: LinkId) -> Option<Instant> {
-        self.asked.iter().find(|(other, _)| *other == link).map(|(_, at)| *at)
+    pub(super) fn submitted_at(&self, link: LinkId) -> Option<Instant> {
+        self.submitted.iter().find(|(other, _)| *other == link).map(|(_, at)| *at)
     }
 
-    fn is_asked(&self, link: LinkId) -> bool {
-        self.asked_at(link).is_some()
+    fn is_submitted(&self, link: LinkId) -> bool {
+        self.submitted_at(link).is_some()
     }
 
     /// Clears the submission and retry state for `link`.
     pub(super) fn forget(&mut self, link: LinkId) {
-        self.asked.retain(|(other, _)| *other != link);
+        self.submitted.retain(|(other, _)| *other != link);
         if let Some(deferred) = &mut self.deferred {
             deferred.until.retain(|(other, _)| *other != link);
         }
@@ -88,7 +88,7 @@ impl Pending {
     /// Records a deferral on `link` and schedules a retry there, independently of other links.
     pub(super) fn defer(&mut self, link: LinkId, now: Instant, rng: &mut Rng) {
         self.forget(link);
-        self.hurried = true;
+        self.hedged = true;
         let deferred = self.deferred.get_or_insert(Deferred { since: now, times: 0, until: Vec::new() });
         deferred.until.push((link, now + BACKOFF.delay(deferred.times, rng)));
         deferred.times = deferred.times.saturating_add(1);
@@ -99,9 +99,9 @@ impl Pending {
         until.find(|(other, _)| *other == link).map(|(_, until)| *until)
     }
 
-    /// Returns whether the change has been deferred for too long. `crowded` selects the shorter timeout.
-    pub(super) fn is_hopeless(&self, crowded: bool, now: Instant) -> bool {
-        let limit = if crowded { CROWDED_LIMIT } else { DEFERRED_LIMIT };
+    /// Returns whether the change has been deferred for too long. `congested` selects the shorter timeout.
+    pub(super) fn is_expired(&self, congested: bool, now: Instant) -> bool {
+        let limit = if congested { CONGESTED_DEFERRAL_TIMEOUT } else { DEFERRAL_TIMEOUT };
         self.deferred.as_ref().is_some_and(|deferred| now >= deferred.since + limit)
     }
 
@@ -110,32 +110,32 @@ impl Pending {
     }
 
     /// Returns whether the change is submitted on all links.
-    pub(super) fn is_hurried(&self) -> bool {
-        self.hurried
+    pub(super) fn is_hedged(&self) -> bool {
+        self.hedged
     }
 
     /// Starts hedging if a response is overdue. Returns `true` only on that transition.
-    pub(super) fn becomes_late(&mut self, patience: Duration, now: Instant) -> bool {
-        let late = !self.hurried && self.asked.iter().any(|(_, at)| now >= *at + patience);
-        self.hurried |= late;
+    pub(super) fn hedge_if_late(&mut self, hedge_delay: Duration, now: Instant) -> bool {
+        let late = !self.hedged && self.submitted.iter().any(|(_, at)| now >= *at + hedge_delay);
+        self.hedged |= late;
         late
     }
 
     /// Returns the links whose response has timed out.
-    pub(super) fn silent(&self, now: Instant) -> impl Iterator<Item = LinkId> {
-        self.asked.iter().filter(move |(_, at)| now >= *at + LIMIT).map(|(link, _)| *link)
+    pub(super) fn timed_out_links(&self, now: Instant) -> impl Iterator<Item = LinkId> {
+        self.submitted.iter().filter(move |(_, at)| now >= *at + RESPONSE_TIMEOUT).map(|(link, _)| *link)
     }
 
     /// Returns the next hedge, timeout or retry deadline.
-    pub(super) fn wake_at(&self, patience: Duration) -> Option<Instant> {
-        let limit = if self.hurried { LIMIT } else { patience };
-        let answers = self.asked.iter().map(|(_, at)| *at + limit);
+    pub(super) fn wake_at(&self, hedge_delay: Duration) -> Option<Instant> {
+        let limit = if self.hedged { RESPONSE_TIMEOUT } else { hedge_delay };
+        let timeouts = self.submitted.iter().map(|(_, at)| *at + limit);
         let again = self.deferred.iter().flat_map(|deferred| &deferred.until).map(|(_, until)| *until);
-        answers.chain(again).min()
+        timeouts.chain(again).min()
     }
 }
 
-/// IDs of the last [`REMEMBERED`] forwarded messages.
+/// IDs of the last [`DEDUP_CAPACITY`] forwarded messages.
 #[derive(Default)]
 pub(super) struct Forwarded {
     order: VecDeque<Uuid>,
@@ -143,17 +143,17 @@ pub(super) struct Forwarded {
 }
 
 impl Forwarded {
-    pub(super) fn has(&self, id: Uuid) -> bool {
+    pub(super) fn contains(&self, id: Uuid) -> bool {
         self.ids.contains(&id)
     }
 
     /// Records a forwarded message, evicting the oldest ID when full.
-    pub(super) fn remember(&mut self, id: Uuid) {
+    pub(super) fn insert(&mut self, id: Uuid) {
         if !self.ids.insert(id) {
             return;
         }
         self.order.push_back(id);
-        if self.order.len() > REMEMBERED {
+        if self.order.len() > DEDUP_CAPACITY {
             self.order.pop_front().map(|oldest| self.ids.remove(&oldest));
         }
     }
@@ -176,23 +176,27 @@ mod tests {
     #[test]
     fn deferring_link_backs_off_while_another_is_pending() {
         let (mut pending, mut rng, now) = (pending(), Rng::from_seed(1), Instant::now());
-        pending.hurried = true;
+        pending.hedged = true;
         for link in LINKS {
-            pending.asked(link, now);
+            pending.submitted(link, now);
         }
         pending.defer(LINKS[0], now, &mut rng);
         assert_eq!(pending.due_on(&LINKS, now), []);
-        let again = pending.wake_at(LIMIT).unwrap();
-        assert!(again > now && again < now + LIMIT);
+        let again = pending.wake_at(RESPONSE_TIMEOUT).unwrap();
+        assert!(again > now && again < now + RESPONSE_TIMEOUT);
         assert_eq!(pending.due_on(&LINKS, again), [LINKS[0]]);
-        pending.asked(LINKS[0], again);
-        assert_eq!(pending.wake_at(LIMIT), Some(now + LIMIT), "both submissions should be outstanding");
+        pending.submitted(LINKS[0], again);
+        assert_eq!(
+            pending.wake_at(RESPONSE_TIMEOUT),
+            Some(now + RESPONSE_TIMEOUT),
+            "both submissions should be outstanding"
+        );
     }
 
     #[test]
     fn deferred_change_goes_to_another_link_immediately() {
         let (mut pending, mut rng, now) = (pending(), Rng::from_seed(1), Instant::now());
-        pending.asked(LINKS[0], now);
+        pending.submitted(LINKS[0], now);
         pending.defer(LINKS[0], now, &mut rng);
         assert_eq!(pending.due_on(&LINKS, now), [LINKS[1]]);
     }
@@ -201,31 +205,37 @@ mod tests {
     fn closed_links_leave_no_deadline() {
         let (mut pending, mut rng, now) = (pending(), Rng::from_seed(1), Instant::now());
         for link in LINKS {
-            pending.asked(link, now);
+            pending.submitted(link, now);
         }
         pending.defer(LINKS[0], now, &mut rng);
         for link in LINKS {
             pending.forget(link);
         }
-        assert_eq!(pending.wake_at(LIMIT), None);
+        assert_eq!(pending.wake_at(RESPONSE_TIMEOUT), None);
     }
 
     #[test]
     fn deferred_change_expires_sooner_under_congestion() {
         let (mut pending, mut rng, now) = (pending(), Rng::from_seed(1), Instant::now());
         pending.defer(LINKS[0], now, &mut rng);
-        pending.defer(LINKS[0], now + CROWDED_LIMIT / 2, &mut rng);
-        assert!(!pending.is_hopeless(true, now + CROWDED_LIMIT / 2) && pending.is_hopeless(true, now + CROWDED_LIMIT));
-        assert!(!pending.is_hopeless(false, now + CROWDED_LIMIT) && pending.is_hopeless(false, now + DEFERRED_LIMIT));
+        pending.defer(LINKS[0], now + CONGESTED_DEFERRAL_TIMEOUT / 2, &mut rng);
+        assert!(
+            !pending.is_expired(true, now + CONGESTED_DEFERRAL_TIMEOUT / 2)
+                && pending.is_expired(true, now + CONGESTED_DEFERRAL_TIMEOUT)
+        );
+        assert!(
+            !pending.is_expired(false, now + CONGESTED_DEFERRAL_TIMEOUT)
+                && pending.is_expired(false, now + DEFERRAL_TIMEOUT)
+        );
     }
 
     #[test]
     fn oldest_forwarded_id_is_evicted_first() {
         let mut forwarded = Forwarded::default();
         let id = |number: usize| Uuid::from_u128(number.try_into().unwrap());
-        (0..=REMEMBERED).for_each(|number| forwarded.remember(id(number)));
-        assert!(!forwarded.has(id(0)));
-        assert!(forwarded.has(id(1)) && forwarded.has(id(REMEMBERED)));
-        assert_eq!(forwarded.ids.len(), REMEMBERED);
+        (0..=DEDUP_CAPACITY).for_each(|number| forwarded.insert(id(number)));
+        assert!(!forwarded.contains(id(0)));
+        assert!(forwarded.contains(id(1)) && forwarded.contains(id(DEDUP_CAPACITY)));
+        assert_eq!(forwarded.ids.len(), DEDUP_CAPACITY);
     }
 }

@@ -8,12 +8,12 @@ use shared::backoff::Backoff;
 use shared::rng::Rng;
 use tokio::time::sleep;
 
-use crate::broker::{Broker, BrokerError, Deliveries, Delivery, RECONNECT};
+use crate::broker::{Broker, BrokerError, Deliveries, Delivery, RECONNECT_BACKOFF};
 
 /// Backoff for redialling entry peers and resubmitting deferred changes.
 pub(super) const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 
-pub(super) enum SourceEvent {
+pub(super) enum SubscriptionEvent {
     Opened,
     Delivery(Delivery),
     /// The subscription ended, invalidating its delivery tags. It reopens after a backoff.
@@ -29,14 +29,14 @@ enum State<B: Broker> {
 }
 
 /// A broker subscription that connects when polled.
-pub(super) struct Source<B: Broker> {
+pub(super) struct Subscription<B: Broker> {
     broker: B,
     state: State<B>,
     failures: u32,
     rng: Rng,
 }
 
-impl<B: Broker> Source<B> {
+impl<B: Broker> Subscription<B> {
     pub(super) fn new(broker: B, rng: Rng) -> Self {
         Self { broker, state: State::Closed, failures: 0, rng }
     }
@@ -51,7 +51,7 @@ impl<B: Broker> Source<B> {
     }
 
     /// Waits for the next event, connecting if needed. Cancel safe.
-    pub(super) async fn next(&mut self) -> SourceEvent {
+    pub(super) async fn next(&mut self) -> SubscriptionEvent {
         loop {
             match &mut self.state {
                 State::Closed => self.state = State::Opening(self.open()),
@@ -59,12 +59,12 @@ impl<B: Broker> Source<B> {
                     Ok(deliveries) => {
                         self.failures = 0;
                         self.state = State::Open(deliveries);
-                        return SourceEvent::Opened;
+                        return SubscriptionEvent::Opened;
                     }
                     Err(error) => return self.lost(error),
                 },
                 State::Open(deliveries) => match deliveries.next().await {
-                    Ok(delivery) => return SourceEvent::Delivery(delivery),
+                    Ok(delivery) => return SubscriptionEvent::Delivery(delivery),
                     Err(error) => return self.lost(error),
                 },
             }
@@ -88,16 +88,16 @@ impl<B: Broker> Source<B> {
     }
 
     /// Closes the subscription after an error. The next poll reconnects after a backoff.
-    pub(super) fn lost(&mut self, error: BrokerError) -> SourceEvent {
+    pub(super) fn lost(&mut self, error: BrokerError) -> SubscriptionEvent {
         self.failures = self.failures.saturating_add(1);
         self.state = State::Closed;
-        SourceEvent::Lost(error)
+        SubscriptionEvent::Lost(error)
     }
 
     fn open(&mut self) -> Opening<B> {
         let broker = self.broker.clone();
         let pause = match self.failures.checked_sub(1) {
-            Some(earlier) => RECONNECT.delay(earlier, &mut self.rng),
+            Some(earlier) => RECONNECT_BACKOFF.delay(earlier, &mut self.rng),
             None => Duration::ZERO,
         };
         Box::pin(async move {

@@ -39,13 +39,13 @@ mod transport;
 /// The queue that the bridge consumes by default.
 pub const DEFAULT_QUEUE: &str = "grapevine.bridge";
 /// Queue in which earlier releases collected unroutable messages.
-pub const FORMER_UNROUTED: &str = topology::FORMER_UNROUTED;
+pub const LEGACY_UNROUTED: &str = topology::LEGACY_UNROUTED;
 
 const CONNECTING: &str = "connecting to the broker";
 /// Timeout for connecting, including the handshake.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one broker response. Confirms were measured at up to 130 ms with a full window.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Heartbeat interval; two missed heartbeats end the connection. RabbitMQ advises at least five seconds.
 const HEARTBEAT_SECONDS: u16 = 5;
 
@@ -57,7 +57,7 @@ pub struct Amqp {
     /// Trusted CA certificates. Required for `amqps`.
     trust: Option<Trust>,
     /// Whether the last connection attempt timed out.
-    silent: Arc<AtomicBool>,
+    unresponsive: Arc<AtomicBool>,
     /// The reason for the active resource alarm, if any.
     alarm: Arc<watch::Sender<Option<String>>>,
 }
@@ -76,12 +76,12 @@ impl Amqp {
     /// # Errors
     /// Fails if `url` or `queue` is invalid.
     pub fn new(url: &str, queue: &str) -> Result<Self, BrokerError> {
-        let mut uri = read_url(url)?;
+        let mut uri = parse_url(url)?;
         uri.query.heartbeat.get_or_insert(HEARTBEAT_SECONDS);
         match ShortString::try_new(queue) {
             Ok(queue) if !queue.as_str().is_empty() => {
                 let alarm = Arc::new(watch::Sender::new(None));
-                Ok(Self { uri, queue, trust: None, silent: Arc::default(), alarm })
+                Ok(Self { uri, queue, trust: None, unresponsive: Arc::default(), alarm })
             }
             Ok(_) | Err(_) => Err(BrokerError::QueueName),
         }
@@ -110,7 +110,7 @@ impl Amqp {
 
     /// Returns the `rabbitmqctl` command that deletes `queue`.
     pub fn removal(&self, queue: &str) -> String {
-        topology::removal(queue, &self.uri.vhost)
+        topology::delete_command(queue, &self.uri.vhost)
     }
 
     /// Opens a connection for querying queue depths.
@@ -124,8 +124,8 @@ impl Amqp {
 
     /// Checks over a raw socket that a previously unresponsive broker responds again. lapin leaks a thread and a socket
     /// for each abandoned handshake, so it must not be used to probe.
-    async fn knock(&self) -> Result<(), BrokerError> {
-        let knocking = async {
+    async fn probe(&self) -> Result<(), BrokerError> {
+        let probing = async {
             let mut stream = transport::dial(&self.uri).await?;
             if self.is_encrypted() {
                 // Going further would need a TLS handshake, so settle for an accepted connection.
@@ -134,7 +134,7 @@ impl Amqp {
             stream.write_all(b"AMQP\x00\x00\x09\x01").await?;
             stream.read_u8().await.map(drop)
         };
-        match timeout(CONNECT_LIMIT, knocking).await {
+        match timeout(CONNECT_TIMEOUT, probing).await {
             Ok(answered) => answered.map_err(|error| failed(CONNECTING, error)),
             Err(_elapsed) => Err(BrokerError::TimedOut { doing: CONNECTING }),
         }
@@ -145,14 +145,14 @@ impl Amqp {
         let properties = ConnectionProperties::default().with_connection_name(name.into());
         // The connect and declare futures are large; box them to keep callers' futures small.
         let connecting = Box::pin(transport::connect(self.uri.clone(), self.trust.as_ref(), properties));
-        if self.silent.load(Ordering::Relaxed) {
-            self.knock().await?;
+        if self.unresponsive.load(Ordering::Relaxed) {
+            self.probe().await?;
         }
-        let connected = within(CONNECT_LIMIT, CONNECTING, connecting).await;
-        self.silent.store(matches!(connected, Err(BrokerError::TimedOut { .. })), Ordering::Relaxed);
+        let connected = with_timeout(CONNECT_TIMEOUT, CONNECTING, connecting).await;
+        self.unresponsive.store(matches!(connected, Err(BrokerError::TimedOut { .. })), Ordering::Relaxed);
         let connection = connected?;
         Box::pin(topology::declare(&connection, &self.queue, &self.uri.vhost)).await?;
-        let channel = answer(CONNECTING, connection.create_channel()).await?;
+        let channel = request(CONNECTING, connection.create_channel()).await?;
         Ok((connection, channel))
     }
 }
@@ -169,17 +169,17 @@ impl Broker for Amqp {
     async fn publisher(&self) -> Result<AmqpPublisher, BrokerError> {
         let (connection, channel) = self.connect("grapevine relay").await?;
         let confirming = channel.confirm_select(ConfirmSelectOptions::default());
-        answer("enabling publisher confirms", confirming).await?;
+        request("enabling publisher confirms", confirming).await?;
         Ok(AmqpPublisher::new(self.clone(), connection, channel))
     }
 
     async fn subscribe(&self) -> Result<AmqpDeliveries, BrokerError> {
         let (connection, channel) = self.connect("grapevine bridge").await?;
         let prefetching = channel.basic_qos(PREFETCH, BasicQosOptions::default());
-        answer("setting the prefetch limit", prefetching).await?;
+        request("setting the prefetch limit", prefetching).await?;
         let options = BasicConsumeOptions::default();
         let consuming = channel.basic_consume(self.queue.clone(), "".into(), options, FieldTable::default());
-        let consumer = answer("subscribing", consuming).await?;
+        let consumer = request("subscribing", consuming).await?;
         Ok(AmqpDeliveries::new(connection, consumer))
     }
 
@@ -192,7 +192,7 @@ impl Broker for Amqp {
     }
 }
 
-fn named_id(properties: &BasicProperties) -> Option<Uuid> {
+fn parse_message_id(properties: &BasicProperties) -> Option<Uuid> {
     properties.message_id().as_ref()?.as_str().parse().ok()
 }
 
@@ -202,11 +202,14 @@ fn id_of_body(body: &[u8]) -> Uuid {
     Builder::from_custom_bytes(bytes).into_uuid()
 }
 
-async fn answer<T>(doing: &'static str, work: impl Future<Output = Result<T, lapin::Error>>) -> Result<T, BrokerError> {
-    within(ANSWER_LIMIT, doing, work).await
+async fn request<T>(
+    doing: &'static str,
+    work: impl Future<Output = Result<T, lapin::Error>>,
+) -> Result<T, BrokerError> {
+    with_timeout(RESPONSE_TIMEOUT, doing, work).await
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     doing: &'static str,
     work: impl Future<Output = Result<T, lapin::Error>>,
@@ -222,7 +225,7 @@ fn failed(doing: &'static str, error: impl Error + Send + Sync + 'static) -> Bro
 }
 
 /// Parses an AMQP URL, working around lapin's parser treating IPv6 literals as localhost.
-fn read_url(text: &str) -> Result<AMQPUri, BrokerError> {
+fn parse_url(text: &str) -> Result<AMQPUri, BrokerError> {
     let mut uri: AMQPUri = text.parse().map_err(BrokerError::Url)?;
     let url = Url::parse(text).map_err(|error| BrokerError::Url(error.to_string()))?;
     if let Some(Host::Ipv6(ip)) = url.host() {
@@ -230,6 +233,10 @@ fn read_url(text: &str) -> Result<AMQPUri, BrokerError> {
     }
     Ok(uri)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::LEGACY_UNROUTED as FORMER_UNROUTED;
 
 #[cfg(test)]
 mod tests {
@@ -244,7 +251,7 @@ mod tests {
             ("amqp://rabbit.example/", "rabbit.example"),
             ("amqp://", "localhost"),
         ] {
-            assert_eq!(read_url(url).unwrap().authority.host, host, "{url}");
+            assert_eq!(parse_url(url).unwrap().authority.host, host, "{url}");
         }
     }
 }

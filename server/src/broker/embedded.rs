@@ -33,16 +33,16 @@ struct Inner {
 
 #[derive(Debug, Default)]
 struct State {
-    ready: VecDeque<Carried>,
+    ready: VecDeque<Envelope>,
     /// Unacknowledged messages by delivery tag.
-    delivered: BTreeMap<u64, Out>,
+    delivered: BTreeMap<u64, Unacked>,
     last_tag: u64,
     last_consumer: u64,
     dead_letters: u64,
 }
 
 #[derive(Debug)]
-struct Carried {
+struct Envelope {
     id: Uuid,
     body: Vec<u8>,
     redeliveries: u32,
@@ -50,9 +50,9 @@ struct Carried {
 }
 
 #[derive(Debug)]
-struct Out {
+struct Unacked {
     consumer: u64,
-    carried: Carried,
+    envelope: Envelope,
 }
 
 impl Embedded {
@@ -70,7 +70,7 @@ impl Broker for Embedded {
     }
 
     async fn publisher(&self) -> Result<EmbeddedPublisher, BrokerError> {
-        Ok(EmbeddedPublisher { broker: self.clone(), known: Vec::new(), under_way: FuturesUnordered::new() })
+        Ok(EmbeddedPublisher { broker: self.clone(), outcomes: Vec::new(), in_flight: FuturesUnordered::new() })
     }
 
     async fn subscribe(&self) -> Result<EmbeddedDeliveries, BrokerError> {
@@ -90,52 +90,52 @@ impl Broker for Embedded {
 }
 
 impl State {
-    fn put(&mut self, carried: Carried) {
+    fn put(&mut self, envelope: Envelope) {
         if self.ready.len() + self.delivered.len() >= CAPACITY {
-            carried.settle(Outcome::NotTaken(format!("the queue is full: {CAPACITY} messages")));
+            envelope.settle(Outcome::NotTaken(format!("the queue is full: {CAPACITY} messages")));
         } else {
-            self.ready.push_back(carried);
+            self.ready.push_back(envelope);
         }
     }
 
     fn deliver(&mut self, consumer: u64) -> Option<Delivery> {
-        let held = self.delivered.values().filter(|out| out.consumer == consumer).count();
+        let held = self.delivered.values().filter(|unacked| unacked.consumer == consumer).count();
         if held >= usize::from(PREFETCH) {
             return None;
         }
-        let carried = self.ready.pop_front()?;
+        let envelope = self.ready.pop_front()?;
         self.last_tag += 1;
         let tag = self.last_tag;
-        let redelivered = carried.redeliveries > 0;
-        let delivery = Delivery { id: carried.id, body: carried.body.clone(), tag, redelivered };
-        self.delivered.insert(tag, Out { consumer, carried });
+        let redelivered = envelope.redeliveries > 0;
+        let delivery = Delivery { id: envelope.id, body: envelope.body.clone(), tag, redelivered };
+        self.delivered.insert(tag, Unacked { consumer, envelope });
         Some(delivery)
     }
 
-    fn set_aside(&mut self, carried: Carried, outcome: Outcome) {
+    fn dead_letter(&mut self, envelope: Envelope, outcome: Outcome) {
         self.dead_letters += 1;
-        carried.settle(outcome);
+        envelope.settle(outcome);
     }
 
     /// Returns a dropped consumer's unacknowledged messages to the front of the queue, preserving their order.
-    fn give_back(&mut self, consumer: u64) {
+    fn requeue_unacked(&mut self, consumer: u64) {
         let (gone, kept) =
-            std::mem::take(&mut self.delivered).into_iter().partition(|(_, out)| out.consumer == consumer);
+            std::mem::take(&mut self.delivered).into_iter().partition(|(_, unacked)| unacked.consumer == consumer);
         self.delivered = kept;
-        let gone: BTreeMap<u64, Out> = gone;
-        for mut carried in gone.into_values().rev().map(|out| out.carried) {
-            carried.redeliveries += 1;
-            if carried.redeliveries > REDELIVERY_LIMIT {
+        let gone: BTreeMap<u64, Unacked> = gone;
+        for mut envelope in gone.into_values().rev().map(|unacked| unacked.envelope) {
+            envelope.redeliveries += 1;
+            if envelope.redeliveries > REDELIVERY_LIMIT {
                 let reason = format!("not acknowledged after {} deliveries", REDELIVERY_LIMIT + 1);
-                self.set_aside(carried, Outcome::DeadLettered(reason));
+                self.dead_letter(envelope, Outcome::DeadLettered(reason));
             } else {
-                self.ready.push_front(carried);
+                self.ready.push_front(envelope);
             }
         }
     }
 }
 
-impl Carried {
+impl Envelope {
     fn settle(self, outcome: Outcome) {
         // If the publisher was dropped, its replacement resends the message.
         drop(self.sender.send((self.id, outcome)));
@@ -147,23 +147,23 @@ impl Carried {
 pub struct EmbeddedPublisher {
     broker: Embedded,
     /// Outcomes ready to be returned.
-    known: Vec<(Uuid, Outcome)>,
+    outcomes: Vec<(Uuid, Outcome)>,
     /// Pending outcomes. At most [`CAPACITY`].
-    under_way: FuturesUnordered<oneshot::Receiver<(Uuid, Outcome)>>,
+    in_flight: FuturesUnordered<oneshot::Receiver<(Uuid, Outcome)>>,
 }
 
 impl Publisher for EmbeddedPublisher {
     async fn send(&mut self, messages: Vec<Message>) -> Result<(), BrokerError> {
         let mut state = self.broker.lock();
         for Message { id, routing_key: _, body } in messages {
-            if self.under_way.len() >= CAPACITY {
-                self.known.push((id, Outcome::NotTaken(format!("{CAPACITY} messages are already in flight"))));
+            if self.in_flight.len() >= CAPACITY {
+                self.outcomes.push((id, Outcome::NotTaken(format!("{CAPACITY} messages are already in flight"))));
                 continue;
             }
             let (sender, receiver) = oneshot::channel();
-            self.known.push((id, Outcome::Held));
-            self.under_way.push(receiver);
-            state.put(Carried { id, body, redeliveries: 0, sender });
+            self.outcomes.push((id, Outcome::Held));
+            self.in_flight.push(receiver);
+            state.put(Envelope { id, body, redeliveries: 0, sender });
         }
         drop(state);
         self.broker.inner.arrived.notify_waiters();
@@ -171,16 +171,16 @@ impl Publisher for EmbeddedPublisher {
     }
 
     async fn settled(&mut self) -> Result<Vec<(Uuid, Outcome)>, BrokerError> {
-        if self.known.is_empty() {
-            if self.under_way.is_empty() {
+        if self.outcomes.is_empty() {
+            if self.in_flight.is_empty() {
                 std::future::pending::<()>().await;
             }
-            self.known.extend(self.under_way.next().await.and_then(Result::ok));
+            self.outcomes.extend(self.in_flight.next().await.and_then(Result::ok));
         }
-        while let Some(Some(outcome)) = self.under_way.next().now_or_never() {
-            self.known.extend(outcome);
+        while let Some(Some(outcome)) = self.in_flight.next().now_or_never() {
+            self.outcomes.extend(outcome);
         }
-        Ok(std::mem::take(&mut self.known))
+        Ok(std::mem::take(&mut self.outcomes))
     }
 }
 
@@ -192,8 +192,8 @@ pub struct EmbeddedDeliveries {
 }
 
 impl EmbeddedDeliveries {
-    fn finish(&self, tag: u64) -> Option<Carried> {
-        self.broker.lock().delivered.remove(&tag).map(|out| out.carried)
+    fn finish(&self, tag: u64) -> Option<Envelope> {
+        self.broker.lock().delivered.remove(&tag).map(|unacked| unacked.envelope)
     }
 }
 
@@ -213,15 +213,15 @@ impl Deliveries for EmbeddedDeliveries {
     }
 
     async fn ack(&mut self, tag: u64) -> Result<(), BrokerError> {
-        if let Some(carried) = self.finish(tag) {
-            carried.settle(Outcome::Taken);
+        if let Some(envelope) = self.finish(tag) {
+            envelope.settle(Outcome::Taken);
         }
         Ok(())
     }
 
     async fn reject(&mut self, tag: u64, reason: &str) -> Result<(), BrokerError> {
-        if let Some(carried) = self.finish(tag) {
-            self.broker.lock().set_aside(carried, Outcome::Rejected(reason.to_owned()));
+        if let Some(envelope) = self.finish(tag) {
+            self.broker.lock().dead_letter(envelope, Outcome::Rejected(reason.to_owned()));
         }
         Ok(())
     }
@@ -229,7 +229,7 @@ impl Deliveries for EmbeddedDeliveries {
 
 impl Drop for EmbeddedDeliveries {
     fn drop(&mut self) {
-        self.broker.lock().give_back(self.consumer);
+        self.broker.lock().requeue_unacked(self.consumer);
         self.broker.inner.arrived.notify_waiters();
     }
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
 
-use crate::cli::cluster::Directory;
+use crate::cli::cluster::DataDirFlag;
 use crate::cli::values::{one_of, time};
 
 /// Subcommands of `grapevine user`.
@@ -26,7 +26,7 @@ pub enum User {
     Remove(RemoveUser),
     /// List users and their roles.
     #[command(after_help = "Examples:\n  grapevine user list")]
-    List(Directory),
+    List(DataDirFlag),
 }
 
 /// Subcommands of `grapevine token`.
@@ -40,7 +40,7 @@ pub enum Token {
     Revoke(RevokeToken),
     /// List API tokens without their secrets.
     #[command(after_help = "Examples:\n  grapevine token list")]
-    List(Directory),
+    List(DataDirFlag),
 }
 
 impl User {
@@ -79,7 +79,7 @@ pub struct AddUser {
     #[arg(long, default_value_t = UserRole::User, value_parser = one_of(UserRole::ALL), env = "GRAPEVINE_USER_ROLE")]
     pub role: UserRole,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine user change`.
@@ -92,7 +92,7 @@ pub struct ChangeUser {
     #[arg(long, value_parser = one_of(UserRole::ALL), env = "GRAPEVINE_USER_ROLE")]
     pub role: UserRole,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine user remove`.
@@ -102,7 +102,7 @@ pub struct RemoveUser {
     #[arg(env = "GRAPEVINE_USER_NAME")]
     pub name: UserId,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine token create`.
@@ -118,7 +118,7 @@ pub struct CreateToken {
     #[arg(long, value_name = "TIME", value_parser = time, env = "GRAPEVINE_TOKEN_EXPIRES")]
     pub expires: Option<Duration>,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine token revoke`.
@@ -128,5 +128,5 @@ pub struct RevokeToken {
     #[arg(env = "GRAPEVINE_TOKEN_ID", hide_env_values = true)]
     pub id: String,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use shared::ids::ClusterName;
 
-use crate::cli::Authorities;
+use crate::cli::CaFlags;
 use crate::cli::values::{amqp_url, queue};
 use crate::dial::HostPort;
 
@@ -33,7 +33,7 @@ pub struct Bridge {
     #[arg(long, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
-    pub authorities: Authorities,
+    pub authorities: CaFlags,
     /// Cluster name, which must match the peers'. A cluster member uses its cluster's name automatically.
     #[arg(long, default_value_t, value_name = "NAME", env = "GRAPEVINE_CLUSTER")]
     pub cluster: ClusterName,
@@ -41,7 +41,7 @@ pub struct Bridge {
 
 impl Bridge {
     /// Returns an error message if no peer is configured.
-    pub(super) fn contradiction(&self) -> Option<String> {
+    pub(super) fn validation_error(&self) -> Option<String> {
         // An empty list in the configuration file bypasses clap's `required` check.
         self.entries.is_empty().then(|| "the bridge requires at least one --peer to forward updates to".to_owned())
     }

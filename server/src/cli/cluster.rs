@@ -9,8 +9,8 @@ use shared::wire::joining::Role;
 
 use crate::cli::values::{one_of, time};
 use crate::cluster::backup::RecoveryKey;
-use crate::cluster::invitation::Word;
-use crate::cluster::open_invitations::MOST_USES;
+use crate::cluster::invitation::EncodedInvitation;
+use crate::cluster::open_invitations::MAX_USES;
 use crate::dial::HostPort;
 
 /// Default value of `--data-dir`.
@@ -38,7 +38,7 @@ pub enum Cluster {
     Members(Members),
     /// Leave the cluster, so that this machine can join another. Stop its server or peer first.
     #[command(after_help = "Examples:\n  grapevine cluster leave")]
-    Leave(Directory),
+    Leave(DataDirFlag),
     /// Revoke a machine's membership. Members disconnect from it as soon as they receive the revocation.
     #[command(after_help = "Examples:\n  grapevine cluster revoke 3f9a1c07")]
     Revoke(Revoke),
@@ -54,7 +54,7 @@ pub enum Cluster {
     Renew(Renew),
     /// Replace the cluster's CA key. Members that renew their certificates through this machine switch automatically.
     #[command(after_help = "Examples:\n  grapevine cluster rotate")]
-    Rotate(Directory),
+    Rotate(DataDirFlag),
     /// Verify the signed receipts of machines that stored a file. Exits with status 1 if any is invalid or there are
     /// none.
     #[command(after_help = "Examples:\n  grapevine cluster verify receipts.json --file report.pdf")]
@@ -83,7 +83,7 @@ impl Cluster {
 
 /// The `--data-dir` flag shared by the `cluster`, `user` and `token` commands.
 #[derive(Debug, Clone, Args)]
-pub struct Directory {
+pub struct DataDirFlag {
     /// Data directory of this machine's server or peer.
     #[arg(long, default_value = DATA_DIR, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: PathBuf,
@@ -96,7 +96,7 @@ pub struct Init {
     #[arg(default_value_t, env = "GRAPEVINE_CLUSTER_NAME")]
     pub name: ClusterName,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster invite`.
@@ -110,14 +110,14 @@ pub struct Invite {
     #[arg(long, default_value = "1h", value_name = "TIME", value_parser = time, env = "GRAPEVINE_CLUSTER_EXPIRES")]
     pub expires: Duration,
     /// Number of machines that can join with this invitation.
-    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = value_parser!(u32).range(1..=i64::from(MOST_USES)), env = "GRAPEVINE_CLUSTER_USES")]
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = value_parser!(u32).range(1..=i64::from(MAX_USES)), env = "GRAPEVINE_CLUSTER_USES")]
     pub uses: u32,
     /// Address at which the new machine can reach a peer on this machine. Defaults to this machine's outbound IPv4
     /// address and port 9001.
     #[arg(long, value_name = "HOST:PORT", env = "GRAPEVINE_CLUSTER_ADDRESS")]
     pub address: Option<HostPort>,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster join`.
@@ -125,9 +125,9 @@ pub struct Invite {
 pub struct Join {
     /// Invitation printed by `cluster invite`.
     #[arg(env = "GRAPEVINE_CLUSTER_INVITATION", hide_env_values = true)]
-    pub invitation: Word,
+    pub invitation: EncodedInvitation,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster revoke`.
@@ -137,7 +137,7 @@ pub struct Revoke {
     #[arg(env = "GRAPEVINE_CLUSTER_MACHINE")]
     pub machine: String,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster backup`.
@@ -147,7 +147,7 @@ pub struct Backup {
     #[arg(value_name = "FILE", env = "GRAPEVINE_CLUSTER_BACKUP")]
     pub backup: PathBuf,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster restore`.
@@ -161,7 +161,7 @@ pub struct Restore {
     #[arg(long, value_name = "KEY", env = "GRAPEVINE_CLUSTER_RECOVERY_KEY", hide_env_values = true)]
     pub recovery_key: Option<RecoveryKey>,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster renew`.
@@ -171,7 +171,7 @@ pub struct Renew {
     #[arg(value_name = "HOST:PORT", env = "GRAPEVINE_CLUSTER_ADDRESS")]
     pub address: HostPort,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster verify`.
@@ -184,7 +184,7 @@ pub struct Verify {
     #[arg(long, value_name = "FILE", env = "GRAPEVINE_CLUSTER_FILE")]
     pub file: Option<PathBuf>,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster members`.
@@ -194,7 +194,7 @@ pub struct Members {
     #[arg(long, env = "GRAPEVINE_CLUSTER_JSON")]
     pub json: bool,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
 
 /// Arguments of `grapevine cluster status`.
@@ -204,5 +204,9 @@ pub struct Status {
     #[arg(long, env = "GRAPEVINE_CLUSTER_JSON")]
     pub json: bool,
     #[command(flatten)]
-    pub directory: Directory,
+    pub directory: DataDirFlag,
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::DataDirFlag as Directory;

@@ -15,7 +15,7 @@ pub struct ContentFlags {
     /// Files to download: `all`, `none`, or a file name pattern such as `*.conf`. Peers always receive the metadata of
     /// every file.
     #[arg(long, default_value = "all", value_name = "all|none|PATTERN", env = "GRAPEVINE_CONTENT")]
-    pub content: Wanted,
+    pub content: ContentSelection,
     /// Maximum rate for sending file content to other peers, in bytes per second, e.g. 10MiB.
     #[arg(long, value_name = "SIZE", value_parser = rate, env = "GRAPEVINE_UPLOAD_LIMIT")]
     pub upload_limit: Option<u64>,
@@ -43,14 +43,14 @@ pub struct ContentFlags {
 
 /// Selects the files whose content a peer downloads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ContentSelection {
     All,
     None,
     /// Files whose names match a glob pattern.
     Matching(Pattern),
 }
 
-impl FromStr for Wanted {
+impl FromStr for ContentSelection {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -63,15 +63,19 @@ impl FromStr for Wanted {
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::ContentSelection as Wanted;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn parses_all_none_and_patterns() {
-        assert_eq!(["all", "none"].map(str::parse), [Ok(Wanted::All), Ok(Wanted::None)]);
-        let Ok(Wanted::Matching(pattern)) = "*.conf".parse() else { panic!("expected a pattern") };
+        assert_eq!(["all", "none"].map(str::parse), [Ok(ContentSelection::All), Ok(ContentSelection::None)]);
+        let Ok(ContentSelection::Matching(pattern)) = "*.conf".parse() else { panic!("expected a pattern") };
         assert!(pattern.matches("a.conf") && !pattern.matches("a.txt"));
-        assert!("a[".parse::<Wanted>().is_err() && "".parse::<Wanted>().is_err());
+        assert!("a[".parse::<ContentSelection>().is_err() && "".parse::<ContentSelection>().is_err());
     }
 }

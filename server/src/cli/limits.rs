@@ -5,7 +5,7 @@ use clap::Args;
 /// Resource limits for HTTP clients.
 #[derive(Debug, Clone, Copy, Args)]
 #[command(next_help_heading = "HTTP limits")]
-pub struct Limits {
+pub struct LimitFlags {
     /// Maximum number of HTTP connections. At the limit, a new connection replaces the longest-idle one; /health and
     /// /ready remain available. Reduced automatically if the open file limit is too low.
     #[arg(long, default_value_t = 1024, value_name = "COUNT", env = "GRAPEVINE_MAX_CONNECTIONS",
@@ -44,3 +44,7 @@ pub struct Limits {
         value_parser = clap::value_parser!(u32).range(16..=1_000))]
     pub max_headers: u32,
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::LimitFlags as Limits;

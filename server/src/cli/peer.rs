@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 use shared::ids::{FileId, Version};
 
-use crate::cli::Overlay;
-use crate::cli::contents::{ContentFlags, Wanted};
+use crate::cli::OverlayFlags;
+use crate::cli::contents::{ContentFlags, ContentSelection};
 use crate::cli::values::{dialable, injection};
 use crate::dial::HostPort;
 
@@ -52,25 +52,25 @@ pub struct Peer {
     #[command(flatten, next_help_heading = "File transfer and export")]
     pub contents: ContentFlags,
     #[command(flatten, next_help_heading = "Network")]
-    pub overlay: Overlay,
+    pub overlay: OverlayFlags,
 }
 
 impl Peer {
     /// Returns an error message if a flag requires `--data-dir` and none is set.
-    pub(super) fn contradiction(&self) -> Option<String> {
+    pub(super) fn validation_error(&self) -> Option<String> {
         if self.data_dir.is_some() {
             return None;
         }
         let exports = self.contents.export.is_some() || self.contents.on_held.is_some();
-        let why = if self.new_identity {
+        let message = if self.new_identity {
             "--new-identity requires --data-dir, where the peer stores its identity"
         } else if exports {
             "--export and --on-held require --data-dir, where the peer stores downloaded files"
-        } else if matches!(self.contents.content, Wanted::Matching(_)) {
+        } else if matches!(self.contents.content, ContentSelection::Matching(_)) {
             "--content requires --data-dir, where the peer stores downloaded files"
         } else {
             return None;
         };
-        Some(why.to_owned())
+        Some(message.to_owned())
     }
 }

@@ -3,30 +3,30 @@
 use clap::Args;
 use jiff::Timestamp;
 
-use crate::cli::Calling;
+use crate::cli::ClientFlags;
 use crate::cli::values::time;
-use crate::site::Site;
+use crate::site::Endpoint;
 
 /// Arguments of `grapevine republish`.
 #[derive(Debug, Args)]
 pub struct Republish {
     /// Server URL.
     #[arg(default_value = "http://127.0.0.1:8000", env = "GRAPEVINE_URL")]
-    pub url: Site,
+    pub url: Endpoint,
     /// Only republish versions stored since this time: a timestamp (2026-11-28T06:00:00Z) or an age (90s, 30m, 12h,
     /// 7d). Defaults to all files.
     #[arg(long, value_name = "TIME", value_parser = since, env = "GRAPEVINE_SINCE")]
     pub since: Option<Timestamp>,
     #[command(flatten)]
-    pub calling: Calling,
+    pub calling: ClientFlags,
 }
 
 fn since(text: &str) -> Result<Timestamp, String> {
     if let Ok(time) = text.parse() {
         return Ok(time);
     }
-    let wrong = "expected an RFC 3339 timestamp or an age such as 90s, 30m, 12h or 7d";
-    let ago = time(text).map_err(|_neither| wrong.to_owned())?;
+    let message = "expected an RFC 3339 timestamp or an age such as 90s, 30m, 12h or 7d";
+    let ago = time(text).map_err(|_neither| message.to_owned())?;
     Timestamp::now().checked_sub(ago).map_err(|error| error.to_string())
 }
 
@@ -39,11 +39,11 @@ mod tests {
         assert_eq!(since("2026-11-28T06:00:00Z").unwrap().as_millisecond(), 1_795_845_600_000);
         let now = Timestamp::now().as_second();
         for (ago, seconds) in [("90s", 90), ("30m", 1800), ("12h", 43_200), ("7d", 604_800)] {
-            let apart = (now - seconds - since(ago).unwrap().as_second()).abs();
-            assert!(apart <= 60, "{ago}: {apart}");
+            let difference = (now - seconds - since(ago).unwrap().as_second()).abs();
+            assert!(difference <= 60, "{ago}: {difference}");
         }
-        for nonsense in ["yesterday", "", "7", "2026-13-01T00:00:00Z"] {
-            assert!(since(nonsense).is_err(), "{nonsense}");
+        for invalid in ["yesterday", "", "7", "2026-13-01T00:00:00Z"] {
+            assert!(since(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -9,17 +9,17 @@ use ipnet::IpNet;
 
 use crate::cli::cluster::DATA_DIR;
 use crate::cli::contents::ContentFlags;
-use crate::cli::limits::Limits;
+use crate::cli::limits::LimitFlags;
 use crate::cli::values::{amqp_url, net, queue};
-use crate::cli::{Authorities, Overlay};
+use crate::cli::{CaFlags, OverlayFlags};
 use crate::dial::HostPort;
 use crate::front::{AllowedHost, BasePath};
 
 /// Upper bound for `--peers` and `--max-peers`. Measurements cover up to 1,000 peers in one process.
-const PEERS: u32 = 4096;
+const MAX_LOCAL_PEERS: u32 = 4096;
 
 /// Upper bound for `--disk-reserve-bytes`: 1 PiB.
-const RESERVE_MAX: u64 = 1 << 50;
+const MAX_RESERVE_BYTES: u64 = 1 << 50;
 
 /// Arguments of `grapevine serve`.
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ pub struct Serve {
     #[arg(long, default_value_t = 8000, env = "GRAPEVINE_PORT", help_heading = "Network")]
     pub port: u16,
     /// Number of local peers to start in the server process.
-    #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = value_parser!(u32).range(..=i64::from(PEERS)),
+    #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = value_parser!(u32).range(..=i64::from(MAX_LOCAL_PEERS)),
         env = "GRAPEVINE_PEERS", help_heading = "Local peers")]
     pub peers: u32,
     /// Port of the first local peer. The others use consecutive ports; 0 picks free ports.
@@ -43,7 +43,7 @@ pub struct Serve {
     pub peer_port: u16,
     /// Maximum number of local peers running at once.
     #[arg(long, default_value_t = 32, value_name = "COUNT",
-        value_parser = value_parser!(u32).range(..=i64::from(PEERS)),
+        value_parser = value_parser!(u32).range(..=i64::from(MAX_LOCAL_PEERS)),
         env = "GRAPEVINE_MAX_PEERS", help_heading = "Local peers")]
     pub max_peers: u32,
     /// Remote peer through which the local peers join the overlay (repeatable).
@@ -73,7 +73,7 @@ pub struct Serve {
     /// Disk space reserved so that deletions, journals and shutdown still work on a full disk. Allocated as a file in
     /// the data directory; 0 disables the reserve.
     #[arg(long, default_value_t = 32 << 20, value_name = "BYTES",
-        value_parser = value_parser!(u64).range(..=RESERVE_MAX),
+        value_parser = value_parser!(u64).range(..=MAX_RESERVE_BYTES),
         env = "GRAPEVINE_DISK_RESERVE_BYTES", help_heading = "Storage")]
     pub disk_reserve_bytes: u64,
     /// Create an empty catalogue if it is missing from a data directory that still has file content or peer state. The
@@ -132,17 +132,17 @@ pub struct Serve {
     #[command(flatten, next_help_heading = "File transfer and export")]
     pub contents: ContentFlags,
     #[command(flatten, next_help_heading = "RabbitMQ")]
-    pub authorities: Authorities,
+    pub authorities: CaFlags,
     #[command(flatten, next_help_heading = "Network")]
-    pub overlay: Overlay,
+    pub overlay: OverlayFlags,
     #[command(flatten)]
-    pub limits: Limits,
+    pub limits: LimitFlags,
 }
 
 impl Serve {
     /// Returns an error message if the combination of flags is invalid. clap's `requires` cannot do this, because it
     /// ignores values from the configuration file.
-    pub(super) fn contradiction(&self) -> Option<String> {
+    pub(super) fn validation_error(&self) -> Option<String> {
         let &Self { peers, max_peers, port, peer_port, .. } = self;
         if peers > max_peers {
             return Some(format!(

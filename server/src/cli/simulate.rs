@@ -1,7 +1,7 @@
 //! The flags of `grapevine simulate`.
 
 use clap::{Args, value_parser};
-use shared::sim::scenario::Name;
+use shared::sim::scenario::ScenarioName;
 
 use crate::cli::values::count;
 
@@ -11,7 +11,7 @@ pub struct Simulate {
     /// Scenario to run: one-sender, random-senders, kill-30, kill-50, kill-80, kill-95, partition, churn, loss or
     /// chaos. The chaos scenario mixes faults and uses 2 to 14 peers, ignoring `--peers`.
     #[arg(long, default_value = "one-sender", value_name = "NAME", env = "GRAPEVINE_SIMULATE_SCENARIO")]
-    pub scenario: Name,
+    pub scenario: ScenarioName,
     /// Number of simulated peers.
     #[arg(long, default_value_t = 100, value_name = "N", value_parser = count(2..=1_000_000), env = "GRAPEVINE_SIMULATE_PEERS")]
     pub peers: usize,

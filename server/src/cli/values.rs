@@ -16,7 +16,7 @@ use shared::ids::{FileId, Version};
 use crate::dial::HostPort;
 
 /// Upper bound for flags given in seconds.
-const LONGEST: Duration = Duration::from_hours(24);
+const MAX_DURATION: Duration = Duration::from_hours(24);
 
 /// Parses an integer within `range`.
 pub(super) fn count(range: RangeInclusive<u64>) -> impl TypedValueParser<Value = usize> {
@@ -48,12 +48,12 @@ pub(super) fn rate(text: &str) -> Result<u64, String> {
 /// Checks that a program exists, either at the given path or in `PATH`.
 pub(super) fn program(text: &str) -> Result<PathBuf, String> {
     let is_in_path = |dir: PathBuf| dir.join(text).is_file();
-    let is_there = if text.contains('/') {
+    let exists = if text.contains('/') {
         Path::new(text).is_file()
     } else {
         std::env::var_os("PATH").is_some_and(|paths| std::env::split_paths(&paths).any(is_in_path))
     };
-    if is_there {
+    if exists {
         return Ok(text.into());
     }
     Err(match text.split_once(' ') {
@@ -69,7 +69,7 @@ pub(super) fn program(text: &str) -> Result<PathBuf, String> {
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     let seconds: f64 = text.parse().map_err(|error| format!("{error}"))?;
     let time = Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())?;
-    if time <= LONGEST { Ok(time) } else { Err(format!("must be at most {} seconds", LONGEST.as_secs())) }
+    if time <= MAX_DURATION { Ok(time) } else { Err(format!("must be at most {} seconds", MAX_DURATION.as_secs())) }
 }
 
 /// Parses one of `values` by its display name.
@@ -122,8 +122,8 @@ mod tests {
     #[test]
     fn size_accepts_binary_units() {
         assert_eq!(["7", "64MiB", "2 GiB"].map(size), [Ok(7), Ok(64 << 20), Ok(2 << 30)]);
-        for wrong in ["", "MiB", "-1", "1.5GiB", "5 apples", "99999999999TiB"] {
-            assert!(size(wrong).is_err(), "{wrong}");
+        for invalid in ["", "MiB", "-1", "1.5GiB", "5 apples", "99999999999TiB"] {
+            assert!(size(invalid).is_err(), "{invalid}");
         }
         assert!(rate("0KiB").is_err());
     }

@@ -3,22 +3,26 @@
 use clap::Args;
 use shared::ids::UserId;
 
-use crate::cli::Calling;
-use crate::site::Site;
+use crate::cli::ClientFlags;
+use crate::site::Endpoint;
 
 /// Arguments of `grapevine trace`.
 #[derive(Debug, Args)]
-pub struct Way {
+pub struct Trace {
     /// File name or ID. If several files share the name, the newest is used. IDs appear in dashboard URLs and in `GET
     /// /files`.
     #[arg(value_name = "FILE", env = "GRAPEVINE_FILE")]
     pub file: String,
     /// Server URL.
     #[arg(value_name = "URL", default_value = "http://127.0.0.1:8000", env = "GRAPEVINE_URL")]
-    pub url: Site,
+    pub url: Endpoint,
     /// User name to send as `X-User-Id`, for servers without accounts.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER")]
     pub user: Option<UserId>,
     #[command(flatten)]
-    pub calling: Calling,
+    pub calling: ClientFlags,
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::Trace as Way;

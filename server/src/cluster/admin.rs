@@ -9,12 +9,12 @@ use shared::ids::PeerId;
 use shared::wire::joining::{Invitation, MemberOut, Role, Status};
 
 use crate::cluster::authority::{self, Authority};
-use crate::cluster::roll::Known;
+use crate::cluster::roll::MemberRecord;
 use crate::cluster::{ClusterError, DIR, status, succession};
 use crate::dial::HostPort;
 
 /// Shortest ID prefix accepted for revocation, to guard against typos.
-const LEAST_OF_ID: usize = 6;
+const MIN_ID_PREFIX: usize = 6;
 
 /// Creates an invitation to enrol through the given peer address. Blocking.
 ///
@@ -26,10 +26,11 @@ pub fn invite(
     place: &HostPort,
     role: Role,
     uses: u32,
-    valid: Duration,
+    validity: Duration,
 ) -> Result<Invitation, ClusterError> {
-    let (authority, folder, _alone) = valid_authority_of(dir)?;
-    let secret = authority.invitations().open(role, uses, valid).map_err(|error| ClusterError::File(folder, error))?;
+    let (authority, folder, _lock) = lock_current_ca(dir)?;
+    let secret =
+        authority.invitations().create(role, uses, validity).map_err(|error| ClusterError::File(folder, error))?;
     Ok(Invitation {
         place: place.to_string(),
         cluster: authority.cluster().clone(),
@@ -44,7 +45,7 @@ pub fn invite(
 ///
 /// Fails if `dir` has no CA key.
 pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
-    let (authority, folder, _alone) = authority_of(dir)?;
+    let (authority, folder, _lock) = lock_ca(dir)?;
     members_of(&authority).map_err(|error| ClusterError::File(folder, error))
 }
 
@@ -54,8 +55,8 @@ pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
 ///
 /// Fails if the registry or revocation list cannot be read.
 pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {
-    let (members, list) = (authority.roll().all()?, authority.revoked()?.machines);
-    let member = |(machine, Known { role, since, host, renewed, revoked, .. }): (PeerId, Known)| {
+    let (members, list) = (authority.registry().all()?, authority.revoked()?.machines);
+    let member = |(machine, MemberRecord { role, since, host, renewed, revoked, .. }): (PeerId, MemberRecord)| {
         let revoked = revoked || list.contains(&machine);
         MemberOut { machine, role, since, host, renewed, revoked }
     };
@@ -78,11 +79,11 @@ pub struct Revoked {
 ///
 /// Fails if the prefix does not match exactly one machine, or `dir` has no current CA key.
 pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
-    let (authority, folder, _alone) = valid_authority_of(dir)?;
-    let known = authority.roll().all().map_err(|error| ClusterError::File(folder, error))?;
+    let (authority, folder, _lock) = lock_current_ca(dir)?;
+    let known = authority.registry().all().map_err(|error| ClusterError::File(folder, error))?;
     let id = id.to_ascii_lowercase();
-    let is_meant = |machine: &&PeerId| id.len() >= LEAST_OF_ID && machine.to_string().starts_with(&id);
-    let found: Vec<_> = known.keys().filter(is_meant).copied().collect();
+    let matches_prefix = |machine: &&PeerId| id.len() >= MIN_ID_PREFIX && machine.to_string().starts_with(&id);
+    let found: Vec<_> = known.keys().filter(matches_prefix).copied().collect();
     // Accept an unknown full ID: another CA machine may have enrolled it.
     let machine = match (&found[..], id.parse()) {
         ([machine], _) => *machine,
@@ -94,26 +95,27 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
     }
     authority.revoke(machine)?;
     let invitation = known.get(&machine).map(|known| &known.invitation).filter(|invitation| !invitation.is_empty());
-    let came_with =
-        |(other, its): &(&PeerId, &Known)| **other != machine && !its.revoked && Some(&its.invitation) == invitation;
-    let companions = known.iter().filter(came_with).map(|(other, _)| *other).collect();
+    let same_invitation = |(other, record): &(&PeerId, &MemberRecord)| {
+        **other != machine && !record.revoked && Some(&record.invitation) == invitation
+    };
+    let companions = known.iter().filter(same_invitation).map(|(other, _)| *other).collect();
     Ok(Revoked { machine, is_known: !found.is_empty(), companions })
 }
 
 /// Loads and locks the CA in `dir`. Returns the CA, its directory and the lock guard.
-pub(super) fn authority_of(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
+pub(super) fn lock_ca(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
     let (Status { cluster, .. }, folder) = (status(dir)?, dir.join(DIR));
-    let alone = authority::lock(&folder).map_err(|error| ClusterError::File(folder.clone(), error))?;
-    let authority = Authority::of(&folder, &cluster)?;
-    Ok((authority.ok_or(ClusterError::NoAuthority(cluster))?, folder, alone))
+    let guard = authority::lock(&folder).map_err(|error| ClusterError::File(folder.clone(), error))?;
+    let authority = Authority::load(&folder, &cluster)?;
+    Ok((authority.ok_or(ClusterError::NoAuthority(cluster))?, folder, guard))
 }
 
-/// Like [`authority_of`], but fails if the CA key has been superseded.
-pub(super) fn valid_authority_of(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
-    let (authority, folder, alone) = authority_of(dir)?;
+/// Like [`lock_ca`], but fails if the CA key has been superseded.
+pub(super) fn lock_current_ca(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
+    let (authority, folder, guard) = lock_ca(dir)?;
     if succession::superseded_file(&folder).exists() {
         Err(ClusterError::Superseded)
     } else {
-        Ok((authority, folder, alone))
+        Ok((authority, folder, guard))
     }
 }

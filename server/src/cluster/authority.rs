@@ -12,14 +12,14 @@ use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use rcgen::SigningKey as _;
 use rustls::pki_types::CertificateDer;
 use shared::ids::{ClusterName, PeerId};
-use shared::wire::joining::{self, Admission, Answer, Application, Backup, Renewal, Role};
+use shared::wire::joining::{self, Admission, Backup, EnrolmentResponse, JoinRequest, Renewal, Role};
 use shared::wire::revocations::RevocationList;
 
-use crate::cluster::certificates::{self, VALID};
-use crate::cluster::key::{Key, KeyError, owner, says};
+use crate::cluster::certificates::{self, VALIDITY};
+use crate::cluster::key::{Key, KeyError, peer_id_of, verify_bound};
 use crate::cluster::open_invitations::Invitations;
 use crate::cluster::revocations::{self, RevocationError};
-use crate::cluster::roll::{Known, Roll};
+use crate::cluster::roll::{MemberRecord, MemberRegistry};
 use crate::cluster::succession;
 use crate::{private_file, wall};
 
@@ -28,7 +28,7 @@ pub(super) const KEY: &str = "authority.key";
 /// File name of a retired CA key.
 pub(super) const FORMER_KEY: &str = "authority.key.former";
 /// Maximum length of a stored host name (RFC 1123, section 2.1).
-const HOST_CHARS: usize = 255;
+const MAX_HOST_CHARS: usize = 255;
 
 /// Lock file that serialises CA operations across processes.
 const LOCK: &str = "authority.lock";
@@ -67,24 +67,24 @@ pub enum AdmissionError {
     Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-fn broken(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> AdmissionError {
+fn internal_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> AdmissionError {
     AdmissionError::Broken(error.into())
 }
 
 /// The cluster's certificate authority. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Authority(Arc<Kept>);
+pub struct Authority(Arc<Inner>);
 
 #[derive(Debug)]
-struct Kept {
+struct Inner {
     cluster: ClusterName,
     key: Key,
     /// Cross-certificates that link earlier CA keys to this one, newest first.
-    successors: Vec<CertificateDer<'static>>,
+    cross_certificates: Vec<CertificateDer<'static>>,
     /// The cluster directory.
     dir: PathBuf,
     invitations: Invitations,
-    roll: Roll,
+    registry: MemberRegistry,
 }
 
 /// Builds a renewal request, signed over the TLS channel `binding`.
@@ -94,7 +94,7 @@ struct Kept {
 /// Fails if the request cannot be signed.
 pub(super) fn renewal(key: &Key, admission: &Admission, binding: &[u8]) -> Result<Renewal, rcgen::Error> {
     let (role, standing) = (admission.role, admission.standing.clone());
-    Ok(Renewal { key: key.public(), signature: key.sign_for(binding, &[])?, role, standing })
+    Ok(Renewal { key: key.public(), signature: key.sign_bound(binding, &[])?, role, standing })
 }
 
 impl Authority {
@@ -103,8 +103,8 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the key is unreadable, invalid or accessible to other users.
-    pub(super) fn of(dir: &Path, cluster: &ClusterName) -> Result<Option<Self>, KeyError> {
-        Self::in_file(dir, KEY, cluster)
+    pub(super) fn load(dir: &Path, cluster: &ClusterName) -> Result<Option<Self>, KeyError> {
+        Self::load_from(dir, KEY, cluster)
     }
 
     /// Loads the CA from the key file `name` in `dir`, if it exists. Blocking.
@@ -112,13 +112,13 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the key is unreadable, invalid or accessible to other users.
-    pub(super) fn in_file(dir: &Path, name: &str, cluster: &ClusterName) -> Result<Option<Self>, KeyError> {
+    pub(super) fn load_from(dir: &Path, name: &str, cluster: &ClusterName) -> Result<Option<Self>, KeyError> {
         let path = dir.join(name);
         if !path.exists() {
             return Ok(None);
         }
         let key = Key::read_private(&path)?;
-        let authority = fs::read(&path).and_then(|file| Self::with(dir, cluster, key, &file));
+        let authority = fs::read(&path).and_then(|file| Self::from_key(dir, cluster, key, &file));
         authority.map(Some).map_err(|source| KeyError::File { path, source })
     }
 
@@ -127,12 +127,13 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the cross-certificates in the file are malformed.
-    pub(super) fn with(dir: &Path, cluster: &ClusterName, key: Key, file: &[u8]) -> io::Result<Self> {
-        let successors = succession::of(file)?;
+    pub(super) fn from_key(dir: &Path, cluster: &ClusterName, key: Key, file: &[u8]) -> io::Result<Self> {
+        let cross_certificates = succession::parse_cross_certificates(file)?;
         // Each rotated key has its own directory, so records made under earlier keys no longer apply.
-        let notes = if successors.is_empty() { dir.to_owned() } else { dir.join(key.peer().short()) };
-        let (invitations, roll, cluster) = (Invitations::of(&notes), Roll::of(&notes), cluster.clone());
-        Ok(Self(Arc::new(Kept { cluster, key, successors, dir: dir.to_owned(), invitations, roll })))
+        let records_dir = if cross_certificates.is_empty() { dir.to_owned() } else { dir.join(key.peer().short()) };
+        let (invitations, registry, cluster) =
+            (Invitations::of(&records_dir), MemberRegistry::new(&records_dir), cluster.clone());
+        Ok(Self(Arc::new(Inner { cluster, key, cross_certificates, dir: dir.to_owned(), invitations, registry })))
     }
 
     pub(super) fn invitations(&self) -> &Invitations {
@@ -148,18 +149,20 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the record cannot be written.
-    pub(super) fn remember(&self, machine: PeerId, role: Role, host: &str, invitation: String) -> io::Result<()> {
+    pub(super) fn register(&self, machine: PeerId, role: Role, host: &str, invitation: String) -> io::Result<()> {
         // Operators choose machines to revoke by this name, so strip characters that could disguise it.
         let is_plain = |char: &char| char.is_ascii_alphanumeric() || "-._".contains(*char);
-        let host: String = host.chars().filter(is_plain).take(HOST_CHARS).collect();
+        let host: String = host.chars().filter(is_plain).take(MAX_HOST_CHARS).collect();
         // An empty name is reserved for machines enrolled elsewhere.
         let host = if host.is_empty() { "-".to_owned() } else { host };
         let now = wall::rfc3339(wall::now_ms());
-        self.0.roll.note(machine, &Known { role, since: now.clone(), host, renewed: now, revoked: false, invitation })
+        self.0
+            .registry
+            .upsert(machine, &MemberRecord { role, since: now.clone(), host, renewed: now, revoked: false, invitation })
     }
 
-    pub(super) fn roll(&self) -> &Roll {
-        &self.0.roll
+    pub(super) fn registry(&self) -> &MemberRegistry {
+        &self.0.registry
     }
 
     /// Reads the revocation list. Blocking.
@@ -173,8 +176,8 @@ impl Authority {
 
     /// Checks both the member registry and the revocation list.
     fn has_revoked(&self, machine: PeerId) -> io::Result<bool> {
-        let is_noted = self.0.roll.find(machine)?.is_some_and(|known| known.revoked);
-        Ok(is_noted || self.revoked()?.machines.contains(&machine))
+        let in_registry = self.0.registry.find(machine)?.is_some_and(|record| record.revoked);
+        Ok(in_registry || self.revoked()?.machines.contains(&machine))
     }
 
     /// Revokes `machine` and cancels the remaining uses of its invitation. Blocking.
@@ -183,9 +186,9 @@ impl Authority {
     ///
     /// Fails if the revocation list is full or cannot be written.
     pub(super) fn revoke(&self, machine: PeerId) -> Result<(), RevocationError> {
-        self.0.invitations.take_back_of(machine)?;
-        let known = self.0.roll.find(machine)?.unwrap_or_else(|| Known::elsewhere(Role::Peer));
-        self.0.roll.note(machine, &Known { revoked: true, ..known })?;
+        self.0.invitations.cancel_used_by(machine)?;
+        let record = self.0.registry.find(machine)?.unwrap_or_else(|| MemberRecord::enrolled_elsewhere(Role::Peer));
+        self.0.registry.upsert(machine, &MemberRecord { revoked: true, ..record })?;
         revocations::revoke(&self.0.dir, &self.0.cluster, &self.0.key, machine)
     }
 
@@ -198,8 +201,8 @@ impl Authority {
     }
 
     /// Returns the cross-certificates presented to clients that trust an earlier CA key.
-    pub(super) fn successors(&self) -> &[CertificateDer<'static>] {
-        &self.0.successors
+    pub(super) fn cross_certificates(&self) -> &[CertificateDer<'static>] {
+        &self.0.cross_certificates
     }
 
     /// Enrols an invited machine. The machine can safely retry after a lost response. Blocking.
@@ -207,23 +210,28 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the invitation is invalid, the machine is revoked or no certificate can be issued.
-    pub(super) fn admit(&self, application: &Application, binding: &[u8]) -> Result<Admission, AdmissionError> {
-        let id = owner(&application.key);
-        let _alone = self.check(id)?;
-        if !says(&application.key, binding, &[], &application.signature) {
+    pub(super) fn admit(&self, application: &JoinRequest, binding: &[u8]) -> Result<Admission, AdmissionError> {
+        let id = peer_id_of(&application.key);
+        let _lock = self.check(id)?;
+        if !verify_bound(&application.key, binding, &[], &application.signature) {
             return Err(AdmissionError::Uninvited);
         }
-        let role = self.0.invitations.use_up(application, binding).map_err(broken)?.ok_or(AdmissionError::Uninvited)?;
+        let role = self
+            .0
+            .invitations
+            .redeem(application, binding)
+            .map_err(internal_error)?
+            .ok_or(AdmissionError::Uninvited)?;
         // Another CA machine may have revoked a user of this invitation, who could be returning with a new key.
-        for machine in self.0.invitations.users_of(application.invitation).map_err(broken)? {
-            if self.has_revoked(machine).map_err(broken)? {
-                self.0.invitations.take_back_of(machine).map_err(broken)?;
+        for machine in self.0.invitations.users_of(application.invitation).map_err(internal_error)? {
+            if self.has_revoked(machine).map_err(internal_error)? {
+                self.0.invitations.cancel_used_by(machine).map_err(internal_error)?;
                 return Err(AdmissionError::Uninvited);
             }
         }
         let invitation = u128::from_be_bytes(application.invitation).to_string();
-        self.remember(id, role, &application.host, invitation).map_err(broken)?;
-        self.sign(role, application.key).map_err(broken)
+        self.register(id, role, &application.host, invitation).map_err(internal_error)?;
+        self.sign(role, application.key).map_err(internal_error)
     }
 
     /// Issues a new certificate to a member. Blocking.
@@ -232,17 +240,19 @@ impl Authority {
     ///
     /// Fails if the machine is unknown or revoked, or no certificate can be issued.
     pub(super) fn renew(&self, renewal: &Renewal, binding: &[u8]) -> Result<Admission, AdmissionError> {
-        let machine = owner(&renewal.key);
-        let _alone = self.check(machine)?;
-        let noted = self.0.roll.find(machine).map_err(broken)?;
-        if !says(&renewal.key, binding, &[], &renewal.signature) || (noted.is_none() && !self.has_admitted(renewal)) {
+        let machine = peer_id_of(&renewal.key);
+        let _lock = self.check(machine)?;
+        let registered = self.0.registry.find(machine).map_err(internal_error)?;
+        if !verify_bound(&renewal.key, binding, &[], &renewal.signature)
+            || (registered.is_none() && !self.has_admitted(renewal))
+        {
             return Err(AdmissionError::Unknown);
         }
-        let role = noted.as_ref().map_or(renewal.role, |known| known.role);
+        let role = registered.as_ref().map_or(renewal.role, |record| record.role);
         let renewed = wall::rfc3339(wall::now_ms());
-        let known = Known { renewed, ..noted.unwrap_or_else(|| Known::elsewhere(role)) };
-        self.0.roll.note(machine, &known).map_err(broken)?;
-        self.sign(role, renewal.key).map_err(broken)
+        let record = MemberRecord { renewed, ..registered.unwrap_or_else(|| MemberRecord::enrolled_elsewhere(role)) };
+        self.0.registry.upsert(machine, &record).map_err(internal_error)?;
+        self.sign(role, renewal.key).map_err(internal_error)
     }
 
     /// Builds the success response, signed over the TLS channel `binding`.
@@ -250,23 +260,27 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the response cannot be encoded or signed.
-    pub(super) fn answer(&self, admission: &Admission, binding: &[u8]) -> Result<Answer, AdmissionError> {
-        let admission = joining::write(admission).map_err(broken)?;
-        let signature = self.key().sign_for(binding, &admission).map_err(broken)?;
-        Ok(Answer::Admitted { admission, signature })
+    pub(super) fn signed_response(
+        &self,
+        admission: &Admission,
+        binding: &[u8],
+    ) -> Result<EnrolmentResponse, AdmissionError> {
+        let admission = joining::write(admission).map_err(internal_error)?;
+        let signature = self.key().sign_bound(binding, &admission).map_err(internal_error)?;
+        Ok(EnrolmentResponse::Admitted { admission, signature })
     }
 
     /// Checks that the CA key is current and `machine` is not revoked. The returned lock keeps this true until dropped.
     fn check(&self, machine: PeerId) -> Result<File, AdmissionError> {
-        let alone = lock(&self.0.dir).map_err(broken)?;
-        if Key::read_private(&self.0.dir.join(KEY)).map_err(broken)?.public() != self.public() {
+        let guard = lock(&self.0.dir).map_err(internal_error)?;
+        if Key::read_private(&self.0.dir.join(KEY)).map_err(internal_error)?.public() != self.public() {
             return Err(AdmissionError::Replaced);
         }
         if succession::superseded_file(&self.0.dir).exists() {
             return Err(AdmissionError::Superseded);
         }
-        let is_revoked = self.has_revoked(machine).map_err(broken)?;
-        if is_revoked { Err(AdmissionError::Revoked) } else { Ok(alone) }
+        let is_revoked = self.has_revoked(machine).map_err(internal_error)?;
+        if is_revoked { Err(AdmissionError::Revoked) } else { Ok(guard) }
     }
 
     /// Verifies the request's proof of enrolment, which another machine with the same CA key may have signed.
@@ -282,7 +296,8 @@ impl Authority {
     ///
     /// Fails if the CA's files cannot be read.
     pub(super) fn back_up(&self, by: PeerId) -> io::Result<Backup> {
-        let members = self.0.roll.all()?.into_iter().map(|(machine, known)| (machine, known.to_string())).collect();
+        let members =
+            self.0.registry.all()?.into_iter().map(|(machine, record)| (machine, record.to_string())).collect();
         let (cluster, key) = (self.0.cluster.clone(), fs::read_to_string(self.0.dir.join(KEY))?);
         Ok(Backup { by, cluster, key, members, revoked: self.revoked()? })
     }
@@ -292,13 +307,18 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the CA's files cannot be written.
-    pub(super) fn restore(dir: &Path, backup: &Backup, key: Key, revoked: &BTreeMap<PeerId, Known>) -> io::Result<()> {
-        let authority = Self::with(dir, &backup.cluster, key, backup.key.as_bytes())?;
-        for (machine, known) in &backup.members {
-            Known::read(known).map_or(Ok(()), |known| authority.0.roll.note(*machine, &known))?;
+    pub(super) fn restore(
+        dir: &Path,
+        backup: &Backup,
+        key: Key,
+        revoked: &BTreeMap<PeerId, MemberRecord>,
+    ) -> io::Result<()> {
+        let authority = Self::from_key(dir, &backup.cluster, key, backup.key.as_bytes())?;
+        for (machine, record) in &backup.members {
+            MemberRecord::parse(record).map_or(Ok(()), |record| authority.0.registry.upsert(*machine, &record))?;
         }
-        revoked.iter().try_for_each(|(machine, known)| authority.0.roll.note(*machine, known))?;
-        revocations::take_up(dir, &backup.cluster, &authority.public(), &backup.revoked)?;
+        revoked.iter().try_for_each(|(machine, record)| authority.0.registry.upsert(*machine, record))?;
+        revocations::import(dir, &backup.cluster, &authority.public(), &backup.revoked)?;
         // Write the key last: its presence activates the CA.
         succession::install(dir, backup.key.as_bytes())
     }
@@ -309,8 +329,8 @@ impl Authority {
     ///
     /// Fails if either cannot be signed.
     pub(super) fn sign(&self, role: Role, public: [u8; 32]) -> Result<Admission, rcgen::Error> {
-        let Kept { cluster, key, .. } = &*self.0;
-        let until = SystemTime::now() + VALID;
+        let Inner { cluster, key, .. } = &*self.0;
+        let until = SystemTime::now() + VALIDITY;
         let since_1970 = until.duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok(Admission {
             until_ms: u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX),
@@ -330,7 +350,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::cluster::joining::admitted;
+    use crate::cluster::joining::verify_response;
     use crate::cluster::open_invitations::application;
 
     const HOUR: Duration = Duration::from_hours(1);
@@ -338,14 +358,14 @@ mod tests {
     fn authority() -> (tempfile::TempDir, Authority) {
         let dir = tempfile::tempdir().unwrap();
         Key::generate().unwrap().write(&dir.path().join(KEY)).unwrap();
-        let authority = Authority::of(dir.path(), &ClusterName::default()).unwrap().unwrap();
+        let authority = Authority::load(dir.path(), &ClusterName::default()).unwrap().unwrap();
         (dir, authority)
     }
 
     #[test]
     fn invitation_limits_machines_but_allows_retries() {
         let (_dir, authority) = authority();
-        let secret = authority.invitations().open(Role::Peer, 2, HOUR).unwrap();
+        let secret = authority.invitations().create(Role::Peer, 2, HOUR).unwrap();
         let [one, two, three] = [(); 3].map(|()| Key::generate().unwrap());
         let admit = |machine: &Key| authority.admit(&application(secret, machine, b"here").unwrap(), b"here");
         for machine in [&one, &one, &two, &one, &two] {
@@ -358,35 +378,38 @@ mod tests {
     fn admission_must_be_signed_by_ca() {
         let ((_dir, authority), machine) = (authority(), Key::generate().unwrap());
         let admission = authority.sign(Role::Peer, machine.public()).unwrap();
-        let answer = authority.answer(&admission, b"here").unwrap();
-        assert_eq!(admitted(answer.clone(), authority.public(), b"here").unwrap(), admission);
+        let answer = authority.signed_response(&admission, b"here").unwrap();
+        assert_eq!(verify_response(answer.clone(), authority.public(), b"here").unwrap(), admission);
         assert!(
-            admitted(answer.clone(), authority.public(), b"there").is_err(),
+            verify_response(answer.clone(), authority.public(), b"there").is_err(),
             "response is bound to another connection"
         );
-        assert!(admitted(answer.clone(), machine.public(), b"here").is_err(), "response is signed by another CA");
-        let Answer::Admitted { signature, .. } = answer else { panic!("{answer:?}") };
+        assert!(
+            verify_response(answer.clone(), machine.public(), b"here").is_err(),
+            "response is signed by another CA"
+        );
+        let EnrolmentResponse::Admitted { signature, .. } = answer else { panic!("{answer:?}") };
         let others = joining::write(&Admission { role: Role::Bridge, ..admission }).unwrap();
-        let changed = Answer::Admitted { admission: others, signature };
-        assert!(admitted(changed, authority.public(), b"here").is_err());
+        let changed = EnrolmentResponse::Admitted { admission: others, signature };
+        assert!(verify_response(changed, authority.public(), b"here").is_err());
     }
 
     #[test]
     fn replayed_stolen_or_expired_proofs_are_rejected() {
         let (_dir, authority) = authority();
-        let secret = authority.invitations().open(Role::Api, 1, HOUR).unwrap();
+        let secret = authority.invitations().create(Role::Api, 1, HOUR).unwrap();
         let [own, others] = [(); 2].map(|()| Key::generate().unwrap());
         let application = |secret, key| application(secret, key, b"here").unwrap();
         let right = application(secret, &own);
-        let stolen = Application { proof: right.proof, ..application([7; 16], &others) };
+        let stolen = JoinRequest { proof: right.proof, ..application([7; 16], &others) };
         // A valid invitation, but for a key that the requester does not hold.
-        let borrowed = Application { signature: right.signature.clone(), ..application(secret, &others) };
+        let borrowed = JoinRequest { signature: right.signature.clone(), ..application(secret, &others) };
         let guessed = application([7; 16], &own);
         for (wrong, binding) in [(&right, &b"there"[..]), (&stolen, b"here"), (&borrowed, b"here"), (&guessed, b"here")]
         {
             assert!(matches!(authority.admit(wrong, binding), Err(AdmissionError::Uninvited)));
         }
-        let late = authority.invitations().open(Role::Api, 1, Duration::ZERO).unwrap();
+        let late = authority.invitations().create(Role::Api, 1, Duration::ZERO).unwrap();
         assert!(authority.admit(&application(late, &own), b"here").is_err());
         assert!(authority.admit(&right, b"here").is_ok(), "failed attempts must not consume the invitation");
     }
@@ -394,7 +417,7 @@ mod tests {
     #[test]
     fn remote_revocation_cancels_remaining_invitation_uses() {
         let (dir, authority) = authority();
-        let secret = authority.invitations().open(Role::Peer, 3, HOUR).unwrap();
+        let secret = authority.invitations().create(Role::Peer, 3, HOUR).unwrap();
         let [own, another] = [(); 2].map(|()| Key::generate().unwrap());
         let admit = |machine: &Key| authority.admit(&application(secret, machine, b"here").unwrap(), b"here");
         admit(&own).unwrap();

@@ -14,19 +14,19 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use shared::ids::PeerId;
 use shared::wire::joining::{self, Backup, Role, Status};
 
-use crate::cluster::admin::{authority_of, valid_authority_of};
+use crate::cluster::admin::{lock_ca, lock_current_ca};
 use crate::cluster::authority::{Authority, FORMER_KEY};
 use crate::cluster::key::Key;
-use crate::cluster::roll::Known;
+use crate::cluster::roll::MemberRecord;
 use crate::cluster::{
-    ClusterError, DIR, admission, become_first, credentials, forget_notes, revocations, status, succession,
+    ClusterError, DIR, admission, clear_ca_records, credentials, enrol_self, revocations, status, succession,
 };
 use crate::private_file;
 
 /// Header of a backup file, including the format version.
-const BEGIN: &[u8] = b"grapevine authority 1\n";
+const MAGIC: &[u8] = b"grapevine authority 1\n";
 /// Prefix that makes an encoded recovery key recognisable.
-const KEY_BEGIN: &str = "gvk1.";
+const KEY_PREFIX: &str = "gvk1.";
 
 /// An error creating or restoring a CA backup.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +65,7 @@ impl fmt::Debug for RecoveryKey {
 
 impl fmt::Display for RecoveryKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{KEY_BEGIN}{}", BASE64_URL_SAFE_NO_PAD.encode(self.0))
+        write!(f, "{KEY_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(self.0))
     }
 }
 
@@ -74,8 +74,10 @@ impl FromStr for RecoveryKey {
 
     /// Errors never include the input, which is secret.
     fn from_str(text: &str) -> Result<Self, String> {
-        let text =
-            text.trim().strip_prefix(KEY_BEGIN).ok_or_else(|| format!("a recovery key must start with {KEY_BEGIN}"))?;
+        let text = text
+            .trim()
+            .strip_prefix(KEY_PREFIX)
+            .ok_or_else(|| format!("a recovery key must start with {KEY_PREFIX}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
         bytes.map(Self).ok_or_else(|| "invalid recovery key: check that it was copied in full".to_owned())
     }
@@ -95,7 +97,7 @@ impl RecoveryKey {
 ///
 /// Fails if `dir` has no current CA key, or `file` exists or cannot be written.
 pub fn save(dir: &Path, file: &Path) -> Result<RecoveryKey, ClusterError> {
-    let (authority, folder, _alone) = valid_authority_of(dir)?;
+    let (authority, folder, _lock) = lock_current_ca(dir)?;
     if file.exists() {
         return Err(BackupError::There(file.to_owned()).into());
     }
@@ -116,27 +118,28 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
     let mut is_revoked = false;
     if let Some(before) = &before {
         // The CA key may have been rotated since this machine enrolled.
-        let successors = succession::of(backup.key.as_bytes()).map_err(failed)?;
-        let known = credentials::authority_of(before)?;
+        let successors = succession::parse_cross_certificates(backup.key.as_bytes()).map_err(failed)?;
+        let known = credentials::ca_public_key(before)?;
         if before.cluster != backup.cluster {
             return Err(ClusterError::Member { dir: dir.to_owned(), cluster: before.cluster.clone() });
         }
         let is_superseded = known == authority.public() && succession::superseded_file(&folder).exists();
-        if is_superseded || succession::newest(known, &successors) != authority.public() {
+        if is_superseded || succession::newest_key(known, &successors) != authority.public() {
             return Err(BackupError::Outdated(file.to_owned()).into());
         }
         let list = revocations::read(&folder, &before.cluster, &known).map_err(failed)?;
         is_revoked = Key::of(dir, false).is_ok_and(|key| list.machines.contains(&key.peer()));
     }
-    let there = Authority::of(&folder, &backup.cluster)?;
-    if before.is_none() && there.as_ref().is_some_and(|there| there.public() != authority.public()) {
+    let existing = Authority::load(&folder, &backup.cluster)?;
+    if before.is_none() && existing.as_ref().is_some_and(|existing| existing.public() != authority.public()) {
         return Err(ClusterError::HasAuthority(folder));
     }
-    let is_first = before.is_none() && there.is_none();
-    let former = Authority::in_file(&folder, FORMER_KEY, &backup.cluster)?;
+    let is_first = before.is_none() && existing.is_none();
+    let former = Authority::load_from(&folder, FORMER_KEY, &backup.cluster)?;
     let mut revoked_here = BTreeMap::new();
-    for before in [former, there].into_iter().flatten() {
-        revoked_here.extend(before.roll().all().map_err(failed)?.into_iter().filter(|(_machine, known)| known.revoked));
+    for before in [former, existing].into_iter().flatten() {
+        revoked_here
+            .extend(before.registry().all().map_err(failed)?.into_iter().filter(|(_machine, known)| known.revoked));
     }
     // Restoring implies trust in the machine that made the backup, even if it was revoked here.
     revoked_here.remove(&backup.by);
@@ -146,13 +149,13 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
     }
     private_file::make_folder(&folder).map_err(failed)?;
     if is_first {
-        forget_notes(&folder).map_err(failed)?;
+        clear_ca_records(&folder).map_err(failed)?;
     }
     Authority::restore(&folder, &backup, authority, &revoked_here).map_err(failed)?;
     // A CA machine could grant itself any role anyway.
-    become_first(dir, &backup.cluster, Role::Api, before.map_or_else(Vec::new, |before| before.peers))?;
+    enrol_self(dir, &backup.cluster, Role::Api, before.map_or_else(Vec::new, |before| before.peers))?;
     // The other machine may have missed these revocations before the rotation.
-    let (authority, _folder, _alone) = authority_of(dir)?;
+    let (authority, _folder, _lock) = lock_ca(dir)?;
     for machine in revoked_here.into_keys() {
         authority.revoke(machine)?;
     }
@@ -163,7 +166,7 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
 /// empties the revocation list.
 pub(super) fn has_revoked(backup: &Backup, machine: PeerId) -> bool {
     let is_noted = |(member, known): &(PeerId, String)| {
-        *member == machine && Known::read(known).is_some_and(|known| known.revoked)
+        *member == machine && MemberRecord::parse(known).is_some_and(|known| known.revoked)
     };
     backup.revoked.machines.contains(&machine) || backup.members.iter().any(is_noted)
 }
@@ -173,17 +176,17 @@ fn write(path: &Path, backup: &Backup) -> Result<RecoveryKey, BackupError> {
     getrandom::fill(&mut key.0)?;
     let mut bytes = joining::write(backup).map_err(|_too_long| BackupError::Encrypt)?;
     let (cipher, nonce) = key.cipher().ok_or(BackupError::Encrypt)?;
-    cipher.seal_in_place_append_tag(nonce, Aad::from(BEGIN), &mut bytes).map_err(|_refused| BackupError::Encrypt)?;
-    let written = private_file::write(path, &[BEGIN, &bytes].concat());
+    cipher.seal_in_place_append_tag(nonce, Aad::from(MAGIC), &mut bytes).map_err(|_refused| BackupError::Encrypt)?;
+    let written = private_file::write(path, &[MAGIC, &bytes].concat());
     written.map_err(|error| BackupError::File(path.to_owned(), error))?;
     Ok(key)
 }
 
 fn read(path: &Path, key: &RecoveryKey) -> Result<Backup, BackupError> {
     let bytes = fs::read(path).map_err(|error| BackupError::File(path.to_owned(), error))?;
-    let mut bytes = bytes.strip_prefix(BEGIN).ok_or_else(|| BackupError::Other(path.to_owned()))?.to_vec();
+    let mut bytes = bytes.strip_prefix(MAGIC).ok_or_else(|| BackupError::Other(path.to_owned()))?.to_vec();
     let (cipher, nonce) = key.cipher().ok_or(BackupError::Encrypt)?;
-    let opened = cipher.open_in_place(nonce, Aad::from(BEGIN), &mut bytes);
+    let opened = cipher.open_in_place(nonce, Aad::from(MAGIC), &mut bytes);
     let opened = opened.map_err(|_refused| BackupError::Locked(path.to_owned()))?;
     joining::read(opened).map_err(|_damaged| BackupError::Other(path.to_owned()))
 }

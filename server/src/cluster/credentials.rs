@@ -22,21 +22,21 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::cluster::authority::Authority;
-use crate::cluster::certificates::{self, Member, Speaker};
+use crate::cluster::certificates::{self, LeafKind, Member};
 use crate::cluster::key::{Key, KeyError};
 use crate::cluster::receipts;
-use crate::cluster::revocations::{Revocations, Signer};
+use crate::cluster::revocations::{CaKey, Revocations};
 use crate::dial::HostPort;
 
 /// ALPN identifier (RFC 7301) of the peer protocol, with its major version.
-const MEMBERS: &[u8] = b"grapevine/2";
+const PEER_ALPN: &[u8] = b"grapevine/2";
 /// Reason for disconnecting a peer that sent a forged revocation list.
-pub(crate) const FORGED: &str = "revocation list is not signed by the cluster's CA";
+pub(crate) const FORGED_REVOCATIONS: &str = "revocation list is not signed by the cluster's CA";
 /// Maximum number of remembered addresses that presented an untrusted certificate. An estimate of how many it takes to
 /// include a CA machine.
-const MOST_DOUBTED: usize = 64;
+const MAX_UNTRUSTED: usize = 64;
 /// ALPN identifier of the enrolment and renewal protocol.
-pub(crate) const APPLICANTS: &[u8] = b"grapevine-join/1";
+pub(crate) const ENROLMENT_ALPN: &[u8] = b"grapevine-join/1";
 
 /// An error loading or issuing TLS credentials.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ pub enum CredentialsError {
 /// # Errors
 ///
 /// Fails if the CA certificate is malformed.
-pub(super) fn authority_of(admission: &Admission) -> Result<[u8; 32], CredentialsError> {
+pub(super) fn ca_public_key(admission: &Admission) -> Result<[u8; 32], CredentialsError> {
     Ok(certificates::public_key(&CertificateDer::from_pem_slice(admission.authority.as_bytes())?)?)
 }
 
@@ -80,7 +80,7 @@ pub(super) fn certificate_of(admission: &Admission) -> Result<CertificateDer<'st
 /// # Errors
 ///
 /// Fails if the root store is unusable.
-pub(super) fn members_of(authority: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
+pub(super) fn member_verifier(authority: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     Ok(WebPkiClientVerifier::builder_with_provider(authority, provider).build()?)
 }
@@ -90,7 +90,7 @@ pub(super) fn members_of(authority: Arc<RootCertStore>) -> Result<Arc<dyn Client
 /// # Errors
 ///
 /// Fails if the certificate is malformed.
-pub(super) fn believed(authority: &str) -> Result<Arc<RootCertStore>, CredentialsError> {
+pub(super) fn root_store(authority: &str) -> Result<Arc<RootCertStore>, CredentialsError> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.as_bytes())?)?;
     Ok(Arc::new(roots))
@@ -101,14 +101,14 @@ pub(super) struct Machine {
     cluster: ClusterName,
     key: Key,
     /// Replaced on each certificate renewal.
-    papers: Mutex<Arc<Papers>>,
+    machine_tls: Mutex<Arc<MachineTls>>,
     revocations: Arc<Revocations>,
     /// Recently dialled addresses that presented a certificate from an unknown CA.
-    doubt: watch::Sender<Vec<HostPort>>,
+    untrusted: watch::Sender<Vec<HostPort>>,
 }
 
 /// A machine's current certificate and the TLS configuration shared by its peers.
-struct Papers {
+struct MachineTls {
     certificate: CertificateDer<'static>,
     /// Public key of the issuing CA.
     authority: [u8; 32],
@@ -117,7 +117,7 @@ struct Papers {
     /// Configuration for inbound connections from members.
     server: ConfigBuilder<ServerConfig, WantsServerCert>,
     /// On a CA machine, the configuration for enrolment connections and the CA that serves them.
-    applicants: Option<(ConfigBuilder<ServerConfig, WantsServerCert>, Authority)>,
+    enrolment: Option<(ConfigBuilder<ServerConfig, WantsServerCert>, Authority)>,
 }
 
 /// The ID and TLS certificates of a peer or bridge. Without cluster membership there are no certificates and
@@ -125,28 +125,28 @@ struct Papers {
 #[derive(Debug, Clone)]
 pub struct Credentials {
     peer: PeerId,
-    voice: Option<Arc<Voice>>,
+    leaf: Option<Arc<Leaf>>,
 }
 
 /// The identity of one peer or bridge on an enrolled machine.
 #[derive(Debug)]
-struct Voice {
+struct Leaf {
     key: Key,
-    speaker: Speaker,
+    speaker: LeafKind,
     machine: Arc<Machine>,
     /// Cached TLS configuration, with the machine certificate it was built from.
-    shown: Mutex<(Arc<Papers>, Arc<Shown>)>,
+    tls_context: Mutex<(Arc<MachineTls>, Arc<TlsContext>)>,
 }
 
 /// The complete TLS configuration of a peer or bridge.
 #[derive(Debug)]
-pub(crate) struct Shown {
+pub(crate) struct TlsContext {
     /// For outbound connections.
     pub(crate) client: Arc<ClientConfig>,
     /// For inbound connections from members.
     pub(crate) server: Arc<ServerConfig>,
     /// For inbound enrolment connections, on a CA machine.
-    pub(crate) applicants: Option<(Arc<ServerConfig>, Authority)>,
+    pub(crate) enrolment: Option<(Arc<ServerConfig>, Authority)>,
     /// Signs storage receipts.
     pub(crate) signer: receipts::Signer,
     pub(crate) revocations: Arc<Revocations>,
@@ -160,35 +160,35 @@ impl fmt::Debug for Machine {
     }
 }
 
-impl fmt::Debug for Papers {
+impl fmt::Debug for MachineTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("MachineTls")
     }
 }
 
-impl Papers {
+impl MachineTls {
     fn new(key: &Key, admission: &Admission, authority: Option<Authority>) -> Result<Self, CredentialsError> {
         let certificate = certificate_of(admission)?;
         if certificates::public_key(&certificate)? != key.public() {
             return Err(CredentialsError::OtherKey);
         }
-        let (roots, provider) = (believed(&admission.authority)?, Arc::new(aws_lc_rs::default_provider()));
+        let (roots, provider) = (root_store(&admission.authority)?, Arc::new(aws_lc_rs::default_provider()));
         let servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build()?;
-        let clients = members_of(roots)?;
+        let clients = member_verifier(roots)?;
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
         Ok(Self {
             certificate,
-            authority: authority_of(admission)?,
+            authority: ca_public_key(admission)?,
             client: client.with_webpki_verifier(servers),
-            applicants: authority.map(|authority| (server.clone().with_no_client_auth(), authority)),
+            enrolment: authority.map(|authority| (server.clone().with_no_client_auth(), authority)),
             server: server.with_client_cert_verifier(clients),
         })
     }
 
-    fn signer(&self) -> Signer {
-        let key = self.applicants.as_ref().map(|(_config, authority)| authority.key().clone());
-        Signer { public: self.authority, key }
+    fn signer(&self) -> CaKey {
+        let key = self.enrolment.as_ref().map(|(_config, authority)| authority.key().clone());
+        CaKey { public: self.authority, key }
     }
 }
 
@@ -204,10 +204,10 @@ impl Machine {
         authority: Option<Authority>,
         folder: &Path,
     ) -> Result<Self, CredentialsError> {
-        let papers = Papers::new(&key, admission, authority)?;
-        let revocations = Arc::new(Revocations::of(folder, &admission.cluster, papers.signer(), key.peer())?);
-        let (cluster, papers) = (admission.cluster.clone(), Mutex::new(Arc::new(papers)));
-        Ok(Self { cluster, key, papers, revocations, doubt: watch::Sender::default() })
+        let machine_tls = MachineTls::new(&key, admission, authority)?;
+        let revocations = Arc::new(Revocations::load(folder, &admission.cluster, machine_tls.signer(), key.peer())?);
+        let (cluster, machine_tls) = (admission.cluster.clone(), Mutex::new(Arc::new(machine_tls)));
+        Ok(Self { cluster, key, machine_tls, revocations, untrusted: watch::Sender::default() })
     }
 
     pub(super) fn revocations(&self) -> &Arc<Revocations> {
@@ -221,31 +221,36 @@ impl Machine {
     ///
     /// Fails if the new certificates are unusable. The previous ones then stay in effect.
     pub(super) fn replace(&self, admission: &Admission, authority: Option<Authority>) -> Result<(), CredentialsError> {
-        let papers = Arc::new(Papers::new(&self.key, admission, authority)?);
-        self.revocations.obey(papers.signer())?;
-        *self.papers.lock().unwrap_or_else(PoisonError::into_inner) = papers;
+        let machine_tls = Arc::new(MachineTls::new(&self.key, admission, authority)?);
+        self.revocations.trust(machine_tls.signer())?;
+        *self.machine_tls.lock().unwrap_or_else(PoisonError::into_inner) = machine_tls;
         // Previously untrusted peers may verify now.
-        self.doubt.send_replace(Vec::new());
+        self.untrusted.send_replace(Vec::new());
         Ok(())
     }
 
     /// Waits until a dialled peer presents a certificate from an unknown CA, which may indicate a key rotation. Returns
     /// the addresses of such peers.
-    pub(super) async fn doubted(&self) -> Vec<HostPort> {
+    pub(super) async fn wait_for_untrusted(&self) -> Vec<HostPort> {
         // Cannot fail: `self` owns the sender.
-        drop(self.doubt.subscribe().wait_for(|places| !places.is_empty()).await);
-        self.doubt.send_replace(Vec::new())
+        drop(self.untrusted.subscribe().wait_for(|addrs| !addrs.is_empty()).await);
+        self.untrusted.send_replace(Vec::new())
     }
 
-    fn papers(&self) -> Arc<Papers> {
-        Arc::clone(&self.papers.lock().unwrap_or_else(PoisonError::into_inner))
+    fn machine_tls(&self) -> Arc<MachineTls> {
+        Arc::clone(&self.machine_tls.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn show(&self, papers: &Papers, speaker: Speaker, key: &Key) -> Result<Shown, CredentialsError> {
+    fn build_tls_context(
+        &self,
+        machine_tls: &MachineTls,
+        speaker: LeafKind,
+        key: &Key,
+    ) -> Result<TlsContext, CredentialsError> {
         let own = certificates::speaker(speaker, key, &self.key)?;
-        let certificates = [own.der().clone(), papers.certificate.clone()];
-        let mut client = papers.client.clone().with_client_auth_cert(certificates.to_vec(), key.der())?;
-        client.alpn_protocols = vec![MEMBERS.to_vec()];
+        let certificates = [own.der().clone(), machine_tls.certificate.clone()];
+        let mut client = machine_tls.client.clone().with_client_auth_cert(certificates.to_vec(), key.der())?;
+        client.alpn_protocols = vec![PEER_ALPN.to_vec()];
         // Resumed sessions skip certificate verification, which would readmit removed members.
         client.resumption = Resumption::disabled();
         let server = |builder: &ConfigBuilder<ServerConfig, WantsServerCert>, protocol: &[u8], successors: &[_]| {
@@ -255,32 +260,39 @@ impl Machine {
             server.send_tls13_tickets = 0;
             Ok::<_, rustls::Error>(Arc::new(server))
         };
-        let applicants = match &papers.applicants {
+        let enrolment = match &machine_tls.enrolment {
             Some((builder, authority)) => {
-                Some((server(builder, APPLICANTS, authority.successors())?, authority.clone()))
+                Some((server(builder, ENROLMENT_ALPN, authority.cross_certificates())?, authority.clone()))
             }
             None => None,
         };
-        let (revocations, server) = (Arc::clone(&self.revocations), server(&papers.server, MEMBERS, &[])?);
-        let signer = receipts::Signer::new(self.cluster.clone(), key.clone(), [own.der(), &papers.certificate]);
-        Ok(Shown { client: client.into(), server, applicants, signer, revocations, authority: papers.authority })
+        let (revocations, server) = (Arc::clone(&self.revocations), server(&machine_tls.server, PEER_ALPN, &[])?);
+        let signer = receipts::Signer::new(self.cluster.clone(), key.clone(), [own.der(), &machine_tls.certificate]);
+        Ok(TlsContext {
+            client: client.into(),
+            server,
+            enrolment,
+            signer,
+            revocations,
+            authority: machine_tls.authority,
+        })
     }
 }
 
-impl Voice {
-    fn new(key: &Key, speaker: Speaker, machine: Arc<Machine>) -> Result<Self, CredentialsError> {
-        let papers = machine.papers();
-        let shown = Arc::new(machine.show(&papers, speaker, key)?);
-        Ok(Self { key: key.clone(), speaker, machine, shown: Mutex::new((papers, shown)) })
+impl Leaf {
+    fn new(key: &Key, speaker: LeafKind, machine: Arc<Machine>) -> Result<Self, CredentialsError> {
+        let machine_tls = machine.machine_tls();
+        let tls_context = Arc::new(machine.build_tls_context(&machine_tls, speaker, key)?);
+        Ok(Self { key: key.clone(), speaker, machine, tls_context: Mutex::new((machine_tls, tls_context)) })
     }
 
     /// Returns the TLS configuration, rebuilding it if the machine certificate has changed.
-    fn shown(&self) -> Arc<Shown> {
-        let papers = self.machine.papers();
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        if !Arc::ptr_eq(&shown.0, &papers) {
-            match self.machine.show(&papers, self.speaker, &self.key) {
-                Ok(anew) => shown.1 = Arc::new(anew),
+    fn tls_context(&self) -> Arc<TlsContext> {
+        let machine_tls = self.machine.machine_tls();
+        let mut tls_context = self.tls_context.lock().unwrap_or_else(PoisonError::into_inner);
+        if !Arc::ptr_eq(&tls_context.0, &machine_tls) {
+            match self.machine.build_tls_context(&machine_tls, self.speaker, &self.key) {
+                Ok(rebuilt) => tls_context.1 = Arc::new(rebuilt),
                 Err(error) => {
                     warn!(
                         error = &error as &dyn std::error::Error,
@@ -288,9 +300,9 @@ impl Voice {
                     );
                 }
             }
-            shown.0 = papers;
+            tls_context.0 = machine_tls;
         }
-        Arc::clone(&shown.1)
+        Arc::clone(&tls_context.1)
     }
 }
 
@@ -300,14 +312,14 @@ impl Credentials {
     /// # Errors
     ///
     /// Fails if the certificate cannot be issued.
-    pub(super) fn new(key: &Key, speaker: Speaker, machine: Option<Arc<Machine>>) -> Result<Self, CredentialsError> {
-        let voice = machine.map(|machine| Voice::new(key, speaker, machine)).transpose()?;
-        Ok(Self { peer: key.peer(), voice: voice.map(Arc::new) })
+    pub(super) fn new(key: &Key, speaker: LeafKind, machine: Option<Arc<Machine>>) -> Result<Self, CredentialsError> {
+        let leaf = machine.map(|machine| Leaf::new(key, speaker, machine)).transpose()?;
+        Ok(Self { peer: key.peer(), leaf: leaf.map(Arc::new) })
     }
 
     /// Creates credentials without certificates, for an unauthenticated cluster.
     pub fn of_nobody(peer: PeerId) -> Self {
-        Self { peer, voice: None }
+        Self { peer, leaf: None }
     }
 
     pub fn peer(&self) -> PeerId {
@@ -317,29 +329,29 @@ impl Credentials {
     /// Applies a revocation list received from a peer. Returns `false` if it is forged. An unauthenticated cluster
     /// ignores all lists.
     pub async fn take(&self, list: Arc<RevocationList>) -> bool {
-        match &self.voice {
-            Some(voice) => voice.machine.revocations.take(list).await,
+        match &self.leaf {
+            Some(leaf) => leaf.machine.revocations.take(list).await,
             None => true,
         }
     }
 
     /// Waits until `member`'s machine or this machine is revoked. Never completes in an unauthenticated cluster.
     pub async fn parted(&self, member: Option<Member>) {
-        match self.voice.as_ref().zip(member) {
-            Some((voice, member)) => voice.machine.revocations.parted(&member.machine).await,
+        match self.leaf.as_ref().zip(member) {
+            Some((leaf, member)) => leaf.machine.revocations.parted(&member.machine).await,
             None => pending().await,
         }
     }
 
     /// Records that a dialled address presented a certificate from an unknown CA.
-    pub(crate) fn report_untrusted(&self, place: &HostPort) {
-        if let Some(voice) = &self.voice {
-            voice.machine.doubt.send_if_modified(|places| {
-                let is_news = places.len() < MOST_DOUBTED && !places.contains(place);
-                if is_news {
-                    places.push(place.clone());
+    pub(crate) fn report_untrusted(&self, addr: &HostPort) {
+        if let Some(leaf) = &self.leaf {
+            leaf.machine.untrusted.send_if_modified(|addrs| {
+                let is_new = addrs.len() < MAX_UNTRUSTED && !addrs.contains(addr);
+                if is_new {
+                    addrs.push(addr.clone());
                 }
-                is_news
+                is_new
             });
         }
     }
@@ -347,11 +359,11 @@ impl Credentials {
     /// Signs a receipt stating that this peer holds a blob. Returns `None` in an unauthenticated cluster, where it
     /// would prove nothing.
     pub fn receipt(&self, content: ContentHash, size_bytes: u64) -> Option<Receipt> {
-        self.shown()?.signer.sign(content, size_bytes)
+        self.tls_context()?.signer.sign(content, size_bytes)
     }
 
     /// Returns the current TLS configuration, or `None` in an unauthenticated cluster.
-    pub(crate) fn shown(&self) -> Option<Arc<Shown>> {
-        self.voice.as_ref().map(|voice| voice.shown())
+    pub(crate) fn tls_context(&self) -> Option<Arc<TlsContext>> {
+        self.leaf.as_ref().map(|leaf| leaf.tls_context())
     }
 }

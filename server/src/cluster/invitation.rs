@@ -8,36 +8,40 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use shared::wire::joining::{self, Invitation};
 
 /// Prefix of an encoded invitation, including the format version.
-const BEGIN: &str = "gv1.";
+const PREFIX: &str = "gv1.";
 
 /// An invitation that displays and parses as a single base64url token.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Word(pub Invitation);
+pub struct EncodedInvitation(pub Invitation);
 
-impl fmt::Debug for Word {
+impl fmt::Debug for EncodedInvitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl fmt::Display for Word {
+impl fmt::Display for EncodedInvitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes = joining::write(&self.0).map_err(|_too_long| fmt::Error)?;
-        write!(f, "{BEGIN}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
+        write!(f, "{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
-impl FromStr for Word {
+impl FromStr for EncodedInvitation {
     type Err = String;
 
     /// Errors never include the input, which is secret.
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.trim().strip_prefix(BEGIN).ok_or_else(|| format!("an invitation must start with {BEGIN}"))?;
+        let text = text.trim().strip_prefix(PREFIX).ok_or_else(|| format!("an invitation must start with {PREFIX}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text);
         let invitation = bytes.ok().and_then(|bytes| joining::read(&bytes).ok());
         invitation.map(Self).ok_or_else(|| "invalid invitation: check that it was copied in full".to_owned())
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::EncodedInvitation as Word;
 
 #[cfg(test)]
 mod tests {
@@ -53,13 +57,13 @@ mod tests {
             authority: [1; 32],
             secret: *b"secret of 16 by.",
         };
-        let word = Word(invitation);
-        let text = word.to_string();
+        let encoded = EncodedInvitation(invitation);
+        let text = encoded.to_string();
         assert!(text.len() < 130 && !text.contains(char::is_whitespace), "{text}");
-        assert_eq!(text.parse(), Ok(word.clone()));
-        assert!(!format!("{word:?}").contains("115"), "Debug output leaks the secret");
+        assert_eq!(text.parse(), Ok(encoded.clone()));
+        assert!(!format!("{encoded:?}").contains("115"), "Debug output leaks the secret");
         for wrong in ["", "gv2.AAAA", "gv1.", &text[..text.len() - 9], "gv1.!"] {
-            assert!(wrong.parse::<Word>().is_err_and(|reason| !reason.contains("AAAA")), "{wrong}");
+            assert!(wrong.parse::<EncodedInvitation>().is_err_and(|reason| !reason.contains("AAAA")), "{wrong}");
         }
     }
 }

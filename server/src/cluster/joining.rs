@@ -23,7 +23,7 @@ use rustls::{AlertDescription, ClientConfig, ConnectionCommon, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shared::ids::{ClusterName, PeerId};
-use shared::wire::joining::{self, Admission, Answer, Application, Invitation, MAX_BYTES, Renewal, Request};
+use shared::wire::joining::{self, Admission, EnrolmentResponse, Invitation, JoinRequest, MAX_BYTES, Renewal, Request};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -32,17 +32,17 @@ use tokio_rustls::{TlsConnector, client};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::cluster::authority::{AdmissionError, Authority, renewal};
-use crate::cluster::certificates::{self, Speaker};
-use crate::cluster::credentials::{APPLICANTS, CredentialsError, authority_of, certificate_of};
-use crate::cluster::key::{Key, owner, says};
+use crate::cluster::certificates::{self, LeafKind};
+use crate::cluster::credentials::{CredentialsError, ENROLMENT_ALPN, ca_public_key, certificate_of};
+use crate::cluster::key::{Key, peer_id_of, verify_bound};
 use crate::cluster::open_invitations::application;
 use crate::cluster::succession;
 use crate::dial::{self, HostPort, Resolver};
 
 /// Timeout for the whole exchange, on either side.
-const LIMIT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// TLS exporter label for the channel binding (RFC 8446, section 7.5).
-const BINDING: &[u8] = b"EXPORTER-grapevine-join";
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-grapevine-join";
 
 /// An error enrolling or renewing a certificate.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ pub enum JoinError {
 pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission, JoinError> {
     let apply =
         |binding: &[u8]| application(invitation.secret, key, binding).map(Request::Join).map_err(io::Error::other);
-    ask(&invitation.place, &invitation.cluster, invitation.authority, key, apply).await
+    request_certificate(&invitation.place, &invitation.cluster, invitation.authority, key, apply).await
 }
 
 /// Requests a new certificate from the first peer listed in `admission`.
@@ -78,10 +78,10 @@ pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission
 ///
 /// Fails if the CA is unreachable or refuses.
 pub(super) async fn renew(admission: &Admission, key: &Key) -> Result<Admission, JoinError> {
-    let known = authority_of(admission)?;
+    let known = ca_public_key(admission)?;
     let place = admission.peers.first().ok_or_else(|| JoinError::Nowhere("no peer address is recorded".to_owned()))?;
     let request = |binding: &[u8]| renewal(key, admission, binding).map(Request::Renew).map_err(io::Error::other);
-    ask(place, &admission.cluster, known, key, request).await
+    request_certificate(place, &admission.cluster, known, key, request).await
 }
 
 /// Fetches a CA machine's current public key, following cross-certificates from the `known` key.
@@ -89,12 +89,12 @@ pub(super) async fn renew(admission: &Admission, key: &Key) -> Result<Admission,
 /// # Errors
 ///
 /// Fails if no CA machine of this cluster responds at the address.
-pub(super) async fn authority_at(
+pub(super) async fn fetch_ca_key(
     place: &HostPort,
     cluster: &ClusterName,
     known: [u8; 32],
 ) -> Result<[u8; 32], JoinError> {
-    let reached = timeout(LIMIT, reach(place, config(cluster, &known)?, known)).await;
+    let reached = timeout(TIMEOUT, connect_to_ca(place, config(cluster, &known)?, known)).await;
     let reached = reached.map_err(io::Error::from).flatten();
     reached.map(|(_stream, newest)| newest).map_err(|source| JoinError::Unreachable { place: place.clone(), source })
 }
@@ -102,9 +102,9 @@ pub(super) async fn authority_at(
 /// Builds a TLS client configuration that trusts only the CA public key `authority`.
 fn config(cluster: &ClusterName, authority: &[u8; 32]) -> Result<Arc<ClientConfig>, CredentialsError> {
     // Only the key of the root certificate varies, so generate a template and substitute the key.
-    let like_it = certificates::authority(cluster, &Key::generate()?)?;
+    let template = certificates::authority(cluster, &Key::generate()?)?;
     let mut roots = RootCertStore::empty();
-    roots.add(like_it.der().clone())?;
+    roots.add(template.der().clone())?;
     for root in &mut roots.roots {
         let mut key = root.subject_public_key_info.to_vec();
         key.truncate(key.len().saturating_sub(authority.len()));
@@ -115,28 +115,28 @@ fn config(cluster: &ClusterName, authority: &[u8; 32]) -> Result<Arc<ClientConfi
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    config.alpn_protocols = vec![APPLICANTS.to_vec()];
+    config.alpn_protocols = vec![ENROLMENT_ALPN.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config.into())
 }
 
 /// Connects to a CA machine. Also returns its current public key, following cross-certificates from `known`.
-async fn reach(
+async fn connect_to_ca(
     place: &HostPort,
     config: Arc<ClientConfig>,
     known: [u8; 32],
 ) -> io::Result<(client::TlsStream<TcpStream>, [u8; 32])> {
-    let (stream, _addr) = dial::connect(place, &Resolver::System, LIMIT).await?;
-    let name = ServerName::try_from(Speaker::Peer.name()).map_err(io::Error::other)?;
-    let stream = TlsConnector::from(config).connect(name, stream).await.map_err(told_plainly)?;
-    let shown = stream.get_ref().1.peer_certificates();
+    let (stream, _addr) = dial::connect(place, &Resolver::System, TIMEOUT).await?;
+    let name = ServerName::try_from(LeafKind::Peer.name()).map_err(io::Error::other)?;
+    let stream = TlsConnector::from(config).connect(name, stream).await.map_err(explain_handshake_error)?;
+    let chain = stream.get_ref().1.peer_certificates();
     // Cross-certificates follow the leaf and machine certificates.
-    let newest = succession::newest(known, shown.and_then(|shown| shown.get(2..)).unwrap_or_default());
+    let newest = succession::newest_key(known, chain.and_then(|chain| chain.get(2..)).unwrap_or_default());
     Ok((stream, newest))
 }
 
-fn told_plainly(error: io::Error) -> io::Error {
-    let why = match error.get_ref().and_then(|error| error.downcast_ref()) {
+fn explain_handshake_error(error: io::Error) -> io::Error {
+    let reason = match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
             "that machine does not hold the CA key"
         }
@@ -148,12 +148,12 @@ fn told_plainly(error: io::Error) -> io::Error {
         }
         _ => return error,
     };
-    io::Error::other(why)
+    io::Error::other(reason)
 }
 
 /// Sends the CA a request built from the channel binding, and checks that the returned certificate is for `key`.
 /// `known` is the trusted CA public key, which may since have been rotated.
-async fn ask(
+async fn request_certificate(
     place: &str,
     cluster: &ClusterName,
     known: [u8; 32],
@@ -162,20 +162,20 @@ async fn ask(
 ) -> Result<Admission, JoinError> {
     let place: HostPort = place.parse().map_err(JoinError::Nowhere)?;
     let config = config(cluster, &known)?;
-    let asked = async {
-        let (stream, newest) = reach(&place, config, known).await?;
+    let exchange = async {
+        let (stream, newest) = connect_to_ca(&place, config, known).await?;
         let binding = binding(stream.get_ref().1)?;
         let request = request(&binding)?;
         let mut stream = framed(stream);
-        say(&mut stream, &request).await?;
-        Ok((hear(&mut stream).await?, binding, newest))
+        send_message(&mut stream, &request).await?;
+        Ok((receive_message(&mut stream).await?, binding, newest))
     };
-    let answer = timeout(LIMIT, asked).await.map_err(io::Error::from).flatten();
+    let answer = timeout(TIMEOUT, exchange).await.map_err(io::Error::from).flatten();
     let (answer, binding, newest) = answer.map_err(|source| JoinError::Unreachable { place, source })?;
-    let admission = admitted(answer, newest, &binding)?;
+    let admission = verify_response(answer, newest, &binding)?;
     let is_mine = certificates::public_key(&certificate_of(&admission)?).is_ok_and(|of| of == key.public());
-    let is_as_asked = is_mine && admission.cluster == *cluster && authority_of(&admission)? == newest;
-    if is_as_asked { Ok(admission) } else { Err(JoinError::NotTheAuthority) }
+    let matches_request = is_mine && admission.cluster == *cluster && ca_public_key(&admission)? == newest;
+    if matches_request { Ok(admission) } else { Err(JoinError::NotTheAuthority) }
 }
 
 /// Verifies a response against the CA public key and the channel `binding`, then decodes it.
@@ -183,13 +183,19 @@ async fn ask(
 /// # Errors
 ///
 /// Fails if the response is a refusal or is not signed by the CA.
-pub(super) fn admitted(answer: Answer, authority: [u8; 32], binding: &[u8]) -> Result<Admission, JoinError> {
+pub(super) fn verify_response(
+    answer: EnrolmentResponse,
+    authority: [u8; 32],
+    binding: &[u8],
+) -> Result<Admission, JoinError> {
     match answer {
-        Answer::Refused(reason) => Err(JoinError::Refused(reason)),
-        Answer::Admitted { admission, signature } if says(&authority, binding, &admission, &signature) => {
+        EnrolmentResponse::Refused(reason) => Err(JoinError::Refused(reason)),
+        EnrolmentResponse::Admitted { admission, signature }
+            if verify_bound(&authority, binding, &admission, &signature) =>
+        {
             joining::read(&admission).map_err(|_newer| JoinError::NotTheAuthority)
         }
-        Answer::Admitted { .. } => Err(JoinError::NotTheAuthority),
+        EnrolmentResponse::Admitted { .. } => Err(JoinError::NotTheAuthority),
     }
 }
 
@@ -214,47 +220,47 @@ impl Applicant {
         let Self { stream, authority } = self;
         let binding = binding(stream.get_ref().1)?;
         let mut stream = framed(stream);
-        let answered = async {
-            let request: Request = hear(&mut stream).await?;
-            let (Request::Join(Application { key, .. }) | Request::Renew(Renewal { key, .. })) = &request;
-            let (machine, joins) = (owner(key), matches!(request, Request::Join(_)));
+        let exchange = async {
+            let request: Request = receive_message(&mut stream).await?;
+            let (Request::Join(JoinRequest { key, .. }) | Request::Renew(Renewal { key, .. })) = &request;
+            let (machine, joins) = (peer_id_of(key), matches!(request, Request::Join(_)));
             let admitted = tokio::task::spawn_blocking(move || {
                 let admission = match request {
                     Request::Join(application) => authority.admit(&application, &binding),
                     Request::Renew(renewal) => authority.renew(&renewal, &binding),
                 }?;
-                authority.answer(&admission, &binding)
+                authority.signed_response(&admission, &binding)
             });
             let admitted = admitted.await?;
             let (answer, done) = match admitted {
                 Ok(answer) => (answer, Ok(joins)),
-                Err(error) => (Answer::Refused(error.to_string()), Err(error)),
+                Err(error) => (EnrolmentResponse::Refused(error.to_string()), Err(error)),
             };
-            say(&mut stream, &answer).await?;
+            send_message(&mut stream, &answer).await?;
             // Flush the response before dropping the connection.
             SinkExt::<Bytes>::close(&mut stream).await?;
             Ok((machine, done))
         };
-        timeout(LIMIT, answered).await?
+        timeout(TIMEOUT, exchange).await?
     }
 }
 
 fn binding<Side>(connection: &ConnectionCommon<Side>) -> io::Result<[u8; 32]> {
-    connection.export_keying_material([0; 32], BINDING, None).map_err(io::Error::other)
+    connection.export_keying_material([0; 32], EXPORTER_LABEL, None).map_err(io::Error::other)
 }
 
 fn framed<S: AsyncRead + AsyncWrite>(stream: S) -> Framed<S, LengthDelimitedCodec> {
     LengthDelimitedCodec::builder().max_frame_length(MAX_BYTES).new_framed(stream)
 }
 
-async fn say<S: AsyncRead + AsyncWrite + Unpin>(
+async fn send_message<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut Framed<S, LengthDelimitedCodec>,
     value: &impl Serialize,
 ) -> io::Result<()> {
     stream.send(Bytes::from(joining::write(value).map_err(io::Error::other)?)).await
 }
 
-async fn hear<S: AsyncRead + AsyncWrite + Unpin, T: DeserializeOwned>(
+async fn receive_message<S: AsyncRead + AsyncWrite + Unpin, T: DeserializeOwned>(
     stream: &mut Framed<S, LengthDelimitedCodec>,
 ) -> io::Result<T> {
     let frame = stream.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;

@@ -16,10 +16,10 @@ use crate::db::aside::free_name;
 use crate::private_file;
 
 /// Name of the key file in a data directory.
-pub const FILE: &str = "identity.key";
+pub const IDENTITY_FILE: &str = "identity.key";
 
 /// Domain separation prefix for signatures made during enrolment and renewal.
-const APPLICANT: &[u8] = b"grapevine renewal";
+const SIGNATURE_CONTEXT: &[u8] = b"grapevine renewal";
 
 /// An error generating, reading or writing a key.
 #[derive(Debug, thiserror::Error)]
@@ -56,13 +56,13 @@ impl Key {
     /// Fails if the system's random number generator is unavailable.
     pub fn generate() -> Result<Self, KeyError> {
         let pair = KeyPair::generate_for(&PKCS_ED25519).map_err(KeyError::Make)?;
-        Self::with(pair).ok_or(KeyError::Make(rcgen::Error::KeyGenerationUnavailable))
+        Self::from_pair(pair).ok_or(KeyError::Make(rcgen::Error::KeyGenerationUnavailable))
     }
 
     /// Returns `None` unless `pair` is an Ed25519 key.
-    fn with(pair: KeyPair) -> Option<Self> {
+    fn from_pair(pair: KeyPair) -> Option<Self> {
         let public = pair.public_key_raw().try_into().ok().filter(|_| pair.is_compatible(&PKCS_ED25519))?;
-        Some(Self { pair: Arc::new(pair), public, peer: owner(&public) })
+        Some(Self { pair: Arc::new(pair), public, peer: peer_id_of(&public) })
     }
 
     /// Loads the key of the data directory `dir`, generating one if it is missing or `is_new` is set. A corrupt key
@@ -72,17 +72,17 @@ impl Key {
     ///
     /// Fails if the key file cannot be read or written.
     pub fn of(dir: &Path, is_new: bool) -> Result<Self, KeyError> {
-        let path = dir.join(FILE);
+        let path = dir.join(IDENTITY_FILE);
         if !is_new {
             match Self::read(&path) {
                 Err(KeyError::File { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
                 Err(KeyError::Damaged(_)) => {
-                    let aside = free_name(&path);
-                    fs::rename(&path, &aside).map_err(|source| KeyError::File { path: path.clone(), source })?;
+                    let quarantined = free_name(&path);
+                    fs::rename(&path, &quarantined).map_err(|source| KeyError::File { path: path.clone(), source })?;
                     warn!(
                         "{} was not a valid key and was moved to {}; generating a new peer ID",
                         path.display(),
-                        aside.display()
+                        quarantined.display()
                     );
                 }
                 read => return read,
@@ -108,7 +108,7 @@ impl Key {
     }
 
     pub(super) fn from_pem(text: &str) -> Option<Self> {
-        KeyPair::from_pem(text).ok().and_then(Self::with)
+        KeyPair::from_pem(text).ok().and_then(Self::from_pair)
     }
 
     /// Like [`Key::read`], but requires owner-only file permissions. Blocking.
@@ -148,8 +148,8 @@ impl Key {
     /// # Errors
     ///
     /// Fails if the signing operation fails.
-    pub(super) fn sign_for(&self, binding: &[u8], said: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        self.pair.sign(&[APPLICANT, binding, said].concat())
+    pub(super) fn sign_bound(&self, binding: &[u8], message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+        self.pair.sign(&[SIGNATURE_CONTEXT, binding, message].concat())
     }
 
     pub(super) fn pair(&self) -> &KeyPair {
@@ -162,15 +162,19 @@ impl Key {
     }
 }
 
-/// Verifies a signature made by [`Key::sign_for`].
-pub(super) fn says(public: &[u8; 32], binding: &[u8], said: &[u8], signature: &[u8]) -> bool {
-    UnparsedPublicKey::new(&ED25519, public).verify(&[APPLICANT, binding, said].concat(), signature).is_ok()
+/// Verifies a signature made by [`Key::sign_bound`].
+pub(super) fn verify_bound(public: &[u8; 32], binding: &[u8], message: &[u8], signature: &[u8]) -> bool {
+    UnparsedPublicKey::new(&ED25519, public).verify(&[SIGNATURE_CONTEXT, binding, message].concat(), signature).is_ok()
 }
 
 /// Derives the peer ID from a public key.
-pub(super) fn owner(public: &[u8; 32]) -> PeerId {
+pub(super) fn peer_id_of(public: &[u8; 32]) -> PeerId {
     PeerId(*blake3::hash(public).as_bytes())
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::IDENTITY_FILE as FILE;
 
 #[cfg(test)]
 mod tests {
@@ -183,7 +187,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let key = Key::of(dir.path(), false).unwrap();
         assert_eq!(Key::of(dir.path(), false).unwrap().peer(), key.peer());
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(IDENTITY_FILE);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_ne!(Key::of(dir.path(), true).unwrap().peer(), key.peer());
         assert!(!format!("{key:?}").contains("PRIVATE"));
@@ -194,9 +198,10 @@ mod tests {
 
     #[test]
     fn corrupt_key_is_quarantined() {
-        for harm in [|path: &Path| fs::write(path, "nonsense").unwrap(), |path: &Path| fs::create_dir(path).unwrap()] {
+        for corrupt in [|path: &Path| fs::write(path, "nonsense").unwrap(), |path: &Path| fs::create_dir(path).unwrap()]
+        {
             let dir = tempfile::tempdir().unwrap();
-            harm(&dir.path().join(FILE));
+            corrupt(&dir.path().join(IDENTITY_FILE));
             let key = Key::of(dir.path(), false).unwrap();
             assert_eq!(Key::of(dir.path(), false).unwrap().peer(), key.peer());
             assert!(dir.path().join("identity.key.damaged-1").exists());

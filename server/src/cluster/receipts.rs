@@ -16,14 +16,14 @@ use shared::ids::{ClusterName, ContentHash, PeerId};
 use shared::wire::joining;
 use shared::wire::receipts::Receipt;
 
-use crate::cluster::certificates::{Member, Speaker, public_key};
-use crate::cluster::credentials::{authority_of, believed, members_of};
+use crate::cluster::certificates::{LeafKind, Member, public_key};
+use crate::cluster::credentials::{ca_public_key, member_verifier, root_store};
 use crate::cluster::key::Key;
 use crate::cluster::{self, ClusterError, revocations};
 use crate::wall;
 
 /// Prefix of an encoded receipt, including the format version.
-const BEGIN: &str = "gvr1.";
+const PREFIX: &str = "gvr1.";
 
 /// Signs receipts with a peer's key.
 #[derive(Debug)]
@@ -49,8 +49,8 @@ impl Signer {
 }
 
 /// Encodes a receipt as text. Returns `None` if serialisation fails.
-pub fn word(receipt: &Receipt) -> Option<String> {
-    Some(format!("{BEGIN}{}", BASE64_URL_SAFE_NO_PAD.encode(joining::write(receipt).ok()?)))
+pub fn encode(receipt: &Receipt) -> Option<String> {
+    Some(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(joining::write(receipt).ok()?)))
 }
 
 /// An error verifying a receipt.
@@ -66,7 +66,7 @@ pub enum ReceiptError {
 
 /// A verified receipt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proof {
+pub struct VerifiedReceipt {
     pub receipt: Receipt,
     /// The peer that signed the receipt.
     pub peer: PeerId,
@@ -78,13 +78,13 @@ pub struct Proof {
 
 /// Verifies receipts against a cluster's CA.
 #[derive(Debug)]
-pub struct Checker {
+pub struct ReceiptVerifier {
     cluster: ClusterName,
     members: Arc<dyn ClientCertVerifier>,
     revoked: Vec<PeerId>,
 }
 
-impl Checker {
+impl ReceiptVerifier {
     /// Loads the CA certificate and revocation list from the data directory `dir`. Blocking.
     ///
     /// # Errors
@@ -92,11 +92,11 @@ impl Checker {
     /// Fails if `dir` belongs to no cluster.
     pub fn of(dir: &Path) -> Result<Self, ClusterError> {
         let (_key, admission, _authority) =
-            cluster::papers(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
+            cluster::load_membership(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
         let folder = dir.join(cluster::DIR);
-        let list = revocations::read(&folder, &admission.cluster, &authority_of(&admission)?);
+        let list = revocations::read(&folder, &admission.cluster, &ca_public_key(&admission)?);
         let revoked = list.map_err(|error| ClusterError::File(folder, error))?.machines;
-        Ok(Self { members: members_of(believed(&admission.authority)?)?, cluster: admission.cluster, revoked })
+        Ok(Self { members: member_verifier(root_store(&admission.authority)?)?, cluster: admission.cluster, revoked })
     }
 
     /// Decodes and verifies a receipt.
@@ -104,8 +104,8 @@ impl Checker {
     /// # Errors
     ///
     /// Fails if it is malformed, or its certificate chain or signature is invalid.
-    pub fn check(&self, word: &str) -> Result<Proof, ReceiptError> {
-        let bytes = word.trim().strip_prefix(BEGIN).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
+    pub fn check(&self, encoded: &str) -> Result<VerifiedReceipt, ReceiptError> {
+        let bytes = encoded.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
         let receipt: Receipt = bytes.and_then(|bytes| joining::read(&bytes).ok()).ok_or(ReceiptError::Damaged)?;
         let certificates = receipt.certificates.each_ref().map(|bytes| CertificateDer::from(bytes.as_slice()));
         let [own, machines] = &certificates;
@@ -113,12 +113,12 @@ impl Checker {
         self.members.verify_client_cert(own, std::slice::from_ref(machines), at)?;
         let Member { peer, machine, speaker } = Member::of(&certificates)?;
         let (key, signed) = (public_key(own)?, receipt.signed_part(&self.cluster));
-        let is_right = signed
+        let is_valid = signed
             .is_ok_and(|signed| UnparsedPublicKey::new(&ED25519, key).verify(&signed, &receipt.signature).is_ok());
-        if !is_right || speaker != Speaker::Peer {
+        if !is_valid || speaker != LeafKind::Peer {
             return Err(ReceiptError::Forged);
         }
-        Ok(Proof { peer, machine, is_revoked: self.revoked.contains(&machine), receipt })
+        Ok(VerifiedReceipt { peer, machine, is_revoked: self.revoked.contains(&machine), receipt })
     }
 }
 
@@ -132,3 +132,7 @@ pub fn hash_of(file: &Path) -> std::io::Result<ContentHash> {
     hasher.update_reader(fs::File::open(file)?)?;
     Ok(ContentHash(*hasher.finalize().as_bytes()))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{ReceiptVerifier as Checker, VerifiedReceipt as Proof, encode as word};

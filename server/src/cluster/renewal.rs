@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use shared::wire::joining::Admission;
 
-use crate::cluster::admin::authority_of;
+use crate::cluster::admin::lock_ca;
 use crate::cluster::authority::FORMER_KEY;
-use crate::cluster::key::{FILE, Key};
-use crate::cluster::{ClusterError, DIR, admission, authority_key, credentials, joining, keep, papers, succession};
+use crate::cluster::key::{IDENTITY_FILE, Key};
+use crate::cluster::{
+    ClusterError, DIR, admission, authority_key, credentials, joining, load_membership, save_admission, succession,
+};
 use crate::dial::HostPort;
 use crate::wall;
 
 /// How long before expiry a certificate counts as expiring soon.
-const NEEDED_BEFORE: Duration = Duration::from_hours(60 * 24);
+const EXPIRY_MARGIN: Duration = Duration::from_hours(60 * 24);
 
 /// Returns whether the machine's certificate has expired or expires soon. Blocking.
 ///
@@ -23,9 +25,9 @@ const NEEDED_BEFORE: Duration = Duration::from_hours(60 * 24);
 ///
 /// Fails if `member.json` cannot be read.
 pub fn is_needed(dir: &Path) -> Result<bool, ClusterError> {
-    let soon_ms = u64::try_from(NEEDED_BEFORE.as_millis()).unwrap_or(u64::MAX);
-    let ends = |admission: Admission| admission.until_ms <= wall::now_ms().saturating_add(soon_ms);
-    Ok(admission(dir)?.is_some_and(ends) && !authority_key(dir).exists())
+    let soon_ms = u64::try_from(EXPIRY_MARGIN.as_millis()).unwrap_or(u64::MAX);
+    let expires_soon = |admission: Admission| admission.until_ms <= wall::now_ms().saturating_add(soon_ms);
+    Ok(admission(dir)?.is_some_and(expires_soon) && !authority_key(dir).exists())
 }
 
 /// The outcome of a certificate renewal.
@@ -50,9 +52,9 @@ pub async fn renew(dir: &Path) -> Result<Renewed, ClusterError> {
         sign_own(dir)?;
         return Ok(Renewed::Nothing);
     };
-    let renewed = joining::renew(&old, &Key::read_private(&dir.join(FILE))?).await?;
+    let renewed = joining::renew(&old, &Key::read_private(&dir.join(IDENTITY_FILE))?).await?;
     // A concurrent command may have renewed through another machine.
-    if admission(dir)?.as_ref() == Some(&old) { take(dir, &old, renewed) } else { Ok(Renewed::Nothing) }
+    if admission(dir)?.as_ref() == Some(&old) { save_renewed(dir, &old, renewed) } else { Ok(Renewed::Nothing) }
 }
 
 /// Renews through the CA machine at the given address, and uses that address for later renewals. Retires the local CA
@@ -61,21 +63,22 @@ pub async fn renew(dir: &Path) -> Result<Renewed, ClusterError> {
 /// # Errors
 ///
 /// Fails if `dir` belongs to no cluster, or the CA is unreachable or refuses.
-pub async fn renew_through(dir: &Path, place: &HostPort) -> Result<Renewed, ClusterError> {
-    let (key, old, authority) = papers(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
-    let old = Admission { peers: vec![place.to_string()], ..old };
+pub async fn renew_through(dir: &Path, addr: &HostPort) -> Result<Renewed, ClusterError> {
+    let (key, old, authority) = load_membership(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
+    let old = Admission { peers: vec![addr.to_string()], ..old };
     let renewed = joining::renew(&old, &key).await?;
-    let newest = credentials::authority_of(&renewed)?;
+    let newest = credentials::ca_public_key(&renewed)?;
     if let Some(former) = authority.filter(|former| former.public() != newest) {
-        let ((now, folder, _alone), key) = (authority_of(dir)?, authority_key(dir));
+        let ((now, folder, _lock), key) = (lock_ca(dir)?, authority_key(dir));
         if now.public() != former.public() {
             return Ok(Renewed::Nothing); // the key was rotated locally in the meantime
         }
         // Certificates issued with the superseded key would be useless.
-        let moved = fs::rename(&key, key.with_file_name(FORMER_KEY)).and_then(|()| succession::forget(&folder));
+        let moved =
+            fs::rename(&key, key.with_file_name(FORMER_KEY)).and_then(|()| succession::clear_superseded(&folder));
         moved.map_err(|error| ClusterError::File(key, error))?;
     }
-    take(dir, &old, renewed)
+    save_renewed(dir, &old, renewed)
 }
 
 /// On a CA machine, stores a fresh certificate, so that the machine stays a member even without the CA key.
@@ -84,18 +87,18 @@ pub async fn renew_through(dir: &Path, place: &HostPort) -> Result<Renewed, Clus
 ///
 /// Fails if the certificate cannot be written.
 pub(super) fn sign_own(dir: &Path) -> Result<(), ClusterError> {
-    match papers(dir)? {
-        Some((_key, own, Some(_authority))) => keep(dir, &own),
+    match load_membership(dir)? {
+        Some((_key, own, Some(_authority))) => save_admission(dir, &own),
         _ => Ok(()),
     }
 }
 
-fn take(dir: &Path, old: &Admission, renewed: Admission) -> Result<Renewed, ClusterError> {
-    let is_same = credentials::authority_of(&renewed)? == credentials::authority_of(old)?;
+fn save_renewed(dir: &Path, old: &Admission, renewed: Admission) -> Result<Renewed, ClusterError> {
+    let is_same = credentials::ca_public_key(&renewed)? == credentials::ca_public_key(old)?;
     if !is_same {
         let folder = dir.join(DIR);
-        succession::forget(&folder).map_err(|error| ClusterError::File(folder, error))?;
+        succession::clear_superseded(&folder).map_err(|error| ClusterError::File(folder, error))?;
     }
-    keep(dir, &Admission { peers: old.peers.clone(), ..renewed })?;
+    save_admission(dir, &Admission { peers: old.peers.clone(), ..renewed })?;
     Ok(if is_same { Renewed::Certificate } else { Renewed::OtherAuthority })
 }

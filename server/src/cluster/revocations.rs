@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::cluster::key::Key;
-use crate::follow::follow;
+use crate::follow::watch_file;
 use crate::private_file;
 
 /// Name of the revocation list file in the cluster directory.
@@ -37,7 +37,7 @@ pub enum RevocationError {
 
 /// The CA key that revocation lists must be signed with.
 #[derive(Debug, Clone)]
-pub(super) struct Signer {
+pub(super) struct CaKey {
     pub(super) public: [u8; 32],
     /// The private key, on a CA machine.
     pub(super) key: Option<Key>,
@@ -47,9 +47,9 @@ pub(super) struct Signer {
 #[derive(Debug)]
 pub struct Revocations {
     cluster: ClusterName,
-    authority: RwLock<Signer>,
+    authority: RwLock<CaKey>,
     /// Serialises updates to the list and the CA key. Held during file I/O.
-    changing: Mutex<()>,
+    update_lock: Mutex<()>,
     /// This machine's ID.
     own: PeerId,
     /// The cluster directory.
@@ -63,10 +63,11 @@ impl Revocations {
     /// # Errors
     ///
     /// Fails if the list cannot be read.
-    pub(super) fn of(folder: &Path, cluster: &ClusterName, authority: Signer, own: PeerId) -> io::Result<Self> {
+    pub(super) fn load(folder: &Path, cluster: &ClusterName, authority: CaKey, own: PeerId) -> io::Result<Self> {
         let (folder, newest, authority) = (folder.to_owned(), watch::Sender::new(None), RwLock::new(authority));
-        let revocations = Self { cluster: cluster.clone(), authority, changing: Mutex::new(()), own, folder, newest };
-        revocations.look()?;
+        let revocations =
+            Self { cluster: cluster.clone(), authority, update_lock: Mutex::new(()), own, folder, newest };
+        revocations.reload()?;
         Ok(revocations)
     }
 
@@ -75,31 +76,31 @@ impl Revocations {
     /// # Errors
     ///
     /// Fails if the stored list cannot be read.
-    pub(super) fn obey(&self, authority: Signer) -> io::Result<()> {
-        let _alone = self.changing();
+    pub(super) fn trust(&self, authority: CaKey) -> io::Result<()> {
+        let _lock = self.update_lock();
         let list = Arc::new(read(&self.folder, &self.cluster, &authority.public)?);
-        let is_other = !self.obeys(&authority.public);
+        let is_other = !self.trusts(&authority.public);
         *self.authority.write().unwrap_or_else(PoisonError::into_inner) = authority;
         if is_other {
             info!("[Cluster] the CA key was rotated; reopening connections that used the previous key");
             self.newest.send_replace(Some(list).filter(|list| list.serial > 0));
         } else {
-            self.count(list);
+            self.apply(list);
         }
         Ok(())
     }
 
     /// Returns whether `authority` is the currently trusted CA public key.
-    pub(crate) fn obeys(&self, authority: &[u8; 32]) -> bool {
+    pub(crate) fn trusts(&self, authority: &[u8; 32]) -> bool {
         self.authority().public == *authority
     }
 
-    fn authority(&self) -> RwLockReadGuard<'_, Signer> {
+    fn authority(&self) -> RwLockReadGuard<'_, CaKey> {
         self.authority.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn changing(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn update_lock(&self) -> MutexGuard<'_, ()> {
+        self.update_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether `machine` or this machine is revoked.
@@ -113,14 +114,14 @@ impl Revocations {
     }
 
     fn has(&self, machine: &PeerId) -> bool {
-        names(self.newest.borrow().as_ref(), machine)
+        is_listed(self.newest.borrow().as_ref(), machine)
     }
 
     /// Waits until `machine` or this machine is revoked.
     pub async fn parted(&self, machine: &PeerId) {
         // Cannot fail: `self` owns the sender. The predicate runs under the channel's lock and must not borrow it
         // again.
-        let is_over = |newest: &Option<_>| names(newest.as_ref(), machine) || names(newest.as_ref(), &self.own);
+        let is_over = |newest: &Option<_>| is_listed(newest.as_ref(), machine) || is_listed(newest.as_ref(), &self.own);
         drop(self.watch().wait_for(is_over).await);
     }
 
@@ -147,21 +148,21 @@ impl Revocations {
     }
 
     fn replace(&self, list: Arc<RevocationList>) -> bool {
-        let _alone = self.changing();
+        let _lock = self.update_lock();
         let authority = self.authority().clone();
         if !is_signed(&list, &self.cluster, &authority.public) {
             return false;
         }
-        let replaced = private_file::lock(&self.folder.join(LOCK)).and_then(|_alone| {
-            let kept = read(&self.folder, &self.cluster, &authority.public)?;
-            let merged = authority.key.as_ref().map(|key| merged(&kept, &list, &self.cluster, key)).transpose()?;
+        let replaced = private_file::lock(&self.folder.join(LOCK)).and_then(|_lock| {
+            let stored = read(&self.folder, &self.cluster, &authority.public)?;
+            let merged = authority.key.as_ref().map(|key| merged(&stored, &list, &self.cluster, key)).transpose()?;
             let newest = merged.flatten().unwrap_or_else(|| (*list).clone());
-            if newest.replaces(&kept) {
+            if newest.replaces(&stored) {
                 write(&self.folder, &newest)?;
             }
             Ok(Arc::new(newest))
         });
-        self.count(replaced.unwrap_or_else(|error| {
+        self.apply(replaced.unwrap_or_else(|error| {
             warn!(%error, "failed to save the revocation list; it applies only until this process exits");
             list
         }));
@@ -169,10 +170,10 @@ impl Revocations {
     }
 
     /// Puts `list` into effect if it is newer than the current one.
-    fn count(&self, list: Arc<RevocationList>) {
+    fn apply(&self, list: Arc<RevocationList>) {
         self.newest.send_if_modified(|newest| {
-            let is_news = newest.as_ref().map_or(list.serial > 0, |known| list.replaces(known));
-            if is_news {
+            let is_newer = newest.as_ref().map_or(list.serial > 0, |known| list.replaces(known));
+            if is_newer {
                 if list.machines.contains(&self.own) {
                     warn!("[Cluster] this machine was revoked; other members now refuse its connections");
                 } else {
@@ -180,26 +181,26 @@ impl Revocations {
                 }
                 *newest = Some(list);
             }
-            is_news
+            is_newer
         });
     }
 
     /// Reloads the list from disk, where a CLI command may have changed it.
-    fn look(&self) -> io::Result<()> {
-        let _alone = self.changing();
+    fn reload(&self) -> io::Result<()> {
+        let _lock = self.update_lock();
         let authority = self.authority().public;
-        self.count(Arc::new(read(&self.folder, &self.cluster, &authority)?));
+        self.apply(Arc::new(read(&self.folder, &self.cluster, &authority)?));
         Ok(())
     }
 
     /// Reloads the list whenever its file changes. Runs until dropped.
     pub async fn look_for_others(self: Arc<Self>) -> Infallible {
         let path = self.folder.join(FILE);
-        follow(&path, move || self.look()).await
+        watch_file(&path, move || self.reload()).await
     }
 }
 
-fn names(list: Option<&Arc<RevocationList>>, machine: &PeerId) -> bool {
+fn is_listed(list: Option<&Arc<RevocationList>>, machine: &PeerId) -> bool {
     list.is_some_and(|list| list.machines.binary_search(machine).is_ok())
 }
 
@@ -210,13 +211,13 @@ fn is_signed(list: &RevocationList, cluster: &ClusterName, authority: &[u8; 32])
 
 /// Signs the union of two lists. Returns `None` if the newer list is already complete or the union is too large.
 fn merged(
-    kept: &RevocationList,
+    stored: &RevocationList,
     other: &RevocationList,
     cluster: &ClusterName,
     authority: &Key,
 ) -> io::Result<Option<RevocationList>> {
-    let newest = if other.replaces(kept) { other } else { kept };
-    let all: BTreeSet<PeerId> = kept.machines.iter().chain(&other.machines).copied().collect();
+    let newest = if other.replaces(stored) { other } else { stored };
+    let all: BTreeSet<PeerId> = stored.machines.iter().chain(&other.machines).copied().collect();
     if all.len() == newest.machines.len() || all.len() > MAX_REVOKED {
         return Ok(None);
     }
@@ -245,13 +246,13 @@ pub(super) fn sign(
 /// # Errors
 ///
 /// Fails if the list cannot be written.
-pub(super) fn take_up(
+pub(super) fn import(
     folder: &Path,
     cluster: &ClusterName,
     authority: &[u8; 32],
     list: &RevocationList,
 ) -> io::Result<()> {
-    let _alone = private_file::lock(&folder.join(LOCK))?;
+    let _lock = private_file::lock(&folder.join(LOCK))?;
     if list.replaces(&read(folder, cluster, authority)?) { write(folder, list) } else { Ok(()) }
 }
 
@@ -284,13 +285,13 @@ pub(super) fn revoke(
     authority: &Key,
     machine: PeerId,
 ) -> Result<(), RevocationError> {
-    let _alone = private_file::lock(&folder.join(LOCK))?;
+    let _lock = private_file::lock(&folder.join(LOCK))?;
     let mut list = read(folder, cluster, &authority.public())?;
-    let Err(place) = list.machines.binary_search(&machine) else { return Ok(()) };
+    let Err(index) = list.machines.binary_search(&machine) else { return Ok(()) };
     if list.machines.len() >= MAX_REVOKED {
         return Err(RevocationError::Full);
     }
-    list.machines.insert(place, machine);
+    list.machines.insert(index, machine);
     Ok(write(folder, &sign(list.serial.saturating_add(1), list.machines, cluster, authority)?)?)
 }
 
@@ -323,8 +324,8 @@ mod tests {
             let (dir, authority) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
             let lists = lists(&authority);
             let known = || {
-                let signer = Signer { public: authority.public(), key: None };
-                let known = Revocations::of(dir.path(), &ClusterName::default(), signer, PeerId([0; 32]));
+                let signer = CaKey { public: authority.public(), key: None };
+                let known = Revocations::load(dir.path(), &ClusterName::default(), signer, PeerId([0; 32]));
                 Arc::new(known.unwrap())
             };
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -347,8 +348,8 @@ mod tests {
         let mut known = Vec::new();
         for (dir, machine) in dirs.iter().zip(machines) {
             revoke(dir.path(), &cluster, &authority, machine).unwrap();
-            let signer = Signer { public: authority.public(), key: Some(authority.clone()) };
-            known.push(Arc::new(Revocations::of(dir.path(), &cluster, signer, PeerId([0; 32])).unwrap()));
+            let signer = CaKey { public: authority.public(), key: Some(authority.clone()) };
+            known.push(Arc::new(Revocations::load(dir.path(), &cluster, signer, PeerId([0; 32])).unwrap()));
         }
         let lists: Vec<_> = known.iter().map(|known| known.newest().unwrap()).collect();
         assert!(known[0].take(lists[1].clone()).await && known[1].take(lists[0].clone()).await);

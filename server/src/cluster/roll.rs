@@ -21,7 +21,7 @@ const REVOKED: &str = "revoked";
 
 /// The registry record of an enrolled machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct MemberRecord {
     pub role: Role,
     /// Enrolment time (RFC 3339).
     pub since: String,
@@ -36,7 +36,7 @@ pub struct Known {
     pub invitation: String,
 }
 
-impl fmt::Display for Known {
+impl fmt::Display for MemberRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let revoked = if self.revoked { REVOKED } else { "" };
         let Self { role, since, host, renewed, invitation, .. } = self;
@@ -44,14 +44,14 @@ impl fmt::Display for Known {
     }
 }
 
-impl Known {
+impl MemberRecord {
     /// Creates a placeholder record for a machine enrolled by another CA machine.
-    pub(super) fn elsewhere(role: Role) -> Self {
+    pub(super) fn enrolled_elsewhere(role: Role) -> Self {
         let since = wall::rfc3339(wall::now_ms());
         Self { role, since, host: String::new(), renewed: String::new(), revoked: false, invitation: String::new() }
     }
 
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split('\t').map(str::to_owned);
         let (role, since, host) = (fields.next()?.parse().ok()?, fields.next()?, fields.next()?);
         // Older records lack this field.
@@ -63,11 +63,11 @@ impl Known {
 
 /// The on-disk registry of enrolled machines.
 #[derive(Debug)]
-pub struct Roll(PathBuf);
+pub struct MemberRegistry(PathBuf);
 
-impl Roll {
-    pub(super) fn of(notes: &Path) -> Self {
-        Self(notes.join(FOLDER))
+impl MemberRegistry {
+    pub(super) fn new(records_dir: &Path) -> Self {
+        Self(records_dir.join(FOLDER))
     }
 
     /// Inserts or updates a machine's record. A revoked machine stays revoked. Blocking.
@@ -75,12 +75,12 @@ impl Roll {
     /// # Errors
     ///
     /// Fails if the record cannot be written.
-    pub(super) fn note(&self, machine: PeerId, known: &Known) -> io::Result<()> {
+    pub(super) fn upsert(&self, machine: PeerId, record: &MemberRecord) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
-        let _alone = private_file::lock(&self.0.join(LOCK))?;
-        let revoked = known.revoked || self.find(machine)?.is_some_and(|before| before.revoked);
-        let known = Known { revoked, ..known.clone() };
-        private_file::write(&self.0.join(machine.to_string()), known.to_string().as_bytes())
+        let _lock = private_file::lock(&self.0.join(LOCK))?;
+        let revoked = record.revoked || self.find(machine)?.is_some_and(|before| before.revoked);
+        let record = MemberRecord { revoked, ..record.clone() };
+        private_file::write(&self.0.join(machine.to_string()), record.to_string().as_bytes())
     }
 
     /// Returns the record of `machine`, if any. Blocking.
@@ -88,10 +88,10 @@ impl Roll {
     /// # Errors
     ///
     /// Fails if the record cannot be read.
-    pub(super) fn find(&self, machine: PeerId) -> io::Result<Option<Known>> {
+    pub(super) fn find(&self, machine: PeerId) -> io::Result<Option<MemberRecord>> {
         match fs::read_to_string(self.0.join(machine.to_string())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            text => Ok(Known::read(&text?)),
+            text => Ok(MemberRecord::parse(&text?)),
         }
     }
 
@@ -100,7 +100,7 @@ impl Roll {
     /// # Errors
     ///
     /// Fails if the registry cannot be read.
-    pub(super) fn all(&self) -> io::Result<BTreeMap<PeerId, Known>> {
+    pub(super) fn all(&self) -> io::Result<BTreeMap<PeerId, MemberRecord>> {
         let mut machines = BTreeMap::new();
         let entries = match fs::read_dir(&self.0) {
             // The CA key was copied from another machine.
@@ -110,8 +110,12 @@ impl Roll {
         for entry in entries {
             // Skip the lock file and temporary files.
             let Ok(machine) = entry?.file_name().to_string_lossy().parse() else { continue };
-            machines.extend(self.find(machine)?.map(|known| (machine, known)));
+            machines.extend(self.find(machine)?.map(|record| (machine, record)));
         }
         Ok(machines)
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{MemberRecord as Known, MemberRegistry as Roll};

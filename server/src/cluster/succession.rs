@@ -13,21 +13,21 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use shared::wire::joining::{MemberOut, Role};
 
-use crate::cluster::admin::{authority_of, members_of};
+use crate::cluster::admin::{lock_ca, members_of};
 use crate::cluster::authority::Authority;
-use crate::cluster::certificates::MISSED;
+use crate::cluster::certificates::MAX_MISSED_ROTATIONS;
 use crate::cluster::credentials::CredentialsError;
-use crate::cluster::key::{FILE, Key};
+use crate::cluster::key::{IDENTITY_FILE, Key};
 use crate::cluster::renewal::sign_own;
-use crate::cluster::roll::Known;
-use crate::cluster::{ClusterError, authority, authority_key, certificates, joining, papers};
+use crate::cluster::roll::MemberRecord;
+use crate::cluster::{ClusterError, authority, authority_key, certificates, joining, load_membership};
 use crate::dial::HostPort;
 use crate::private_file;
 
 /// Marker file that exists once the CA key was rotated on another machine.
 const SUPERSEDED: &str = "superseded";
 /// PEM header of a certificate (RFC 7468, section 5.1).
-const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 
 /// The effect of a CA key rotation on the members.
 #[derive(Debug)]
@@ -44,14 +44,14 @@ pub struct Rotated {
 ///
 /// Fails if `dir` has no CA key or a write fails. The old key stays in effect until the new one is completely written.
 pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
-    let (former, folder, _alone) = authority_of(dir)?;
+    let (former, folder, _lock) = lock_ca(dir)?;
     let key = Key::generate()?;
-    let certificate = certificates::successor(former.cluster(), &key, former.key()).map_err(CredentialsError::from)?;
-    let own = Key::read_private(&dir.join(FILE))?.peer();
+    let certificate = certificates::cross_sign(former.cluster(), &key, former.key()).map_err(CredentialsError::from)?;
+    let own = Key::read_private(&dir.join(IDENTITY_FILE))?.peer();
     let rotated = fs::read_to_string(authority_key(dir)).and_then(|text| {
-        let earlier = text.find(CERTIFICATE).and_then(|at| text.get(at..)).unwrap_or_default();
+        let earlier = text.find(PEM_HEADER).and_then(|at| text.get(at..)).unwrap_or_default();
         let text = [&key.pair().serialize_pem(), &certificate.pem(), earlier].concat();
-        let authority = Authority::with(&folder, former.cluster(), key, text.as_bytes())?;
+        let authority = Authority::from_key(&folder, former.cluster(), key, text.as_bytes())?;
         // An attacker with the old key may have enrolled machines and revoked this one.
         let follows = |member: &MemberOut| member.machine == own || !(member.revoked || member.host.is_empty());
         let (follow, left): (Vec<_>, _) = members_of(&former)?.into_iter().partition(follows);
@@ -59,12 +59,13 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
         let elsewhere = former.revoked()?.machines.into_iter().filter(|machine| *machine != own);
         let revoked = left.iter().filter(|member: &&MemberOut| member.revoked).map(|member| member.machine);
         for machine in elsewhere.chain(revoked) {
-            let known = former.roll().find(machine)?.unwrap_or_else(|| Known::elsewhere(Role::Peer));
-            authority.roll().note(machine, &Known { revoked: true, ..known })?;
+            let known =
+                former.registry().find(machine)?.unwrap_or_else(|| MemberRecord::enrolled_elsewhere(Role::Peer));
+            authority.registry().upsert(machine, &MemberRecord { revoked: true, ..known })?;
         }
         for machine in follow.iter().map(|member| member.machine) {
-            let known = former.roll().find(machine)?.unwrap_or_else(|| Known::elsewhere(Role::Api));
-            authority.roll().note(machine, &Known { revoked: false, ..known })?;
+            let known = former.registry().find(machine)?.unwrap_or_else(|| MemberRecord::enrolled_elsewhere(Role::Api));
+            authority.registry().upsert(machine, &MemberRecord { revoked: false, ..known })?;
         }
         // Write the key last: this commits the rotation.
         install(&folder, text.as_bytes())?;
@@ -82,7 +83,7 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
 ///
 /// Fails if `folder` is not writable.
 pub(super) fn install(folder: &Path, key: &[u8]) -> io::Result<()> {
-    forget(folder)?;
+    clear_superseded(folder)?;
     private_file::write(&folder.join(authority::KEY), key)
 }
 
@@ -91,7 +92,7 @@ pub(super) fn install(folder: &Path, key: &[u8]) -> io::Result<()> {
 /// # Errors
 ///
 /// Fails if the marker exists and cannot be removed.
-pub(super) fn forget(folder: &Path) -> io::Result<()> {
+pub(super) fn clear_superseded(folder: &Path) -> io::Result<()> {
     match fs::remove_file(superseded_file(folder)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -109,22 +110,22 @@ pub(super) fn superseded_file(folder: &Path) -> PathBuf {
 /// # Errors
 ///
 /// Fails if the marker cannot be written or the local key cannot be read.
-pub async fn look_for_newer(dir: &Path, others: Vec<HostPort>) -> Result<Option<HostPort>, ClusterError> {
-    let Some((_key, admission, Some(authority))) = papers(dir)? else { return Ok(None) };
-    let places = admission.peers.iter().filter_map(|peer| peer.parse().ok()).chain(others);
+pub async fn detect_rotation(dir: &Path, others: Vec<HostPort>) -> Result<Option<HostPort>, ClusterError> {
+    let Some((_key, admission, Some(authority))) = load_membership(dir)? else { return Ok(None) };
+    let addrs = admission.peers.iter().filter_map(|peer| peer.parse().ok()).chain(others);
     let (cluster, known) = (authority.cluster(), authority.public());
-    let ask = async |place: HostPort| (joining::authority_at(&place, cluster, known).await.ok(), place);
-    let answers = join_all(places.map(ask)).await;
+    let ask = async |place: HostPort| (joining::fetch_ca_key(&place, cluster, known).await.ok(), place);
+    let answers = join_all(addrs.map(ask)).await;
     // Failures are expected: most members are not CA machines.
     let newer = answers.into_iter().find(|(now, _place)| now.is_some_and(|now| now != known));
     let Some((_newer, place)) = newer else { return Ok(None) };
     // The key may have been rotated locally in the meantime.
-    let (authority, folder, _alone) = authority_of(dir)?;
-    let note = superseded_file(&folder);
-    if authority.public() != known || note.exists() {
+    let (authority, folder, _lock) = lock_ca(dir)?;
+    let marker = superseded_file(&folder);
+    if authority.public() != known || marker.exists() {
         return Ok(None);
     }
-    private_file::write(&note, place.to_string().as_bytes()).map_err(|error| ClusterError::File(note, error))?;
+    private_file::write(&marker, place.to_string().as_bytes()).map_err(|error| ClusterError::File(marker, error))?;
     Ok(Some(place))
 }
 
@@ -133,15 +134,22 @@ pub async fn look_for_newer(dir: &Path, others: Vec<HostPort>) -> Result<Option<
 /// # Errors
 ///
 /// Fails if they are malformed.
-pub(super) fn of(file: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
-    CertificateDer::pem_slice_iter(file).take(MISSED.into()).collect::<Result<_, _>>().map_err(io::Error::other)
+pub(super) fn parse_cross_certificates(file: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
+    CertificateDer::pem_slice_iter(file)
+        .take(MAX_MISSED_ROTATIONS.into())
+        .collect::<Result<_, _>>()
+        .map_err(io::Error::other)
 }
 
 /// Follows cross-certificates from the `known` CA public key to the newest one.
-pub(super) fn newest(known: [u8; 32], certificates: &[CertificateDer<'_>]) -> [u8; 32] {
-    let follow = |known, certificate| certificates::successor_of(certificate, known).unwrap_or(known);
+pub(super) fn newest_key(known: [u8; 32], certificates: &[CertificateDer<'_>]) -> [u8; 32] {
+    let follow = |known, certificate| certificates::cross_signed_key(certificate, known).unwrap_or(known);
     certificates.iter().rev().fold(known, follow)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::detect_rotation as look_for_newer;
 
 #[cfg(test)]
 mod tests {
@@ -156,34 +164,37 @@ mod tests {
     use crate::cluster::authority::{AdmissionError, renewal};
     use crate::cluster::backup::has_revoked;
     use crate::cluster::open_invitations::application;
-    use crate::cluster::{begin, revocations};
+    use crate::cluster::{init, revocations};
 
     #[test]
     fn local_revocation_survives_replaced_list() {
         let (dir, thief) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
-        begin(dir.path(), &ClusterName::default()).unwrap();
-        let (authority, folder, alone) = authority_of(dir.path()).unwrap();
-        let secret = authority.invitations().open(Role::Peer, 1, Duration::from_hours(1)).unwrap();
-        drop(alone);
+        init(dir.path(), &ClusterName::default()).unwrap();
+        let (authority, folder, guard) = lock_ca(dir.path()).unwrap();
+        let secret = authority.invitations().create(Role::Peer, 1, Duration::from_hours(1)).unwrap();
+        drop(guard);
         let admission = authority.admit(&application(secret, &thief, b"here").unwrap(), b"here").unwrap();
         authority.revoke(thief.peer()).unwrap();
         let made_up: BTreeSet<_> = (0..MAX_REVOKED).map(|_| Key::generate().unwrap().peer()).collect();
         let elsewhere = *made_up.first().unwrap();
         let (cluster, key) = (authority.cluster(), authority.key());
         let full = revocations::sign(9, made_up.into_iter().collect(), cluster, key).unwrap();
-        revocations::take_up(&folder, cluster, &key.public(), &full).unwrap();
+        revocations::import(&folder, cluster, &key.public(), &full).unwrap();
         assert_eq!(authority.revoked().unwrap(), full);
 
-        let asks = renewal(&thief, &admission, b"here").unwrap();
-        assert!(matches!(authority.renew(&asks, b"here"), Err(AdmissionError::Revoked)));
+        let request = renewal(&thief, &admission, b"here").unwrap();
+        assert!(matches!(authority.renew(&request, b"here"), Err(AdmissionError::Revoked)));
         let left: Vec<_> = rotate(dir.path()).unwrap().left.into_iter().map(|member| member.machine).collect();
         assert_eq!(left, [thief.peer()]);
-        let (authority, _folder, alone) = authority_of(dir.path()).unwrap();
-        drop(alone);
-        assert!(authority.roll().find(elsewhere).unwrap().unwrap().revoked, "remote revocations must survive rotation");
+        let (authority, _folder, guard) = lock_ca(dir.path()).unwrap();
+        drop(guard);
+        assert!(
+            authority.registry().find(elsewhere).unwrap().unwrap().revoked,
+            "remote revocations must survive rotation"
+        );
         let backup = authority.back_up(thief.peer()).unwrap();
         assert!(has_revoked(&backup, thief.peer()) && !has_revoked(&backup, authority.key().peer()));
-        let secret = authority.invitations().open(Role::Peer, 1, Duration::from_hours(1)).unwrap();
+        let secret = authority.invitations().create(Role::Peer, 1, Duration::from_hours(1)).unwrap();
         let again = authority.admit(&application(secret, &thief, b"here").unwrap(), b"here");
         assert!(matches!(again, Err(AdmissionError::Revoked)));
     }
@@ -192,23 +203,27 @@ mod tests {
     fn rotation_requires_unbroken_signature_chain() {
         let [first, second, third, thief] = [(); 4].map(|()| Key::generate().unwrap());
         let signed =
-            |key: &Key, by: &Key| certificates::successor(&ClusterName::default(), key, by).unwrap().der().clone();
-        let way = [signed(&third, &second), signed(&second, &first)];
+            |key: &Key, by: &Key| certificates::cross_sign(&ClusterName::default(), key, by).unwrap().der().clone();
+        let chain = [signed(&third, &second), signed(&second, &first)];
         for known in [&first, &second, &third] {
-            assert_eq!(newest(known.public(), &way), third.public());
+            assert_eq!(newest_key(known.public(), &chain), third.public());
         }
-        assert_eq!(newest(thief.public(), &way), thief.public());
+        assert_eq!(newest_key(thief.public(), &chain), thief.public());
         let member = |by: &Key| {
             let until = SystemTime::now() + Duration::from_hours(1);
             certificates::machine(&ClusterName::default(), Role::Api, thief.public(), until, by).unwrap().der().clone()
         };
         for forged in [[signed(&thief, &thief), signed(&thief, &second)], [member(&second), member(&first)]] {
-            assert_eq!(newest(first.public(), &forged), first.public());
+            assert_eq!(newest_key(first.public(), &forged), first.public());
         }
         let mut changed = signed(&second, &first).to_vec();
         for place in 0..changed.len() {
             changed[place] ^= 1;
-            assert_eq!(newest(first.public(), &[CertificateDer::from(changed.as_slice())]), first.public(), "{place}");
+            assert_eq!(
+                newest_key(first.public(), &[CertificateDer::from(changed.as_slice())]),
+                first.public(),
+                "{place}"
+            );
             changed[place] ^= 1;
         }
     }

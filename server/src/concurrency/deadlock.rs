@@ -20,18 +20,18 @@ const LOCKS: [&str; 2] = ["lock A", "lock B"];
 /// # Errors
 /// Fails if a thread cannot be spawned.
 pub(super) fn run(recorder: &Recorder<'_>) -> io::Result<()> {
-    for (order, of_the_second) in [("opposite orders", [1, 0]), ("the same order", [0, 1])] {
-        let table = Table::default();
+    for (order, second_order) in [("opposite orders", [1, 0]), ("the same order", [0, 1])] {
+        let table = LockTable::default();
         thread::scope(|scope| {
             let start = |(thread, locks)| {
                 let table = &table;
                 Builder::new()
                     .name(format!("lock-{thread}"))
-                    .spawn_scoped(scope, move || table.take_both(thread, locks))
+                    .spawn_scoped(scope, move || table.acquire_both(thread, locks))
             };
-            let started = [(0, [0, 1]), (1, of_the_second)].map(start);
+            let started = [(0, [0, 1]), (1, second_order)].map(start);
             if started.iter().any(Result::is_err) {
-                table.leave_alone();
+                table.release_barrier();
             }
             started.into_iter().try_for_each(|thread| thread.map(drop))
         })?;
@@ -43,7 +43,7 @@ pub(super) fn run(recorder: &Recorder<'_>) -> io::Result<()> {
 
 /// Tracks lock holders and waiters to detect deadlocks.
 #[derive(Debug, Default)]
-struct Table {
+struct LockTable {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -55,29 +55,29 @@ struct State {
     /// The lock that each thread is waiting for.
     waits_for: [Option<usize>; 2],
     /// Number of threads that have requested their first lock or failed to spawn.
-    begun: usize,
+    started: usize,
     steps: Vec<String>,
     cycle: Option<String>,
 }
 
-impl Table {
-    fn take_both(&self, thread: usize, [first, second]: [usize; 2]) {
+impl LockTable {
+    fn acquire_both(&self, thread: usize, [first, second]: [usize; 2]) {
         let mut state = lock(&self.state);
-        state.begun += 1;
+        state.started += 1;
         self.changed.notify_all();
-        state = self.take(state, thread, first);
+        state = self.acquire(state, thread, first);
         // Force contention: otherwise one thread could finish before the other starts.
-        state = self.wait_while(state, |state| state.begun < THREADS.len());
+        state = self.wait_while(state, |state| state.started < THREADS.len());
         if let Some(cycle) = state.cycle_through(thread, second) {
-            state.say(format!(
+            state.record(format!(
                 "{} would wait for {} for ever, and gives way",
                 name(&THREADS, thread),
                 name(&LOCKS, second)
             ));
             state.cycle = Some(cycle);
         } else {
-            state = self.take(state, thread, second);
-            state.say(format!("{} has both, and is done", name(&THREADS, thread)));
+            state = self.acquire(state, thread, second);
+            state.record(format!("{} has both, and is done", name(&THREADS, thread)));
         }
         for holder in state.held_by.iter_mut().filter(|holder| **holder == Some(thread)) {
             *holder = None;
@@ -85,16 +85,16 @@ impl Table {
         self.changed.notify_all();
     }
 
-    fn take<'a>(&self, mut state: MutexGuard<'a, State>, thread: usize, wanted: usize) -> MutexGuard<'a, State> {
-        let (who, what) = (name(&THREADS, thread), name(&LOCKS, wanted));
+    fn acquire<'a>(&self, mut state: MutexGuard<'a, State>, thread: usize, wanted: usize) -> MutexGuard<'a, State> {
+        let (thread_name, lock_name) = (name(&THREADS, thread), name(&LOCKS, wanted));
         if let Some(holder) = state.holder(wanted) {
-            state.say(format!("{who} waits for {what}, which {} has", name(&THREADS, holder)));
+            state.record(format!("{thread_name} waits for {lock_name}, which {} has", name(&THREADS, holder)));
             put(&mut state.waits_for, thread, Some(wanted));
             state = self.wait_while(state, |state| state.holder(wanted).is_some());
             put(&mut state.waits_for, thread, None);
         }
         put(&mut state.held_by, wanted, Some(thread));
-        state.say(format!("{who} takes {what}"));
+        state.record(format!("{thread_name} takes {lock_name}"));
         state
     }
 
@@ -108,8 +108,8 @@ impl Table {
     }
 
     /// Releases the start barrier after a thread failed to spawn.
-    fn leave_alone(&self) {
-        lock(&self.state).begun = THREADS.len();
+    fn release_barrier(&self) {
+        lock(&self.state).started = THREADS.len();
         self.changed.notify_all();
     }
 }
@@ -119,19 +119,19 @@ impl State {
         self.held_by.get(wanted).copied().flatten()
     }
 
-    fn say(&mut self, step: String) {
+    fn record(&mut self, step: String) {
         self.steps.push(step);
     }
 
     /// Describes the wait-for cycle, if any, that `thread` would create by waiting for lock `wanted`.
     fn cycle_through(&self, thread: usize, wanted: usize) -> Option<String> {
-        let mut way = name(&THREADS, thread).to_owned();
+        let mut path = name(&THREADS, thread).to_owned();
         let mut wanted = Some(wanted);
         while let Some(next) = wanted {
             let holder = self.holder(next)?;
-            way = format!("{way} → {} → {}", name(&LOCKS, next), name(&THREADS, holder));
+            path = format!("{path} → {} → {}", name(&LOCKS, next), name(&THREADS, holder));
             if holder == thread {
-                return Some(way);
+                return Some(path);
             }
             wanted = self.waits_for.get(holder).copied().flatten();
         }
@@ -143,9 +143,9 @@ fn name(names: &[&'static str; 2], number: usize) -> &'static str {
     names.get(number).copied().unwrap_or_default()
 }
 
-fn put<T>(places: &mut [T; 2], place: usize, value: T) {
-    if let Some(place) = places.get_mut(place) {
-        *place = value;
+fn put<T>(slots: &mut [T; 2], slot: usize, value: T) {
+    if let Some(slot) = slots.get_mut(slot) {
+        *slot = value;
     }
 }
 

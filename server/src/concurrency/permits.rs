@@ -9,7 +9,7 @@ use super::lock;
 
 /// A blocking counting semaphore.
 #[derive(Debug)]
-pub(super) struct Permits {
+pub(super) struct Semaphore {
     total: u32,
     /// Whether a new request may overtake waiting threads.
     is_barging: bool,
@@ -22,12 +22,12 @@ struct State {
     held: u32,
     max_held: u32,
     /// The next ticket number to hand out.
-    asked: u64,
+    next_ticket: u64,
     /// The ticket number to be served next.
-    served: u64,
+    now_serving: u64,
 }
 
-impl Permits {
+impl Semaphore {
     /// Creates a FIFO semaphore with `total` permits.
     pub(super) fn new(total: u32) -> Self {
         Self { total, is_barging: false, state: Mutex::default(), changed: Condvar::new() }
@@ -41,13 +41,13 @@ impl Permits {
     /// Blocks until a permit is available.
     pub(super) fn acquire(&self) -> Permit<'_> {
         let mut state = lock(&self.state);
-        let number = state.asked;
-        state.asked += 1;
-        let is_my_turn = |state: &State| self.is_barging || state.served == number;
-        let free_for_me = |state: &mut State| is_my_turn(state) && state.held < self.total;
-        let waited = self.changed.wait_while(state, |state| !free_for_me(state));
+        let number = state.next_ticket;
+        state.next_ticket += 1;
+        let is_my_turn = |state: &State| self.is_barging || state.now_serving == number;
+        let can_acquire = |state: &mut State| is_my_turn(state) && state.held < self.total;
+        let waited = self.changed.wait_while(state, |state| !can_acquire(state));
         state = waited.unwrap_or_else(PoisonError::into_inner);
-        state.served += 1;
+        state.now_serving += 1;
         state.held += 1;
         state.max_held = state.max_held.max(state.held);
         // A permit may also be available for the next waiter.
@@ -64,7 +64,7 @@ impl Permits {
 /// A semaphore permit, released on drop.
 #[derive(Debug)]
 pub(super) struct Permit<'a> {
-    permits: &'a Permits,
+    permits: &'a Semaphore,
 }
 
 impl Drop for Permit<'_> {
@@ -81,9 +81,9 @@ mod tests {
 
     use super::*;
 
-    fn wait_until_asked(permits: &Permits, asked: u64) {
+    fn wait_for_tickets(permits: &Semaphore, tickets: u64) {
         let deadline = Instant::now() + Duration::from_secs(10);
-        while lock(&permits.state).asked < asked {
+        while lock(&permits.state).next_ticket < tickets {
             assert!(Instant::now() < deadline, "thread did not request a permit");
             thread::yield_now();
         }
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn permits_are_granted_in_fifo_order() {
-        let permits = Permits::new(1);
+        let permits = Semaphore::new(1);
         let served = Mutex::new(Vec::new());
         thread::scope(|scope| {
             let held = permits.acquire();
@@ -101,7 +101,7 @@ mod tests {
                     let _permit = permits.acquire();
                     lock(served).push(number);
                 });
-                wait_until_asked(permits, number + 2);
+                wait_for_tickets(permits, number + 2);
             }
             drop(held);
         });
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn reacquiring_does_not_overtake_waiters() {
-        let permits = Permits::new(1);
+        let permits = Semaphore::new(1);
         let served = Mutex::new(Vec::new());
         thread::scope(|scope| {
             let held = permits.acquire();
@@ -119,7 +119,7 @@ mod tests {
                 let _permit = permits.acquire();
                 lock(&served).push("waited");
             });
-            wait_until_asked(&permits, 2);
+            wait_for_tickets(&permits, 2);
             drop(held);
             let _again = permits.acquire();
             lock(&served).push("asked again");
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn permit_limit_is_never_exceeded() {
-        let permits = Permits::new(2);
+        let permits = Semaphore::new(2);
         thread::scope(|scope| {
             for _ in 0..6 {
                 scope.spawn(|| {

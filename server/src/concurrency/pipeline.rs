@@ -17,16 +17,16 @@ use shared::rng::Rng;
 use shared::wire::lab::{LabStep, LabThread};
 
 use super::lock;
-use super::permits::Permits;
-use super::queue::{Inlet, Queue};
-use super::recorder::{Recorder, line};
-use super::stop::Stop;
+use super::permits::Semaphore;
+use super::queue::{Queue, Sender};
+use super::recorder::{Recorder, log_line};
+use super::stop::StopSignal;
 
 /// State shared by the producer and consumer threads.
-struct Stage<'a> {
+struct Pipeline<'a> {
     recorder: &'a Recorder<'a>,
-    stop: &'a Stop,
-    permits: Permits,
+    stop: &'a StopSignal,
+    permits: Semaphore,
     queue: Queue<String>,
     shared_log: Mutex<Vec<String>>,
     seed: u32,
@@ -37,23 +37,23 @@ struct Stage<'a> {
 ///
 /// # Errors
 /// Fails if a thread cannot be spawned, after joining those already running.
-pub(super) fn run(recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
-    let stage = Stage::new(recorder, stop);
+pub(super) fn run(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
+    let pipeline = Pipeline::new(recorder, stop);
     // Create the senders first, or consumers would see a closed queue. A failed spawn drops its sender.
-    let inlets: Vec<_> = (0..recorder.config().producers).map(|_| stage.queue.inlet()).collect();
-    let started = thread::scope(|scope| stage.start(scope, inlets));
-    let max_active = stage.permits.max_held();
-    recorder.pipeline(stage.shared_log.into_inner().unwrap_or_default(), max_active);
+    let senders: Vec<_> = (0..recorder.config().producers).map(|_| pipeline.queue.sender()).collect();
+    let started = thread::scope(|scope| pipeline.start(scope, senders));
+    let max_active = pipeline.permits.max_held();
+    recorder.pipeline(pipeline.shared_log.into_inner().unwrap_or_default(), max_active);
     started
 }
 
-impl<'a> Stage<'a> {
-    fn new(recorder: &'a Recorder<'a>, stop: &'a Stop) -> Self {
+impl<'a> Pipeline<'a> {
+    fn new(recorder: &'a Recorder<'a>, stop: &'a StopSignal) -> Self {
         let config = recorder.config();
         Self {
             recorder,
             stop,
-            permits: Permits::new(config.permits),
+            permits: Semaphore::new(config.permits),
             queue: Queue::new(config.queue_capacity),
             shared_log: Mutex::default(),
             seed: config.seed.unwrap_or_default(),
@@ -63,69 +63,69 @@ impl<'a> Stage<'a> {
     fn start<'scope>(
         &'scope self,
         scope: &'scope Scope<'scope, '_>,
-        inlets: Vec<Inlet<'scope, String>>,
+        senders: Vec<Sender<'scope, String>>,
     ) -> io::Result<()> {
         for number in 0..self.recorder.config().consumers {
             let thread = Builder::new().name(format!("consumer-{number}"));
             thread.spawn_scoped(scope, move || self.consume(number))?;
         }
-        for (number, inlet) in (0..).zip(inlets) {
+        for (number, sender) in (0..).zip(senders) {
             let thread = Builder::new().name(format!("producer-{number}"));
-            thread.spawn_scoped(scope, move || self.produce(number, &inlet))?;
+            thread.spawn_scoped(scope, move || self.produce(number, &sender))?;
         }
         Ok(())
     }
 
-    fn produce(&self, number: u32, inlet: &Inlet<'_, String>) {
+    fn produce(&self, number: u32, sender: &Sender<'_, String>) {
         let me = LabThread::Producer(number);
-        let say = |step| self.recorder.step(me, step);
-        let mut rng = self.chance(u64::from(number));
+        let record = |step| self.recorder.step(me, step);
+        let mut rng = self.thread_rng(u64::from(number));
         for packet in 0..self.recorder.config().packets {
-            if self.stop.asked() {
+            if self.stop.is_requested() {
                 break;
             }
-            say(LabStep::WaitsForPermit);
+            record(LabStep::WaitsForPermit);
             let permit = self.permits.acquire();
-            say(LabStep::Works);
+            record(LabStep::Works);
             self.work(&mut rng);
             let generated = LabStep::Generated { packet };
-            let message = line(me, &generated).unwrap_or_default();
-            say(generated);
-            inlet.put(message, |depth| say(LabStep::Queued { depth }));
+            let message = log_line(me, &generated).unwrap_or_default();
+            record(generated);
+            sender.put(message, |depth| record(LabStep::Queued { depth }));
             // Record before releasing, so that observers never see more active producers than permits.
-            say(LabStep::ReleasedPermit);
+            record(LabStep::ReleasedPermit);
             drop(permit);
         }
-        say(LabStep::Finished);
+        record(LabStep::Finished);
     }
 
     fn consume(&self, number: u32) {
-        let say = |step| self.recorder.step(LabThread::Consumer(number), step);
-        let mut rng = self.chance(u64::from(number) | 1 << 32);
+        let record = |step| self.recorder.step(LabThread::Consumer(number), step);
+        let mut rng = self.thread_rng(u64::from(number) | 1 << 32);
         loop {
-            say(LabStep::WaitsForPacket);
-            let Some(entry) = self.queue.take(|depth| say(LabStep::Took { depth })) else { break };
+            record(LabStep::WaitsForPacket);
+            let Some(entry) = self.queue.take(|depth| record(LabStep::Took { depth })) else { break };
             let half = self.work_time(&mut rng) / 2;
-            self.stop.pause(half);
-            say(LabStep::WaitsForLock);
+            self.stop.sleep(half);
+            record(LabStep::WaitsForLock);
             let mut log = lock(&self.shared_log);
-            say(LabStep::Writes);
-            self.stop.pause(half);
+            record(LabStep::Writes);
+            self.stop.sleep(half);
             log.push(format!("{number}: {entry}"));
             // Record before unlocking, so that observers never see two lock holders.
-            say(LabStep::Logged { entry });
+            record(LabStep::Logged { entry });
             drop(log);
         }
-        say(LabStep::Finished);
+        record(LabStep::Finished);
     }
 
     /// Creates a per-thread generator, so that work times do not depend on scheduling.
-    fn chance(&self, thread: u64) -> Rng {
+    fn thread_rng(&self, thread: u64) -> Rng {
         Rng::from_seed(u64::from(self.seed) << 33 | thread)
     }
 
     fn work(&self, rng: &mut Rng) {
-        self.stop.pause(self.work_time(rng));
+        self.stop.sleep(self.work_time(rng));
     }
 
     /// Returns a random time from 25% to 100% of `work_ms`, as in the legacy Python demo.
@@ -143,24 +143,24 @@ mod tests {
     use super::super::new_run;
     use super::*;
 
-    fn watched(config: LabConfig) -> (LabRunOut, Vec<(LabThread, LabStep)>) {
+    fn run_observed(config: LabConfig) -> (LabRunOut, Vec<(LabThread, LabStep)>) {
         let (run, steps) = (Mutex::new(new_run(config)), Mutex::new(Vec::new()));
-        let tell = |event| {
+        let emit = |event| {
             if let Event::Lab { thread, step, .. } = event {
                 lock(&steps).push((thread, step));
             }
         };
-        super::run(&Recorder::new(&run, &tell), &Stop::default()).unwrap();
+        super::run(&Recorder::new(&run, &emit), &StopSignal::default()).unwrap();
         (run.into_inner().unwrap(), steps.into_inner().unwrap())
     }
 
-    fn crowded() -> LabConfig {
+    fn contended_config() -> LabConfig {
         LabConfig { producers: 6, consumers: 3, packets: 40, queue_capacity: 3, work_ms: 1, ..LabConfig::default() }
     }
 
     #[test]
     fn every_packet_is_logged_once() {
-        let (run, steps) = watched(crowded());
+        let (run, steps) = run_observed(contended_config());
         let mut expected: Vec<_> = (0..6)
             .flat_map(|producer| {
                 (0..40).map(move |packet| format!("[Producer {producer}] generated data packet {packet}"))
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn packets_are_generated_before_being_logged() {
-        let (run, _) = watched(crowded());
+        let (run, _) = run_observed(contended_config());
         for (at, line) in run.log.iter().enumerate() {
             if let Some((_, entry)) = line.split_once("logged message → ") {
                 assert!(run.log[..at].iter().any(|earlier| earlier == entry), "{line} came first");
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn events_respect_permit_lock_and_queue_limits() {
-        let (run, steps) = watched(crowded());
+        let (run, steps) = run_observed(contended_config());
         let (mut active, mut most_active, mut depth, mut with_lock) = (0_u32, 0, 0_u32, 0_u32);
         for (_, step) in steps {
             match step {
@@ -218,12 +218,12 @@ mod tests {
     fn seed_determines_work_times() {
         let times = |seed| {
             let run = Mutex::new(new_run(LabConfig { work_ms: 1_000, seed, ..LabConfig::default() }));
-            let (tell, stop) = (|_| {}, Stop::default());
-            let recorder = Recorder::new(&run, &tell);
-            let stage = Stage::new(&recorder, &stop);
+            let (emit, stop) = (|_| {}, StopSignal::default());
+            let recorder = Recorder::new(&run, &emit);
+            let pipeline = Pipeline::new(&recorder, &stop);
             let each = (0..4).map(|thread| {
-                let mut rng = stage.chance(thread);
-                (0..20).map(|_| stage.work_time(&mut rng)).collect::<Vec<_>>()
+                let mut rng = pipeline.thread_rng(thread);
+                (0..20).map(|_| pipeline.work_time(&mut rng)).collect::<Vec<_>>()
             });
             each.collect::<Vec<_>>()
         };
@@ -237,13 +237,13 @@ mod tests {
     #[test]
     fn stop_drains_the_queue() {
         let run = Mutex::new(new_run(LabConfig { work_ms: 1_000, packets: 100, ..LabConfig::default() }));
-        let stop = Stop::default();
-        let tell = |event: Event| {
+        let stop = StopSignal::default();
+        let emit = |event: Event| {
             if matches!(event, Event::Lab { step: LabStep::Generated { packet: 0 }, .. }) {
-                stop.ask();
+                stop.request();
             }
         };
-        super::run(&Recorder::new(&run, &tell), &stop).unwrap();
+        super::run(&Recorder::new(&run, &emit), &stop).unwrap();
         let run = run.into_inner().unwrap();
         assert!(!run.shared_log.is_empty() && run.shared_log.len() < 300);
         assert_eq!(run.log.len(), 2 * run.shared_log.len());

@@ -16,7 +16,7 @@ use shared::wire::lab::RaceOut;
 
 use super::lock;
 use super::recorder::Recorder;
-use super::stop::Stop;
+use super::stop::StopSignal;
 
 /// Increments between checks of the stop flag, so that checking does not dominate the measurement. Not tuned.
 const BATCH: u32 = 64;
@@ -54,38 +54,39 @@ impl Method {
 }
 
 /// Counts and timings for one increment method.
-struct Tally {
+struct RaceResult {
     expected: u64,
     actual: u64,
     elapsed: Duration,
     /// CPU time summed over the incrementing threads.
-    ran: Duration,
+    cpu_time: Duration,
 }
 
 /// Runs the race with one increment method and records the result.
 ///
 /// # Errors
 /// Fails if a thread cannot be spawned, after joining those already running.
-pub(super) fn run(method: Method, recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
+pub(super) fn run(method: Method, recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
     let config = recorder.config();
-    let track = Track { threads: config.race_threads, time: Duration::from_millis(u64::from(config.race_ms)), stop };
-    let tally = match method {
+    let runner =
+        RaceRunner { threads: config.race_threads, time: Duration::from_millis(u64::from(config.race_ms)), stop };
+    let outcome = match method {
         Method::LoadStore => {
             let number = AtomicU64::new(0);
             let add = || number.store(number.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-            track.run(&|| add, || number.load(Ordering::Relaxed))?
+            runner.run(&|| add, || number.load(Ordering::Relaxed))?
         }
         Method::Mutex => {
             let number = Mutex::new(0_u64);
             let add = || *lock(&number) += 1;
-            track.run(&|| add, || *lock(&number))?
+            runner.run(&|| add, || *lock(&number))?
         }
         Method::FetchAdd => {
             let number = AtomicU64::new(0);
             let add = || {
                 number.fetch_add(1, Ordering::Relaxed);
             };
-            track.run(&|| add, || number.load(Ordering::Relaxed))?
+            runner.run(&|| add, || number.load(Ordering::Relaxed))?
         }
         Method::CompareAndSwap => {
             let number = AtomicU64::new(0);
@@ -97,24 +98,24 @@ pub(super) fn run(method: Method, recorder: &Recorder<'_>, stop: &Stop) -> io::R
                     seen = other;
                 }
             };
-            track.run(&|| add, || number.load(Ordering::Relaxed))?
+            runner.run(&|| add, || number.load(Ordering::Relaxed))?
         }
-        Method::Channel => by_channel(&track)?,
+        Method::Channel => run_with_channel(&runner)?,
     };
-    if stop.asked() {
+    if stop.is_requested() {
         return Ok(());
     }
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-    let elapsed_us = micros(tally.elapsed);
+    let elapsed_us = micros(outcome.elapsed);
     recorder.race(RaceOut {
         method: method.name().to_owned(),
-        threads: track.threads,
-        expected: tally.expected,
-        actual: tally.actual,
-        lost: tally.expected.saturating_sub(tally.actual),
+        threads: runner.threads,
+        expected: outcome.expected,
+        actual: outcome.actual,
+        lost: outcome.expected.saturating_sub(outcome.actual),
         elapsed_us,
-        per_second: per_second(tally.actual, elapsed_us),
-        at_once_percent: micros(tally.ran).saturating_mul(100) / elapsed_us.max(1),
+        per_second: per_second(outcome.actual, elapsed_us),
+        at_once_percent: micros(outcome.cpu_time).saturating_mul(100) / elapsed_us.max(1),
     });
     Ok(())
 }
@@ -124,7 +125,7 @@ fn per_second(count: u64, elapsed_us: u64) -> u64 {
     u64::try_from(rate).unwrap_or(u64::MAX)
 }
 
-fn by_channel(track: &Track<'_>) -> io::Result<Tally> {
+fn run_with_channel(runner: &RaceRunner<'_>) -> io::Result<RaceResult> {
     let (sender, receiver) = mpsc::sync_channel::<u64>(CHANNEL_CAPACITY);
     thread::scope(|scope| {
         let owner = Builder::new().name("race-owner".to_owned()).spawn_scoped(scope, || receiver.into_iter().sum())?;
@@ -134,71 +135,71 @@ fn by_channel(track: &Track<'_>) -> io::Result<Tally> {
                 let _sent = sender.send(1);
             }
         };
-        let raced = track.run(&|| adder(sender.clone()), || 0);
+        let raced = runner.run(&|| adder(sender.clone()), || 0);
         // Close the channel so that the owner thread exits.
         drop(sender);
         let actual = owner.join().unwrap_or(0);
-        Ok(Tally { actual, ..raced? })
+        Ok(RaceResult { actual, ..raced? })
     })
 }
 
 /// Runs competing threads for a fixed duration.
-struct Track<'a> {
+struct RaceRunner<'a> {
     threads: u32,
     time: Duration,
-    stop: &'a Stop,
+    stop: &'a StopSignal,
 }
 
-impl Track<'_> {
+impl RaceRunner<'_> {
     /// Starts all threads together, each looping on an increment function built by `adder`. When the time is up, `read`
     /// returns the final count.
-    fn run<A: FnMut() + Send>(&self, adder: &dyn Fn() -> A, read: impl FnOnce() -> u64) -> io::Result<Tally> {
-        let over = AtomicBool::new(false);
+    fn run<A: FnMut() + Send>(&self, adder: &dyn Fn() -> A, read: impl FnOnce() -> u64) -> io::Result<RaceResult> {
+        let done = AtomicBool::new(false);
         // This thread keeps time and also waits at the barrier.
         let gate = Gate::new(self.threads + 1);
         thread::scope(|scope| {
             let start = |number| {
-                let (add, gate, over) = (adder(), &gate, &over);
-                Builder::new().name(format!("race-{number}")).spawn_scoped(scope, move || race(add, gate, over))
+                let (add, gate, done) = (adder(), &gate, &done);
+                Builder::new().name(format!("race-{number}")).spawn_scoped(scope, move || race(add, gate, done))
             };
             let started: io::Result<Vec<ScopedJoinHandle<'_, (u64, Duration)>>> =
                 (0..self.threads).map(start).collect();
             let Ok(threads) = started else {
-                over.store(true, Ordering::Relaxed);
+                done.store(true, Ordering::Relaxed);
                 gate.open();
                 return Err(started.err().unwrap_or_else(|| io::ErrorKind::Other.into()));
             };
             // Start timing before the barrier opens, because this thread may be scheduled last.
-            let begun = Instant::now();
-            gate.pass();
-            self.stop.pause(self.time);
-            over.store(true, Ordering::Relaxed);
-            let (mut expected, mut ran) = (0, Duration::ZERO);
+            let start_time = Instant::now();
+            gate.wait();
+            self.stop.sleep(self.time);
+            done.store(true, Ordering::Relaxed);
+            let (mut expected, mut cpu_time) = (0, Duration::ZERO);
             for (added, time) in threads.into_iter().filter_map(|thread| thread.join().ok()) {
                 expected += added;
-                ran += time;
+                cpu_time += time;
             }
-            let elapsed = begun.elapsed();
-            Ok(Tally { expected, actual: read(), elapsed, ran })
+            let elapsed = start_time.elapsed();
+            Ok(RaceResult { expected, actual: read(), elapsed, cpu_time })
         })
     }
 }
 
 /// Calls `add` until the stop flag is set. Returns the number of calls and the CPU time used.
-fn race(mut add: impl FnMut(), gate: &Gate, over: &AtomicBool) -> (u64, Duration) {
-    gate.pass();
-    let (begun, mut added) = (time_on_processor(), 0);
+fn race(mut add: impl FnMut(), gate: &Gate, done: &AtomicBool) -> (u64, Duration) {
+    gate.wait();
+    let (start_time, mut added) = (thread_cpu_time(), 0);
     loop {
         (0..BATCH).for_each(|_| add());
         added += u64::from(BATCH);
-        if over.load(Ordering::Relaxed) {
-            return (added, time_on_processor().saturating_sub(begun));
+        if done.load(Ordering::Relaxed) {
+            return (added, thread_cpu_time().saturating_sub(start_time));
         }
     }
 }
 
 /// CPU time consumed by the calling thread.
-fn time_on_processor() -> Duration {
+fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
@@ -214,7 +215,7 @@ impl Gate {
     }
 
     /// Blocks until all threads arrive or the barrier is opened.
-    fn pass(&self) {
+    fn wait(&self) {
         let mut missing = lock(&self.missing);
         *missing = missing.saturating_sub(1);
         self.changed.notify_all();
@@ -237,7 +238,7 @@ mod tests {
     fn result(method: Method, race_threads: u32) -> RaceOut {
         let config = LabConfig { race_threads, race_ms: 20, ..LabConfig::default() };
         let run = Mutex::new(new_run(config));
-        super::run(method, &Recorder::new(&run, &|_| ()), &Stop::default()).unwrap();
+        super::run(method, &Recorder::new(&run, &|_| ()), &StopSignal::default()).unwrap();
         run.into_inner().unwrap().race.remove(0)
     }
 
@@ -279,9 +280,9 @@ mod tests {
     fn opening_the_gate_releases_waiters() {
         let gate = Gate::new(3);
         thread::scope(|scope| {
-            scope.spawn(|| gate.pass());
+            scope.spawn(|| gate.wait());
             gate.open();
         });
-        gate.pass();
+        gate.wait();
     }
 }

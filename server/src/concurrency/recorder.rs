@@ -12,17 +12,17 @@ pub(super) struct Recorder<'a> {
     id: String,
     config: LabConfig,
     run: &'a Mutex<LabRunOut>,
-    tell: &'a (dyn Fn(Event) + Sync),
+    emit: &'a (dyn Fn(Event) + Sync),
 }
 
 impl<'a> Recorder<'a> {
     /// Creates a recorder that stores results in `run` and passes events to the callback.
-    pub(super) fn new(run: &'a Mutex<LabRunOut>, tell: &'a (dyn Fn(Event) + Sync)) -> Self {
+    pub(super) fn new(run: &'a Mutex<LabRunOut>, emit: &'a (dyn Fn(Event) + Sync)) -> Self {
         let (id, config) = {
             let run = lock(run);
             (run.id.clone(), run.config.clone())
         };
-        Self { id, config, run, tell }
+        Self { id, config, run, emit }
     }
 
     pub(super) fn config(&self) -> &LabConfig {
@@ -31,15 +31,15 @@ impl<'a> Recorder<'a> {
 
     /// Records and emits a producer or consumer step.
     pub(super) fn step(&self, thread: LabThread, step: LabStep) {
-        let line = line(thread, &step);
+        let line = log_line(thread, &step);
         let mut run = lock(self.run);
         run.log.extend(line);
         // Emit under the lock, so that the log and the events have the same order.
-        (self.tell)(Event::Lab { run: self.id.clone(), thread, step });
+        (self.emit)(Event::Lab { run: self.id.clone(), thread, step });
     }
 
     /// Appends a line about the run as a whole to the log.
-    pub(super) fn say(&self, line: String) {
+    pub(super) fn log(&self, line: String) {
         lock(self.run).log.push(line);
     }
 
@@ -54,7 +54,7 @@ impl<'a> Recorder<'a> {
     pub(super) fn race(&self, result: RaceOut) {
         let mut run = lock(self.run);
         run.race.push(result.clone());
-        (self.tell)(Event::LabRace { run: self.id.clone(), result });
+        (self.emit)(Event::LabRace { run: self.id.clone(), result });
     }
 
     /// Records the result of one semaphore fairness policy.
@@ -71,12 +71,12 @@ impl<'a> Recorder<'a> {
     pub(super) fn finish(&self) {
         let mut run = lock(self.run);
         run.state = LabState::Finished;
-        (self.tell)(Event::LabFinished { run: self.id.clone() });
+        (self.emit)(Event::LabFinished { run: self.id.clone() });
     }
 }
 
 /// Returns the log line for a step, if it has one, worded as in the legacy Python demo.
-pub(super) fn line(thread: LabThread, step: &LabStep) -> Option<String> {
+pub(super) fn log_line(thread: LabThread, step: &LabStep) -> Option<String> {
     match step {
         LabStep::Generated { .. } | LabStep::Logged { .. } => Some(format!("{thread} {step}")),
         LabStep::WaitsForPermit

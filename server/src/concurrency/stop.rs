@@ -7,25 +7,25 @@ use super::lock;
 
 /// A cancellation flag that wakes sleeping threads.
 #[derive(Debug, Default)]
-pub(super) struct Stop {
-    asked: Mutex<bool>,
+pub(super) struct StopSignal {
+    is_requested: Mutex<bool>,
     changed: Condvar,
 }
 
-impl Stop {
+impl StopSignal {
     /// Requests a stop. Current and future sleeps return immediately.
-    pub(super) fn ask(&self) {
-        *lock(&self.asked) = true;
+    pub(super) fn request(&self) {
+        *lock(&self.is_requested) = true;
         self.changed.notify_all();
     }
 
-    pub(super) fn asked(&self) -> bool {
-        *lock(&self.asked)
+    pub(super) fn is_requested(&self) -> bool {
+        *lock(&self.is_requested)
     }
 
     /// Sleeps for `time` or until a stop is requested.
-    pub(super) fn pause(&self, time: Duration) {
-        let waited = self.changed.wait_timeout_while(lock(&self.asked), time, |asked| !*asked);
+    pub(super) fn sleep(&self, time: Duration) {
+        let waited = self.changed.wait_timeout_while(lock(&self.is_requested), time, |requested| !*requested);
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 }

@@ -9,16 +9,16 @@ use shared::wire::event::Event;
 use shared::wire::lab::{DeadlockOut, LabConfig, LabRunOut, LabState, RaceOut, TurnsOut};
 
 use super::race::{self, Method};
-use super::recorder::{Recorder, line};
-use super::stop::Stop;
-use super::{check, deadlock, new_run, pipeline, turns};
+use super::recorder::{Recorder, log_line};
+use super::stop::StopSignal;
+use super::{deadlock, new_run, pipeline, turns, validate};
 
 /// Lines buffered before a slow terminal blocks the lab's threads. Not tuned.
-const LINES: usize = 64;
+const LINE_BUFFER: usize = 64;
 
 /// Runs all demonstrations, prints their progress to `out` and returns the results.
 pub(super) fn run(config: LabConfig, out: &mut impl Write) -> io::Result<LabRunOut> {
-    check(&config).map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
+    validate(&config).map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
     let run = Mutex::new(new_run(config));
     print_pipeline(&run, out)?;
     print_race(&run, out)?;
@@ -30,34 +30,34 @@ pub(super) fn run(config: LabConfig, out: &mut impl Write) -> io::Result<LabRunO
 }
 
 fn print_pipeline(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
-    let stop = Stop::default();
-    let (teller, listener) = mpsc::sync_channel(LINES);
+    let stop = StopSignal::default();
+    let (sender, receiver) = mpsc::sync_channel(LINE_BUFFER);
     thread::scope(|scope| {
         let stop = &stop;
-        let conductor = Builder::new().name("lab".to_owned()).spawn_scoped(scope, move || {
-            let tell = |event| {
+        let coordinator = Builder::new().name("lab".to_owned()).spawn_scoped(scope, move || {
+            let emit = |event| {
                 if let Event::Lab { thread, step, .. } = event
-                    && let Some(line) = line(thread, &step)
+                    && let Some(line) = log_line(thread, &step)
                 {
-                    drop(teller.send(line));
+                    drop(sender.send(line));
                 }
             };
-            pipeline::run(&Recorder::new(run, &tell), stop)
+            pipeline::run(&Recorder::new(run, &emit), stop)
         })?;
         // If writing fails, for example on a closed pipe, stop the threads and discard the remaining lines.
-        let printed = listener.into_iter().try_for_each(|line| writeln!(out, "{line}"));
+        let printed = receiver.into_iter().try_for_each(|line| writeln!(out, "{line}"));
         if printed.is_err() {
-            stop.ask();
+            stop.request();
         }
-        conductor.join().map_err(|_panic| io::Error::other("a lab thread panicked"))??;
+        coordinator.join().map_err(|_panic| io::Error::other("a lab thread panicked"))??;
         printed
     })?;
     writeln!(out, "All messages processed.\nFinal shared_log contents:")?;
     let run = super::lock(run);
     run.shared_log.iter().try_for_each(|entry| writeln!(out, "  {entry}"))?;
     let LabConfig { producers, permits, .. } = run.config;
-    let most = run.max_active_producers;
-    writeln!(out, "Semaphore of {permits}: at most {most} of {producers} producers were active at once.")
+    let max_active = run.max_active_producers;
+    writeln!(out, "Semaphore of {permits}: at most {max_active} of {producers} producers were active at once.")
 }
 
 fn print_race(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
@@ -68,7 +68,7 @@ fn print_race(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
         "  {method:<16} {threads:>7} {expected:>13} {actual:>13} {lost:>13} {:>13} {:>12}",
         "increments/s", "parallelism"
     )?;
-    let stop = Stop::default();
+    let stop = StopSignal::default();
     for method in Method::ALL {
         race::run(method, &Recorder::new(run, &|_| ()), &stop)?;
         if let Some(result) = super::lock(run).race.last() {
@@ -80,7 +80,7 @@ fn print_race(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
 
 fn print_turns(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "Running fairness demonstration (all threads compete for one permit)...")?;
-    turns::run(&Recorder::new(run, &|_| ()), &Stop::default())?;
+    turns::run(&Recorder::new(run, &|_| ()), &StopSignal::default())?;
     for TurnsOut { served, turns, longest_wait_us } in &super::lock(run).turns {
         let turns = turns.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let policy = if served == turns::BARGING { "barging" } else { "FIFO" };
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn out_of_range_value_is_rejected() {
-        let refused = run(LabConfig { consumers: 0, ..quick() }, &mut Vec::new()).unwrap_err();
-        assert_eq!(refused.to_string(), "consumers must be from 1 to 8, not 0");
+        let error = run(LabConfig { consumers: 0, ..quick() }, &mut Vec::new()).unwrap_err();
+        assert_eq!(error.to_string(), "consumers must be from 1 to 8, not 0");
     }
 }

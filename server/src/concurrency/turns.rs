@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use shared::wire::lab::TurnsOut;
 
-use super::permits::Permits;
+use super::permits::Semaphore;
 use super::recorder::Recorder;
-use super::stop::Stop;
+use super::stop::StopSignal;
 
 /// How long a thread holds the permit: much longer than a handover, much shorter than the run.
-const TURN: Duration = Duration::from_micros(100);
+const HOLD_TIME: Duration = Duration::from_micros(100);
 
 // Policy names as they appear in the API's `served` field.
 pub(super) const BARGING: &str = "whoever is there";
@@ -24,24 +24,24 @@ const FIFO: &str = "who asked first";
 ///
 /// # Errors
 /// Fails if a thread cannot be spawned, after joining those already running.
-pub(super) fn run(recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
-    for (served, permits) in [(BARGING, Permits::barging(1)), (FIFO, Permits::new(1))] {
+pub(super) fn run(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
+    for (served, permits) in [(BARGING, Semaphore::barging(1)), (FIFO, Semaphore::new(1))] {
         let config = recorder.config();
-        let over = AtomicBool::new(false);
+        let done = AtomicBool::new(false);
         let threads = thread::scope(|scope| {
             let start = |number| {
-                let (permits, over) = (&permits, &over);
-                Builder::new().name(format!("turns-{number}")).spawn_scoped(scope, move || take_turns(permits, over))
+                let (permits, done) = (&permits, &done);
+                Builder::new().name(format!("turns-{number}")).spawn_scoped(scope, move || take_turns(permits, done))
             };
             let started: io::Result<Vec<_>> = (0..config.race_threads).map(start).collect();
             if started.is_ok() {
-                stop.pause(Duration::from_millis(config.race_ms.into()));
+                stop.sleep(Duration::from_millis(config.race_ms.into()));
             }
-            over.store(true, Ordering::Relaxed);
+            done.store(true, Ordering::Relaxed);
             // The panic hook has already reported any panic.
             Ok::<_, io::Error>(started?.into_iter().map(|thread| thread.join().unwrap_or_default()).collect::<Vec<_>>())
         })?;
-        if stop.asked() {
+        if stop.is_requested() {
             break;
         }
         let longest = threads.iter().map(|(_, longest)| *longest).max().unwrap_or_default();
@@ -55,14 +55,14 @@ pub(super) fn run(recorder: &Recorder<'_>, stop: &Stop) -> io::Result<()> {
 }
 
 /// Acquires the permit repeatedly until stopped. Returns the number of acquisitions and the longest wait.
-fn take_turns(permits: &Permits, over: &AtomicBool) -> (u64, Duration) {
+fn take_turns(permits: &Semaphore, done: &AtomicBool) -> (u64, Duration) {
     let (mut turns, mut longest) = (0, Duration::ZERO);
-    while !over.load(Ordering::Relaxed) {
-        let asked = Instant::now();
+    while !done.load(Ordering::Relaxed) {
+        let requested_at = Instant::now();
         let permit = permits.acquire();
-        longest = longest.max(asked.elapsed());
-        let begun = Instant::now();
-        while begun.elapsed() < TURN {
+        longest = longest.max(requested_at.elapsed());
+        let acquired_at = Instant::now();
+        while acquired_at.elapsed() < HOLD_TIME {
             std::hint::spin_loop();
         }
         drop(permit);
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn fifo_shares_the_permit_evenly() {
         let run = Mutex::new(new_run(LabConfig { race_threads: 3, race_ms: 100, ..LabConfig::default() }));
-        super::run(&Recorder::new(&run, &|_| ()), &Stop::default()).unwrap();
+        super::run(&Recorder::new(&run, &|_| ()), &StopSignal::default()).unwrap();
         let results = run.into_inner().unwrap().turns;
         let [barging, fair] = results.as_slice() else { panic!("{results:?}") };
         assert_eq!((barging.turns.len(), fair.turns.len()), (3, 3));

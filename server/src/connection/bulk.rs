@@ -15,10 +15,10 @@ use tokio::time::timeout;
 
 use crate::cluster::certificates::Member;
 use crate::connection::session::Session;
-use crate::connection::{Connection, WRITE_LIMIT, sealed, write_all};
+use crate::connection::{Connection, WRITE_TIMEOUT, encrypt_if_tls, write_all};
 
 /// Size of the ciphertext read buffer.
-const SEALED_BYTES: usize = 256 * 1024;
+const CIPHERTEXT_BYTES: usize = 256 * 1024;
 /// Bytes of a file encrypted at a time. Estimated to fit in the CPU cache.
 const PIECE_BYTES: u64 = 128 * 1024;
 
@@ -67,30 +67,30 @@ impl Bulk {
     ///
     /// Fails if the connection is broken.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(session) = &self.session else { return self.read_sealed(|stream| stream.try_read(buffer)).await };
+        let Some(session) = &self.session else { return self.read_when_ready(|stream| stream.try_read(buffer)).await };
         loop {
             // Drain buffered plaintext first.
-            match session.open(&[], buffer)? {
+            match session.decrypt(&[], buffer)? {
                 Some(0) => {}
-                early => return Ok(early.unwrap_or_default()),
+                buffered => return Ok(buffered.unwrap_or_default()),
             }
             let read = |stream: &TcpStream| {
-                SEALED.with_borrow_mut(|sealed| {
-                    let room = buffer.len().min(sealed.len());
-                    let count = stream.try_read(sealed.get_mut(..room).unwrap_or_default())?;
-                    if count == 0 { Ok(None) } else { session.open(sealed.get(..count).unwrap_or_default(), buffer) }
+                CIPHERTEXT_BUFFER.with_borrow_mut(|sealed| {
+                    let capacity = buffer.len().min(sealed.len());
+                    let count = stream.try_read(sealed.get_mut(..capacity).unwrap_or_default())?;
+                    if count == 0 { Ok(None) } else { session.decrypt(sealed.get(..count).unwrap_or_default(), buffer) }
                 })
             };
-            match self.read_sealed(read).await? {
+            match self.read_when_ready(read).await? {
                 // A partial TLS record yields no plaintext.
                 Some(0) => {}
-                came => return Ok(came.unwrap_or_default()),
+                received => return Ok(received.unwrap_or_default()),
             }
         }
     }
 
     /// Calls `read` once the socket is readable, retrying on `WouldBlock`.
-    async fn read_sealed<T>(&self, mut read: impl FnMut(&TcpStream) -> io::Result<T>) -> io::Result<T> {
+    async fn read_when_ready<T>(&self, mut read: impl FnMut(&TcpStream) -> io::Result<T>) -> io::Result<T> {
         loop {
             self.stream.readable().await?;
             match read(&self.stream) {
@@ -104,9 +104,9 @@ impl Bulk {
     ///
     /// # Errors
     ///
-    /// Fails if the write stalls for [`WRITE_LIMIT`] or the connection is broken.
+    /// Fails if the write stalls for [`WRITE_TIMEOUT`] or the connection is broken.
     pub async fn write_all(&self, bytes: &[u8]) -> io::Result<()> {
-        write_all(&self.stream, &sealed(self.session.as_deref(), bytes)?).await
+        write_all(&self.stream, &encrypt_if_tls(self.session.as_deref(), bytes)?).await
     }
 
     /// Sends a byte range of `file`, with `sendfile` if the connection is unencrypted. Not cancel safe: discard the
@@ -121,7 +121,7 @@ impl Bulk {
         }
         let mut offset = part.start;
         while offset < part.end {
-            timeout(WRITE_LIMIT, self.stream.writable()).await??;
+            timeout(WRITE_TIMEOUT, self.stream.writable()).await??;
             let left = usize::try_from(part.end - offset).unwrap_or(usize::MAX);
             let send = || Ok(sendfile(&self.stream, file, Some(&mut offset), left)?);
             match self.stream.try_io(Interest::WRITABLE, send) {
@@ -149,5 +149,5 @@ impl Bulk {
 
 thread_local! {
     /// Ciphertext buffer shared by the thread's connections, each of which needs it for one read only.
-    static SEALED: RefCell<Vec<u8>> = RefCell::new(vec![0; SEALED_BYTES]);
+    static CIPHERTEXT_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CIPHERTEXT_BYTES]);
 }

@@ -71,11 +71,11 @@ impl Codec {
         match self {
             Self::Unknown { .. } => (Decoded::Messages(Vec::new()), None),
             Self::Frames(decoder) | Self::Neither(decoder) => {
-                let (messages, failure) = all(|| decoder.next_message());
+                let (messages, failure) = decode_all(|| decoder.next_message());
                 (Decoded::Messages(messages), failure.map(|failure| format!("bad frame: {failure}")))
             }
             Self::Lines(decoder) => {
-                let (lines, failure) = all(|| decoder.next_line());
+                let (lines, failure) = decode_all(|| decoder.next_line());
                 (Decoded::Lines(lines), failure.as_ref().map(bad_line))
             }
         }
@@ -101,7 +101,7 @@ fn bad_line(error: &LineError) -> String {
     format!("bad line: {error}{}", cause.unwrap_or_default())
 }
 
-fn all<T, E>(mut next: impl FnMut() -> Result<Option<T>, E>) -> (Vec<T>, Option<E>) {
+fn decode_all<T, E>(mut next: impl FnMut() -> Result<Option<T>, E>) -> (Vec<T>, Option<E>) {
     let mut decoded = Vec::new();
     loop {
         match next() {

@@ -8,7 +8,7 @@ use rustls::{AlertDescription, CertificateError, Connection as Tls, Error};
 use shared::wire::revocations::RevocationList;
 
 use crate::cluster::certificates::Member;
-use crate::cluster::credentials::Shown;
+use crate::cluster::credentials::TlsContext;
 use crate::cluster::revocations::Revocations;
 
 /// Maximum plaintext size of a TLS record (RFC 8446, section 5.1).
@@ -16,7 +16,7 @@ const RECORD_BYTES: usize = 16 * 1024;
 /// Overhead per TLS record: header, content type and tag (RFC 8446, sections 5.2 and 5.3).
 const OVERHEAD_BYTES: usize = 22;
 /// Error message for certificates issued by different CAs.
-const DIFFERENT: &str =
+const CA_MISMATCH: &str =
     "the remote and local certificates are from different clusters, or one predates a CA key rotation";
 
 /// An established TLS session, without its socket.
@@ -37,11 +37,11 @@ impl Session {
     /// # Errors
     ///
     /// Fails if the remote end did not present a member's certificate chain.
-    pub(super) fn new(mut tls: Tls, shown: &Shown) -> Result<Self, Error> {
+    pub(super) fn new(mut tls: Tls, tls_context: &TlsContext) -> Result<Self, Error> {
         let member = Member::of(tls.peer_certificates().unwrap_or_default())?;
         // No limit is needed: ciphertext is drained immediately.
         tls.set_buffer_limit(None);
-        let (revocations, authority) = (Arc::clone(&shown.revocations), shown.authority);
+        let (revocations, authority) = (Arc::clone(&tls_context.revocations), tls_context.authority);
         Ok(Self { tls: Mutex::new(tls), member, revocations, authority })
     }
 
@@ -51,7 +51,7 @@ impl Session {
     ///
     /// Fails if either machine was revoked or the CA key was rotated.
     pub(super) fn check(&self) -> io::Result<()> {
-        if !self.revocations.obeys(&self.authority) {
+        if !self.revocations.trusts(&self.authority) {
             return Err(io::Error::other("the cluster's CA key was rotated"));
         }
         if self.revocations.has_own() {
@@ -79,14 +79,14 @@ impl Session {
     /// # Errors
     ///
     /// Fails if the remote end has closed the session.
-    pub(super) fn seal(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+    pub(super) fn encrypt(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut tls = self.lock();
         tls.writer().write_all(bytes)?;
-        let mut sealed = Vec::with_capacity(bytes.len() + OVERHEAD_BYTES * (1 + bytes.len() / RECORD_BYTES));
+        let mut ciphertext = Vec::with_capacity(bytes.len() + OVERHEAD_BYTES * (1 + bytes.len() / RECORD_BYTES));
         while tls.wants_write() {
-            tls.write_tls(&mut sealed)?;
+            tls.write_tls(&mut ciphertext)?;
         }
-        Ok(sealed)
+        Ok(ciphertext)
     }
 
     /// Decrypts incoming records into `bytes`, after any plaintext buffered by earlier calls. Returns the byte count,
@@ -95,21 +95,21 @@ impl Session {
     /// # Errors
     ///
     /// Fails if a record was tampered with or the remote end sent a fatal alert.
-    pub(super) fn open(&self, mut sealed: &[u8], bytes: &mut [u8]) -> io::Result<Option<usize>> {
+    pub(super) fn decrypt(&self, mut ciphertext: &[u8], bytes: &mut [u8]) -> io::Result<Option<usize>> {
         self.check()?;
         let (mut tls, mut count) = (self.lock(), 0);
         loop {
-            let room = bytes.get_mut(count..).unwrap_or_default();
-            let has_room = !room.is_empty();
-            match tls.reader().read(room) {
+            let unfilled = bytes.get_mut(count..).unwrap_or_default();
+            let has_capacity = !unfilled.is_empty();
+            match tls.reader().read(unfilled) {
                 // The remote end sent `close_notify`.
-                Ok(0) if has_room && count == 0 => return Ok(None),
+                Ok(0) if has_capacity && count == 0 => return Ok(None),
                 Ok(more) => count += more,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
             // Data after `close_notify` is ignored.
-            if sealed.is_empty() || tls.read_tls(&mut sealed)? == 0 {
+            if ciphertext.is_empty() || tls.read_tls(&mut ciphertext)? == 0 {
                 return Ok(Some(count));
             }
             tls.process_new_packets().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, explain(&error)))?;
@@ -117,7 +117,7 @@ impl Session {
     }
 
     /// Peeks at the first byte of buffered plaintext.
-    pub(super) fn first(&self) -> Option<u8> {
+    pub(super) fn peek(&self) -> Option<u8> {
         self.lock().reader().fill_buf().ok()?.first().copied()
     }
 
@@ -127,15 +127,15 @@ impl Session {
 }
 
 /// Returns whether the remote certificate was issued by an untrusted CA key.
-pub(super) fn is_foreign(error: &Error) -> bool {
+pub(super) fn is_unknown_ca(error: &Error) -> bool {
     matches!(error, Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature))
 }
 
 /// Describes a TLS error for operators.
 pub(super) fn explain(error: &Error) -> String {
     let known = match error {
-        error if is_foreign(error) => DIFFERENT,
-        Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => DIFFERENT,
+        error if is_unknown_ca(error) => CA_MISMATCH,
+        Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => CA_MISMATCH,
         Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
             "the remote certificate has expired"
         }

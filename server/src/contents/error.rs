@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use shared::wire::manifest::ManifestError;
 
-use crate::contents::fault::Fault;
+use crate::contents::fault::BlobFault;
 
 /// An error while storing or reading a blob.
 #[derive(Debug, thiserror::Error)]
-pub enum ContentsError {
+pub enum BlobError {
     #[error("failed to {doing}")]
     Io {
         /// The failed operation, as a verb phrase such as "read a blob".
@@ -24,7 +24,7 @@ pub enum ContentsError {
         source: io::Error,
     },
     #[error("the content is missing or damaged: {0}")]
-    Bad(Fault),
+    Bad(BlobFault),
     /// The write would use space set aside for the disk reserve.
     #[error("not enough disk space")]
     NoRoom,
@@ -38,7 +38,7 @@ pub enum ContentsError {
     Interrupted,
 }
 
-impl ContentsError {
+impl BlobError {
     /// Returns a `map_err` adapter that adds the failed operation to an I/O error.
     pub fn io(doing: &'static str) -> impl FnOnce(io::Error) -> Self + Copy {
         move |source| Self::Io { doing, source }
@@ -61,3 +61,7 @@ impl ContentsError {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::BlobError as ContentsError;

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 /// The reason a stored blob cannot be served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum BlobFault {
     Missing,
     /// The file has the wrong size.
     Length {
@@ -37,7 +37,7 @@ impl Inode {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for BlobFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Missing => f.write_str("blob not found on disk"),
@@ -47,3 +47,7 @@ impl fmt::Display for Fault {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::BlobFault as Fault;

@@ -13,12 +13,12 @@ use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::manifest::{ManifestError, Root};
 use tracing::warn;
 
-use crate::contents::error::ContentsError;
-use crate::contents::fault::{Fault, Inode};
+use crate::contents::error::BlobError;
+use crate::contents::fault::{BlobFault, Inode};
 use crate::contents::open_file;
 
 /// Subdirectory of the blob directory that holds manifests.
-pub const MANIFESTS: &str = "manifests";
+pub const MANIFESTS_DIR: &str = "manifests";
 /// Read buffer size for chunking. Not tuned.
 const READ_BYTES: usize = 256 * 1024;
 
@@ -26,13 +26,13 @@ const READ_BYTES: usize = 256 * 1024;
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn keep(contents: &Path, content: ContentHash, size_bytes: u64, manifest: &Scanned) -> io::Result<()> {
+pub fn save(contents: &Path, content: ContentHash, size_bytes: u64, manifest: &Scanned) -> io::Result<()> {
     if Manifest::of_one_chunk(manifest.name, content, size_bytes).is_some() {
         return Ok(());
     }
-    fs::create_dir_all(contents.join(MANIFESTS))?;
+    fs::create_dir_all(contents.join(MANIFESTS_DIR))?;
     // Write and rename, so that readers never see a partial file.
-    let new = tempfile::NamedTempFile::new_in(contents.join(MANIFESTS))?;
+    let new = tempfile::NamedTempFile::new_in(contents.join(MANIFESTS_DIR))?;
     fs::write(new.path(), &manifest.bytes)?;
     new.persist(path(contents, content))?;
     Ok(())
@@ -48,22 +48,22 @@ pub fn read(
     name: Option<ManifestHash>,
     content: ContentHash,
     size_bytes: u64,
-) -> Result<Manifest, ContentsError> {
-    let any = || sound(&fs::read(path(contents, content)).ok()?, content);
-    if let Some(kept) = name.and_then(|name| kept(contents, name, content, size_bytes)).or_else(any) {
+) -> Result<Manifest, BlobError> {
+    let any = || parse_valid(&fs::read(path(contents, content)).ok()?, content);
+    if let Some(kept) = name.and_then(|name| load_cached(contents, name, content, size_bytes)).or_else(any) {
         return Ok(kept);
     }
-    anew(contents, content, size_bytes)
+    rebuild(contents, content, size_bytes)
 }
 
 /// Rebuilds a blob's manifest and tries to cache it. Performs blocking I/O.
 ///
 /// # Errors
 /// Fails if the blob is unreadable or damaged.
-pub fn anew(contents: &Path, content: ContentHash, size_bytes: u64) -> Result<Manifest, ContentsError> {
-    let (manifest, made) = cut(contents, content)?;
+pub fn rebuild(contents: &Path, content: ContentHash, size_bytes: u64) -> Result<Manifest, BlobError> {
+    let (manifest, scanned) = chunk_blob(contents, content)?;
     // Not fatal: on a full disk, the manifest is rebuilt next time.
-    if let Err(error) = keep(contents, content, size_bytes, &made) {
+    if let Err(error) = save(contents, content, size_bytes, &scanned) {
         warn!(%error, %content, "failed to save a blob's manifest");
     }
     Ok(manifest)
@@ -71,12 +71,12 @@ pub fn anew(contents: &Path, content: ContentHash, size_bytes: u64) -> Result<Ma
 
 /// Returns the cached manifest if its hash is `name`. Deletes a damaged one, such as after power loss, so that it gets
 /// rebuilt. Performs blocking I/O.
-pub fn kept(contents: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<Manifest> {
+pub fn load_cached(contents: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<Manifest> {
     let read = || {
         let bytes = fs::read(path(contents, content)).ok()?;
         let manifest = Manifest::from_bytes(name, &bytes);
-        if manifest.is_none() && sound(&bytes, content).is_none() {
-            forget(contents, content);
+        if manifest.is_none() && parse_valid(&bytes, content).is_none() {
+            remove(contents, content);
         }
         manifest
     };
@@ -84,18 +84,18 @@ pub fn kept(contents: &Path, name: ManifestHash, content: ContentHash, size_byte
 }
 
 /// Parses `bytes` as any valid manifest for the blob `content`.
-fn sound(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
+fn parse_valid(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
     let name = Manifest::root_of(bytes).map(Root::name)?;
     Manifest::from_bytes(name, bytes).filter(|manifest| manifest.content() == content)
 }
 
 /// Returns whether a blob has a cached manifest or, being a single chunk, needs none. Performs blocking I/O.
-pub fn is_kept(contents: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
+pub fn is_cached(contents: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
     path(contents, content).exists() || Manifest::of_one_chunk(name, content, size_bytes).is_some()
 }
 
 /// Deletes a blob's cached manifest. Performs blocking I/O.
-pub fn forget(contents: &Path, content: ContentHash) {
+pub fn remove(contents: &Path, content: ContentHash) {
     // Most blobs have no manifest file, and a leftover one is harmless.
     drop(fs::remove_file(path(contents, content)));
 }
@@ -104,14 +104,14 @@ pub fn forget(contents: &Path, content: ContentHash) {
 ///
 /// # Errors
 /// Fails if the blob cannot be read or chunked, or the manifest cannot be saved.
-pub fn make(contents: &Path, content: ContentHash) -> Result<Manifest, ContentsError> {
-    let (manifest, made) = cut(contents, content)?;
-    keep(contents, content, manifest.size_bytes(), &made).map_err(ContentsError::io("save a manifest"))?;
+pub fn create(contents: &Path, content: ContentHash) -> Result<Manifest, BlobError> {
+    let (manifest, scanned) = chunk_blob(contents, content)?;
+    save(contents, content, manifest.size_bytes(), &scanned).map_err(BlobError::io("save a manifest"))?;
     Ok(manifest)
 }
 
-fn cut(contents: &Path, content: ContentHash) -> Result<(Manifest, Scanned), ContentsError> {
-    let unreadable = ContentsError::io("read a blob");
+fn chunk_blob(contents: &Path, content: ContentHash) -> Result<(Manifest, Scanned), BlobError> {
+    let unreadable = BlobError::io("read a blob");
     let (mut file, found) = open_file(&contents.join(content.to_string()))?;
     let (mut scanner, mut hasher) = (Scanner::default(), blake3::Hasher::new());
     let mut buffer = vec![0; READ_BYTES];
@@ -125,13 +125,20 @@ fn cut(contents: &Path, content: ContentHash) -> Result<(Manifest, Scanned), Con
         hasher.update(read);
     }
     if hasher.finalize().as_bytes() != &content.0 {
-        return Err(ContentsError::Bad(Fault::Bytes { read: Inode::of(&found) }));
+        return Err(BlobError::Bad(BlobFault::Bytes { read: Inode::of(&found) }));
     }
-    let made = scanner.finish(content)?;
-    let manifest = Manifest::from_bytes(made.name, &made.bytes).ok_or(ManifestError::WrongName("a manifest"))?;
-    Ok((manifest, made))
+    let scan = scanner.finish(content)?;
+    let manifest = Manifest::from_bytes(scan.name, &scan.bytes).ok_or(ManifestError::WrongName("a manifest"))?;
+    Ok((manifest, scan))
 }
 
 fn path(contents: &Path, content: ContentHash) -> PathBuf {
-    contents.join(MANIFESTS).join(content.to_string())
+    contents.join(MANIFESTS_DIR).join(content.to_string())
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    MANIFESTS_DIR as MANIFESTS, create as make, is_cached as is_kept, load_cached as kept, rebuild as anew,
+    remove as forget, save as keep,
+};

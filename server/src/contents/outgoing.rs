@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use shared::content::manifest::{Manifest, Place};
+use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash, ManifestHash};
 use tokio::task::{self, JoinHandle};
 
-use crate::contents::error::ContentsError;
-use crate::contents::fault::{Fault, Inode};
+use crate::contents::error::BlobError;
+use crate::contents::fault::{BlobFault, Inode};
 use crate::contents::{manifests, open_file};
 
 /// Identifies a blob and the byte range to read.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct BlobRange {
     pub hash: ContentHash,
     /// Manifest hash, if the blob has been chunked.
     pub manifest: Option<ManifestHash>,
@@ -31,20 +31,20 @@ pub struct Wanted {
 
 /// A verifying blob reader that prefetches one chunk.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct BlobReader {
     /// The next block, or `None` at the end.
-    ahead: Option<Ahead>,
+    prefetch: Option<Prefetch>,
 }
 
 #[derive(Debug)]
-enum Ahead {
-    Here(Reading),
-    Coming(JoinHandle<Result<Reading, ContentsError>>),
+enum Prefetch {
+    Ready(ReadBlock),
+    Pending(JoinHandle<Result<ReadBlock, BlobError>>),
 }
 
 /// A verified block and the source of the remaining ones.
 #[derive(Debug)]
-struct Reading {
+struct ReadBlock {
     block: Bytes,
     source: Source,
 }
@@ -59,62 +59,62 @@ struct Source {
     next: u32,
 }
 
-impl Outgoing {
+impl BlobReader {
     /// Opens a blob in the directory `contents` and reads the first chunk of the range.
-    pub(super) async fn open(contents: PathBuf, wanted: Wanted) -> Result<Self, ContentsError> {
-        let first = task::spawn_blocking(move || Source::open(&contents, &wanted)?.read()).await;
-        Ok(Self { ahead: Some(Ahead::Here(first.map_err(|_panicked| ContentsError::Interrupted)??)) })
+    pub(super) async fn open(contents: PathBuf, range: BlobRange) -> Result<Self, BlobError> {
+        let first = task::spawn_blocking(move || Source::open(&contents, &range)?.read()).await;
+        Ok(Self { prefetch: Some(Prefetch::Ready(first.map_err(|_panicked| BlobError::Interrupted)??)) })
     }
 
     /// Converts the reader to a stream of blocks. The first error is passed to `report` and ends the stream.
     pub fn into_blocks(
         self,
-        report: impl Fn(&ContentsError) + Send + 'static,
-    ) -> impl Stream<Item = Result<Bytes, ContentsError>> + Send {
+        report: impl Fn(&BlobError) + Send + 'static,
+    ) -> impl Stream<Item = Result<Bytes, BlobError>> + Send {
         stream::unfold((self, report), async |(mut outgoing, report)| {
             let block = outgoing.next().await?;
             Some((block.inspect_err(&report), (outgoing, report)))
         })
     }
 
-    async fn next(&mut self) -> Option<Result<Bytes, ContentsError>> {
-        let read = match self.ahead.take()? {
-            Ahead::Here(first) => Ok(first),
-            Ahead::Coming(reading) => reading.await.unwrap_or(Err(ContentsError::Interrupted)),
+    async fn next(&mut self) -> Option<Result<Bytes, BlobError>> {
+        let read = match self.prefetch.take()? {
+            Prefetch::Ready(first) => Ok(first),
+            Prefetch::Pending(reading) => reading.await.unwrap_or(Err(BlobError::Interrupted)),
         };
-        let Reading { block, source } = match read {
+        let ReadBlock { block, source } = match read {
             Ok(reading) => reading,
             Err(error) => return Some(Err(error)),
         };
-        if source.place().is_some() {
-            self.ahead = Some(Ahead::Coming(task::spawn_blocking(move || source.read())));
+        if source.next_chunk().is_some() {
+            self.prefetch = Some(Prefetch::Pending(task::spawn_blocking(move || source.read())));
         }
         Some(Ok(block))
     }
 }
 
 impl Source {
-    fn open(contents: &Path, wanted: &Wanted) -> Result<Self, ContentsError> {
-        let (file, found) = open_file(&contents.join(wanted.hash.to_string()))?;
-        if found.len() != wanted.size_bytes {
-            return Err(ContentsError::Bad(Fault::Length { found: found.len(), expected: wanted.size_bytes }));
+    fn open(contents: &Path, range: &BlobRange) -> Result<Self, BlobError> {
+        let (file, found) = open_file(&contents.join(range.hash.to_string()))?;
+        if found.len() != range.size_bytes {
+            return Err(BlobError::Bad(BlobFault::Length { found: found.len(), expected: range.size_bytes }));
         }
-        let manifest = manifests::read(contents, wanted.manifest, wanted.hash, wanted.size_bytes)?;
-        let (part, next) = (wanted.part.clone(), manifest.chunk_at(wanted.part.start));
+        let manifest = manifests::read(contents, range.manifest, range.hash, range.size_bytes)?;
+        let (part, next) = (range.part.clone(), manifest.chunk_at(range.part.start));
         Ok(Self { file, inode: Inode::of(&found), manifest, part, next })
     }
 
     /// Returns the location of the next chunk, or `None` past the end of the range.
-    fn place(&self) -> Option<Place> {
+    fn next_chunk(&self) -> Option<ChunkLocation> {
         self.manifest.chunk(self.next).filter(|place| place.offset < self.part.end)
     }
 
-    fn read(mut self) -> Result<Reading, ContentsError> {
-        let Some(place) = self.place() else { return Ok(Reading { block: Bytes::new(), source: self }) };
+    fn read(mut self) -> Result<ReadBlock, BlobError> {
+        let Some(place) = self.next_chunk() else { return Ok(ReadBlock { block: Bytes::new(), source: self }) };
         let mut chunk = vec![0; usize::try_from(place.len_bytes).unwrap_or_default()];
-        self.file.read_exact_at(&mut chunk, place.offset).map_err(|error| self.unreadable(error))?;
+        self.file.read_exact_at(&mut chunk, place.offset).map_err(|error| self.read_error(error))?;
         if place.hash != ChunkHash(*blake3::hash(&chunk).as_bytes()) {
-            return Err(ContentsError::Bad(Fault::Bytes { read: self.inode }));
+            return Err(BlobError::Bad(BlobFault::Bytes { read: self.inode }));
         }
         self.next += 1;
         let within = |offset: u64| {
@@ -122,14 +122,18 @@ impl Source {
             usize::try_from(offset).unwrap_or_default()
         };
         let block = Bytes::from(chunk).slice(within(self.part.start)..within(self.part.end));
-        Ok(Reading { block, source: self })
+        Ok(ReadBlock { block, source: self })
     }
 
-    fn unreadable(&self, error: std::io::Error) -> ContentsError {
+    fn read_error(&self, error: std::io::Error) -> BlobError {
         if error.kind() != ErrorKind::UnexpectedEof {
-            return ContentsError::io("read a blob")(error);
+            return BlobError::io("read a blob")(error);
         }
         let found = self.file.metadata().map_or(0, |now| now.len());
-        ContentsError::Bad(Fault::Length { found, expected: self.manifest.size_bytes() })
+        BlobError::Bad(BlobFault::Length { found, expected: self.manifest.size_bytes() })
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{BlobRange as Wanted, BlobReader as Outgoing};

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tracing::{info, warn};
 
-use crate::contents::error::ContentsError;
+use crate::contents::error::BlobError;
 
 /// Name of the file that holds the disk reserve.
-pub const BALLAST: &str = "reserve";
+pub const RESERVE_FILE: &str = "reserve";
 /// Delay before retrying a failed allocation of the reserve.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
 /// Buffer for filling the reserve file where `fallocate` is unsupported.
@@ -24,33 +24,33 @@ static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// Free-space accounting for one data directory.
 #[derive(Debug)]
-pub struct Space {
+pub struct DiskSpace {
     dir: PathBuf,
     ballast: PathBuf,
     /// Configured size of the reserve. 0 disables it.
     reserve_bytes: u64,
     /// A blocking mutex suffices because the file system calls made under it are short.
-    held: Mutex<Held>,
+    held: Mutex<Reserve>,
     /// Whether uploads are refused.
     is_low: AtomicBool,
 }
 
 /// State of the reserve file.
 #[derive(Debug, Default)]
-struct Held {
+struct Reserve {
     /// Allocated size, or 0 while released.
     bytes: u64,
     /// Retry time and error message of the last failed allocation.
     failed: Option<(Instant, String)>,
 }
 
-impl Space {
+impl DiskSpace {
     /// Starts tracking `dir`, releasing an existing reserve immediately if the disk is full. Performs blocking I/O.
     pub fn open(dir: &Path, reserve_bytes: u64) -> Self {
-        let ballast = dir.join(BALLAST);
+        let ballast = dir.join(RESERVE_FILE);
         let space = Self {
             dir: dir.to_owned(),
-            held: Mutex::new(Held { bytes: held_by(&ballast, reserve_bytes), failed: None }),
+            held: Mutex::new(Reserve { bytes: existing_reserve(&ballast, reserve_bytes), failed: None }),
             ballast,
             reserve_bytes,
             is_low: AtomicBool::new(false),
@@ -63,14 +63,14 @@ impl Space {
     ///
     /// # Errors
     /// Fails if free space cannot be queried or the reserve cannot be allocated.
-    pub fn tend(&self) -> Result<(), ContentsError> {
+    pub fn tend(&self) -> Result<(), BlobError> {
         let mut held = self.lock();
         let (free, margin) = (self.free()?, self.margin());
         let mut made = Ok(());
         if free < margin {
-            self.give_up(&mut held);
+            self.release(&mut held);
         } else if held.bytes == 0 && self.reserve_bytes > 0 && free >= self.with_reserve(margin.saturating_mul(2)) {
-            made = self.make(&mut held);
+            made = self.allocate(&mut held);
         }
         let total = self.free()?.saturating_add(held.bytes);
         // Hysteresis: leaving the low state takes more free space than entering it.
@@ -84,7 +84,7 @@ impl Space {
         self.is_low.load(Ordering::Relaxed)
     }
 
-    /// Returns the condition message to show while [`Space::is_low`] is true.
+    /// Returns the condition message to show while [`DiskSpace::is_low`] is true.
     pub fn explain(&self) -> String {
         let mib = self.with_reserve(self.margin()).div_ceil(1 << 20);
         let dir = self.dir.display();
@@ -103,7 +103,7 @@ impl Space {
     pub fn make_room(&self) {
         // If the query fails, let the write itself report any problem.
         if self.free().is_ok_and(|free| free < self.margin()) {
-            self.give_up(&mut self.lock());
+            self.release(&mut self.lock());
         }
     }
 
@@ -111,19 +111,19 @@ impl Space {
     /// cannot lock others out; each write is checked again. Performs blocking I/O.
     ///
     /// # Errors
-    /// Returns [`ContentsError::NoRoom`], or an I/O error if free space cannot be queried.
-    pub fn admit(&self, bytes: u64) -> Result<(), ContentsError> {
-        if self.is_low() { Err(ContentsError::NoRoom) } else { self.check(bytes) }
+    /// Returns [`BlobError::NoRoom`], or an I/O error if free space cannot be queried.
+    pub fn admit(&self, bytes: u64) -> Result<(), BlobError> {
+        if self.is_low() { Err(BlobError::NoRoom) } else { self.check(bytes) }
     }
 
     /// Checks that writing `bytes` leaves both the reserve and the margin free. Without the margin, an upload that is
     /// eventually refused would first trigger release of the reserve. Performs blocking I/O.
     ///
     /// # Errors
-    /// Returns [`ContentsError::NoRoom`], or an I/O error if free space cannot be queried.
-    pub(super) fn check(&self, bytes: u64) -> Result<(), ContentsError> {
+    /// Returns [`BlobError::NoRoom`], or an I/O error if free space cannot be queried.
+    pub(super) fn check(&self, bytes: u64) -> Result<(), BlobError> {
         let needed = self.with_reserve(self.margin().saturating_add(bytes));
-        if self.total()? < needed { Err(ContentsError::NoRoom) } else { Ok(()) }
+        if self.total()? < needed { Err(BlobError::NoRoom) } else { Ok(()) }
     }
 
     fn with_reserve(&self, bytes: u64) -> u64 {
@@ -131,13 +131,13 @@ impl Space {
     }
 
     /// Returns the free bytes plus those held by the reserve file.
-    fn total(&self) -> Result<u64, ContentsError> {
+    fn total(&self) -> Result<u64, BlobError> {
         let held = self.lock().bytes;
         Ok(self.free()?.saturating_add(held))
     }
 
-    fn free(&self) -> Result<u64, ContentsError> {
-        let disk = statvfs(&self.dir).map_err(io::Error::from).map_err(ContentsError::io("query free disk space"))?;
+    fn free(&self) -> Result<u64, BlobError> {
+        let disk = statvfs(&self.dir).map_err(io::Error::from).map_err(BlobError::io("query free disk space"))?;
         // Some file systems report no capacity; rely on write errors there.
         Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
     }
@@ -147,7 +147,7 @@ impl Space {
         self.reserve_bytes / 4
     }
 
-    fn give_up(&self, held: &mut Held) {
+    fn release(&self, held: &mut Reserve) {
         if held.bytes == 0 {
             return;
         }
@@ -160,34 +160,35 @@ impl Space {
         }
     }
 
-    fn make(&self, held: &mut Held) -> Result<(), ContentsError> {
-        let failed = |why: &str| Err(ContentsError::io("allocate the disk reserve")(io::Error::other(why.to_owned())));
-        if let Some((_, why)) = held.failed.as_ref().filter(|(retry_at, _)| Instant::now() < *retry_at) {
-            return failed(why);
+    fn allocate(&self, held: &mut Reserve) -> Result<(), BlobError> {
+        let failed =
+            |reason: &str| Err(BlobError::io("allocate the disk reserve")(io::Error::other(reason.to_owned())));
+        if let Some((_, reason)) = held.failed.as_ref().filter(|(retry_at, _)| Instant::now() < *retry_at) {
+            return failed(reason);
         }
         match File::create(&self.ballast).and_then(|file| fill(&file, self.reserve_bytes)) {
             Ok(()) => {
-                *held = Held { bytes: self.reserve_bytes, failed: None };
+                *held = Reserve { bytes: self.reserve_bytes, failed: None };
                 let mib = self.reserve_bytes >> 20;
                 info!("[Store] reserved {mib} MiB of disk space for deletions and shutdown (--disk-reserve-bytes)");
                 Ok(())
             }
             Err(error) => {
                 drop(fs::remove_file(&self.ballast));
-                let why = error.to_string();
-                held.failed = Some((Instant::now() + RETRY_AFTER, why.clone()));
-                failed(&why)
+                let reason = error.to_string();
+                held.failed = Some((Instant::now() + RETRY_AFTER, reason.clone()));
+                failed(&reason)
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held> {
+    fn lock(&self) -> MutexGuard<'_, Reserve> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns the size of an existing reserve file. Deletes it and returns 0 if it is sparse or has the wrong size.
-fn held_by(ballast: &Path, reserve_bytes: u64) -> u64 {
+fn existing_reserve(ballast: &Path, reserve_bytes: u64) -> u64 {
     let Ok(found) = fs::metadata(ballast) else { return 0 };
     if reserve_bytes > 0 && found.len() == reserve_bytes && found.blocks().saturating_mul(512) >= reserve_bytes {
         return reserve_bytes;
@@ -213,6 +214,10 @@ fn fill(file: &File, bytes: u64) -> io::Result<()> {
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{DiskSpace as Space, RESERVE_FILE as BALLAST};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -222,9 +227,9 @@ mod tests {
     #[test]
     fn reserve_file_follows_configured_size() {
         let dir = tempfile::tempdir().unwrap();
-        let ballast = || fs::metadata(dir.path().join(BALLAST)).map(|found| found.len()).ok();
+        let ballast = || fs::metadata(dir.path().join(RESERVE_FILE)).map(|found| found.len()).ok();
         let open = |bytes| {
-            let space = Space::open(dir.path(), bytes);
+            let space = DiskSpace::open(dir.path(), bytes);
             space.tend().unwrap();
             assert!(!space.is_low());
         };
@@ -235,40 +240,40 @@ mod tests {
         open(0);
         assert_eq!(ballast(), None);
         // A sparse copy reserves nothing.
-        File::create(dir.path().join(BALLAST)).unwrap().set_len(MIB).unwrap();
-        assert_eq!(held_by(&dir.path().join(BALLAST), MIB), 0);
+        File::create(dir.path().join(RESERVE_FILE)).unwrap().set_len(MIB).unwrap();
+        assert_eq!(existing_reserve(&dir.path().join(RESERVE_FILE), MIB), 0);
     }
 
     #[test]
     fn declared_size_reserves_no_space() {
         let dir = tempfile::tempdir().unwrap();
-        let space = Space::open(dir.path(), 0);
+        let space = DiskSpace::open(dir.path(), 0);
         let all = space.free().unwrap();
         for _ in 0..20 {
             space.admit(all / 2).unwrap();
         }
         space.check(1000).unwrap();
-        assert!(matches!(space.admit(u64::MAX), Err(ContentsError::NoRoom)));
+        assert!(matches!(space.admit(u64::MAX), Err(BlobError::NoRoom)));
     }
 
     #[test]
     fn failed_allocation_is_retried_after_a_delay() {
         let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join(BALLAST)).unwrap();
-        let space = Space::open(dir.path(), MIB);
+        fs::create_dir(dir.path().join(RESERVE_FILE)).unwrap();
+        let space = DiskSpace::open(dir.path(), MIB);
         assert!(space.tend().is_err());
-        fs::remove_dir(dir.path().join(BALLAST)).unwrap();
+        fs::remove_dir(dir.path().join(RESERVE_FILE)).unwrap();
         // The retry delay has not passed yet.
         assert!(space.tend().is_err());
-        assert!(!dir.path().join(BALLAST).exists() && !space.is_low());
+        assert!(!dir.path().join(RESERVE_FILE).exists() && !space.is_low());
     }
 
     #[test]
     fn huge_reserve_refuses_all_uploads() {
         let dir = tempfile::tempdir().unwrap();
-        let space = Space::open(dir.path(), u64::MAX);
+        let space = DiskSpace::open(dir.path(), u64::MAX);
         space.tend().unwrap();
         assert!(space.is_low() && !space.explain().is_empty());
-        assert!(matches!(space.admit(1), Err(ContentsError::NoRoom)));
+        assert!(matches!(space.admit(1), Err(BlobError::NoRoom)));
     }
 }

@@ -12,7 +12,7 @@ use crate::db::{DbError, succession};
 /// How long a statement waits for another process's database lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Capacity of each connection's prepared statement cache.
-const STATEMENTS: usize = 64;
+const STATEMENT_CACHE_SIZE: usize = 64;
 
 /// Whether other processes can open the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,18 +28,18 @@ pub(super) enum Access {
 /// # Errors
 /// Returns [`DbError::Damaged`] with the first problem found, or a read error.
 pub fn quick_check(connection: &Connection) -> Result<(), DbError> {
-    let said: String = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
-    if said == "ok" { Ok(()) } else { Err(DbError::Damaged(said.lines().collect::<Vec<_>>().join(" "))) }
+    let report: String = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
+    if report == "ok" { Ok(()) } else { Err(DbError::Damaged(report.lines().collect::<Vec<_>>().join(" "))) }
 }
 
 /// Returns the path of a database's write-ahead log (WAL).
-pub fn log_of(path: &Path) -> PathBuf {
+pub fn wal_path(path: &Path) -> PathBuf {
     PathBuf::from(format!("{}-wal", path.display()))
 }
 
 /// Returns whether the database has a non-empty WAL.
-pub fn has_log(path: &Path) -> bool {
-    std::fs::metadata(log_of(path)).is_ok_and(|log| log.len() > 0)
+pub fn has_wal(path: &Path) -> bool {
+    std::fs::metadata(wal_path(path)).is_ok_and(|log| log.len() > 0)
 }
 
 /// Returns whether the database file is missing or empty, in which case SQLite would delete its WAL.
@@ -49,11 +49,11 @@ pub fn is_empty(path: &Path) -> bool {
 
 /// Opens the write connection, falling back to exclusive access if there is no space for the `-shm` file.
 pub(super) fn connect_writer(path: &Path) -> Result<(Access, Connection), DbError> {
-    refuse_foreign_log(path)?;
+    reject_mismatched_wal(path)?;
     let failed = |source| DbError::Open { path: path.to_owned(), source };
     match connect(path, Access::Shared) {
         Ok(connection) => Ok((Access::Shared, connection)),
-        Err(error) if may_lack_room(&error) => {
+        Err(error) if may_be_disk_full(&error) => {
             let connection = connect(path, Access::Exclusive).map_err(|_same| failed(error))?;
             warn!(path = %path.display(), "no disk space for the database's -shm file; other processes cannot read the database");
             Ok((Access::Exclusive, connection))
@@ -62,20 +62,20 @@ pub(super) fn connect_writer(path: &Path) -> Result<(Access, Connection), DbErro
     }
 }
 
-fn refuse_foreign_log(path: &Path) -> Result<(), DbError> {
-    if is_empty(path) && has_log(path) {
+fn reject_mismatched_wal(path: &Path) -> Result<(), DbError> {
+    if is_empty(path) && has_wal(path) {
         return Err(DbError::Damaged("a write-ahead log exists, but the database file is missing or empty".to_owned()));
     }
-    succession::check(path, &log_of(path))
+    succession::check(path, &wal_path(path))
 }
 
 /// Opens an idle database read-only. A cleanly closed database is left untouched. Performs blocking I/O.
 ///
 /// # Errors
 /// Fails if the database cannot be opened.
-pub fn open_to_read(path: &Path) -> Result<Connection, DbError> {
-    refuse_foreign_log(path)?;
-    if has_log(path) {
+pub fn open_read_only(path: &Path) -> Result<Connection, DbError> {
+    reject_mismatched_wal(path)?;
+    if has_wal(path) {
         return connect_reader(path, Access::Shared);
     }
     // With no WAL to replay, immutable mode stops SQLite from creating its auxiliary files.
@@ -85,7 +85,7 @@ pub fn open_to_read(path: &Path) -> Result<Connection, DbError> {
     opened.map_err(|source| DbError::Open { path: path.to_owned(), source })
 }
 
-fn may_lack_room(error: &rusqlite::Error) -> bool {
+fn may_be_disk_full(error: &rusqlite::Error) -> bool {
     let code = error.sqlite_error_code();
     matches!(code, Some(ErrorCode::DiskFull | ErrorCode::SystemIoFailure | ErrorCode::CannotOpen))
 }
@@ -97,37 +97,37 @@ fn open_file(path: &Path, flags: OpenFlags, access: Access) -> rusqlite::Result<
         Access::Exclusive => Connection::open_with_flags_and_vfs(path, flags, "unix-excl")?,
     };
     connection.busy_timeout(BUSY_TIMEOUT)?;
-    connection.set_prepared_statement_cache_capacity(STATEMENTS);
+    connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
     Ok(connection)
 }
 
 /// Opens a write connection that does not checkpoint on close, because the WAL may belong to a different file. Call
-/// [`use_log`] once the database is validated.
+/// [`enable_wal`] once the database is validated.
 pub(super) fn connect(path: &Path, access: Access) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let connection = open_file(path, flags, access)?;
-    keep_log(&connection)?;
+    keep_wal_on_close(&connection)?;
     // FULL syncs the WAL on every commit, so commits survive power loss.
     connection.execute_batch("PRAGMA synchronous = FULL; PRAGMA foreign_keys = ON;")?;
     // Fails if there is no space for SQLite's auxiliary files.
-    look(&connection)?;
+    probe(&connection)?;
     Ok(connection)
 }
 
 /// Enables WAL mode and checkpointing on close. Call only after validating the database.
-pub(super) fn use_log(connection: &Connection) -> rusqlite::Result<()> {
+pub(super) fn enable_wal(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA journal_mode = WAL")?;
     // The first read creates the WAL.
-    look(connection)?;
+    probe(connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false).map(drop)
 }
 
-fn look(connection: &Connection) -> rusqlite::Result<()> {
+fn probe(connection: &Connection) -> rusqlite::Result<()> {
     connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_row| Ok(()))
 }
 
 /// Stops SQLite from checkpointing and deleting the WAL on close.
-pub(super) fn keep_log(connection: &Connection) -> rusqlite::Result<()> {
+pub(super) fn keep_wal_on_close(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).map(drop)
 }
 
@@ -135,3 +135,7 @@ pub(super) fn connect_reader(path: &Path, access: Access) -> Result<Connection, 
     let opened = open_file(path, OpenFlags::SQLITE_OPEN_READ_ONLY, access);
     opened.map_err(|source| DbError::Open { path: path.to_owned(), source })
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{has_wal as has_log, open_read_only as open_to_read, wal_path as log_of};

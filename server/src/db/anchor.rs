@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 /// Paths and the inodes they referred to when opened.
 #[derive(Debug, Clone, Default)]
-pub struct Anchor {
+pub struct InodeGuard {
     files: Vec<(PathBuf, Inode)>,
 }
 
 /// Device and inode number.
 type Inode = (u64, u64);
 
-impl Anchor {
+impl InodeGuard {
     /// Records the inodes of the `paths` that exist. Performs blocking I/O.
     pub fn of(paths: impl IntoIterator<Item = PathBuf>) -> Self {
         let found = paths.into_iter().filter_map(|path| inode(&path).ok().map(|inode| (path, inode)));
@@ -36,3 +36,7 @@ impl Anchor {
 fn inode(path: &Path) -> io::Result<Inode> {
     fs::metadata(path).map(|found| (found.dev(), found.ino()))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::InodeGuard as Anchor;

@@ -13,7 +13,7 @@ pub fn is_usable(path: &Path) -> bool {
 ///
 /// # Errors
 /// Fails if a file cannot be renamed.
-pub fn set_aside(path: &Path) -> std::io::Result<PathBuf> {
+pub fn quarantine(path: &Path) -> std::io::Result<PathBuf> {
     let aside = free_name(path);
     for (from, to) in parts(path).iter().zip(parts(&aside)) {
         match std::fs::rename(from, to) {
@@ -38,3 +38,7 @@ fn parts(path: &Path) -> [PathBuf; 3] {
 fn beside(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(format!("{}{suffix}", path.display()))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::quarantine as set_aside;

@@ -17,17 +17,17 @@ use tokio::sync::Semaphore;
 use tokio::task;
 use tracing::warn;
 
-use crate::contents::{Contents, DAMAGED};
-use crate::db::aside::{is_usable, set_aside};
+use crate::contents::{BlobStore, DAMAGED_DIR};
+use crate::db::aside::{is_usable, quarantine};
 use crate::db::{Db, DbError};
 use crate::export::ExportError;
-use crate::export::memory::{self, Exported, NO_VERSION};
+use crate::export::memory::{self, ExportRecord, NO_VERSION};
 use crate::export::names;
-use crate::export::replacing::{self, MINE, NEW, has_any, has_content, hash_of, replace, settle};
+use crate::export::replacing::{self, MINE, TEMP_NAME, clean_up_displaced, has_any_hash, has_hash, hash_of, replace};
 
 /// The optional export directory and its state database.
 #[derive(Debug, Clone)]
-pub(super) struct Folder {
+pub(super) struct ExportDir {
     root: Option<Arc<Dir>>,
     /// Prevents other processes from exporting to the same directory.
     _lock: Option<Arc<File>>,
@@ -35,10 +35,10 @@ pub(super) struct Folder {
     path: PathBuf,
     db: Db,
     /// Serialises exports, because a file's name depends on the files already exported.
-    turn: Arc<Semaphore>,
+    write_lock: Arc<Semaphore>,
 }
 
-impl Folder {
+impl ExportDir {
     /// Opens the directory `path` and the database `state`. `task` identifies the export configuration; if it has
     /// changed, all files are exported again. Blocking.
     ///
@@ -55,8 +55,8 @@ impl Folder {
         });
         let path = path.map_or_else(PathBuf::new, Path::to_owned);
         let (root, lock) = root.transpose().map_err(unusable(&path))?.unzip();
-        let db = open_memory(state, task)?;
-        Ok(Self { root, _lock: lock, path, db, turn: Arc::new(Semaphore::new(1)) })
+        let db = open_state(state, task)?;
+        Ok(Self { root, _lock: lock, path, db, write_lock: Arc::new(Semaphore::new(1)) })
     }
 
     /// Closes the state database, waiting at most `limit`.
@@ -68,33 +68,33 @@ impl Folder {
     ///
     /// # Errors
     /// Fails on a database error.
-    pub(super) async fn exported(&self, file: &FileId) -> Result<Option<Exported>, ExportError> {
+    pub(super) async fn exported(&self, file: &FileId) -> Result<Option<ExportRecord>, ExportError> {
         let file = file.clone();
         Ok(self.db.read(move |connection| memory::find(connection, &file)).await?)
     }
 
-    /// Exports a version from the blob directory `contents`. Returns the exported path, or the blob's path if there is
+    /// Exports a version from the blob directory `blob_dir`. Returns the exported path, or the blob's path if there is
     /// no export directory.
     ///
     /// # Errors
     /// Fails on an I/O or database error.
-    pub(super) async fn put(&self, update: Arc<FileUpdate>, contents: Arc<Path>) -> Result<PathBuf, ExportError> {
-        let _turn = self.turn.acquire().await;
+    pub(super) async fn put(&self, update: Arc<FileUpdate>, blob_dir: Arc<Path>) -> Result<PathBuf, ExportError> {
+        let _permit = self.write_lock.acquire().await;
         let owner = update.owner.as_ref().map_or_else(|| "_".to_owned(), |owner| names::component(owner.as_str()));
         let plain = names::component(&update.name);
         let (file, key, of) = (update.file.clone(), names::key(&plain), owner.clone());
-        let rivals = move |connection: &Connection| {
-            Ok::<_, DbError>((memory::find(connection, &file)?, memory::rivals(connection, &of, &key, &file)?))
+        let collisions = move |connection: &Connection| {
+            Ok::<_, DbError>((memory::find(connection, &file)?, memory::name_collisions(connection, &of, &key, &file)?))
         };
-        let (former, rivals) = self.db.read(rivals).await?;
-        let former = former.filter(Exported::is_there);
+        let (previous, collisions) = self.db.read(collisions).await?;
+        let previous = previous.filter(ExportRecord::is_present);
         // The oldest file gets the unsuffixed name. IDs are time-ordered, so all machines agree.
-        let is_first = rivals.first().is_none_or(|(file, _)| *file > update.file);
+        let is_first = collisions.first().is_none_or(|(file, _)| *file > update.file);
         if is_first {
             for (file, exported) in
-                rivals.into_iter().filter(|(_, exported)| names::key(&exported.name) == names::key(&plain))
+                collisions.into_iter().filter(|(_, exported)| names::key(&exported.name) == names::key(&plain))
             {
-                self.give_way(file, exported, &contents).await?;
+                self.add_id_suffix(file, exported, &blob_dir).await?;
             }
         }
         let mut name = if is_first { plain.clone() } else { names::with_id(&plain, &update.file) };
@@ -102,16 +102,16 @@ impl Folder {
             name = names::with_id(&name, &update.file);
         }
         let content = update.content.map(|content| content.to_string()).unwrap_or_default();
-        let exported = Exported { version: update.version, is_done: false, content, owner, name };
-        let (file, now) = (update.file.clone(), exported.clone());
-        let mut former: Vec<_> = former.into_iter().collect();
-        former.extend(self.db.write(move |connection| memory::begins(connection, &file, &now)).await?);
+        let exported = ExportRecord { version: update.version, is_done: false, content, owner, name };
+        let (file, current) = (update.file.clone(), exported.clone());
+        let mut previous: Vec<_> = previous.into_iter().collect();
+        previous.extend(self.db.write(move |connection| memory::record_attempt(connection, &file, &current)).await?);
         let place = self.path.join(&exported.owner).join(&exported.name);
-        let place = if self.root.is_some() { place } else { contents.join(&exported.content) };
-        let (folder, now) = (self.clone(), exported.clone());
-        aside(move || folder.write(&contents, &now, &former)).await?;
+        let place = if self.root.is_some() { place } else { blob_dir.join(&exported.content) };
+        let (folder, current) = (self.clone(), exported.clone());
+        run_blocking(move || folder.write(&blob_dir, &current, &previous)).await?;
         let (file, key) = (update.file.clone(), names::key(&plain));
-        self.db.write(move |connection| memory::remember(connection, &file, &exported, &key)).await?;
+        self.db.write(move |connection| memory::save(connection, &file, &exported, &key)).await?;
         Ok(place)
     }
 
@@ -119,13 +119,13 @@ impl Folder {
     ///
     /// # Errors
     /// Fails on an I/O or database error.
-    pub(super) async fn put_back(&self, update: Arc<FileUpdate>, contents: Arc<Path>) -> Result<(), ExportError> {
-        let Some(known) = self.exported(&update.file).await?.filter(Exported::is_there) else { return Ok(()) };
+    pub(super) async fn restore(&self, update: Arc<FileUpdate>, blob_dir: Arc<Path>) -> Result<(), ExportError> {
+        let Some(known) = self.exported(&update.file).await?.filter(ExportRecord::is_present) else { return Ok(()) };
         let folder = self.clone();
-        if aside(move || folder.is_gone(&known)).await? {
+        if run_blocking(move || folder.is_missing(&known)).await? {
             let (file, version) = (update.file.clone(), update.version);
-            self.put(update, contents).await?;
-            self.done(file, version).await?;
+            self.put(update, blob_dir).await?;
+            self.mark_done(file, version).await?;
         }
         Ok(())
     }
@@ -135,81 +135,87 @@ impl Folder {
     /// # Errors
     /// Fails on an I/O or database error.
     pub(super) async fn remove(&self, update: &FileUpdate) -> Result<(), ExportError> {
-        let _turn = self.turn.acquire().await;
+        let _permit = self.write_lock.acquire().await;
         let file = update.file.clone();
         let known = move |connection: &Connection| {
             Ok::<_, DbError>((memory::find(connection, &file)?, memory::attempts(connection, &file)?))
         };
-        let (former, attempts) = self.db.read(known).await?;
-        let former: Vec<_> = former.into_iter().chain(attempts).collect();
-        if former.is_empty() {
+        let (previous, attempts) = self.db.read(known).await?;
+        let previous: Vec<_> = previous.into_iter().chain(attempts).collect();
+        if previous.is_empty() {
             return Ok(());
         }
         let folder = self.clone();
-        aside(move || folder.take_away(&former)).await?;
+        run_blocking(move || folder.remove_exports(&previous)).await?;
         // Record the version, so that an older one cannot be exported later.
         let (file, version) = (update.file.clone(), update.version);
         let none =
-            Exported { version, is_done: false, content: String::new(), owner: String::new(), name: String::new() };
-        Ok(self.db.write(move |connection| memory::remember(connection, &file, &none, "")).await?)
+            ExportRecord { version, is_done: false, content: String::new(), owner: String::new(), name: String::new() };
+        Ok(self.db.write(move |connection| memory::save(connection, &file, &none, "")).await?)
     }
 
     /// Records that a version was exported and its hook succeeded.
     ///
     /// # Errors
     /// Fails on a database error.
-    pub(super) async fn done(&self, file: FileId, version: Version) -> Result<(), ExportError> {
-        Ok(self.db.write(move |connection| memory::done(connection, &file, version)).await?)
+    pub(super) async fn mark_done(&self, file: FileId, version: Version) -> Result<(), ExportError> {
+        Ok(self.db.write(move |connection| memory::mark_done(connection, &file, version)).await?)
     }
 
     /// Whether another exported file uses `name`, either as its own name or through a collision suffix.
-    async fn is_taken(&self, owner: &str, name: &str, but: &FileId) -> Result<bool, ExportError> {
-        let (owner, name, but) = (owner.to_owned(), name.to_owned(), but.clone());
-        Ok(self.db.read(move |connection| memory::is_taken(connection, &owner, &name, &but)).await?)
+    async fn is_taken(&self, owner: &str, name: &str, except: &FileId) -> Result<bool, ExportError> {
+        let (owner, name, except) = (owner.to_owned(), name.to_owned(), except.clone());
+        Ok(self.db.read(move |connection| memory::is_taken(connection, &owner, &name, &except)).await?)
     }
 
     /// Adds an ID suffix to an exported file, to free its name for an older file.
-    async fn give_way(&self, file: FileId, exported: Exported, contents: &Arc<Path>) -> Result<(), ExportError> {
+    async fn add_id_suffix(
+        &self,
+        file: FileId,
+        exported: ExportRecord,
+        blob_dir: &Arc<Path>,
+    ) -> Result<(), ExportError> {
         let name = names::with_id(&exported.name, &file);
-        let (folder, former, now) = (self.clone(), exported.clone(), Exported { name: name.clone(), ..exported });
-        let contents = Arc::clone(contents);
-        aside(move || folder.rename(&contents, &former, &now)).await?;
+        let (folder, previous, current) =
+            (self.clone(), exported.clone(), ExportRecord { name: name.clone(), ..exported });
+        let blob_dir = Arc::clone(blob_dir);
+        run_blocking(move || folder.rename(&blob_dir, &previous, &current)).await?;
         Ok(self.db.write(move |connection| memory::rename(connection, &file, &name)).await?)
     }
 
     // Blocking file system operations.
 
     /// Copies a blob into the export directory and removes the file's previous exports and interrupted attempts, listed
-    /// in `former`.
-    fn write(&self, contents: &Path, now: &Exported, former: &[Exported]) -> io::Result<()> {
+    /// in `previous`.
+    fn write(&self, blob_dir: &Path, current: &ExportRecord, previous: &[ExportRecord]) -> io::Result<()> {
         let Some(root) = &self.root else {
-            return check(contents, &now.content);
+            return verify_blob(blob_dir, &current.content);
         };
-        let dir = make_dir(root, &now.owner)?;
-        let ours = contents_at(now, former);
-        settle(&dir, &now.name, &ours)?;
-        if !has_content(&dir, &now.name, &now.content)? {
-            copy(&contents.join(&now.content), &dir, &now.name)?;
+        let dir = make_dir(root, &current.owner)?;
+        let ours = hashes_at(current, previous);
+        clean_up_displaced(&dir, &current.name, &ours)?;
+        if !has_hash(&dir, &current.name, &current.content)? {
+            copy(&blob_dir.join(&current.content), &dir, &current.name)?;
             // The blob may have been corrupted since it was downloaded.
-            if !has_content(&dir, NEW, &now.content)? {
-                check(contents, &now.content)?;
-                return Err(io::Error::other(format!("the exported copy of {} failed verification", now.name)));
+            if !has_hash(&dir, TEMP_NAME, &current.content)? {
+                verify_blob(blob_dir, &current.content)?;
+                return Err(io::Error::other(format!("the exported copy of {} failed verification", current.name)));
             }
-            replace(&dir, &now.name, &ours)?;
+            replace(&dir, &current.name, &ours)?;
             sync(&dir)?;
         }
-        let elsewhere: Vec<_> = former.iter().filter(|former| !former.same_place(now)).cloned().collect();
-        self.take_away(&elsewhere)
+        let elsewhere: Vec<_> = previous.iter().filter(|previous| !previous.same_path(current)).cloned().collect();
+        self.remove_exports(&elsewhere)
     }
 
     /// Renames an exported file. If it was modified locally, leaves it and exports a fresh copy under the new name.
-    fn rename(&self, contents: &Path, former: &Exported, now: &Exported) -> io::Result<()> {
-        match self.dir_of(former)? {
-            Some(dir) if has_content(&dir, &former.name, &former.content)? => {
-                dir.rename(&former.name, &dir, NEW)?;
-                replace(&dir, &now.name, &[])
+    fn rename(&self, blob_dir: &Path, previous: &ExportRecord, current: &ExportRecord) -> io::Result<()> {
+        match self.dir_of(previous)? {
+            Some(dir) if has_hash(&dir, &previous.name, &previous.content)? => {
+                dir.rename(&previous.name, &dir, TEMP_NAME)?;
+                replace(&dir, &current.name, &[])
             }
-            Some(_) | None => match self.write(contents, now, &[]) {
+            Some(_) | None => match self.write(blob_dir, current, &[]) {
                 // The blob is in another peer's directory and will be exported at the next start.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 written => written,
@@ -218,13 +224,13 @@ impl Folder {
     }
 
     /// Removes the listed exports, preserving local modifications.
-    fn take_away(&self, former: &[Exported]) -> io::Result<()> {
-        for place in former.iter().filter(|former| former.is_there()) {
+    fn remove_exports(&self, previous: &[ExportRecord]) -> io::Result<()> {
+        for place in previous.iter().filter(|previous| previous.is_present()) {
             let Some(dir) = self.dir_of(place)? else { continue };
-            let ours = contents_at(place, former);
+            let ours = hashes_at(place, previous);
             // An interrupted attempt may not have written anything, and another file may own the name by now.
-            if place.version > NO_VERSION || has_any(&dir, &place.name, &ours)? {
-                replacing::take_away(&dir, &place.name, &ours)?;
+            if place.version > NO_VERSION || has_any_hash(&dir, &place.name, &ours)? {
+                replacing::remove_or_preserve(&dir, &place.name, &ours)?;
             }
             // Fails harmlessly if the directory is not empty.
             if let Some(root) = &self.root {
@@ -235,12 +241,12 @@ impl Folder {
     }
 
     /// Whether an exported file or its parent directory was deleted.
-    fn is_gone(&self, exported: &Exported) -> io::Result<bool> {
+    fn is_missing(&self, exported: &ExportRecord) -> io::Result<bool> {
         let is_gone = |dir: &Dir| dir.symlink_metadata(&exported.name).is_err();
         Ok(self.root.is_some() && self.dir_of(exported)?.as_ref().is_none_or(is_gone))
     }
 
-    fn dir_of(&self, exported: &Exported) -> io::Result<Option<Dir>> {
+    fn dir_of(&self, exported: &ExportRecord) -> io::Result<Option<Dir>> {
         match self.root.as_ref().map(|root| root.open_dir(&exported.owner)) {
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Some(Ok(dir)) => Ok(Some(dir)),
@@ -250,24 +256,28 @@ impl Folder {
 }
 
 /// Returns the content hashes that may have been exported to the same path as `here`.
-fn contents_at(here: &Exported, all: &[Exported]) -> Vec<String> {
-    all.iter().filter(|other| other.same_place(here)).map(|other| other.content.clone()).collect()
+fn hashes_at(here: &ExportRecord, all: &[ExportRecord]) -> Vec<String> {
+    all.iter().filter(|other| other.same_path(here)).map(|other| other.content.clone()).collect()
 }
 
 /// Opens the state database. A corrupt one is quarantined, which causes all files to be exported again.
-fn open_memory(path: &Path, task: &str) -> Result<Db, ExportError> {
-    let clear_way = || {
-        let aside = set_aside(path).map_err(|source| ExportError::Folder { path: path.to_owned(), source })?;
-        warn!("[Export] {} is corrupt and was moved to {}; exporting all files again", path.display(), aside.display());
+fn open_state(path: &Path, task: &str) -> Result<Db, ExportError> {
+    let move_corrupt = || {
+        let quarantined = quarantine(path).map_err(|source| ExportError::Folder { path: path.to_owned(), source })?;
+        warn!(
+            "[Export] {} is corrupt and was moved to {}; exporting all files again",
+            path.display(),
+            quarantined.display()
+        );
         Ok::<_, ExportError>(())
     };
     if !is_usable(path) {
-        clear_way()?;
+        move_corrupt()?;
     }
-    let open = || Db::open(path, || (), |connection| memory::begin(connection, task));
+    let open = || Db::open(path, || (), |connection| memory::init(connection, task));
     let opened = match open() {
         Err(error) if error.is_damaged() => {
-            clear_way()?;
+            move_corrupt()?;
             open()
         }
         opened => opened,
@@ -291,7 +301,7 @@ fn lock(folder: &Path) -> io::Result<File> {
 fn make_dir(root: &Dir, name: &str) -> io::Result<Dir> {
     let is_other = root.symlink_metadata(name).is_ok_and(|found| !found.is_dir());
     if is_other && !root.metadata(name).is_ok_and(|found| found.is_dir()) {
-        replacing::take_away(root, name, &[])?;
+        replacing::remove_or_preserve(root, name, &[])?;
         warn!("[Export] {name} is not a directory; renamed it to {name}{MINE}");
     }
     if !root.exists(name) {
@@ -306,10 +316,10 @@ fn sync(dir: &Dir) -> io::Result<()> {
     dir.open(".")?.sync_all()
 }
 
-/// Copies `from` to the temporary file [`NEW`], with the permissions of the existing file `name`.
+/// Copies `from` to the temporary file [`TEMP_NAME`], with the permissions of the existing file `name`.
 fn copy(from: &Path, dir: &Dir, name: &str) -> io::Result<()> {
     let mut from = File::open(from)?;
-    let mut to = dir.open_with(NEW, OpenOptions::new().write(true).create(true).truncate(true))?.into_std();
+    let mut to = dir.open_with(TEMP_NAME, OpenOptions::new().write(true).create(true).truncate(true))?.into_std();
     io::copy(&mut from, &mut to)?;
     if let Ok(found) = dir.symlink_metadata(name)
         && found.is_file()
@@ -320,18 +330,20 @@ fn copy(from: &Path, dir: &Dir, name: &str) -> io::Result<()> {
 }
 
 /// Verifies a blob's hash. A corrupt blob is quarantined, which makes its owner download it again.
-fn check(contents: &Path, content: &str) -> io::Result<()> {
-    let path = contents.join(content);
+fn verify_blob(blob_dir: &Path, content: &str) -> io::Result<()> {
+    let path = blob_dir.join(content);
     if hash_of(File::open(&path)?)? == content {
         return Ok(());
     }
     if let Ok(hash) = content.parse() {
-        Contents::at(contents.to_owned()).set_aside(hash, DAMAGED);
+        BlobStore::at(blob_dir.to_owned()).set_aside(hash, DAMAGED_DIR);
     }
     Err(io::Error::other(format!("{} is corrupt and will be downloaded again", path.display())))
 }
 
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, ExportError> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, ExportError> {
     task::spawn_blocking(work).await.map_err(io::Error::other).flatten().map_err(ExportError::Write)
 }
 
@@ -351,15 +363,15 @@ mod tests {
     }
 
     /// An export directory inside a temporary blob directory.
-    struct Place {
+    struct Fixture {
         dir: TempDir,
-        folder: Folder,
+        folder: ExportDir,
     }
 
-    impl Place {
+    impl Fixture {
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
-            let folder = Folder::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
+            let folder = ExportDir::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
             Self { dir, folder }
         }
 
@@ -397,18 +409,18 @@ mod tests {
 
     #[tokio::test]
     async fn interrupted_export_is_not_mistaken_for_local_edit() {
-        let place = Place::new();
+        let place = Fixture::new();
         place.put("f", 1, "one").await;
         // Simulate a crash after version 2 was swapped in, before version 1 was cleaned up.
         let attempt = |content: &str, name: &str| {
             let (owner, name) = ("_".to_owned(), name.to_owned());
-            Exported { version: Version(2), is_done: false, content: hash(content).to_string(), owner, name }
+            ExportRecord { version: Version(2), is_done: false, content: hash(content).to_string(), owner, name }
         };
         let (two, elsewhere) = (attempt("two", "a"), attempt("two", "b"));
         std::fs::write(place.path("b"), "two").unwrap();
         let begins = move |connection: &Connection| {
-            memory::begins(connection, &"f".parse().unwrap(), &elsewhere)?;
-            memory::begins(connection, &"f".parse().unwrap(), &two)
+            memory::record_attempt(connection, &"f".parse().unwrap(), &elsewhere)?;
+            memory::record_attempt(connection, &"f".parse().unwrap(), &two)
         };
         place.folder.db.write(begins).await.unwrap();
         std::fs::rename(place.path("a"), place.path(".grapevine-former a")).unwrap();
@@ -420,7 +432,7 @@ mod tests {
         // Deleting the file also removes its interrupted exports.
         let four = attempt("four", "c");
         std::fs::write(place.path("c"), "four").unwrap();
-        let begins = move |connection: &Connection| memory::begins(connection, &"f".parse().unwrap(), &four);
+        let begins = move |connection: &Connection| memory::record_attempt(connection, &"f".parse().unwrap(), &four);
         place.folder.db.write(begins).await.unwrap();
         place.folder.remove(&place.version("f", 4, "")).await.unwrap();
         assert_eq!(place.all(), pairs(&[("a.mine", "one")]));
@@ -428,7 +440,7 @@ mod tests {
 
     #[tokio::test]
     async fn local_edits_survive_interrupted_export() {
-        let place = Place::new();
+        let place = Fixture::new();
         place.put("f", 1, "one").await;
         std::fs::write(place.path(".grapevine-former a"), "local edit").unwrap();
         place.put("f", 2, "two").await;
@@ -440,7 +452,7 @@ mod tests {
     #[tokio::test]
     async fn name_collision_keeps_both_files_and_local_edits() {
         for is_changed in [false, true] {
-            let place = Place::new();
+            let place = Fixture::new();
             // The older file arrives second.
             place.put("f2", 1, "younger").await;
             if is_changed {
@@ -456,7 +468,7 @@ mod tests {
     #[tokio::test]
     async fn older_file_gets_plain_name_in_any_order() {
         for order in [["f1", "f2"], ["f2", "f1"]] {
-            let place = Place::new();
+            let place = Fixture::new();
             for file in order {
                 let name = if file == "f1" { "n" } else { "N" };
                 let update = FileUpdate { name: name.to_owned(), ..FileUpdate::clone(&place.version(file, 1, file)) };
@@ -468,33 +480,33 @@ mod tests {
 
     #[tokio::test]
     async fn deleted_export_is_restored_and_updates_keep_permissions() {
-        let place = Place::new();
+        let place = Fixture::new();
         place.put("f", 1, "one").await;
         std::fs::set_permissions(place.path("a"), Permissions::from_mode(0o750)).unwrap();
         place.put("f", 2, "two").await;
         assert_eq!(std::fs::metadata(place.path("a")).unwrap().permissions().mode() & 0o777, 0o750);
-        let put_back = async || {
+        let restore = async || {
             let update = place.version("f", 2, "two");
-            place.folder.put_back(update, place.dir.path().into()).await.unwrap();
+            place.folder.restore(update, place.dir.path().into()).await.unwrap();
             place.all()
         };
         std::fs::remove_dir_all(place.path("")).unwrap();
-        assert_eq!(put_back().await, pairs(&[("a", "two")]));
+        assert_eq!(restore().await, pairs(&[("a", "two")]));
         // An existing file is left alone.
         std::fs::write(place.path("a"), "local edit").unwrap();
-        assert_eq!(put_back().await, pairs(&[("a", "local edit")]));
+        assert_eq!(restore().await, pairs(&[("a", "local edit")]));
     }
 
     #[tokio::test]
     async fn corrupt_state_triggers_full_export() {
-        let place = Place::new();
+        let place = Fixture::new();
         place.put("f", 1, "one").await;
-        let Place { dir, folder } = place;
+        let Fixture { dir, folder } = place;
         folder.close(Duration::from_secs(10)).await;
         drop(folder);
         std::fs::write(dir.path().join("state"), vec![7; 20_000]).unwrap();
-        let folder = Folder::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
-        let place = Place { dir, folder };
+        let folder = ExportDir::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
+        let place = Fixture { dir, folder };
         assert!(place.folder.exported(&"f".parse().unwrap()).await.unwrap().is_none());
         place.put("f", 1, "one").await;
         assert_eq!(place.all(), pairs(&[("a", "one")]));

@@ -24,7 +24,7 @@ pub(super) const NO_VERSION: Version = Version(0);
 
 /// The export record of one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Exported {
+pub(super) struct ExportRecord {
     pub(super) version: Version,
     /// Whether the export is complete and its hook has succeeded.
     pub(super) is_done: bool,
@@ -35,9 +35,9 @@ pub(super) struct Exported {
     pub(super) name: String,
 }
 
-impl Exported {
+impl ExportRecord {
     /// Whether the record refers to a file on disk, as opposed to a removed export.
-    pub(super) fn is_there(&self) -> bool {
+    pub(super) fn is_present(&self) -> bool {
         !self.name.is_empty()
     }
 
@@ -48,13 +48,13 @@ impl Exported {
     }
 
     /// Whether both records refer to the same path.
-    pub(super) fn same_place(&self, other: &Self) -> bool {
+    pub(super) fn same_path(&self, other: &Self) -> bool {
         (&self.owner, &self.name) == (&other.owner, &other.name)
     }
 }
 
 /// Creates the tables. If the export configuration `task` has changed, marks all exports as incomplete.
-pub(super) fn begin(connection: &Connection, task: &str) -> Result<(), DbError> {
+pub(super) fn init(connection: &Connection, task: &str) -> Result<(), DbError> {
     quick_check(connection)?;
     connection.execute_batch(SCHEMA)?;
     let set =
@@ -66,29 +66,29 @@ pub(super) fn begin(connection: &Connection, task: &str) -> Result<(), DbError> 
 }
 
 /// Looks up a file's export record.
-pub(super) fn find(connection: &Connection, file: &FileId) -> Result<Option<Exported>, DbError> {
+pub(super) fn find(connection: &Connection, file: &FileId) -> Result<Option<ExportRecord>, DbError> {
     let select = "SELECT file, version, done, content, owner, name FROM exported WHERE file = ?1";
-    Ok(connection.prepare_cached(select)?.query_row([file.as_str()], exported).optional()?)
+    Ok(connection.prepare_cached(select)?.query_row([file.as_str()], from_row).optional()?)
 }
 
 /// Returns the owner's other files with the same normalised name, oldest first.
-pub(super) fn rivals(
+pub(super) fn name_collisions(
     connection: &Connection,
     owner: &str,
     key: &str,
-    but: &FileId,
-) -> Result<Vec<(FileId, Exported)>, DbError> {
+    except: &FileId,
+) -> Result<Vec<(FileId, ExportRecord)>, DbError> {
     let select = "SELECT file, version, done, content, owner, name FROM exported
                   WHERE owner = ?1 AND key = ?2 AND file <> ?3 ORDER BY file";
     let mut select = connection.prepare_cached(select)?;
-    let row = |row: &Row<'_>| Ok((row.get::<_, String>(0)?, exported(row)?));
-    let rows = select.query_map([owner, key, but.as_str()], row)?.collect::<Result<Vec<_>, _>>()?;
+    let row = |row: &Row<'_>| Ok((row.get::<_, String>(0)?, from_row(row)?));
+    let rows = select.query_map([owner, key, except.as_str()], row)?.collect::<Result<Vec<_>, _>>()?;
     Ok(rows.into_iter().filter_map(|(file, exported)| Some((file.parse().ok()?, exported))).collect())
 }
 
-fn exported(row: &Row<'_>) -> rusqlite::Result<Exported> {
+fn from_row(row: &Row<'_>) -> rusqlite::Result<ExportRecord> {
     let version: i64 = row.get(1)?;
-    Ok(Exported {
+    Ok(ExportRecord {
         version: Version(u64::try_from(version).unwrap_or_default()),
         is_done: row.get(2)?,
         content: row.get(3)?,
@@ -98,16 +98,20 @@ fn exported(row: &Row<'_>) -> rusqlite::Result<Exported> {
 }
 
 /// Returns a file's unfinished export attempts, which may have left files behind. Each has [`NO_VERSION`].
-pub(super) fn attempts(connection: &Connection, file: &FileId) -> Result<Vec<Exported>, DbError> {
+pub(super) fn attempts(connection: &Connection, file: &FileId) -> Result<Vec<ExportRecord>, DbError> {
     let select = "SELECT file, 0, 0, content, owner, name FROM attempts WHERE file = ?1";
     let mut select = connection.prepare_cached(select)?;
-    Ok(select.query_map([file.as_str()], exported)?.collect::<Result<_, _>>()?)
+    Ok(select.query_map([file.as_str()], from_row)?.collect::<Result<_, _>>()?)
 }
 
 /// Records the start of an export attempt and returns the earlier [`attempts`].
-pub(super) fn begins(connection: &Connection, file: &FileId, now: &Exported) -> Result<Vec<Exported>, DbError> {
+pub(super) fn record_attempt(
+    connection: &Connection,
+    file: &FileId,
+    attempt: &ExportRecord,
+) -> Result<Vec<ExportRecord>, DbError> {
     let earlier = attempts(connection, file)?;
-    let Exported { content, owner, name, .. } = now;
+    let ExportRecord { content, owner, name, .. } = attempt;
     connection.prepare_cached("INSERT OR IGNORE INTO attempts VALUES (?1, ?2, ?3, ?4)")?.execute([
         file.as_str(),
         content,
@@ -118,10 +122,10 @@ pub(super) fn begins(connection: &Connection, file: &FileId, now: &Exported) -> 
 }
 
 /// Saves a file's export record and clears its unfinished attempts.
-pub(super) fn remember(connection: &Connection, file: &FileId, exported: &Exported, key: &str) -> Result<(), DbError> {
+pub(super) fn save(connection: &Connection, file: &FileId, exported: &ExportRecord, key: &str) -> Result<(), DbError> {
     let insert =
         "INSERT OR REPLACE INTO exported (file, version, content, owner, name, key) VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
-    let Exported { version, content, owner, name, .. } = exported;
+    let ExportRecord { version, content, owner, name, .. } = exported;
     let version = i64::try_from(version.0).unwrap_or(i64::MAX);
     connection.prepare_cached(insert)?.execute(params![file.as_str(), version, content, owner, name, key])?;
     connection.prepare_cached("DELETE FROM attempts WHERE file = ?1")?.execute([file.as_str()])?;
@@ -129,7 +133,7 @@ pub(super) fn remember(connection: &Connection, file: &FileId, exported: &Export
 }
 
 /// Records that a version was exported and its hook succeeded.
-pub(super) fn done(connection: &Connection, file: &FileId, version: Version) -> Result<(), DbError> {
+pub(super) fn mark_done(connection: &Connection, file: &FileId, version: Version) -> Result<(), DbError> {
     let version = i64::try_from(version.0).unwrap_or(i64::MAX);
     let update = "UPDATE exported SET done = 1 WHERE file = ?1 AND version = ?2";
     connection.execute(update, params![file.as_str(), version])?;
@@ -137,9 +141,9 @@ pub(super) fn done(connection: &Connection, file: &FileId, version: Version) -> 
 }
 
 /// Whether another file of this owner is exported as `name`, ignoring case.
-pub(super) fn is_taken(connection: &Connection, owner: &str, name: &str, but: &FileId) -> Result<bool, DbError> {
+pub(super) fn is_taken(connection: &Connection, owner: &str, name: &str, except: &FileId) -> Result<bool, DbError> {
     let exists = "SELECT EXISTS (SELECT 1 FROM exported WHERE owner = ?1 AND name = ?2 COLLATE NOCASE AND file <> ?3)";
-    Ok(connection.query_row(exists, [owner, name, but.as_str()], |row| row.get(0))?)
+    Ok(connection.query_row(exists, [owner, name, except.as_str()], |row| row.get(0))?)
 }
 
 /// Updates the name in a file's export record.

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 /// A program to run for each exported version.
 #[derive(Debug, Clone)]
-pub struct Program {
+pub struct Hook {
     /// Path of the executable.
     pub path: PathBuf,
     /// Time after which the hook is killed.
@@ -21,7 +21,7 @@ pub struct Program {
 
 /// The file details passed to a hook.
 #[derive(Debug, Clone)]
-pub(super) struct There {
+pub(super) struct HookArgs {
     pub(super) file: FileId,
     pub(super) version: Version,
     /// The file name as uploaded. Untrusted input.
@@ -31,7 +31,7 @@ pub(super) struct There {
     pub(super) content: ContentHash,
 }
 
-impl There {
+impl HookArgs {
     pub(super) fn new(update: &FileUpdate, content: ContentHash, path: PathBuf) -> Self {
         // Arguments cannot contain NUL.
         let (file, version, name) = (update.file.clone(), update.version, update.name.replace('\0', "\u{FFFD}"));
@@ -40,9 +40,9 @@ impl There {
 }
 
 /// Kills the hook's process group on drop, unless the hook has exited.
-struct Group(Option<Pid>);
+struct ProcessGroupGuard(Option<Pid>);
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
             // The process may already have exited.
@@ -51,15 +51,15 @@ impl Drop for Group {
     }
 }
 
-impl Program {
+impl Hook {
     /// Runs the hook to completion.
     ///
     /// # Errors
     /// Returns a message if the hook cannot start, fails or times out.
-    pub(super) async fn run(&self, there: &There) -> Result<(), String> {
-        let There { file, version, name, path, content } = there;
+    pub(super) async fn run(&self, args: &HookArgs) -> Result<(), String> {
+        let HookArgs { file, version, name, path, content } = args;
         let (version, content) = (version.0.to_string(), content.to_string());
-        let told: [(&str, &Path); 5] = [
+        let variables: [(&str, &Path); 5] = [
             ("GRAPEVINE_FILE", Path::new(file.as_str())),
             ("GRAPEVINE_VERSION", Path::new(&version)),
             ("GRAPEVINE_NAME", Path::new(name)),
@@ -67,9 +67,9 @@ impl Program {
             ("GRAPEVINE_HASH", Path::new(&content)),
         ];
         let mut command = Command::new(&self.path);
-        command.args(told.iter().map(|(_, value)| value)).envs(told).stdin(Stdio::null()).process_group(0);
+        command.args(variables.iter().map(|(_, value)| value)).envs(variables).stdin(Stdio::null()).process_group(0);
         let mut child = command.spawn().map_err(|error| format!("failed to start the hook: {error}"))?;
-        let mut group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        let mut group = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
         let ended = timeout(self.limit, child.wait()).await;
         if ended.is_ok() {
             group.0 = None;
@@ -82,3 +82,7 @@ impl Program {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::Hook as Program;

@@ -12,38 +12,38 @@ use rustix::fs::{RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 /// Name of the temporary file. Exported names never start with a dot, so it cannot collide.
-pub(super) const NEW: &str = ".grapevine-new";
+pub(super) const TEMP_NAME: &str = ".grapevine-new";
 /// Name prefix of a replaced file that has not yet been checked for local modifications.
-const FORMER: &str = ".grapevine-former ";
+const DISPLACED_PREFIX: &str = ".grapevine-former ";
 /// Name suffix under which a locally modified file is preserved.
 pub(super) const MINE: &str = ".mine";
 
-/// Replaces `name` with [`NEW`]. The old file is deleted if its hash is in `ours`, and preserved otherwise.
+/// Replaces `name` with [`TEMP_NAME`]. The old file is deleted if its hash is in `exported_hashes`, and preserved otherwise.
 ///
 /// # Errors
 /// Fails on an I/O error or if another process creates `name` concurrently.
-pub(super) fn replace(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> {
-    settle(dir, name, ours)?;
-    let former = former(name);
-    dir.rename(NEW, dir, &former)?;
-    match renameat_with(dir, &former, dir, name, RenameFlags::EXCHANGE) {
+pub(super) fn replace(dir: &Dir, name: &str, exported_hashes: &[String]) -> io::Result<()> {
+    clean_up_displaced(dir, name, exported_hashes)?;
+    let displaced = displaced_name(name);
+    dir.rename(TEMP_NAME, dir, &displaced)?;
+    match renameat_with(dir, &displaced, dir, name, RenameFlags::EXCHANGE) {
         // There is no file to replace.
-        Err(Errno::NOENT) => give_free_name(dir, &former, name),
+        Err(Errno::NOENT) => rename_no_replace(dir, &displaced, name),
         // Without atomic exchange, the file is briefly absent.
         Err(error) if is_unsupported(error) => {
-            dir.rename(&former, dir, NEW)?;
-            take_away(dir, name, ours)?;
-            give_free_name(dir, NEW, name)
+            dir.rename(&displaced, dir, TEMP_NAME)?;
+            remove_or_preserve(dir, name, exported_hashes)?;
+            rename_no_replace(dir, TEMP_NAME, name)
         }
         exchanged => {
             exchanged?;
-            settle(dir, name, ours)
+            clean_up_displaced(dir, name, exported_hashes)
         }
     }
 }
 
 /// Renames `from` to `name`, failing if `name` exists.
-fn give_free_name(dir: &Dir, from: &str, name: &str) -> io::Result<()> {
+fn rename_no_replace(dir: &Dir, from: &str, name: &str) -> io::Result<()> {
     match renameat_with(dir, from, dir, name, RenameFlags::NOREPLACE) {
         Err(error) if is_unsupported(error) => match dir.hard_link(from, dir, name) {
             Ok(()) => dir.remove_file(from),
@@ -60,34 +60,34 @@ fn is_unsupported(error: Errno) -> bool {
     matches!(error, Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP)
 }
 
-/// Deletes `name` if its hash is in `ours`, and renames it to `NAME.mine` otherwise.
+/// Deletes `name` if its hash is in `exported_hashes`, and renames it to `NAME.mine` otherwise.
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub(super) fn take_away(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> {
-    settle(dir, name, ours)?;
-    match dir.rename(name, dir, former(name)) {
+pub(super) fn remove_or_preserve(dir: &Dir, name: &str, exported_hashes: &[String]) -> io::Result<()> {
+    clean_up_displaced(dir, name, exported_hashes)?;
+    match dir.rename(name, dir, displaced_name(name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        taken => taken.and_then(|()| settle(dir, name, ours)),
+        taken => taken.and_then(|()| clean_up_displaced(dir, name, exported_hashes)),
     }
 }
 
-/// Cleans up the file displaced from `name`, possibly by an interrupted export: deletes it if its hash is in `ours`,
+/// Cleans up the file displaced from `name`, possibly by an interrupted export: deletes it if its hash is in `exported_hashes`,
 /// and renames it to `NAME.mine` otherwise.
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub(super) fn settle(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> {
-    let former = former(name);
-    if dir.symlink_metadata(&former).is_err() {
+pub(super) fn clean_up_displaced(dir: &Dir, name: &str, exported_hashes: &[String]) -> io::Result<()> {
+    let displaced = displaced_name(name);
+    if dir.symlink_metadata(&displaced).is_err() {
         return Ok(());
     }
-    if has_any(dir, &former, ours)? {
-        return dir.remove_file(&former);
+    if has_any_hash(dir, &displaced, exported_hashes)? {
+        return dir.remove_file(&displaced);
     }
     let numbered = (1_u32..).map(|number| format!("{name}{MINE}.{number}"));
     for mine in std::iter::once(format!("{name}{MINE}")).chain(numbered) {
-        match give_free_name(dir, &former, &mine) {
+        match rename_no_replace(dir, &displaced, &mine) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             named => return named,
         }
@@ -99,9 +99,9 @@ pub(super) fn settle(dir: &Dir, name: &str, ours: &[String]) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the file cannot be read.
-pub(super) fn has_any(dir: &Dir, name: &str, contents: &[String]) -> io::Result<bool> {
+pub(super) fn has_any_hash(dir: &Dir, name: &str, contents: &[String]) -> io::Result<bool> {
     for content in contents {
-        if has_content(dir, name, content)? {
+        if has_hash(dir, name, content)? {
             return Ok(true);
         }
     }
@@ -112,7 +112,7 @@ pub(super) fn has_any(dir: &Dir, name: &str, contents: &[String]) -> io::Result<
 ///
 /// # Errors
 /// Fails if the file cannot be read.
-pub(super) fn has_content(dir: &Dir, name: &str, content: &str) -> io::Result<bool> {
+pub(super) fn has_hash(dir: &Dir, name: &str, content: &str) -> io::Result<bool> {
     let found = dir.symlink_metadata(name);
     if !found.is_ok_and(|found| found.is_file()) {
         return Ok(false);
@@ -130,6 +130,6 @@ pub(super) fn hash_of(file: File) -> io::Result<String> {
     Ok(hasher.finalize().to_string())
 }
 
-fn former(name: &str) -> String {
-    format!("{FORMER}{name}")
+fn displaced_name(name: &str) -> String {
+    format!("{DISPLACED_PREFIX}{name}")
 }

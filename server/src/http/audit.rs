@@ -16,84 +16,84 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::accounts::SignedIn;
-use crate::tally::Tally;
+use crate::tally::RateLimiter;
 use crate::wall;
 
 /// Name of the audit log in the data directory.
 pub const FILE: &str = "audit.log";
-const FORMER: &str = "audit.log.1";
+const ROTATED_FILE: &str = "audit.log.1";
 /// Size at which the log is rotated: roughly 50,000 entries.
 const BYTES_MAX: u64 = 10 << 20;
 
 /// Methods and paths are truncated to this many bytes. Valid ones are shorter.
 const TEXT_MAX: usize = 200;
 /// Maximum unauthenticated requests logged per address per minute, so that a flood cannot rotate other entries out.
-const STRANGERS: u32 = 60;
+const MAX_ANONYMOUS_PER_MINUTE: u32 = 60;
 
 /// A request to record in the audit log.
 #[derive(Debug)]
-pub(super) struct Call {
+pub(super) struct AuditEntry {
     /// `None` if authentication failed.
-    pub(super) who: Option<SignedIn>,
+    pub(super) identity: Option<SignedIn>,
     pub(super) from: Option<IpAddr>,
     pub(super) method: Method,
     pub(super) path: String,
     pub(super) status: StatusCode,
 }
 
-impl Call {
+impl AuditEntry {
     /// Returns whether the request attempted a change or was denied.
-    pub(super) fn matters(&self) -> bool {
+    pub(super) fn should_log(&self) -> bool {
         let is_refused = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::TOO_MANY_REQUESTS];
         // A forged proxy user header yields 400.
-        let is_forged = self.who.is_none() && self.status == StatusCode::BAD_REQUEST;
+        let is_forged = self.identity.is_none() && self.status == StatusCode::BAD_REQUEST;
         let changes = !matches!(self.method, Method::GET | Method::HEAD | Method::OPTIONS);
         changes || is_forged || is_refused.contains(&self.status)
     }
 
     fn line(&self) -> String {
-        let Self { who, from, method, path, status } = self;
+        let Self { identity, from, method, path, status } = self;
         let line = json!({
             "at": wall::rfc3339(wall::now_ms()),
-            "user": who.as_ref().map(|who| who.user.as_str()),
-            "token": who.as_ref().and_then(|who| who.token.as_deref()),
+            "user": identity.as_ref().map(|identity| identity.user.as_str()),
+            "token": identity.as_ref().and_then(|identity| identity.token.as_deref()),
             "from": from,
-            "method": shortened(method.as_str()),
-            "path": shortened(path),
+            "method": truncate(method.as_str()),
+            "path": truncate(path),
             "status": status.as_u16(),
         });
         format!("{line}\n")
     }
 }
 
-fn shortened(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     text.get(..text.floor_char_boundary(TEXT_MAX)).unwrap_or_default()
 }
 
 /// Writer for the audit log. Clones share state.
 #[derive(Debug, Clone)]
-pub(super) struct Audit {
+pub(super) struct AuditLog {
     /// The data directory. The lock serialises appends and rotation.
     dir: Arc<Mutex<PathBuf>>,
     /// Rate limiter for unauthenticated requests.
-    strangers: Arc<Tally>,
+    anonymous: Arc<RateLimiter>,
 }
 
-impl Audit {
-    pub(super) fn of(dir: &Path) -> Self {
-        let strangers = Tally::new(STRANGERS, Duration::from_mins(1));
-        Self { dir: Arc::new(Mutex::new(dir.to_owned())), strangers: strangers.into() }
+impl AuditLog {
+    pub(super) fn new(dir: &Path) -> Self {
+        let anonymous = RateLimiter::new(MAX_ANONYMOUS_PER_MINUTE, Duration::from_mins(1));
+        Self { dir: Arc::new(Mutex::new(dir.to_owned())), anonymous: anonymous.into() }
     }
 
     /// Appends an entry and waits for the write to finish.
-    pub(super) async fn note(&self, call: Call) {
-        if call.who.is_none() && call.from.is_some_and(|from| self.strangers.count(from)) {
+    pub(super) async fn record(&self, entry: AuditEntry) {
+        if entry.identity.is_none() && entry.from.is_some_and(|from| self.anonymous.count(from)) {
             return;
         }
         let dir = Arc::clone(&self.dir);
         let written = spawn_blocking(move || {
             let dir = dir.lock().unwrap_or_else(PoisonError::into_inner);
-            write(&dir, &call.line())
+            write(&dir, &entry.line())
         });
         if let Ok(Err(error)) = written.await {
             warn!(%error, "failed to write to {FILE}");
@@ -104,7 +104,7 @@ impl Audit {
 fn write(dir: &Path, line: &str) -> io::Result<()> {
     let path = dir.join(FILE);
     if fs::metadata(&path).is_ok_and(|found| found.len() >= BYTES_MAX) {
-        fs::rename(&path, dir.join(FORMER))?;
+        fs::rename(&path, dir.join(ROTATED_FILE))?;
     }
     let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     file.write_all(line.as_bytes())

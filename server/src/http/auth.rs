@@ -17,90 +17,93 @@ use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
 use shared::wire::rest::USER_HEADER;
 
-use crate::accounts::{AccountsError, Register, SignedIn};
-use crate::http::audit::{Audit, Call};
+use crate::accounts::{AccountRegistry, AccountsError, SignedIn};
+use crate::http::audit::{AuditEntry, AuditLog};
 use crate::http::error::ApiError;
-use crate::http::forwarded::{Proxies, text};
+use crate::http::forwarded::{Proxies, header_text};
 use crate::http::single::single;
-use crate::tally::Tally;
+use crate::tally::RateLimiter;
 
-/// Invalid tokens allowed per address within [`PERIOD`] before the server responds with 429. Valid tokens still work.
-const ATTEMPTS: u32 = 10;
-const PERIOD: Duration = Duration::from_mins(1);
+/// Invalid tokens allowed per address within [`FAILURE_WINDOW`] before the server responds with 429. Valid tokens still work.
+const MAX_FAILURES: u32 = 10;
+const FAILURE_WINDOW: Duration = Duration::from_mins(1);
 
 /// The permission that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Needs {
-    Nothing,
+enum Permission {
+    Public,
     /// Check server readiness.
     Health,
     /// Read server state, and files that the user owns or that are shared with them.
-    See,
+    Read,
     /// Read events about all users' files.
-    SeeAll,
+    ReadAll,
     /// Upload, change and share the user's own files.
-    Files,
+    WriteFiles,
     /// Full administrative access.
-    Rule,
+    Admin,
 }
 
-/// Each route with its read and write permissions. Unlisted routes require [`Needs::Rule`].
-const PATHS: [(&str, Needs, Needs); 31] = [
-    ("/events", Needs::See, Needs::Rule),
-    ("/faults", Needs::See, Needs::Rule),
-    ("/faults/{number}", Needs::See, Needs::Rule),
-    ("/files", Needs::See, Needs::Files),
-    ("/files/{id}", Needs::See, Needs::Files),
-    ("/files/{id}/history", Needs::See, Needs::Files),
-    ("/files/{id}/holders", Needs::See, Needs::Files),
-    ("/files/{id}/meta", Needs::See, Needs::Files),
-    ("/files/{id}/receipts", Needs::See, Needs::Files),
-    ("/files/{id}/trace", Needs::See, Needs::Files),
-    ("/files/{id}/way", Needs::See, Needs::Files),
-    ("/health", Needs::Nothing, Needs::Nothing),
-    ("/lab/runs", Needs::See, Needs::Rule),
-    ("/lab/runs/{id}", Needs::See, Needs::Rule),
-    ("/peers", Needs::See, Needs::Rule),
-    ("/peers/{id}", Needs::See, Needs::Rule),
-    ("/peers/{id}/actions", Needs::See, Needs::Rule),
-    ("/peers/{id}/files/{file_id}", Needs::See, Needs::Rule),
-    ("/ready", Needs::Health, Needs::Health),
-    ("/recording", Needs::SeeAll, Needs::Rule),
-    ("/recover", Needs::See, Needs::Rule),
-    ("/republish", Needs::See, Needs::Rule),
-    ("/requeue", Needs::See, Needs::Rule),
-    ("/shares/{id}", Needs::See, Needs::Files),
-    ("/shares/{id}/{user}", Needs::See, Needs::Files),
-    ("/tokens", Needs::Rule, Needs::Rule),
-    ("/tokens/{id}", Needs::Rule, Needs::Rule),
-    ("/topology", Needs::See, Needs::Rule),
-    ("/users", Needs::Rule, Needs::Rule),
-    ("/users/{name}", Needs::Rule, Needs::Rule),
-    ("/ws", Needs::See, Needs::Rule),
+/// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 31] = [
+    ("/events", Permission::Read, Permission::Admin),
+    ("/faults", Permission::Read, Permission::Admin),
+    ("/faults/{number}", Permission::Read, Permission::Admin),
+    ("/files", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/history", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/holders", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/meta", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/receipts", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/trace", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/way", Permission::Read, Permission::WriteFiles),
+    ("/health", Permission::Public, Permission::Public),
+    ("/lab/runs", Permission::Read, Permission::Admin),
+    ("/lab/runs/{id}", Permission::Read, Permission::Admin),
+    ("/peers", Permission::Read, Permission::Admin),
+    ("/peers/{id}", Permission::Read, Permission::Admin),
+    ("/peers/{id}/actions", Permission::Read, Permission::Admin),
+    ("/peers/{id}/files/{file_id}", Permission::Read, Permission::Admin),
+    ("/ready", Permission::Health, Permission::Health),
+    ("/recording", Permission::ReadAll, Permission::Admin),
+    ("/recover", Permission::Read, Permission::Admin),
+    ("/republish", Permission::Read, Permission::Admin),
+    ("/requeue", Permission::Read, Permission::Admin),
+    ("/shares/{id}", Permission::Read, Permission::WriteFiles),
+    ("/shares/{id}/{user}", Permission::Read, Permission::WriteFiles),
+    ("/tokens", Permission::Admin, Permission::Admin),
+    ("/tokens/{id}", Permission::Admin, Permission::Admin),
+    ("/topology", Permission::Read, Permission::Admin),
+    ("/users", Permission::Admin, Permission::Admin),
+    ("/users/{name}", Permission::Admin, Permission::Admin),
+    ("/ws", Permission::Read, Permission::Admin),
 ];
 
 /// Path prefixes served without authentication. These pages contain no secrets.
-const OPEN: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json", "/signin", "/signout"];
+const PUBLIC_PATHS: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json", "/signin", "/signout"];
 /// Unauthenticated requests for this path are redirected to the sign-in page.
 const DASHBOARD: &str = "/ui/";
 /// Name of the cookie that holds a browser's token.
 pub(super) const COOKIE: &str = "grapevine";
 
-impl Needs {
-    fn of(path: &str, method: &Method) -> Self {
-        if OPEN.iter().any(|open| path == *open || path.strip_prefix(open).is_some_and(|rest| rest.starts_with('/'))) {
-            return Self::Nothing;
+impl Permission {
+    fn required_for(path: &str, method: &Method) -> Self {
+        if PUBLIC_PATHS
+            .iter()
+            .any(|open| path == *open || path.strip_prefix(open).is_some_and(|rest| rest.starts_with('/')))
+        {
+            return Self::Public;
         }
-        let found = PATHS.iter().find(|(known, ..)| *known == path);
-        found.map_or(Self::Rule, |(_, read, change)| if is_read(method) { *read } else { *change })
+        let found = ROUTE_PERMISSIONS.iter().find(|(known, ..)| *known == path);
+        found.map_or(Self::Admin, |(_, read, change)| if is_read(method) { *read } else { *change })
     }
 
-    fn has(self, role: UserRole) -> bool {
+    fn is_granted_to(self, role: UserRole) -> bool {
         match role {
             UserRole::Admin => true,
-            UserRole::User => matches!(self, Self::Nothing | Self::Health | Self::See | Self::Files),
-            UserRole::Viewer => matches!(self, Self::Nothing | Self::Health | Self::See | Self::SeeAll),
-            UserRole::Monitor => matches!(self, Self::Nothing | Self::Health),
+            UserRole::User => matches!(self, Self::Public | Self::Health | Self::Read | Self::WriteFiles),
+            UserRole::Viewer => matches!(self, Self::Public | Self::Health | Self::Read | Self::ReadAll),
+            UserRole::Monitor => matches!(self, Self::Public | Self::Health),
         }
     }
 }
@@ -111,21 +114,21 @@ fn is_read(method: &Method) -> bool {
 
 /// Authenticates requests by token or trusted proxy header. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Entrance {
-    register: Register,
+pub struct Authenticator {
+    accounts: AccountRegistry,
     /// Counts invalid tokens per client address.
-    failures: Arc<Tally>,
+    failures: Arc<RateLimiter>,
     /// Whether the listener uses TLS.
-    pub(super) encrypts: bool,
+    pub(super) uses_tls: bool,
     proxies: Proxies,
-    audit: Option<Audit>,
+    audit: Option<AuditLog>,
 }
 
-impl Entrance {
-    pub fn new(register: Register, encrypts: bool, proxies: Proxies) -> Self {
-        let audit = register.dir().map(Audit::of);
-        let failures = Arc::new(Tally::new(ATTEMPTS, PERIOD));
-        Self { register, failures, encrypts, proxies, audit }
+impl Authenticator {
+    pub fn new(accounts: AccountRegistry, uses_tls: bool, proxies: Proxies) -> Self {
+        let audit = accounts.dir().map(AuditLog::new);
+        let failures = Arc::new(RateLimiter::new(MAX_FAILURES, FAILURE_WINDOW));
+        Self { accounts, failures, uses_tls, proxies, audit }
     }
 
     /// Returns the client's address, taking trusted proxies into account.
@@ -138,8 +141,8 @@ impl Entrance {
     /// # Errors
     ///
     /// An invalid token yields 401, or 429 after too many failures from that address.
-    pub(super) fn admit(&self, token: &str, from: Option<IpAddr>) -> Result<SignedIn, ApiError> {
-        let signed_in = self.register.signed_in(token)?;
+    pub(super) fn verify_token(&self, token: &str, from: Option<IpAddr>) -> Result<SignedIn, ApiError> {
+        let signed_in = self.accounts.signed_in(token)?;
         signed_in.ok_or_else(|| {
             let is_too_many = from.is_some_and(|from| self.failures.count(from));
             if is_too_many { ApiError::TooManyAttempts } else { ApiError::WrongToken }
@@ -152,19 +155,19 @@ impl Entrance {
         if let Some(user) = self.proxies.user(parts)?
             && bearer(&parts.headers)?.is_none()
         {
-            let vouched_for = self.register.vouched_for(user);
+            let vouched_for = self.accounts.vouched_for(user);
             return vouched_for.map(Some).map_err(|error| match error {
                 AccountsError::NoUser(user) => ApiError::NoAccount(user),
                 error => error.into(),
             });
         }
-        if self.register.now()?.is_none() && !self.proxies.sign_in() {
+        if self.accounts.now()?.is_none() && !self.proxies.authenticates_users() {
             return Ok(None);
         }
         let token = token(&parts.headers)?.ok_or(ApiError::NoToken)?;
-        let mut signed_in = self.admit(&token, self.address(parts))?;
+        let mut signed_in = self.verify_token(&token, self.address(parts))?;
         // Admins may act as any user.
-        if let Some(user) = named(&parts.headers)?
+        if let Some(user) = requested_user(&parts.headers)?
             && user != signed_in.user
         {
             if signed_in.role != UserRole::Admin {
@@ -176,39 +179,43 @@ impl Entrance {
     }
 
     /// Writes a mutating or denied request to the audit log.
-    pub(super) async fn note(self, call: Call) {
-        if let Some(audit) = self.audit.filter(|_| call.matters()) {
-            audit.note(call).await;
+    pub(super) async fn record(self, entry: AuditEntry) {
+        if let Some(audit) = self.audit.filter(|_| entry.should_log()) {
+            audit.record(entry).await;
         }
     }
 }
 
 /// Middleware that authorises and audits a request, and passes [`SignedIn`] to handlers as an extension.
-pub(super) async fn check(State(entrance): State<Entrance>, request: Request, next: Next) -> Response<Body> {
+pub(super) async fn check(State(authenticator): State<Authenticator>, request: Request, next: Next) -> Response<Body> {
     let (mut parts, body) = request.into_parts();
     let path = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
-    if path.as_deref() == Some(DASHBOARD) && matches!(entrance.identify(&parts), Err(error) if error.asks_for_token()) {
+    if path.as_deref() == Some(DASHBOARD)
+        && matches!(authenticator.identify(&parts), Err(error) if error.needs_sign_in())
+    {
         return Redirect::to("../signin").into_response();
     }
     // Unmatched paths yield 404 and need no permission.
-    let needs = path.map_or(Needs::Nothing, |path| Needs::of(&path, &parts.method));
-    if needs == Needs::Nothing {
+    let permission = path.map_or(Permission::Public, |path| Permission::required_for(&path, &parts.method));
+    if permission == Permission::Public {
         return next.run(Request::from_parts(parts, body)).await;
     }
-    let (from, method, path) = (entrance.address(&parts), parts.method.clone(), parts.uri.path().to_owned());
-    let (who, response) = match entrance.identify(&parts) {
+    let (from, method, path) = (authenticator.address(&parts), parts.method.clone(), parts.uri.path().to_owned());
+    let (identity, response) = match authenticator.identify(&parts) {
         Ok(None) => return next.run(Request::from_parts(parts, body)).await,
-        Ok(Some(who)) if !needs.has(who.role) || (who.reads_only && !is_read(&method)) => {
-            let refusal = ApiError::NotAllowed(who.role).into_response();
-            (Some(who), refusal)
+        Ok(Some(identity))
+            if !permission.is_granted_to(identity.role) || (identity.reads_only && !is_read(&method)) =>
+        {
+            let refusal = ApiError::NotAllowed(identity.role).into_response();
+            (Some(identity), refusal)
         }
-        Ok(Some(who)) => {
-            parts.extensions.insert(who.clone());
-            (Some(who), next.run(Request::from_parts(parts, body)).await)
+        Ok(Some(identity)) => {
+            parts.extensions.insert(identity.clone());
+            (Some(identity), next.run(Request::from_parts(parts, body)).await)
         }
         Err(error) => (None, error.into_response()),
     };
-    entrance.note(Call { who, from, method, path, status: response.status() }).await;
+    authenticator.record(AuditEntry { identity, from, method, path, status: response.status() }).await;
     response
 }
 
@@ -231,8 +238,8 @@ fn cookie(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Parses the `X-User-Id` header, if present.
-fn named(headers: &HeaderMap) -> Result<Option<UserId>, ApiError> {
-    Ok(text(headers, &HeaderName::from_static(USER_HEADER))?.map(str::parse).transpose()?)
+fn requested_user(headers: &HeaderMap) -> Result<Option<UserId>, ApiError> {
+    Ok(header_text(headers, &HeaderName::from_static(USER_HEADER))?.map(str::parse).transpose()?)
 }
 
 /// Extractor for the user on whose behalf the request runs.
@@ -245,7 +252,7 @@ impl<S: Sync> FromRequestParts<S> for Caller {
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
         let user = match parts.extensions.get::<SignedIn>() {
             Some(signed_in) => Some(signed_in.user.clone()),
-            None => named(&parts.headers)?,
+            None => requested_user(&parts.headers)?,
         };
         user.map(Self).ok_or(ApiError::MissingUser)
     }
@@ -266,6 +273,10 @@ impl From<AccountsError> for ApiError {
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::Authenticator as Entrance;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -274,6 +285,6 @@ mod tests {
     #[test]
     fn every_route_has_permissions() {
         let paths: Vec<String> = api().into_openapi().paths.paths.into_keys().collect();
-        assert_eq!(paths, PATHS.map(|(path, ..)| path));
+        assert_eq!(paths, ROUTE_PERMISSIONS.map(|(path, ..)| path));
     }
 }

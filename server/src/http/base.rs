@@ -22,7 +22,7 @@ pub fn serve_under(base: BasePath, routes: Router) -> Router {
 }
 
 async fn translate(State(base): State<BasePath>, mut request: Request, next: Next) -> Response<Body> {
-    if let Some(uri) = inside(&base, request.uri()) {
+    if let Some(uri) = strip_base(&base, request.uri()) {
         *request.uri_mut() = uri;
     }
     let mut response = next.run(request).await;
@@ -35,7 +35,7 @@ async fn translate(State(base): State<BasePath>, mut request: Request, next: Nex
 }
 
 /// Returns `uri` without the base path, or `None` if it lacks that prefix.
-fn inside(base: &BasePath, uri: &Uri) -> Option<Uri> {
+fn strip_base(base: &BasePath, uri: &Uri) -> Option<Uri> {
     let path: PathAndQuery = base.strip(uri.path_and_query()?.as_str())?.parse().ok()?;
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(path);

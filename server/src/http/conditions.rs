@@ -17,8 +17,8 @@ use crate::store::precondition::{Precondition, Versions};
 /// # Errors
 ///
 /// Returns 412 if `If-Match` or `If-Unmodified-Since` fails.
-pub fn is_known(headers: &HeaderMap, file: &FileRecord) -> Result<bool, ApiError> {
-    is_wanted(headers, file)?;
+pub fn is_not_modified(headers: &HeaderMap, file: &FileRecord) -> Result<bool, ApiError> {
+    check_if_match(headers, file)?;
     let stored_s = file.stored_ms / 1000;
     Ok(match Tags::read(headers, &header::IF_NONE_MATCH) {
         Some(tags) => tags.weak_versions().contains(file.version),
@@ -31,8 +31,8 @@ pub fn is_known(headers: &HeaderMap, file: &FileRecord) -> Result<bool, ApiError
 /// # Errors
 ///
 /// Returns 412 if a precondition fails, or 428 if `If-Match` is missing.
-pub fn of_change(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition, ApiError> {
-    is_wanted(headers, file)?;
+pub fn for_write(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition, ApiError> {
+    check_if_match(headers, file)?;
     let others =
         Tags::read(headers, &header::IF_NONE_MATCH).map_or(Versions::OneOf(Vec::new()), |tags| tags.weak_versions());
     if others.contains(file.version) {
@@ -44,13 +44,13 @@ pub fn of_change(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition,
 
 /// Returns the preconditions if they match the previous version, in which case the request may be a retry of the latest
 /// write.
-pub fn of_repeated_change(headers: &HeaderMap, file: &FileRecord) -> Option<Precondition> {
-    of_change(headers, &FileRecord { version: file.version.previous()?, ..file.clone() }).ok()
+pub fn for_retried_write(headers: &HeaderMap, file: &FileRecord) -> Option<Precondition> {
+    for_write(headers, &FileRecord { version: file.version.previous()?, ..file.clone() }).ok()
 }
 
 /// Evaluates `If-Range`. A date never matches: two versions can share a second, so it is not a strong validator
 /// (section 8.8.2.2). Sending the whole file is always correct.
-pub fn range_is_wanted(headers: &HeaderMap, version: Version) -> bool {
+pub fn if_range_matches(headers: &HeaderMap, version: Version) -> bool {
     match headers.get(header::IF_RANGE) {
         None => true,
         Some(value) => Tag::parse(value.as_bytes()).and_then(|tag| tag.strong_version()) == Some(version),
@@ -58,7 +58,7 @@ pub fn range_is_wanted(headers: &HeaderMap, version: Version) -> bool {
 }
 
 /// Evaluates `If-Match` or, if that is absent, `If-Unmodified-Since`.
-fn is_wanted(headers: &HeaderMap, file: &FileRecord) -> Result<(), ApiError> {
+fn check_if_match(headers: &HeaderMap, file: &FileRecord) -> Result<(), ApiError> {
     let stored_s = file.stored_ms / 1000;
     let holds = match Tags::read(headers, &header::IF_MATCH) {
         Some(tags) => tags.strong_versions().contains(file.version),
@@ -74,6 +74,13 @@ fn date(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     let date: SystemTime = httpdate::parse_http_date(value.to_str().ok()?).ok()?;
     Some(date.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    for_retried_write as of_repeated_change, for_write as of_change, if_range_matches as range_is_wanted,
+    is_not_modified as is_known,
+};
 
 #[cfg(test)]
 mod tests {
@@ -122,7 +129,7 @@ mod tests {
     /// Returns the status codes of a read and a write with these headers.
     fn check(lines: &[(&'static str, &str)]) -> (u16, u16) {
         let headers = headers(lines);
-        let read = match is_known(&headers, &file()) {
+        let read = match is_not_modified(&headers, &file()) {
             Ok(known) => {
                 if known {
                     304
@@ -132,7 +139,7 @@ mod tests {
             }
             Err(error) => status(&error),
         };
-        (read, of_change(&headers, &file()).map_or_else(|error| status(&error), |_allowed| 200))
+        (read, for_write(&headers, &file()).map_or_else(|error| status(&error), |_allowed| 200))
     }
 
     /// Covers RFC 9110, sections 13.1 and 13.2.2.
@@ -195,8 +202,8 @@ mod tests {
     /// Covers RFC 9110, section 13.1.5.
     #[test]
     fn if_range_requires_a_matching_strong_etag() {
-        let wanted = |value: &str| range_is_wanted(&headers(&[("if-range", value)]), Version(2));
-        assert!(range_is_wanted(&HeaderMap::new(), Version(2)));
+        let wanted = |value: &str| if_range_matches(&headers(&[("if-range", value)]), Version(2));
+        assert!(if_range_matches(&HeaderMap::new(), Version(2)));
         assert!(wanted("\"2\""));
         for other in ["\"1\"", "W/\"2\"", "*", "2", "\"2\", \"1\"", AT, ""] {
             assert!(!wanted(other), "{other}");

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use axum::http::{HeaderMap, HeaderValue, header};
 
 /// Media types that could run scripts on this origin if a browser rendered them.
-const ACTIVE: [&str; 8] = [
+const SCRIPTABLE_TYPES: [&str; 8] = [
     "text/html",
     "text/javascript",
     "application/javascript",
@@ -19,7 +19,7 @@ const ACTIVE: [&str; 8] = [
 /// Returns the media type for a download, replacing scriptable types with `application/octet-stream`.
 pub fn safe_type(content_type: &str) -> &str {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let active = ACTIVE.contains(&essence.as_str()) || essence.ends_with("+xml");
+    let active = SCRIPTABLE_TYPES.contains(&essence.as_str()) || essence.ends_with("+xml");
     if active { "application/octet-stream" } else { content_type }
 }
 

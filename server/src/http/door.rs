@@ -26,61 +26,73 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::http::door::serving::Desk;
+use crate::http::door::serving::ConnectionService;
 use crate::http::door::socket::Socket;
-use crate::http::door::visitors::{Visitor, Visitors};
+use crate::http::door::visitors::{ConnectionSlot, ConnectionTracker};
 use crate::http::limits::Limits;
 use crate::shutdown::Tasks;
-use crate::tls::{Presented, Stream};
+use crate::tls::{ServerCertificate, Stream};
 
 /// How long to drain a client's input before closing, so that it can read an early response.
 const LINGER_TIME: Duration = Duration::from_secs(5);
 /// Maximum input to drain. More than most clients send before checking for a response.
 const LINGER_BYTES: usize = 256 << 20;
 /// Buffer size for draining input.
-const LINGER_PIECE: usize = 16 * 1024;
+const LINGER_BUFFER_BYTES: usize = 16 * 1024;
 /// Lower bound for hyper's maximum read buffer size.
 const READ_BYTES: usize = 64 * 1024;
 /// Backoff after a failed `accept`, and the longest wait for evicted connections to close. Not tuned.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts connections until shutdown and serves each in its own task.
-pub async fn serve(listener: TcpListener, router: Router, limits: Limits, presented: Option<Presented>, tasks: Tasks) {
-    let door = Door { router, limits, presented, visitors: Visitors::new(limits), token: tasks.token().clone() };
-    let mut is_short = false;
+pub async fn serve(
+    listener: TcpListener,
+    router: Router,
+    limits: Limits,
+    certificate: Option<ServerCertificate>,
+    tasks: Tasks,
+) {
+    let server = HttpListener {
+        router,
+        limits,
+        certificate,
+        connections: ConnectionTracker::new(limits),
+        token: tasks.token().clone(),
+    };
+    let mut accept_failing = false;
     loop {
-        let _settled = timeout(ACCEPT_PAUSE, door.visitors.settled()).await;
+        let _settled = timeout(ACCEPT_PAUSE, server.connections.wait_for_evictions()).await;
         let accepted = select! {
-            () = door.token.cancelled() => return,
+            () = server.token.cancelled() => return,
             accepted = listener.accept() => accepted,
         };
         match accepted {
             Ok((tcp, from)) => {
-                is_short = false;
-                if let Some(visitor) = door.visitors.admit(from.ip(), door.token.child_token()) {
-                    drop(tasks.spawn(door.clone().visit(tcp, from, visitor)));
+                accept_failing = false;
+                if let Some(slot) = server.connections.admit(from.ip(), server.token.child_token()) {
+                    drop(tasks.spawn(server.clone().handle_connection(tcp, from, slot)));
                 }
             }
             // The client disconnected before it was accepted.
             Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::Interrupted) => {}
             Err(error) => {
-                if !std::mem::replace(&mut is_short, true) {
+                if !std::mem::replace(&mut accept_failing, true) {
                     warn!(%error, "failed to accept a connection; closing the longest-idle one");
                 }
-                door.visitors.make_room();
-                let _stopped = door.token.run_until_cancelled(sleep(ACCEPT_PAUSE)).await;
+                server.connections.evict_idle();
+                let _stopped = server.token.run_until_cancelled(sleep(ACCEPT_PAUSE)).await;
             }
         }
     }
 }
 
 #[derive(Clone)]
-struct Door {
+struct HttpListener {
     router: Router,
     limits: Limits,
     /// The TLS certificate, or `None` for plain HTTP.
-    presented: Option<Presented>,
-    visitors: Visitors,
+    certificate: Option<ServerCertificate>,
+    connections: ConnectionTracker,
     token: CancellationToken,
 }
 
@@ -92,72 +104,72 @@ enum End {
     Closed,
 }
 
-type Connection = http1::UpgradeableConnection<TokioIo<Socket>, Desk>;
+type Connection = http1::UpgradeableConnection<TokioIo<Socket>, ConnectionService>;
 
-impl Door {
-    async fn visit(self, tcp: TcpStream, from: SocketAddr, visitor: Arc<Visitor>) {
+impl HttpListener {
+    async fn handle_connection(self, tcp: TcpStream, from: SocketAddr, slot: Arc<ConnectionSlot>) {
         // Otherwise Nagle's algorithm and delayed ACKs hold back the end of a response for 40 ms.
         if let Err(error) = tcp.set_nodelay(true) {
             debug!(%from, %error, "failed to set TCP_NODELAY; dropping the connection");
             return;
         }
-        let tcp = match &self.presented {
-            Some(presented) => {
-                let shaken = timeout(self.limits.head_time, presented.encrypt(tcp));
-                let Some(Ok(Ok(tcp))) = visitor.leave.run_until_cancelled(shaken).await else {
+        let tcp = match &self.certificate {
+            Some(certificate) => {
+                let handshake = timeout(self.limits.head_time, certificate.encrypt(tcp));
+                let Some(Ok(Ok(tcp))) = slot.cancel.run_until_cancelled(handshake).await else {
                     return debug!(%from, "TLS handshake failed or timed out");
                 };
                 tcp
             }
             None => Stream::Plain(tcp),
         };
-        let mut connection = self.serve(Socket::new(tcp, Arc::clone(&visitor), self.limits.pace()), &visitor, from);
-        let mut is_leaving = false;
-        let mut alarm = pin!(sleep(self.limits.head_time));
+        let mut connection = self.serve(Socket::new(tcp, Arc::clone(&slot), self.limits.pace()), &slot, from);
+        let mut is_closing = false;
+        let mut timer = pin!(sleep(self.limits.head_time));
         let end = loop {
             let step = poll_fn(|context| {
                 if let Poll::Ready(done) = Pin::new(&mut connection).poll(context) {
                     return Poll::Ready(End::Done(done));
                 }
                 // Polling the connection may have moved its deadline.
-                let Some(deadline) = visitor.deadline(&self.limits) else { return Poll::Pending };
-                if alarm.deadline() != deadline {
-                    alarm.as_mut().reset(deadline);
+                let Some(deadline) = slot.deadline(&self.limits) else { return Poll::Pending };
+                if timer.deadline() != deadline {
+                    timer.as_mut().reset(deadline);
                 }
-                alarm.as_mut().poll(context).map(|()| End::Closed)
+                timer.as_mut().poll(context).map(|()| End::Closed)
             });
             select! {
                 biased;
                 end = step => break end,
-                () = visitor.leave.cancelled(), if !is_leaving => is_leaving = true,
+                () = slot.cancel.cancelled(), if !is_closing => is_closing = true,
             }
-            if visitor.waits() {
+            if slot.is_waiting() {
                 break End::Closed;
             }
             Pin::new(&mut connection).graceful_shutdown();
         };
-        if let Some(socket) = remaining(connection, end, from) {
+        if let Some(socket) = socket_to_drain(connection, end, from) {
             // A lingering connection still counts towards the limits and can be evicted.
-            let _ended = visitor.leave.run_until_cancelled(timeout(LINGER_TIME, linger(socket))).await;
+            let _ended = slot.cancel.run_until_cancelled(timeout(LINGER_TIME, linger(socket))).await;
         }
     }
 
-    fn serve(&self, socket: Socket, visitor: &Arc<Visitor>, from: SocketAddr) -> Connection {
-        let desk = Desk::new(self.router.clone(), Arc::clone(visitor), from);
+    fn serve(&self, socket: Socket, slot: &Arc<ConnectionSlot>, from: SocketAddr) -> Connection {
+        let service = ConnectionService::new(self.router.clone(), Arc::clone(slot), from);
         http1::Builder::new()
             // Unlike hyper's timeout, ours distinguishes an idle connection from incomplete headers.
             .header_read_timeout(None)
             .max_header_size(self.limits.head_bytes)
             .max_headers(self.limits.headers)
             .max_buf_size(self.limits.head_bytes.saturating_mul(2).max(READ_BYTES))
-            .keep_alive(!visitor.is_in_the_lobby())
-            .serve_connection(TokioIo::new(socket), desk)
+            .keep_alive(!slot.is_health_only())
+            .serve_connection(TokioIo::new(socket), service)
             .with_upgrades()
     }
 }
 
 /// Returns the socket if the client may still need to read a response.
-fn remaining(connection: Connection, end: End, from: SocketAddr) -> Option<Socket> {
+fn socket_to_drain(connection: Connection, end: End, from: SocketAddr) -> Option<Socket> {
     match end {
         End::Done(Ok(())) => {}
         // hyper also responds to malformed requests.
@@ -176,7 +188,7 @@ async fn linger(mut socket: Socket) {
     if socket.shutdown().await.is_err() {
         return;
     }
-    let mut piece = vec![0; LINGER_PIECE];
+    let mut piece = vec![0; LINGER_BUFFER_BYTES];
     let mut left = LINGER_BYTES;
     while let Ok(bytes) = socket.read(&mut piece).await
         && bytes > 0

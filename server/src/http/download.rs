@@ -14,11 +14,11 @@ use serde::Deserialize;
 use shared::ids::Version;
 use utoipa::IntoParams;
 
-use crate::contents::error::ContentsError;
-use crate::contents::outgoing::Outgoing;
+use crate::contents::error::BlobError;
+use crate::contents::outgoing::BlobReader;
 use crate::http::auth::Caller;
 use crate::http::error::ApiError;
-use crate::http::files::insert;
+use crate::http::files::insert_header;
 use crate::http::path::Path;
 use crate::http::{AppState, conditions, disposition, etag, file_id, range};
 use crate::store::metadata::FileRecord;
@@ -69,9 +69,9 @@ pub(super) async fn download(
 ) -> Result<Response<Body>, ApiError> {
     let version = query?.0.version.map(|version| version.to_string().parse::<Version>()).transpose()?;
     let file = state.store.file(file_id(&id)?, user, version).await?;
-    let (store, asked) = (state.store.clone(), file.clone());
+    let (store, requested) = (state.store.clone(), file.clone());
     let open = async |part| Ok(state.store.open_content(&file, part).await?);
-    answer(&request, &file, open, move |error| store.report_content(&asked, error)).await
+    respond(&request, &file, open, move |error| store.report_content(&requested, error)).await
 }
 
 /// Builds a download response. `open` opens the requested byte range, and `report` receives errors that occur while
@@ -80,45 +80,45 @@ pub(super) async fn download(
 /// # Errors
 ///
 /// Fails if a precondition fails, the range is unsatisfiable or the blob cannot be opened.
-pub(super) async fn answer(
+pub(super) async fn respond(
     request: &Parts,
     file: &FileRecord,
-    open: impl AsyncFnOnce(Range<u64>) -> Result<Outgoing, ApiError>,
-    report: impl Fn(&ContentsError) + Send + 'static,
+    open: impl AsyncFnOnce(Range<u64>) -> Result<BlobReader, ApiError>,
+    report: impl Fn(&BlobError) + Send + 'static,
 ) -> Result<Response<Body>, ApiError> {
     let headers = &request.headers;
-    if conditions::is_known(headers, file)? {
+    if conditions::is_not_modified(headers, file)? {
         return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, etag::of(file.version))]).into_response());
     }
-    let may_have_range = request.method == Method::GET && conditions::range_is_wanted(headers, file.version);
-    let part = if may_have_range { range::wanted(headers, file.size_bytes)? } else { None };
+    let may_have_range = request.method == Method::GET && conditions::if_range_matches(headers, file.version);
+    let part = if may_have_range { range::requested(headers, file.size_bytes)? } else { None };
     let bytes = part.clone().unwrap_or(0..file.size_bytes);
     let content = open(bytes.clone()).await?;
     let length = bytes.end - bytes.start;
     let body =
         if request.method == Method::HEAD { Body::empty() } else { Body::from_stream(content.into_blocks(report)) };
-    let mut response = (content_head(file), body).into_response();
+    let mut response = (content_headers(file), body).into_response();
     response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     if part.is_some() {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-        let place = format!("bytes {}-{}/{}", bytes.start, bytes.end - 1, file.size_bytes);
-        insert(response.headers_mut(), header::CONTENT_RANGE, place);
+        let content_range = format!("bytes {}-{}/{}", bytes.start, bytes.end - 1, file.size_bytes);
+        insert_header(response.headers_mut(), header::CONTENT_RANGE, content_range);
     }
     Ok(response)
 }
 
 /// Returns the response headers that describe a file's content.
-pub(super) fn content_head(file: &FileRecord) -> HeaderMap {
+pub(super) fn content_headers(file: &FileRecord) -> HeaderMap {
     let mut head = HeaderMap::new();
-    insert(&mut head, header::ETAG, etag::of(file.version));
-    insert(&mut head, header::LAST_MODIFIED, wall::http_date(file.stored_ms));
-    insert(&mut head, header::CONTENT_TYPE, disposition::safe_type(&file.content_type).to_owned());
-    insert(&mut head, header::CONTENT_DISPOSITION, disposition::attachment(&file.name));
-    insert(&mut head, header::ACCEPT_RANGES, "bytes".to_owned());
-    insert(&mut head, header::CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'".to_owned());
+    insert_header(&mut head, header::ETAG, etag::of(file.version));
+    insert_header(&mut head, header::LAST_MODIFIED, wall::http_date(file.stored_ms));
+    insert_header(&mut head, header::CONTENT_TYPE, disposition::safe_type(&file.content_type).to_owned());
+    insert_header(&mut head, header::CONTENT_DISPOSITION, disposition::attachment(&file.name));
+    insert_header(&mut head, header::ACCEPT_RANGES, "bytes".to_owned());
+    insert_header(&mut head, header::CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'".to_owned());
     if let Some(sha256) = file.sha256 {
         let digest = format!("sha-256=:{}:", STANDARD.encode(sha256));
-        insert(&mut head, HeaderName::from_static("repr-digest"), digest);
+        insert_header(&mut head, HeaderName::from_static("repr-digest"), digest);
     }
     head
 }

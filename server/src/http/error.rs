@@ -14,13 +14,13 @@ use tracing::error;
 
 use crate::broker::{BrokerError, explain};
 use crate::concurrency::LabError;
-use crate::contents::error::ContentsError;
+use crate::contents::error::BlobError;
 use crate::db::DbError;
 use crate::fault_injection::InjectionError;
 use crate::http::etag;
 use crate::store::error::StoreError;
-use crate::swarm::SwarmError;
-use crate::transfer::direct::DirectError;
+use crate::swarm::SupervisorError;
+use crate::transfer::direct::BlobClientError;
 
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
@@ -173,7 +173,7 @@ impl ApiError {
     }
 
     /// Returns whether the error is caused by a missing or invalid token.
-    pub(super) fn asks_for_token(&self) -> bool {
+    pub(super) fn needs_sign_in(&self) -> bool {
         matches!(self, Self::NoToken | Self::WrongToken | Self::TooManyAttempts)
     }
 
@@ -189,7 +189,7 @@ impl ApiError {
     }
 
     /// Returns the response headers specific to this error, such as `Retry-After`.
-    fn hints(&self) -> Vec<(header::HeaderName, String)> {
+    fn extra_headers(&self) -> Vec<(header::HeaderName, String)> {
         let hint = match self {
             // RFC 9110 requires these headers for 401 and 426 (sections 15.5.2 and 15.5.22).
             Self::MissingUser => (header::WWW_AUTHENTICATE, format!("Grapevine header=\"{USER_HEADER}\"")),
@@ -222,7 +222,7 @@ impl IntoResponse for ApiError {
         let status = self.kind().0;
         let mut response = (status, axum::Json(problem)).into_response();
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
-        for (name, value) in self.hints() {
+        for (name, value) in self.extra_headers() {
             if let Ok(value) = value.try_into() {
                 response.headers_mut().insert(name, value);
             }
@@ -259,8 +259,8 @@ pub(super) fn panicked(_panic: Box<dyn Any + Send + 'static>) -> Response<Body> 
     ApiError::Internal("a handler panicked".into()).into_response()
 }
 
-impl From<DirectError> for ApiError {
-    fn from(error: DirectError) -> Self {
+impl From<BlobClientError> for ApiError {
+    fn from(error: BlobClientError) -> Self {
         Self::PeerSilent(error.to_string())
     }
 }
@@ -297,34 +297,33 @@ impl From<StoreError> for ApiError {
     }
 }
 
-impl From<ContentsError> for ApiError {
-    fn from(error: ContentsError) -> Self {
+impl From<BlobError> for ApiError {
+    fn from(error: BlobError) -> Self {
         if error.is_disk_full() {
             return Self::DiskFull;
         }
         match error {
-            ContentsError::Bad(_) => Self::BadContent(error.to_string()),
-            ContentsError::NoRoom => Self::DiskFull,
-            ContentsError::TooLarge { bytes_max } => Self::TooLarge(bytes_max),
-            ContentsError::Io { .. }
-            | ContentsError::Folder { .. }
-            | ContentsError::Uncut(_)
-            | ContentsError::Interrupted => Self::Internal(error.into()),
+            BlobError::Bad(_) => Self::BadContent(error.to_string()),
+            BlobError::NoRoom => Self::DiskFull,
+            BlobError::TooLarge { bytes_max } => Self::TooLarge(bytes_max),
+            BlobError::Io { .. } | BlobError::Folder { .. } | BlobError::Uncut(_) | BlobError::Interrupted => {
+                Self::Internal(error.into())
+            }
         }
     }
 }
 
-impl From<SwarmError> for ApiError {
-    fn from(error: SwarmError) -> Self {
+impl From<SupervisorError> for ApiError {
+    fn from(error: SupervisorError) -> Self {
         match error {
-            SwarmError::NotFound(_) => Self::NotFound,
-            SwarmError::WrongState(_)
-            | SwarmError::Full(_)
-            | SwarmError::Crowded(_)
-            | SwarmError::Bind { .. }
-            | SwarmError::ShuttingDown => Self::Conflict(error.to_string()),
-            SwarmError::Start(error) if error.is_disk_full() => Self::DiskFull,
-            SwarmError::Start(_) | SwarmError::Forget { .. } => Self::Internal(error.into()),
+            SupervisorError::NotFound(_) => Self::NotFound,
+            SupervisorError::WrongState(_)
+            | SupervisorError::Full(_)
+            | SupervisorError::Crowded(_)
+            | SupervisorError::Bind { .. }
+            | SupervisorError::ShuttingDown => Self::Conflict(error.to_string()),
+            SupervisorError::Start(error) if error.is_disk_full() => Self::DiskFull,
+            SupervisorError::Start(_) | SupervisorError::Forget { .. } => Self::Internal(error.into()),
         }
     }
 }

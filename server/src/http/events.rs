@@ -13,8 +13,8 @@ use utoipa::IntoParams;
 
 use crate::accounts::SignedIn;
 use crate::http::error::ApiError;
-use crate::http::sight::Sight;
-use crate::http::{Shown, page};
+use crate::http::sight::Visibility;
+use crate::http::{MonitorState, page};
 
 /// Query parameters for listing events.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -44,30 +44,32 @@ pub struct EventsQuery {
         (status = 422, description = "A parameter is invalid"),
     ))]
 pub(super) async fn list(
-    State(shown): State<Shown>,
-    who: Option<Extension<SignedIn>>,
+    State(state): State<MonitorState>,
+    identity: Option<Extension<SignedIn>>,
     query: Result<Query<EventsQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(query) = query?;
     let limit = page::limit(query.limit)?;
-    let wanted = Wanted::of(&query)?;
-    let sight = Sight::of(&shown, who.as_ref().map(|Extension(who)| who)).of_recorded(&shown.hub).await?;
-    let takes = |event: &Event| wanted.takes(event) && sight.sees(event);
-    let mut entries = shown.hub.recorded(query.before.unwrap_or(u64::MAX), limit + 1, takes);
-    let rest = wanted.parameters();
-    let link = page::cut(&mut entries, limit, |last| format!("/events?limit={limit}{rest}&before={}", last.seq));
-    Ok((link, Json(sight.part(entries))).into_response())
+    let filter = EventFilter::from_query(&query)?;
+    let visibility = Visibility::for_client(&state, identity.as_ref().map(|Extension(identity)| identity))
+        .for_recorded(&state.hub)
+        .await?;
+    let matches = |event: &Event| filter.matches(event) && visibility.is_visible(event);
+    let mut entries = state.hub.recorded(query.before.unwrap_or(u64::MAX), limit + 1, matches);
+    let rest = filter.parameters();
+    let link = page::paginate(&mut entries, limit, |last| format!("/events?limit={limit}{rest}&before={}", last.seq));
+    Ok((link, Json(visibility.redact(entries))).into_response())
 }
 
 /// The validated filters of an [`EventsQuery`].
-struct Wanted {
+struct EventFilter {
     topic: Option<&'static str>,
     peer: Option<PeerId>,
     file: Option<FileId>,
 }
 
-impl Wanted {
-    fn of(query: &EventsQuery) -> Result<Self, ApiError> {
+impl EventFilter {
+    fn from_query(query: &EventsQuery) -> Result<Self, ApiError> {
         let invalid = |what: &str| ApiError::Invalid(what.to_owned());
         let topic = query.topic.as_ref().map(|topic| TOPICS.into_iter().find(|known| known == topic));
         let topic = topic
@@ -82,7 +84,7 @@ impl Wanted {
         })
     }
 
-    fn takes(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         self.topic.is_none_or(|topic| event.topic() == topic)
             && self.peer.is_none_or(|peer| event.is_about(&peer))
             && self.file.as_ref().is_none_or(|file| event.file() == Some(file))

@@ -15,7 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::http::auth::Caller;
 use crate::http::error::ApiError;
-use crate::http::idempotency::{self, KeyAtWork};
+use crate::http::idempotency::{self, KeyGuard};
 use crate::http::path::Path;
 use crate::http::{AppState, conditions, etag, file_id, page, upload};
 use crate::hub::Hub;
@@ -87,18 +87,19 @@ pub(super) async fn upload(
     let Created { file, is_repeated } = create(&state, user, new, key).await?;
     let location = format!("/files/{}", file.id);
     let mut head = HeaderMap::new();
-    insert(&mut head, header::LOCATION, location);
-    insert(&mut head, header::ETAG, etag::of(file.version));
+    insert_header(&mut head, header::LOCATION, location);
+    insert_header(&mut head, header::ETAG, etag::of(file.version));
     if is_repeated {
-        insert(&mut head, HeaderName::from_static(idempotency::REPEATED), "true".to_owned());
+        insert_header(&mut head, HeaderName::from_static(idempotency::REPLAYED_HEADER), "true".to_owned());
     }
-    Ok((StatusCode::CREATED, head, Json(latest(&state.hub, &file))).into_response())
+    Ok((StatusCode::CREATED, head, Json(describe_latest(&state.hub, &file))).into_response())
 }
 
 /// Creates the file, or returns the one already created with this idempotency key.
-async fn create(state: &AppState, user: UserId, new: NewContent, key: Option<KeyAtWork>) -> Result<Created, ApiError> {
+async fn create(state: &AppState, user: UserId, new: NewContent, key: Option<KeyGuard>) -> Result<Created, ApiError> {
     let store = state.store.clone();
-    settled(state, async move { store.create(user, new, key.as_ref().map(|key| key.key().to_owned())).await }).await
+    run_to_completion(state, async move { store.create(user, new, key.as_ref().map(|key| key.key().to_owned())).await })
+        .await
 }
 
 /// List the files that you own or that were shared with you
@@ -127,8 +128,8 @@ pub(super) async fn list(
         state.store.find(user, (name.clone().unwrap_or_default(), sort), after, limit + 1).await?
     };
     let rest = page::parameter("name", name.as_deref()) + page::order(sort);
-    let link = page::cut(&mut files, limit, |last| format!("/files?limit={limit}{rest}&after={}", last.id));
-    let files: Vec<FileOut> = files.iter().map(|file| latest(&state.hub, file)).collect();
+    let link = page::paginate(&mut files, limit, |last| format!("/files?limit={limit}{rest}&after={}", last.id));
+    let files: Vec<FileOut> = files.iter().map(|file| describe_latest(&state.hub, file)).collect();
     Ok((link, Json(files)).into_response())
 }
 
@@ -165,16 +166,16 @@ pub(super) async fn replace(
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
     // Reject the request before reading the body if possible.
-    let file = owned(&state, &id, &user).await?;
-    let precondition = conditions::of_change(&headers, &file).or_else(|refused| {
+    let file = owned_file(&state, &id, &user).await?;
+    let precondition = conditions::for_write(&headers, &file).or_else(|refused| {
         // This may be a retry of the latest write, which only the body can confirm.
-        let may_be_done = upload::may_have(&headers, file.size_bytes);
-        conditions::of_repeated_change(&headers, &file).filter(|_| may_be_done).ok_or(refused)
+        let may_be_done = upload::may_contain(&headers, file.size_bytes);
+        conditions::for_retried_write(&headers, &file).filter(|_| may_be_done).ok_or(refused)
     })?;
     let new = upload::receive(&state, &headers, body).await?;
     let store = state.store.clone();
-    let file = settled(&state, async move { store.replace(file.id, user, precondition, new).await }).await?;
-    Ok(([(header::ETAG, etag::of(file.version))], Json(latest(&state.hub, &file))).into_response())
+    let file = run_to_completion(&state, async move { store.replace(file.id, user, precondition, new).await }).await?;
+    Ok(([(header::ETAG, etag::of(file.version))], Json(describe_latest(&state.hub, &file))).into_response())
 }
 
 /// Delete a file
@@ -199,21 +200,21 @@ pub(super) async fn delete(
     Path(id): Path<String>,
     headers: HeaderMap,
 ) -> Result<StatusCode, ApiError> {
-    let file = owned(&state, &id, &user).await?;
-    let precondition = conditions::of_change(&headers, &file)?;
+    let file = owned_file(&state, &id, &user).await?;
+    let precondition = conditions::for_write(&headers, &file)?;
     let store = state.store.clone();
-    settled(&state, async move { store.delete(file.id, user, precondition).await }).await?;
+    run_to_completion(&state, async move { store.delete(file.id, user, precondition).await }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Returns the file if `user` owns it. This is an early check; the write transaction checks again.
-async fn owned(state: &AppState, id: &str, user: &UserId) -> Result<FileRecord, ApiError> {
+async fn owned_file(state: &AppState, id: &str, user: &UserId) -> Result<FileRecord, ApiError> {
     let file = state.store.file(file_id(id)?, user.clone(), None).await?;
     if file.owner == *user { Ok(file) } else { Err(ApiError::NotOwner) }
 }
 
 /// Runs a write in its own task, so that it completes and emits its event even if the client disconnects.
-async fn settled<T: Send + 'static>(
+async fn run_to_completion<T: Send + 'static>(
     state: &AppState,
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
 ) -> Result<T, ApiError> {
@@ -222,7 +223,7 @@ async fn settled<T: Send + 'static>(
 }
 
 /// Inserts a header, or logs an error if the value is invalid.
-pub(super) fn insert(headers: &mut HeaderMap, name: HeaderName, value: String) {
+pub(super) fn insert_header(headers: &mut HeaderMap, name: HeaderName, value: String) {
     match HeaderValue::try_from(value) {
         Ok(value) => drop(headers.insert(name, value)),
         Err(error) => tracing::error!(%name, %error, "omitted a response header with an invalid value"),
@@ -230,7 +231,7 @@ pub(super) fn insert(headers: &mut HeaderMap, name: HeaderName, value: String) {
 }
 
 /// Describes a file's latest version, including its replication progress.
-pub(super) fn latest(hub: &Hub, file: &FileRecord) -> FileOut {
+pub(super) fn describe_latest(hub: &Hub, file: &FileRecord) -> FileOut {
     let read =
         |overview: &Overview| (overview.reached(&file.id, file.version), overview.holding(&file.id, file.version));
     let (peers_reached, peers_holding) = hub.read(read);

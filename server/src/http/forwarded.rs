@@ -29,7 +29,7 @@ impl Proxies {
     }
 
     /// Returns whether the proxies authenticate users.
-    pub(super) fn sign_in(&self) -> bool {
+    pub(super) fn authenticates_users(&self) -> bool {
         self.user_header.is_some()
     }
 
@@ -40,11 +40,11 @@ impl Proxies {
     /// Returns the client address: the nearest hop that is not a trusted proxy.
     pub(super) fn address(&self, parts: &Parts) -> Option<IpAddr> {
         let lines = parts.headers.get_all(FORWARDED_FOR).iter();
-        let named: Vec<&[u8]> = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).collect();
+        let entries: Vec<&[u8]> = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).collect();
         // A trusted proxy writes only valid addresses, so ignore everything left of an invalid entry.
         let read = |text: &&[u8]| std::str::from_utf8(text).ok()?.trim().parse().ok();
-        let way: Vec<IpAddr> = direct(parts).into_iter().chain(named.iter().rev().map_while(read)).collect();
-        way.iter().find(|address| !self.trusts(**address)).or(way.last()).copied()
+        let hops: Vec<IpAddr> = remote_ip(parts).into_iter().chain(entries.iter().rev().map_while(read)).collect();
+        hops.iter().find(|address| !self.trusts(**address)).or(hops.last()).copied()
     }
 
     /// Returns the user authenticated by the proxy, if any.
@@ -54,8 +54,8 @@ impl Proxies {
     /// Fails if the user header is invalid or comes from an untrusted address.
     pub(super) fn user(&self, parts: &Parts) -> Result<Option<UserId>, ApiError> {
         let Some(header) = &self.user_header else { return Ok(None) };
-        let Some(name) = text(&parts.headers, header)? else { return Ok(None) };
-        if !direct(parts).is_some_and(|direct| self.trusts(direct)) {
+        let Some(name) = header_text(&parts.headers, header)? else { return Ok(None) };
+        if !remote_ip(parts).is_some_and(|direct| self.trusts(direct)) {
             return Err(ApiError::BadRequest(format!(
                 "the {header} header is accepted only from trusted proxies (--trusted-proxy)"
             )));
@@ -65,12 +65,12 @@ impl Proxies {
 }
 
 /// Returns the remote address of the TCP connection.
-fn direct(parts: &Parts) -> Option<IpAddr> {
+fn remote_ip(parts: &Parts) -> Option<IpAddr> {
     parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(from)| from.ip())
 }
 
 /// Returns the trimmed value of a single-valued user header, or `None` if it is absent or empty.
-pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, ApiError> {
+pub(super) fn header_text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, ApiError> {
     let Some(value) = single(headers, name)? else { return Ok(None) };
     let text = std::str::from_utf8(value.as_bytes());
     let text = text.map_err(|_not_utf8| ApiError::Invalid("the user ID must be valid UTF-8".to_owned()))?.trim();
@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    fn call(from: &str, forwarded: &[&str], user: Option<&str>) -> Parts {
+    fn request_parts(from: &str, forwarded: &[&str], user: Option<&str>) -> Parts {
         let mut request = Request::builder();
         for line in forwarded {
             request = request.header(FORWARDED_FOR, *line);
@@ -111,11 +111,15 @@ mod tests {
             ("10.0.0.1", &[], "10.0.0.1"),
             ("203.0.113.7", &["1.1.1.1"], "203.0.113.7"),
         ] {
-            assert_eq!(proxies.address(&call(from, forwarded, None)), address.parse().ok(), "{from} {forwarded:?}");
+            assert_eq!(
+                proxies.address(&request_parts(from, forwarded, None)),
+                address.parse().ok(),
+                "{from} {forwarded:?}"
+            );
         }
-        assert_eq!(proxies.user(&call("10.0.0.1", &[], Some("ann"))).unwrap(), "ann".parse().ok());
-        assert_eq!(proxies.user(&call("203.0.113.7", &[], None)).unwrap(), None);
-        assert!(matches!(proxies.user(&call("203.0.113.7", &[], Some("ann"))), Err(ApiError::BadRequest(_))));
-        assert_eq!(Proxies::default().user(&call("203.0.113.7", &[], Some("ann"))).unwrap(), None);
+        assert_eq!(proxies.user(&request_parts("10.0.0.1", &[], Some("ann"))).unwrap(), "ann".parse().ok());
+        assert_eq!(proxies.user(&request_parts("203.0.113.7", &[], None)).unwrap(), None);
+        assert!(matches!(proxies.user(&request_parts("203.0.113.7", &[], Some("ann"))), Err(ApiError::BadRequest(_))));
+        assert_eq!(Proxies::default().user(&request_parts("203.0.113.7", &[], Some("ann"))).unwrap(), None);
     }
 }

@@ -17,12 +17,12 @@ use crate::http::error::ApiError;
 use crate::http::single::single;
 
 /// Default port, implied when a URL has none.
-const HTTP: u16 = 80;
-const HTTPS: u16 = 443;
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
 
 /// Middleware that responds with 403 to a foreign `Host` or `Origin`, and with 400 to an ambiguous one.
 pub async fn check(State(config): State<HttpConfig>, request: Request, next: Next) -> Response<Body> {
-    let mut response = match judge(&config, &request) {
+    let mut response = match validate(&config, &request) {
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),
     };
@@ -32,15 +32,15 @@ pub async fn check(State(config): State<HttpConfig>, request: Request, next: Nex
     response
 }
 
-fn judge(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
+fn validate(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
     let Some(host) = host(request)? else {
-        return if is_simple_check(request) {
+        return if is_health_check(request) {
             Ok(())
         } else {
             Err(ApiError::ForeignCaller("the Host header is required except for /health and /ready".to_owned()))
         };
     };
-    if config.local_only && !is_local(&host) && !is_allowed(config, &host, &[HTTP, HTTPS]) {
+    if config.local_only && !is_local(&host) && !is_allowed(config, &host, &[HTTP_PORT, HTTPS_PORT]) {
         return Err(ApiError::ForeignCaller(format!("host {host} is not allowed; see serve --allowed-host")));
     }
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
@@ -49,7 +49,7 @@ fn judge(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
     }
     match single(request.headers(), &header::ORIGIN)? {
         None => Ok(()),
-        Some(origin) if is_same(config, origin, &host) => Ok(()),
+        Some(origin) if is_trusted_origin(config, origin, &host) => Ok(()),
         Some(origin) => {
             Err(ApiError::ForeignCaller(format!("origin {origin:?} is not allowed; see serve --allowed-host")))
         }
@@ -57,7 +57,7 @@ fn judge(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
 }
 
 /// Matches the routes that need no `Host`. Some load balancers check health over HTTP/1.0, which browsers never use.
-fn is_simple_check(request: &Request) -> bool {
+fn is_health_check(request: &Request) -> bool {
     matches!(request.uri().path(), "/health" | "/ready")
 }
 
@@ -83,16 +83,16 @@ fn is_local(host: &Authority) -> bool {
 }
 
 /// Returns whether `host` is in the allow list, assuming the given default ports if it has none.
-fn is_allowed(config: &HttpConfig, host: &Authority, usual: &[u16]) -> bool {
+fn is_allowed(config: &HttpConfig, host: &Authority, default_ports: &[u16]) -> bool {
     let port = host.port_u16();
-    let ports = port.as_ref().map_or(usual, std::slice::from_ref);
+    let ports = port.as_ref().map_or(default_ports, std::slice::from_ref);
     config.allowed_hosts.iter().any(|allowed| allowed.covers(host.host(), ports))
 }
 
-fn is_same(config: &HttpConfig, origin: &HeaderValue, host: &Authority) -> bool {
+fn is_trusted_origin(config: &HttpConfig, origin: &HeaderValue, host: &Authority) -> bool {
     let (authority, port) = match origin.to_str().unwrap_or_default().split_once("://") {
-        Some(("http", authority)) => (authority, HTTP),
-        Some(("https", authority)) => (authority, HTTPS),
+        Some(("http", authority)) => (authority, HTTP_PORT),
+        Some(("https", authority)) => (authority, HTTPS_PORT),
         _ => return false,
     };
     authority.parse().is_ok_and(|authority| authority == *host || is_allowed(config, &authority, &[port]))

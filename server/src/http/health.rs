@@ -32,8 +32,8 @@ pub(super) async fn ready(State(state): State<AppState>) -> (StatusCode, Json<Re
         Ok(()) => state.store.outbox_counts().await,
         Err(error) => Err(error),
     };
-    let (store, (outbox, set_aside)) = match checked {
-        Ok((outbox, set_aside)) => (PartState::Up, (Some(outbox), Some(set_aside))),
+    let (store, (outbox, dead_lettered)) = match checked {
+        Ok((outbox, dead_lettered)) => (PartState::Up, (Some(outbox), Some(dead_lettered))),
         Err(error) => {
             warn!(error = &error as &dyn std::error::Error, "store readiness check failed");
             (PartState::Down { reason: explain(&error) }, (None, None))
@@ -45,8 +45,8 @@ pub(super) async fn ready(State(state): State<AppState>) -> (StatusCode, Json<Re
     let depths = state.depths.as_ref().map(|depths| *depths.borrow());
     let queue = depths.flatten().map(|depths| depths.bridge.messages);
     let dead_letters = match depths {
-        None => set_aside,
-        Some(known) => set_aside.zip(known).map(|(set_aside, depths)| set_aside + depths.dead_letters),
+        None => dead_lettered,
+        Some(known) => dead_lettered.zip(known).map(|(dead_lettered, depths)| dead_lettered + depths.dead_letters),
     };
     let conditions = state.hub.read(conditions);
     let ready = store == PartState::Up && !conditions.iter().any(|condition| condition.name.stops_uploads());
@@ -55,12 +55,12 @@ pub(super) async fn ready(State(state): State<AppState>) -> (StatusCode, Json<Re
 }
 
 fn conditions(overview: &Overview) -> Vec<ConditionOut> {
-    let standing = overview.conditions.iter();
-    standing
-        .map(|(name, standing)| ConditionOut {
+    let active = overview.conditions.iter();
+    active
+        .map(|(name, active)| ConditionOut {
             name: *name,
-            detail: standing.detail.clone(),
-            since: wall::rfc3339(standing.since_ms),
+            detail: active.detail.clone(),
+            since: wall::rfc3339(active.since_ms),
         })
         .collect()
 }

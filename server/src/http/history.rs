@@ -14,7 +14,7 @@ use utoipa::IntoParams;
 
 use crate::http::auth::Caller;
 use crate::http::error::ApiError;
-use crate::http::files::{describe, latest};
+use crate::http::files::{describe, describe_latest};
 use crate::http::path::Path;
 use crate::http::{AppState, file_id, page};
 use crate::store::metadata::FileRecord;
@@ -49,7 +49,7 @@ pub(super) async fn meta(
     Path(id): Path<String>,
 ) -> Result<Json<FileOut>, ApiError> {
     let file = state.store.file(file_id(&id)?, user, None).await?;
-    Ok(Json(latest(&state.hub, &file)))
+    Ok(Json(describe_latest(&state.hub, &file)))
 }
 
 /// Trace a file's propagation
@@ -69,7 +69,7 @@ pub(super) async fn trace(
     Path(id): Path<String>,
 ) -> Result<String, ApiError> {
     let file = state.store.file(file_id(&id)?, user, None).await?;
-    Ok(state.hub.read(|overview| terminal::way(overview, &file.id, file.version, &file.name)))
+    Ok(state.hub.read(|overview| terminal::render_trace(overview, &file.id, file.version, &file.name)))
 }
 
 /// Trace a file's propagation (alias)
@@ -109,11 +109,11 @@ pub(super) async fn history(
     let limit = page::limit(limit)?;
     let before = before.map(Version::try_from).transpose()?;
     let (newest, mut versions) = state.store.history(file_id(&id)?, user, before, limit + 1).await?;
-    let link = page::cut(&mut versions, limit, |last| {
+    let link = page::paginate(&mut versions, limit, |last| {
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
     let describe = |file: &FileRecord| {
-        if file.version == newest { latest(&state.hub, file) } else { describe(file, None, None) }
+        if file.version == newest { describe_latest(&state.hub, file) } else { describe(file, None, None) }
     };
     let versions: Vec<FileOut> = versions.iter().map(describe).collect();
     Ok((link, Json(versions)).into_response())

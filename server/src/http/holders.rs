@@ -17,17 +17,17 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::receipts;
 use crate::http::auth::Caller;
-use crate::http::download::content_head;
+use crate::http::download::content_headers;
 use crate::http::error::ApiError;
 use crate::http::path::Path;
 use crate::http::peers::peer_id;
 use crate::http::{AppState, file_id};
 use crate::store::metadata::FileRecord;
-use crate::transfer::direct::{self, Direct, DirectError};
+use crate::transfer::direct::{self, BlobClient, BlobClientError};
 
 /// Peers that do not respond within this time are reported as `silent`.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-const ASKED_AT_ONCE: usize = 256;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_QUERIES: usize = 256;
 
 /// List the peers that hold a file
 ///
@@ -48,8 +48,8 @@ pub(super) async fn holders(
     let file = state.store.file(file_id(&id)?, user, None).await?;
     let manifest = manifest(&state, &file).await?;
     let manifest = &manifest;
-    let Said { answers, asked, silent } =
-        ask_all(&state, |mut direct| async move { direct.held_bytes(manifest).await }).await?;
+    let PeerResponses { responses: answers, asked, silent } =
+        query_all(&state, |mut direct| async move { direct.held_bytes(manifest).await }).await?;
     let holder = |(peer, addr, held_bytes): (PeerId, _, Option<u64>)| {
         let held_bytes = held_bytes.unwrap_or(0);
         HolderOut { peer_id: peer.to_string(), addr, held_bytes }
@@ -83,16 +83,16 @@ pub(super) async fn receipts(
         return Err(ApiError::Conflict(reason.to_owned()));
     }
     let name = manifest(&state, &file).await?.name();
-    let Said { answers, asked, silent } =
-        ask_all(&state, |mut direct| async move { direct.receipt(name).await }).await?;
-    let receipts = answers.iter().filter_map(|(_, _, receipt)| receipts::word(receipt.as_ref()?)).collect();
+    let PeerResponses { responses: answers, asked, silent } =
+        query_all(&state, |mut direct| async move { direct.receipt(name).await }).await?;
+    let receipts = answers.iter().filter_map(|(_, _, receipt)| receipts::encode(receipt.as_ref()?)).collect();
     Ok(Json(ReceiptsOut { version: file.version.0, receipts, asked, silent }))
 }
 
 /// The results of sending one query to all peers.
-struct Said<T> {
+struct PeerResponses<T> {
     /// Responses received in time. The value is `None` if the peer lacks the blob.
-    answers: Vec<(PeerId, SocketAddr, Option<T>)>,
+    responses: Vec<(PeerId, SocketAddr, Option<T>)>,
     /// Number of peers queried.
     asked: usize,
     /// Number of peers that failed or timed out.
@@ -100,23 +100,27 @@ struct Said<T> {
 }
 
 /// Queries all reachable peers concurrently.
-async fn ask_all<T, Answer>(state: &AppState, ask: impl Fn(Direct) -> Answer) -> Result<Said<T>, ApiError>
+async fn query_all<T, Answer>(
+    state: &AppState,
+    ask: impl Fn(BlobClient) -> Answer,
+) -> Result<PeerResponses<T>, ApiError>
 where
-    Answer: Future<Output = Result<T, DirectError>>,
+    Answer: Future<Output = Result<T, BlobClientError>>,
 {
     let peers: Vec<_> = state.hub.read(|overview| overview.reachable().collect());
-    let until = Instant::now() + ANSWER_WITHIN;
-    let (asked, asking) = (peers.len(), direct::asking(state.swarm.cluster())?);
-    let answers = stream::iter(peers).map(async |(peer, addr)| {
-        let answer = async { ask(Direct::open(addr, peer, &asking).await?).await };
-        match timeout_at(until, answer).await.ok()? {
-            Err(DirectError::Lacks) => Some((peer, addr, None)),
-            answer => Some((peer, addr, Some(answer.ok()?))),
+    let deadline = Instant::now() + QUERY_TIMEOUT;
+    let (asked, asking) = (peers.len(), direct::client_identity(state.swarm.cluster())?);
+    let responses = stream::iter(peers).map(async |(peer, addr)| {
+        let response = async { ask(BlobClient::open(addr, peer, &asking).await?).await };
+        match timeout_at(deadline, response).await.ok()? {
+            Err(BlobClientError::Lacks) => Some((peer, addr, None)),
+            response => Some((peer, addr, Some(response.ok()?))),
         }
     });
-    let answers: Vec<_> = answers.buffer_unordered(ASKED_AT_ONCE).filter_map(async |answer| answer).collect().await;
-    let silent = asked - answers.len();
-    Ok(Said { answers, asked, silent })
+    let responses: Vec<_> =
+        responses.buffer_unordered(MAX_CONCURRENT_QUERIES).filter_map(async |response| response).collect().await;
+    let silent = asked - responses.len();
+    Ok(PeerResponses { responses, asked, silent })
 }
 
 /// Download a file from a peer
@@ -142,19 +146,19 @@ pub(super) async fn from_peer(
     let file = state.store.file(file_id(&file)?, user, None).await?;
     let manifest = manifest(&state, &file).await?;
     let addr = state.hub.read(|overview| overview.peers.get(&peer).map(|view| view.addr)).ok_or(ApiError::NotFound)?;
-    let asking = direct::asking(state.swarm.cluster())?;
+    let asking = direct::client_identity(state.swarm.cluster())?;
     let asked = async {
-        let mut direct = Direct::open(addr, peer, &asking).await?;
+        let mut direct = BlobClient::open(addr, peer, &asking).await?;
         let held_bytes = direct.held_bytes(&manifest).await?;
         Ok::<_, ApiError>((direct, held_bytes))
     };
     let silent = |_elapsed| ApiError::PeerSilent("the peer did not respond in time".to_owned());
-    let (direct, held_bytes) = timeout_at(Instant::now() + ANSWER_WITHIN, asked).await.map_err(silent)??;
+    let (direct, held_bytes) = timeout_at(Instant::now() + QUERY_TIMEOUT, asked).await.map_err(silent)??;
     if held_bytes < file.size_bytes {
         let reason = format!("the peer's copy is incomplete: {held_bytes} of {} bytes", file.size_bytes);
         return Err(ApiError::Conflict(reason));
     }
-    let mut response = (content_head(&file), Body::from_stream(direct.read(manifest))).into_response();
+    let mut response = (content_headers(&file), Body::from_stream(direct.read(manifest))).into_response();
     response.headers_mut().remove(header::ACCEPT_RANGES);
     response.headers_mut().insert(header::CONTENT_LENGTH, file.size_bytes.into());
     Ok(response)

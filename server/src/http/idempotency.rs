@@ -12,28 +12,28 @@ use crate::http::error::ApiError;
 
 pub const HEADER: &str = "idempotency-key";
 /// Response header that marks a replayed response.
-pub const REPEATED: &str = "idempotency-replayed";
+pub const REPLAYED_HEADER: &str = "idempotency-replayed";
 /// Maximum key length. A UUID needs 36 bytes.
 const KEY_BYTES: usize = 255;
 
 /// Idempotency keys of uploads in progress, at most one per connection. Clones share state.
 #[derive(Debug, Clone, Default)]
-pub struct KeysAtWork(Arc<Mutex<HashSet<(UserId, String)>>>);
+pub struct InFlightKeys(Arc<Mutex<HashSet<(UserId, String)>>>);
 
 /// Reserves an idempotency key until dropped.
 #[derive(Debug)]
-pub struct KeyAtWork {
-    keys: KeysAtWork,
+pub struct KeyGuard {
+    keys: InFlightKeys,
     entry: (UserId, String),
 }
 
-impl KeysAtWork {
+impl InFlightKeys {
     /// Reserves the request's idempotency key for `user`, if it has one.
     ///
     /// # Errors
     ///
     /// Fails if the key is malformed or another upload is using it.
-    pub fn take(&self, headers: &HeaderMap, user: &UserId) -> Result<Option<KeyAtWork>, ApiError> {
+    pub fn take(&self, headers: &HeaderMap, user: &UserId) -> Result<Option<KeyGuard>, ApiError> {
         let mut lines = headers.get_all(HEADER).iter();
         let Some(value) = lines.next() else { return Ok(None) };
         let key = value.to_str().ok().and_then(parse).filter(|_| lines.next().is_none());
@@ -44,17 +44,17 @@ impl KeysAtWork {
         if !self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(entry.clone()) {
             return Err(ApiError::KeyAtWork);
         }
-        Ok(Some(KeyAtWork { keys: self.clone(), entry }))
+        Ok(Some(KeyGuard { keys: self.clone(), entry }))
     }
 }
 
-impl KeyAtWork {
+impl KeyGuard {
     pub fn key(&self) -> &str {
         &self.entry.1
     }
 }
 
-impl Drop for KeyAtWork {
+impl Drop for KeyGuard {
     fn drop(&mut self) {
         self.keys.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.entry);
     }
@@ -84,6 +84,10 @@ fn unquoted(quoted: &str) -> Option<String> {
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{InFlightKeys as KeysAtWork, KeyGuard as KeyAtWork, REPLAYED_HEADER as REPEATED};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,7 +105,7 @@ mod tests {
 
     #[test]
     fn key_is_reserved_until_dropped() {
-        let keys = KeysAtWork::default();
+        let keys = InFlightKeys::default();
         let headers = HeaderMap::from_iter([(HEADER.parse().unwrap(), "k".parse().unwrap())]);
         let (alice, bob) = ("alice".parse().unwrap(), "bob".parse().unwrap());
         let first = keys.take(&headers, &alice).unwrap();

@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 64 * 1024;
 /// The body of a request that takes no input: empty or `{}`.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Nothing {}
+pub struct EmptyBody {}
 
 /// Extractor that deserialises a JSON request body.
 #[derive(Debug, Clone)]
@@ -85,3 +85,7 @@ async fn read(state: &AppState, body: Body) -> Result<Vec<u8>, ApiError> {
     };
     timeout(state.config.limits.body_time, gather).await.map_err(|_elapsed| ApiError::TooSlow)?
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::EmptyBody as Nothing;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::cli::limits as flags;
-use crate::http::pace::Pace;
+use crate::http::pace::MinRate;
 
 /// Connection caps, timeouts and header limits of the HTTP listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    pub fn of(flags: &flags::Limits) -> Self {
+    pub fn of(flags: &flags::LimitFlags) -> Self {
         let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
         let seconds = |number: u32| Duration::from_secs(number.into());
         Self {
@@ -46,8 +46,8 @@ impl Limits {
     }
 
     /// Returns a minimum-rate tracker for an upload or response.
-    pub fn pace(&self) -> Pace {
-        Pace::new(self.stall_time, self.bytes_per_s)
+    pub fn pace(&self) -> MinRate {
+        MinRate::new(self.stall_time, self.bytes_per_s)
     }
 }
 

@@ -12,7 +12,7 @@ use crate::front::BasePath;
 use crate::http::error::PROBLEM_JSON;
 
 /// Returns the document's metadata and shared components, without any paths.
-pub fn preface() -> OpenApi {
+pub fn base_document() -> OpenApi {
     let mut components = Components::new();
     let user = ApiKey::Header(ApiKeyValue::with_description("X-User-Id", "ID of the requesting user"));
     components.add_security_scheme("user", SecurityScheme::ApiKey(user));
@@ -57,3 +57,7 @@ pub fn pages<S: Clone + Send + Sync + 'static>(api: OpenApi) -> Router<S> {
     // A relative URL works under any base path.
     SwaggerUi::new("/docs").url("/openapi.json", api).config(Config::from("../openapi.json")).into()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::base_document as preface;

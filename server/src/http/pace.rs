@@ -7,21 +7,21 @@ use std::time::Duration;
 
 /// The time budget for waiting on a slow client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pace {
-    patience: Duration,
+pub struct MinRate {
+    stall_timeout: Duration,
     bytes_per_s: u64,
     waited: Duration,
 }
 
-impl Pace {
+impl MinRate {
     /// Creates a budget that expires after the given time without progress, but never at `bytes_per_s` or faster.
-    pub const fn new(patience: Duration, bytes_per_s: u64) -> Self {
-        Self { patience, bytes_per_s, waited: Duration::ZERO }
+    pub const fn new(stall_timeout: Duration, bytes_per_s: u64) -> Self {
+        Self { stall_timeout, bytes_per_s, waited: Duration::ZERO }
     }
 
     /// Returns the time left before the client times out.
     pub const fn left(&self) -> Duration {
-        self.patience.saturating_sub(self.waited)
+        self.stall_timeout.saturating_sub(self.waited)
     }
 
     /// Deducts time spent waiting from the budget.
@@ -37,34 +37,38 @@ impl Pace {
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::MinRate as Pace;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Returns the seconds until a client that sends `bytes` per second times out, or `None` if it never does.
-    fn lasts(bytes: usize) -> Option<u32> {
-        let mut pace = Pace::new(Duration::from_secs(30), 512);
+    fn seconds_until_timeout(bytes: usize) -> Option<u32> {
+        let mut min_rate = MinRate::new(Duration::from_secs(30), 512);
         (1..1_000).find(|_second| {
-            pace.count(Duration::from_secs(1));
-            let is_over = pace.left().is_zero();
-            pace.pay_back(bytes);
+            min_rate.count(Duration::from_secs(1));
+            let is_over = min_rate.left().is_zero();
+            min_rate.pay_back(bytes);
             is_over
         })
     }
 
     #[test]
     fn only_clients_below_the_minimum_rate_time_out() {
-        assert_eq!(lasts(0), Some(30));
-        assert_eq!(lasts(1), Some(31));
-        assert_eq!(lasts(256), Some(59));
-        assert_eq!(lasts(512), None);
+        assert_eq!(seconds_until_timeout(0), Some(30));
+        assert_eq!(seconds_until_timeout(1), Some(31));
+        assert_eq!(seconds_until_timeout(256), Some(59));
+        assert_eq!(seconds_until_timeout(512), None);
     }
 
     #[test]
     fn any_progress_resets_the_timeout_at_rate_zero() {
-        let mut pace = Pace::new(Duration::from_secs(30), 0);
-        pace.count(Duration::from_secs(29));
-        pace.pay_back(1);
-        assert_eq!(pace.left(), Duration::from_secs(30));
+        let mut min_rate = MinRate::new(Duration::from_secs(30), 0);
+        min_rate.count(Duration::from_secs(29));
+        min_rate.pay_back(1);
+        assert_eq!(min_rate.left(), Duration::from_secs(30));
     }
 }

@@ -5,20 +5,20 @@ use shared::wire::rest::FileOrder;
 
 use crate::http::error::ApiError;
 
-const MAX: u32 = 500;
-const DEFAULT: u32 = 100;
+const MAX_PAGE_SIZE: u32 = 500;
+const DEFAULT_PAGE_SIZE: u32 = 100;
 
 /// Returns the requested page size, or the default.
 ///
 /// # Errors
 ///
 /// Fails if the size is zero or above the maximum.
-pub fn limit(asked: Option<u32>) -> Result<u32, ApiError> {
-    let limit = asked.unwrap_or(DEFAULT);
-    if (1..=MAX).contains(&limit) {
+pub fn limit(requested: Option<u32>) -> Result<u32, ApiError> {
+    let limit = requested.unwrap_or(DEFAULT_PAGE_SIZE);
+    if (1..=MAX_PAGE_SIZE).contains(&limit) {
         Ok(limit)
     } else {
-        Err(ApiError::Invalid(format!("limit must be from 1 to {MAX}")))
+        Err(ApiError::Invalid(format!("limit must be from 1 to {MAX_PAGE_SIZE}")))
     }
 }
 
@@ -40,7 +40,7 @@ pub fn parameter(name: &str, value: Option<&str>) -> String {
 /// Truncates `entries` to `limit` and returns a `Link` header if more remain.
 ///
 /// Callers fetch `limit + 1` entries. `next` builds the next page's URL from the last entry kept.
-pub fn cut<T>(entries: &mut Vec<T>, limit: u32, next: impl FnOnce(&T) -> String) -> HeaderMap {
+pub fn paginate<T>(entries: &mut Vec<T>, limit: u32, next: impl FnOnce(&T) -> String) -> HeaderMap {
     let length = usize::try_from(limit).unwrap_or(usize::MAX);
     let has_more = entries.len() > length;
     entries.truncate(length);
@@ -48,3 +48,7 @@ pub fn cut<T>(entries: &mut Vec<T>, limit: u32, next: impl FnOnce(&T) -> String)
     let value = link.and_then(|link| HeaderValue::try_from(link).ok());
     value.map(|value| (header::LINK, value)).into_iter().collect()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::paginate as cut;

@@ -15,9 +15,9 @@ use shared::wire::rest::{PeerAction, PeerActionIn, PeerDetailOut, PeerOut, Topol
 use utoipa::IntoParams;
 
 use crate::http::error::ApiError;
-use crate::http::json::{JsonBody, Nothing};
+use crate::http::json::{EmptyBody, JsonBody};
 use crate::http::path::Path;
-use crate::http::{AppState, Shown};
+use crate::http::{AppState, MonitorState};
 
 /// List local peers
 #[utoipa::path(get, path = "/peers", tag = "peers",
@@ -51,7 +51,7 @@ pub(super) async fn list(State(state): State<AppState>) -> Json<Vec<PeerOut>> {
     ))]
 pub(super) async fn start(
     State(state): State<AppState>,
-    body: Result<Option<JsonBody<Nothing>>, ApiError>,
+    body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let _nothing = body?;
     let swarm = state.swarm.clone();
@@ -59,7 +59,7 @@ pub(super) async fn start(
     let task = state.tasks.spawn(async move { swarm.start_peer().await });
     let id = task.await.map_err(|error| ApiError::Internal(error.into()))??;
     let location = [(header::LOCATION, format!("/peers/{id}"))];
-    Ok((StatusCode::CREATED, location, Json(shown(&state, id)?)).into_response())
+    Ok((StatusCode::CREATED, location, Json(find_peer(&state, id)?)).into_response())
 }
 
 /// Query parameters for removing a peer.
@@ -87,7 +87,7 @@ pub(super) async fn detail(
     Path(id): Path<String>,
 ) -> Result<Json<PeerDetailOut>, ApiError> {
     let id = peer_id(&id)?;
-    Ok(Json(PeerDetailOut { peer: shown(&state, id)?, says: state.swarm.describe(id).await? }))
+    Ok(Json(PeerDetailOut { peer: find_peer(&state, id)?, says: state.swarm.describe(id).await? }))
 }
 
 /// Stop or delete a peer
@@ -140,7 +140,7 @@ pub(super) async fn act(
     });
     // The peer gets a new ID if its stored state was corrupt.
     let id = task.await.map_err(|error| ApiError::Internal(error.into()))??;
-    Ok(Json(shown(&state, id)?))
+    Ok(Json(find_peer(&state, id)?))
 }
 
 /// Get the overlay topology
@@ -151,8 +151,8 @@ pub(super) async fn act(
         (status = 200, description = "Peers and links", body = TopologyOut),
         (status = 304, description = "Not modified (If-None-Match)"),
     ))]
-pub(super) async fn topology(State(shown): State<Shown>) -> Json<TopologyOut> {
-    Json(shown.hub.read(|overview: &Overview| TopologyOut {
+pub(super) async fn topology(State(state): State<MonitorState>) -> Json<TopologyOut> {
+    Json(state.hub.read(|overview: &Overview| TopologyOut {
         peers: overview.peers.iter().map(|(id, view)| describe(*id, view)).collect(),
         links: overview.links().iter().map(|(a, b)| (a.to_string(), b.to_string())).collect(),
     }))
@@ -163,13 +163,13 @@ pub(super) fn peer_id(text: &str) -> Result<PeerId, ApiError> {
 }
 
 /// Returns a peer's last reported state.
-fn shown(state: &AppState, id: PeerId) -> Result<PeerOut, ApiError> {
+fn find_peer(state: &AppState, id: PeerId) -> Result<PeerOut, ApiError> {
     let peer = state.hub.read(|overview| overview.peers.get(&id).map(|view| describe(id, view)));
     peer.ok_or(ApiError::NotFound)
 }
 
 fn describe(id: PeerId, view: &PeerView) -> PeerOut {
     // Peers report their file count and neighbours together, so without a count the neighbours are unknown.
-    let neighbours = view.files.map(|_told| view.neighbours.iter().map(ToString::to_string).collect());
+    let neighbours = view.files.map(|_count| view.neighbours.iter().map(ToString::to_string).collect());
     PeerOut { id: id.to_string(), addr: view.addr, state: view.state, files: view.files, neighbours }
 }

@@ -13,7 +13,7 @@ use crate::http::error::ApiError;
 /// # Errors
 ///
 /// Fails if the range is outside the file.
-pub fn wanted(headers: &HeaderMap, size_bytes: u64) -> Result<Option<Range<u64>>, ApiError> {
+pub fn requested(headers: &HeaderMap, size_bytes: u64) -> Result<Option<Range<u64>>, ApiError> {
     let mut lines = headers.get_all(header::RANGE).iter();
     let (Some(value), None) = (lines.next(), lines.next()) else { return Ok(None) };
     // No range fits an empty file, but clients do not expect 416. Serve it whole, as other servers do.
@@ -55,23 +55,27 @@ fn number(text: &str) -> Option<u64> {
     is_number.then(|| text.parse().unwrap_or(u64::MAX))
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::requested as wanted;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    type Wanted = Result<Option<Range<u64>>, ()>;
+    type RangeResult = Result<Option<Range<u64>>, ()>;
 
-    fn check(lines: &[&str], size_bytes: u64) -> Wanted {
+    fn check(lines: &[&str], size_bytes: u64) -> RangeResult {
         let mut headers = HeaderMap::new();
         for line in lines {
             headers.append(header::RANGE, line.parse().unwrap());
         }
-        wanted(&headers, size_bytes).map_err(|_outside| ())
+        requested(&headers, size_bytes).map_err(|_outside| ())
     }
 
     #[test]
     fn only_single_byte_ranges_are_honoured() {
-        let table: &[(&str, Wanted)] = &[
+        let table: &[(&str, RangeResult)] = &[
             ("bytes=0-3", Ok(Some(0..4))),
             ("Bytes=0-3", Ok(Some(0..4))),
             ("BYTES=4-", Ok(Some(4..10))),

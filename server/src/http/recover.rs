@@ -11,7 +11,7 @@ use utoipa::IntoParams;
 
 use crate::http::AppState;
 use crate::http::error::ApiError;
-use crate::http::json::{JsonBody, Nothing};
+use crate::http::json::{EmptyBody, JsonBody};
 
 /// Query parameters for recovery.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -40,7 +40,7 @@ pub struct RecoverQuery {
 pub(super) async fn recover(
     State(state): State<AppState>,
     query: Result<Query<RecoverQuery>, QueryRejection>,
-    body: Result<Option<JsonBody<Nothing>>, ApiError>,
+    body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
 ) -> Result<Json<RecoverOut>, ApiError> {
     let _nothing = body?;
     let here = state.store.node();

@@ -11,7 +11,7 @@ use utoipa::IntoParams;
 
 use crate::http::AppState;
 use crate::http::error::ApiError;
-use crate::http::json::{JsonBody, Nothing};
+use crate::http::json::{EmptyBody, JsonBody};
 
 /// Query parameters for republishing.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -40,7 +40,7 @@ pub struct RepublishQuery {
 pub(super) async fn republish(
     State(state): State<AppState>,
     query: Result<Query<RepublishQuery>, QueryRejection>,
-    body: Result<Option<JsonBody<Nothing>>, ApiError>,
+    body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
 ) -> Result<(StatusCode, Json<RepublishOut>), ApiError> {
     let _nothing = body?;
     let since: Option<Timestamp> = query?.0.since.map(|since| since.parse()).transpose().map_err(|error| {
@@ -70,17 +70,17 @@ pub(super) async fn republish(
     ))]
 pub(super) async fn requeue(
     State(state): State<AppState>,
-    body: Result<Option<JsonBody<Nothing>>, ApiError>,
+    body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
 ) -> Result<(StatusCode, Json<RequeueOut>), ApiError> {
     let _nothing = body?;
     let (store, rabbit) = (state.store.clone(), state.rabbit.clone());
     let task = state.tasks.spawn(async move {
-        let here = store.outbox_requeue().await?;
-        let there = match rabbit {
+        let from_outbox = store.outbox_requeue().await?;
+        let from_broker = match rabbit {
             Some(rabbit) => rabbit.requeue().await?,
             None => 0,
         };
-        Ok::<_, ApiError>(here + there)
+        Ok::<_, ApiError>(from_outbox + from_broker)
     });
     let messages = task.await.map_err(|error| ApiError::Internal(error.into()))??;
     Ok((StatusCode::ACCEPTED, Json(RequeueOut { messages })))

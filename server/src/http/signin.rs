@@ -10,47 +10,47 @@ use axum::routing::get;
 use axum::{Form, Router};
 use serde::Deserialize;
 
-use crate::http::audit::Call;
-use crate::http::auth::{COOKIE, Entrance};
+use crate::http::audit::AuditEntry;
+use crate::http::auth::{Authenticator, COOKIE};
 use crate::http::error::ApiError;
 
 const PAGE: &str = include_str!("signin.html");
-const WRONG: &str = "<!--error-->";
+const ERROR_PLACEHOLDER: &str = "<!--error-->";
 /// Page that saves the user name in local storage and redirects to the dashboard.
 const WELCOME: &str = include_str!("welcome.html");
-const USER: &str = "\"USER\"";
+const USER_PLACEHOLDER: &str = "\"USER\"";
 
 #[derive(Debug, Deserialize)]
-struct Shown {
+struct SignInForm {
     token: String,
 }
 
 /// Returns the `/signin` and `/signout` routes.
-pub(super) fn pages<S: Clone + Send + Sync + 'static>(entrance: Entrance) -> Router<S> {
+pub(super) fn pages<S: Clone + Send + Sync + 'static>(authenticator: Authenticator) -> Router<S> {
     let routes = Router::new().route("/signin", get(async || page("")).post(sign_in)).route("/signout", get(sign_out));
-    routes.with_state(entrance)
+    routes.with_state(authenticator)
 }
 
 async fn sign_in(
-    State(entrance): State<Entrance>,
+    State(authenticator): State<Authenticator>,
     parts: Parts,
-    form: Result<Form<Shown>, FormRejection>,
+    form: Result<Form<SignInForm>, FormRejection>,
 ) -> Response<Body> {
-    let Ok(Form(Shown { token })) = form else { return page("Enter a token.") };
+    let Ok(Form(SignInForm { token })) = form else { return page("Enter a token.") };
     let token = token.trim();
-    match entrance.admit(token, entrance.address(&parts)) {
+    match authenticator.verify_token(token, authenticator.address(&parts)) {
         Ok(signed_in) => {
             // A JSON string is a valid JavaScript literal. Escape `<` so that the name cannot close the script tag.
             let user = serde_json::to_string(signed_in.user.as_str()).unwrap_or_default().replace('<', "\\u003c");
             let origin = parts.headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes);
-            let is_secure = entrance.encrypts || origin.starts_with(b"https:");
+            let is_secure = authenticator.uses_tls || origin.starts_with(b"https:");
             let secure = if is_secure { "; Secure" } else { "" };
-            (cookie(&format!("{token}{secure}")), Html(WELCOME.replace(USER, &user))).into_response()
+            (cookie(&format!("{token}{secure}")), Html(WELCOME.replace(USER_PLACEHOLDER, &user))).into_response()
         }
         Err(error @ (ApiError::WrongToken | ApiError::TooManyAttempts)) => {
-            let (from, path) = (entrance.address(&parts), parts.uri.path().to_owned());
-            let (who, method, status) = (None, parts.method, StatusCode::UNAUTHORIZED);
-            entrance.note(Call { who, from, method, path, status }).await;
+            let (from, path) = (authenticator.address(&parts), parts.uri.path().to_owned());
+            let (identity, method, status) = (None, parts.method, StatusCode::UNAUTHORIZED);
+            authenticator.record(AuditEntry { identity, from, method, path, status }).await;
             page(&error.to_string())
         }
         Err(error) => error.into_response(),
@@ -66,6 +66,6 @@ fn cookie(value: &str) -> [(header::HeaderName, String); 1] {
     [(header::SET_COOKIE, format!("{COOKIE}={value}; HttpOnly; SameSite=Strict; Path=/"))]
 }
 
-fn page(wrong: &str) -> Response<Body> {
-    Html(PAGE.replace(WRONG, wrong)).into_response()
+fn page(error: &str) -> Response<Body> {
+    Html(PAGE.replace(ERROR_PLACEHOLDER, error)).into_response()
 }

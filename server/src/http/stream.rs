@@ -16,26 +16,26 @@ use bytes::Bytes;
 use futures_util::stream::SplitSink;
 use futures_util::{SinkExt as _, StreamExt as _};
 use serde::Deserialize;
-use shared::wire::stream::{HEARTBEAT, Place};
+use shared::wire::stream::{HEARTBEAT, StreamPosition};
 use tokio::select;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use utoipa::IntoParams;
 
-use crate::accounts::{Register, SignedIn};
+use crate::accounts::{AccountRegistry, SignedIn};
 use crate::http::error::ApiError;
-use crate::http::sight::Sight;
-use crate::http::{COMPRESSED_BYTES, Shown};
+use crate::http::sight::Visibility;
+use crate::http::{MIN_COMPRESS_BYTES, MonitorState};
 use crate::hub::frame::Frame;
 use crate::hub::subscription::Subscription;
 
 /// Timeout for sending one frame. Allows for a brief mobile network outage.
-const SEND_TIME: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Ping interval, below the typical one-minute idle timeout of routers.
-const PING_EVERY: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// A client that is silent for this long has missed two pings and is disconnected.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum size of an incoming message. Clients only need to send pongs.
 const MESSAGE_BYTES: usize = 4096;
 
@@ -66,20 +66,25 @@ pub struct StreamQuery {
         (status = 426, description = "The request is not a WebSocket handshake"),
     ))]
 pub(super) async fn stream(
-    State(shown): State<Shown>,
-    who: Option<Extension<SignedIn>>,
+    State(state): State<MonitorState>,
+    identity: Option<Extension<SignedIn>>,
     query: Result<Query<StreamQuery>, QueryRejection>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = upgrade.map_err(|_not_a_handshake| ApiError::NotAWebSocket)?;
     let Query(StreamQuery { began_ms, after, compressed }) = query?;
-    let place = began_ms.zip(after).map(|(began_ms, seq)| Place { began_ms, seq });
-    let who = who.map(|Extension(who)| who);
-    let reader = Reader { sight: Sight::of(&shown, who.as_ref()), who, accounts: shown.accounts, compressed };
-    let (tasks, hub) = (shown.tasks, shown.hub);
+    let position = began_ms.zip(after).map(|(began_ms, seq)| StreamPosition { began_ms, seq });
+    let identity = identity.map(|Extension(identity)| identity);
+    let reader = Reader {
+        visibility: Visibility::for_client(&state, identity.as_ref()),
+        identity,
+        accounts: state.accounts,
+        compressed,
+    };
+    let (tasks, hub) = (state.tasks, state.hub);
     Ok(upgrade.max_message_size(MESSAGE_BYTES).max_frame_size(MESSAGE_BYTES).on_upgrade(async move |socket| {
         let token = tasks.token().clone();
-        let subscription = place.map_or_else(|| hub.subscribe(), |place| hub.resume(place));
+        let subscription = position.map_or_else(|| hub.subscribe(), |position| hub.resume(position));
         drop(tasks.spawn(serve(socket, subscription, reader, token)).await);
     }))
 }
@@ -90,8 +95,8 @@ pub(super) async fn stream(
 /// recording.
 #[utoipa::path(get, path = "/recording", tag = "stream",
     responses((status = 200, description = "An array of frames, as in `/ws`", content_type = "application/json")))]
-pub(super) async fn recording(State(shown): State<Shown>) -> Result<Response<Body>, ApiError> {
-    let json = shown.hub.recording().await.map_err(|error| ApiError::Internal(error.into()))?;
+pub(super) async fn recording(State(state): State<MonitorState>) -> Result<Response<Body>, ApiError> {
+    let json = state.hub.recording().await.map_err(|error| ApiError::Internal(error.into()))?;
     Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
 }
 
@@ -99,42 +104,42 @@ type Sink = SplitSink<WebSocket, Message>;
 
 /// A client subscribed to the event stream.
 struct Reader {
-    who: Option<SignedIn>,
-    accounts: Register,
-    sight: Sight,
+    identity: Option<SignedIn>,
+    accounts: AccountRegistry,
+    visibility: Visibility,
     compressed: bool,
 }
 
 /// Why a connection ended.
 enum End {
-    Gone,
+    Disconnected,
     /// The client is too slow or silent.
     Stuck,
     Shutdown,
     /// The client is no longer authorised.
-    Expelled,
+    Unauthorised,
 }
 
 async fn serve(socket: WebSocket, mut subscription: Subscription, mut reader: Reader, token: CancellationToken) {
     let (mut sink, mut messages) = socket.split();
-    let mut ping = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+    let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut heard, mut last_anew) = (Instant::now(), None::<Instant>);
+    let (mut last_received, mut last_snapshot) = (Instant::now(), None::<Instant>);
     let end = loop {
         let sent = select! {
             () = token.cancelled() => break End::Shutdown,
             message = messages.next() => match message {
-                Some(Ok(message)) if !matches!(message, Message::Close(_)) => { heard = Instant::now(); Ok(()) }
-                Some(_) | None => break End::Gone,
+                Some(Ok(message)) if !matches!(message, Message::Close(_)) => { last_received = Instant::now(); Ok(()) }
+                Some(_) | None => break End::Disconnected,
             },
             _ = ping.tick() => {
-                if heard.elapsed() > SILENCE_MAX { Err(End::Stuck) } else { send(&mut sink, Message::Ping(Bytes::new())).await }
+                if last_received.elapsed() > IDLE_TIMEOUT { Err(End::Stuck) } else { send(&mut sink, Message::Ping(Bytes::new())).await }
             }
             frame = subscription.next_frame() => {
                 let sent = reader.send(&mut sink, frame).await;
                 // Rate-limit snapshots: they are large, and any user can trigger one by sharing a file.
-                if last_anew.is_none_or(|last| last.elapsed() >= HEARTBEAT) && reader.sight.has_changed() {
-                    last_anew = Some(Instant::now());
+                if last_snapshot.is_none_or(|last| last.elapsed() >= HEARTBEAT) && reader.visibility.has_changed() {
+                    last_snapshot = Some(Instant::now());
                     subscription.begin_anew();
                 }
                 sent
@@ -149,18 +154,18 @@ async fn serve(socket: WebSocket, mut subscription: Subscription, mut reader: Re
 
 fn message(frame: &Frame, compressed: bool) -> io::Result<Message> {
     let json = frame.json()?;
-    let is_large = u64::try_from(json.len()).is_ok_and(|length| length >= COMPRESSED_BYTES);
+    let is_large = u64::try_from(json.len()).is_ok_and(|length| length >= MIN_COMPRESS_BYTES);
     Ok(if compressed && is_large { Message::Binary(frame.compressed()?) } else { Message::Text(json) })
 }
 
 impl Reader {
     async fn send(&mut self, sink: &mut Sink, frame: Arc<Frame>) -> Result<(), End> {
         // Heartbeats ensure that this check runs at least every two seconds.
-        if !self.accounts.lets_stay(self.who.as_ref()) {
-            return Err(End::Expelled);
+        if !self.accounts.lets_stay(self.identity.as_ref()) {
+            return Err(End::Unauthorised);
         }
-        let seen = self.sight.frame(frame).await.map_err(io::Error::other);
-        match seen.and_then(|frame| message(&frame, self.compressed)) {
+        let visible = self.visibility.filter_frame(frame).await.map_err(io::Error::other);
+        match visible.and_then(|frame| message(&frame, self.compressed)) {
             Ok(message) => send(sink, message).await,
             Err(error) => {
                 warn!(%error, "failed to filter or encode an event stream frame");
@@ -171,23 +176,23 @@ impl Reader {
 }
 
 async fn send(sink: &mut Sink, message: Message) -> Result<(), End> {
-    match timeout(SEND_TIME, sink.send(message)).await {
+    match timeout(SEND_TIMEOUT, sink.send(message)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_closed)) => Err(End::Gone),
+        Ok(Err(_closed)) => Err(End::Disconnected),
         Err(_elapsed) => Err(End::Stuck),
     }
 }
 
 async fn close(sink: &mut Sink, end: End) {
     match end {
-        End::Gone => debug!("event stream client disconnected"),
+        End::Disconnected => debug!("event stream client disconnected"),
         End::Stuck => debug!("dropped a slow or unresponsive event stream client"),
-        End::Shutdown => say_why(sink, close_code::AWAY, "the server is shutting down").await,
-        End::Expelled => say_why(sink, close_code::POLICY, "the token is no longer valid").await,
+        End::Shutdown => send_close(sink, close_code::AWAY, "the server is shutting down").await,
+        End::Unauthorised => send_close(sink, close_code::POLICY, "the token is no longer valid").await,
     }
 }
 
-async fn say_why(sink: &mut Sink, code: u16, reason: &'static str) {
+async fn send_close(sink: &mut Sink, code: u16, reason: &'static str) {
     let frame = CloseFrame { code, reason: reason.into() };
     // The client may have disconnected already.
     drop(timeout(Duration::from_secs(1), sink.send(Message::Close(Some(frame)))).await);

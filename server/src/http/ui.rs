@@ -17,9 +17,9 @@ use crate::http::etag::Tags;
 /// Number of hex digits in the content hash that `scripts/web-build.sh` adds to file names.
 const HASH_DIGITS: usize = 16;
 /// `Cache-Control` for assets with a content hash in their name.
-const FOR_EVER: &str = "public, max-age=31536000, immutable";
+const CACHE_IMMUTABLE: &str = "public, max-age=31536000, immutable";
 /// `Cache-Control` for other assets. Revalidation prevents a stale dashboard after an upgrade.
-const ASK: &str = "no-cache";
+const CACHE_REVALIDATE: &str = "no-cache";
 const INDEX: &str = "index.html";
 
 /// A dashboard asset. `brotli` and `gzip` are empty if that encoding was not built.
@@ -36,41 +36,41 @@ static FILES: &[File] = include!(concat!(env!("OUT_DIR"), "/dashboard.rs"));
 /// Returns the dashboard routes. Unknown page paths redirect to the single-page app.
 pub fn pages<S: Clone + Send + Sync + 'static>() -> Router<S> {
     let files =
-        Router::new().route("/", get(async |headers: HeaderMap, uri: Uri| answer(INDEX, &headers, &uri))).route(
+        Router::new().route("/", get(async |headers: HeaderMap, uri: Uri| respond(INDEX, &headers, &uri))).route(
             "/{*path}",
-            get(async |Path(path): Path<String>, headers: HeaderMap, uri: Uri| answer(&path, &headers, &uri)),
+            get(async |Path(path): Path<String>, headers: HeaderMap, uri: Uri| respond(&path, &headers, &uri)),
         );
     Router::new().route("/ui", get(async || Redirect::temporary("/ui/"))).nest("/ui/", files)
 }
 
-fn answer(name: &str, headers: &HeaderMap, uri: &Uri) -> Response {
+fn respond(name: &str, headers: &HeaderMap, uri: &Uri) -> Response {
     match FILES.iter().find(|file| file.name == name) {
-        Some(file) => file.answer(headers),
-        None => elsewhere(uri),
+        Some(file) => file.respond(headers),
+        None => fallback(uri),
     }
 }
 
 impl File {
-    fn answer(&self, headers: &HeaderMap) -> Response {
-        let (coding, bytes) = self.form(headers);
-        let keep = if is_hashed(self.name) { FOR_EVER } else { ASK };
+    fn respond(&self, headers: &HeaderMap) -> Response {
+        let (coding, bytes) = self.negotiate(headers);
+        let cache_control = if is_hashed(self.name) { CACHE_IMMUTABLE } else { CACHE_REVALIDATE };
         let tag = format!("\"{}\"", &blake3::hash(bytes).to_hex().get(..32).unwrap_or_default());
-        let known = Tags::read(headers, &IF_NONE_MATCH).is_some_and(|tags| tags.have(&tag));
-        let about = [(CACHE_CONTROL, keep), (VARY, "accept-encoding"), (ETAG, tag.as_str())];
-        if known {
-            return (StatusCode::NOT_MODIFIED, about).into_response();
+        let is_cached = Tags::read(headers, &IF_NONE_MATCH).is_some_and(|tags| tags.have(&tag));
+        let cache_headers = [(CACHE_CONTROL, cache_control), (VARY, "accept-encoding"), (ETAG, tag.as_str())];
+        if is_cached {
+            return (StatusCode::NOT_MODIFIED, cache_headers).into_response();
         }
         let coding = coding.map(|coding| [(CONTENT_ENCODING, HeaderValue::from_static(coding))]);
         let kind: [(HeaderName, &str); 1] = [(CONTENT_TYPE, content_type(self.name))];
         let body = Bytes::from_static(bytes);
         match coding {
-            Some(coding) => (about, kind, coding, body).into_response(),
-            None => (about, kind, body).into_response(),
+            Some(coding) => (cache_headers, kind, coding, body).into_response(),
+            None => (cache_headers, kind, body).into_response(),
         }
     }
 
     /// Returns the name and bytes of the smallest encoding that the client accepts.
-    fn form(&self, headers: &HeaderMap) -> (Option<&'static str>, &'static [u8]) {
+    fn negotiate(&self, headers: &HeaderMap) -> (Option<&'static str>, &'static [u8]) {
         let forms = [("br", self.brotli), ("gzip", self.gzip)];
         let taken = forms.into_iter().find(|(coding, bytes)| !bytes.is_empty() && accepts(headers, coding));
         taken.map_or((None, self.plain), |(coding, bytes)| (Some(coding), bytes))
@@ -107,19 +107,22 @@ fn is_hashed(path: &str) -> bool {
 
 /// Redirects an unknown path to the dashboard. Paths with a file extension yield 404, because the client does not
 /// expect HTML.
-fn elsewhere(uri: &Uri) -> Response {
+fn fallback(uri: &Uri) -> Response {
     let path = uri.path().trim_start_matches('/');
     if path.rsplit('/').next().is_some_and(|name| name.contains('.')) {
         return ApiError::NoSuchPage.into_response();
     }
     let up = path.matches('/').count();
-    if up == 0 { moved("./") } else { moved(&"../".repeat(up)) }
+    if up == 0 { redirect("./") } else { redirect(&"../".repeat(up)) }
 }
 
 /// Redirects to a relative URL, which works under any proxy prefix.
-fn moved(to: &str) -> Response {
+fn redirect(to: &str) -> Response {
     let location = HeaderValue::from_str(to).unwrap_or(HeaderValue::from_static("/ui/"));
-    (StatusCode::TEMPORARY_REDIRECT, [(LOCATION, location), (CACHE_CONTROL, HeaderValue::from_static(ASK))])
+    (
+        StatusCode::TEMPORARY_REDIRECT,
+        [(LOCATION, location), (CACHE_CONTROL, HeaderValue::from_static(CACHE_REVALIDATE))],
+    )
         .into_response()
 }
 
@@ -139,7 +142,7 @@ mod tests {
     fn only_accepted_encodings_are_sent() {
         let file = File { name: "a.js", plain: b"plain", brotli: b"br", gzip: b"gzip" };
         let sent = |accepted: &'static str| {
-            file.form(&HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(accepted))])).1
+            file.negotiate(&HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(accepted))])).1
         };
         for (accepted, bytes) in [
             ("gzip, deflate, br, zstd", b"br".as_slice()),
@@ -151,6 +154,6 @@ mod tests {
         ] {
             assert_eq!(sent(accepted), bytes, "{accepted}");
         }
-        assert_eq!(file.form(&HeaderMap::new()).1, b"plain");
+        assert_eq!(file.negotiate(&HeaderMap::new()).1, b"plain");
     }
 }

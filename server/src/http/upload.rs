@@ -20,16 +20,16 @@ use tokio::time::{Instant, timeout};
 use crate::http::AppState;
 use crate::http::disposition::FormField;
 use crate::http::error::ApiError;
-use crate::http::pace::Pace;
+use crate::http::pace::MinRate;
 use crate::http::single::single;
 use crate::http::upload::epilogue::Epilogue;
 use crate::store::NewContent;
-use crate::store::metadata::UNKNOWN_TYPE;
+use crate::store::metadata::DEFAULT_MEDIA_TYPE;
 
 /// Accepted names for the file field: the documented one and a common client default.
 const FIELDS: [&str; 2] = ["uploaded", "file"];
 /// Maximum multipart overhead, such as part headers and other fields. Many times [`MAX_NAME_BYTES`].
-const HEAD_BYTES: u64 = 64 * 1024;
+const MAX_OVERHEAD_BYTES: u64 = 64 * 1024;
 
 /// Writes the file in a multipart body to disk.
 ///
@@ -39,8 +39,8 @@ const HEAD_BYTES: u64 = 64 * 1024;
 /// No partial file remains.
 pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Result<NewContent, ApiError> {
     refuse_encoded(headers)?;
-    let (bytes_max, announced) = (state.config.max_upload_bytes, announced(headers));
-    if announced.is_some_and(|bytes| bytes > bytes_max.saturating_add(HEAD_BYTES)) {
+    let (bytes_max, announced) = (state.config.max_upload_bytes, content_length(headers));
+    if announced.is_some_and(|bytes| bytes > bytes_max.saturating_add(MAX_OVERHEAD_BYTES)) {
         return Err(ApiError::TooLarge(bytes_max));
     }
     let form = Form::new(state, headers, body)?;
@@ -49,13 +49,14 @@ pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Resul
 }
 
 /// Returns the `Content-Length`, if present.
-fn announced(headers: &HeaderMap) -> Option<u64> {
+fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok())
 }
 
 /// Returns whether `Content-Length` is consistent with an upload of `size_bytes`.
-pub fn may_have(headers: &HeaderMap, size_bytes: u64) -> bool {
-    announced(headers).is_none_or(|bytes| (size_bytes..=size_bytes.saturating_add(HEAD_BYTES)).contains(&bytes))
+pub fn may_contain(headers: &HeaderMap, size_bytes: u64) -> bool {
+    content_length(headers)
+        .is_none_or(|bytes| (size_bytes..=size_bytes.saturating_add(MAX_OVERHEAD_BYTES)).contains(&bytes))
 }
 
 /// Rejects compressed request bodies.
@@ -74,7 +75,7 @@ struct Form {
     body: SharedBody,
     /// Bytes that the parser may still read before it must yield file data.
     allowance: Arc<AtomicU64>,
-    pace: Pace,
+    min_rate: MinRate,
 }
 
 impl Form {
@@ -82,13 +83,13 @@ impl Form {
         let content_type = single(headers, &header::CONTENT_TYPE)?.and_then(|value| value.to_str().ok());
         let boundary = multer::parse_boundary(content_type.unwrap_or_default())
             .map_err(|_other| ApiError::UnsupportedMediaType("send the file as multipart/form-data".to_owned()))?;
-        let allowance = Arc::new(AtomicU64::new(HEAD_BYTES));
-        let body = SharedBody(Arc::new(Mutex::new(Passing {
+        let allowance = Arc::new(AtomicU64::new(MAX_OVERHEAD_BYTES));
+        let body = SharedBody(Arc::new(Mutex::new(BodyState {
             body: body.into_data_stream(),
             epilogue: Epilogue::new(&boundary),
         })));
-        let pieces = Pieces { body: body.clone(), allowance: Arc::clone(&allowance), rest: false };
-        Ok(Self { multipart: Multipart::new(pieces, boundary), body, allowance, pace: state.config.limits.pace() })
+        let pieces = BoundedBody { body: body.clone(), allowance: Arc::clone(&allowance), should_yield: false };
+        Ok(Self { multipart: Multipart::new(pieces, boundary), body, allowance, min_rate: state.config.limits.pace() })
     }
 
     async fn receive(mut self, state: &AppState) -> Result<NewContent, ApiError> {
@@ -103,10 +104,10 @@ impl Form {
                 return Err(ApiError::Invalid("the body contains several files; upload one per request".to_owned()));
             }
             let name = checked_name(form_field.filename)?;
-            let content_type = field.content_type().map_or_else(|| UNKNOWN_TYPE.to_owned(), ToString::to_string);
+            let content_type = field.content_type().map_or_else(|| DEFAULT_MEDIA_TYPE.to_owned(), ToString::to_string);
             let mut content = state.store.receive(state.config.max_upload_bytes).await?;
-            while let Some(piece) = self.piece(&mut field).await? {
-                content.write(piece).await?;
+            while let Some(chunk) = self.next_chunk(&mut field).await? {
+                content.write(chunk).await?;
             }
             file = Some(NewContent { name, content_type, received: content.finish().await? });
         }
@@ -116,42 +117,43 @@ impl Form {
 
     /// Reads the rest of the body and checks that it is complete and has no data after the closing boundary.
     async fn finish(&mut self) -> Result<(), ApiError> {
-        let mut rest = Pieces { body: self.body.clone(), allowance: Arc::clone(&self.allowance), rest: false };
-        while timely(&mut self.pace, async { rest.next().await.transpose() }).await?.is_some() {}
-        if self.body.lock().epilogue.has_more() {
+        let mut rest =
+            BoundedBody { body: self.body.clone(), allowance: Arc::clone(&self.allowance), should_yield: false };
+        while read_with_timeout(&mut self.min_rate, async { rest.next().await.transpose() }).await?.is_some() {}
+        if self.body.lock().epilogue.has_trailing_data() {
             return Err(ApiError::BrokenBody("unexpected data after the closing multipart boundary".to_owned()));
         }
         Ok(())
     }
 
     async fn field(&mut self) -> Result<Option<Field<'static>>, ApiError> {
-        timely(&mut self.pace, self.multipart.next_field()).await
+        read_with_timeout(&mut self.min_rate, self.multipart.next_field()).await
     }
 
-    async fn piece(&mut self, field: &mut Field<'static>) -> Result<Option<Bytes>, ApiError> {
-        self.allowance.store(HEAD_BYTES, Ordering::Relaxed);
-        let piece = timely(&mut self.pace, field.chunk()).await?;
-        self.pace.pay_back(piece.as_ref().map_or(0, Bytes::len));
-        Ok(piece)
+    async fn next_chunk(&mut self, field: &mut Field<'static>) -> Result<Option<Bytes>, ApiError> {
+        self.allowance.store(MAX_OVERHEAD_BYTES, Ordering::Relaxed);
+        let chunk = read_with_timeout(&mut self.min_rate, field.chunk()).await?;
+        self.min_rate.pay_back(chunk.as_ref().map_or(0, Bytes::len));
+        Ok(chunk)
     }
 }
 
-async fn timely<T, E: Error + 'static>(
-    pace: &mut Pace,
+async fn read_with_timeout<T, E: Error + 'static>(
+    min_rate: &mut MinRate,
     next: impl Future<Output = Result<T, E>>,
 ) -> Result<T, ApiError> {
-    let begun = Instant::now();
-    let next = timeout(pace.left(), next).await;
-    pace.count(begun.elapsed());
+    let started = Instant::now();
+    let next = timeout(min_rate.left(), next).await;
+    min_rate.count(started.elapsed());
     match next {
         Ok(Ok(next)) => Ok(next),
-        Ok(Err(error)) => Err(ApiError::BrokenBody(reason(&error))),
+        Ok(Err(error)) => Err(ApiError::BrokenBody(root_cause(&error))),
         Err(_elapsed) => Err(ApiError::TooSlow),
     }
 }
 
 /// Returns the root cause of `error`, which the multipart parser's own message omits.
-fn reason(error: &(dyn Error + 'static)) -> String {
+fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut reason = error;
     while let Some(source) = reason.source() {
         reason = source;
@@ -170,7 +172,7 @@ fn refuse_other_file(field: &FormField) -> Result<(), ApiError> {
 
 /// Bidirectional control characters (Unicode Standard Annex 9, section 2), which can disguise a file's extension.
 /// Right-to-left scripts do not need them.
-const TURNS: [char; 9] =
+const BIDI_CONTROLS: [char; 9] =
     ['\u{202a}', '\u{202b}', '\u{202c}', '\u{202d}', '\u{202e}', '\u{2066}', '\u{2067}', '\u{2068}', '\u{2069}'];
 
 fn checked_name(name: Option<String>) -> Result<String, ApiError> {
@@ -181,7 +183,7 @@ fn checked_name(name: Option<String>) -> Result<String, ApiError> {
     if name.len() > MAX_NAME_BYTES {
         return Err(ApiError::Invalid(format!("the file name is longer than {MAX_NAME_BYTES} bytes")));
     }
-    if name.chars().any(|c| c.is_control() || TURNS.contains(&c)) {
+    if name.chars().any(|c| c.is_control() || BIDI_CONTROLS.contains(&c)) {
         return Err(ApiError::Invalid("the file name contains control characters".to_owned()));
     }
     Ok(name)
@@ -189,24 +191,24 @@ fn checked_name(name: Option<String>) -> Result<String, ApiError> {
 
 /// The request body, shared between the multipart parser and the check for trailing data.
 #[derive(Clone)]
-struct SharedBody(Arc<Mutex<Passing>>);
+struct SharedBody(Arc<Mutex<BodyState>>);
 
-struct Passing {
+struct BodyState {
     body: BodyDataStream,
     epilogue: Epilogue,
 }
 
 impl SharedBody {
     fn poll(&self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, axum::Error>>> {
-        let mut passing = self.lock();
-        let next = Pin::new(&mut passing.body).poll_next(context);
-        if let Poll::Ready(Some(Ok(piece))) = &next {
-            passing.epilogue.pass(piece);
+        let mut state = self.lock();
+        let next = Pin::new(&mut state.body).poll_next(context);
+        if let Poll::Ready(Some(Ok(chunk))) = &next {
+            state.epilogue.feed(chunk);
         }
         next
     }
 
-    fn lock(&self) -> MutexGuard<'_, Passing> {
+    fn lock(&self) -> MutexGuard<'_, BodyState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -215,38 +217,42 @@ impl SharedBody {
 ///
 /// The parser reads for as long as data is ready, so this stream yields after each chunk. The parser also buffers part
 /// headers without limit, so `allowance` caps them.
-struct Pieces {
+struct BoundedBody {
     body: SharedBody,
     allowance: Arc<AtomicU64>,
-    rest: bool,
+    should_yield: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum PieceError {
-    #[error("multipart headers and extra fields exceed {HEAD_BYTES} bytes")]
+enum BodyError {
+    #[error("multipart headers and extra fields exceed {MAX_OVERHEAD_BYTES} bytes")]
     Head,
     #[error("the connection closed before the upload was complete")]
     Body(#[source] axum::Error),
 }
 
-impl Stream for Pieces {
-    type Item = Result<Bytes, PieceError>;
+impl Stream for BoundedBody {
+    type Item = Result<Bytes, BodyError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if std::mem::take(&mut self.rest) {
+        if std::mem::take(&mut self.should_yield) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         let next = self.body.poll(context);
-        let Poll::Ready(Some(Ok(piece))) = next else {
-            return next.map(|end| end.map(|result| result.map_err(PieceError::Body)));
+        let Poll::Ready(Some(Ok(chunk))) = next else {
+            return next.map(|end| end.map(|result| result.map_err(BodyError::Body)));
         };
-        self.rest = true;
+        self.should_yield = true;
         let left = self.allowance.load(Ordering::Relaxed);
         if left == 0 {
-            return Poll::Ready(Some(Err(PieceError::Head)));
+            return Poll::Ready(Some(Err(BodyError::Head)));
         }
-        self.allowance.store(left.saturating_sub(u64::try_from(piece.len()).unwrap_or(u64::MAX)), Ordering::Relaxed);
-        Poll::Ready(Some(Ok(piece)))
+        self.allowance.store(left.saturating_sub(u64::try_from(chunk.len()).unwrap_or(u64::MAX)), Ordering::Relaxed);
+        Poll::Ready(Some(Ok(chunk)))
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::may_contain as may_have;

@@ -15,17 +15,17 @@ use shared::wire::rest::{FileOrder, FileOut};
 use shared::wire::update::FileUpdate;
 use tracing::warn;
 
-use crate::accounts::Register;
-use crate::contents::Contents;
-use crate::contents::error::ContentsError;
-use crate::contents::fault::Fault;
-use crate::contents::outgoing::Wanted;
-use crate::http::auth::Entrance;
+use crate::accounts::AccountRegistry;
+use crate::contents::BlobStore;
+use crate::contents::error::BlobError;
+use crate::contents::fault::BlobFault;
+use crate::contents::outgoing::BlobRange;
+use crate::http::auth::Authenticator;
 use crate::http::error::ApiError;
 use crate::http::files::ListQuery;
 use crate::http::forwarded::Proxies;
 use crate::http::path::Path;
-use crate::http::{HttpConfig, Shown, download, file_id, health, page, served, shows};
+use crate::http::{HttpConfig, MonitorState, download, file_id, finish_router, health, monitor_routes, page};
 use crate::hub::Hub;
 use crate::peer::known::KnownFiles;
 use crate::shutdown::Tasks;
@@ -34,92 +34,92 @@ use crate::wall;
 
 /// Handler state for a peer's dashboard.
 #[derive(Debug, Clone)]
-pub struct Window {
+pub struct PeerUi {
     pub hub: Hub,
     pub known: Arc<KnownFiles>,
     /// The peer's blobs, or `None` if it stores none or must not serve them without authentication.
-    pub contents: Option<Contents>,
+    pub contents: Option<BlobStore>,
     /// Runs the WebSocket connections.
     pub tasks: Tasks,
 }
 
-impl FromRef<Window> for Shown {
-    fn from_ref(window: &Window) -> Self {
-        Self { hub: window.hub.clone(), store: None, accounts: Register::none(), tasks: window.tasks.clone() }
+impl FromRef<PeerUi> for MonitorState {
+    fn from_ref(ui: &PeerUi) -> Self {
+        Self { hub: ui.hub.clone(), store: None, accounts: AccountRegistry::none(), tasks: ui.tasks.clone() }
     }
 }
 
 /// Builds the router for a peer's dashboard.
-pub fn router(window: Window, config: HttpConfig) -> Router {
-    let (routes, _description) = shows::<Window>().split_for_parts();
+pub fn router(ui: PeerUi, config: HttpConfig) -> Router {
+    let (routes, _description) = monitor_routes::<PeerUi>().split_for_parts();
     let routes = routes
         .route("/health", get(health::health))
         .route("/files", get(files))
         .route("/files/{id}", get(download))
         .route("/files/{id}/history", get(history));
-    served(routes, window, config, Entrance::new(Register::none(), false, Proxies::default()))
+    finish_router(routes, ui, config, Authenticator::new(AccountRegistry::none(), false, Proxies::default()))
 }
 
 /// Lists files like the server's `GET /files`, but for all owners.
 async fn files(
-    State(window): State<Window>,
+    State(ui): State<PeerUi>,
     query: Result<Query<ListQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(ListQuery { limit, after, name, sort }) = query?;
     let limit = page::limit(limit)?;
     let wanted = name.as_deref().unwrap_or_default().to_ascii_lowercase();
     let is_wanted = |update: &FileUpdate| update.name.to_ascii_lowercase().contains(&wanted);
-    let mut found = window.known.which(is_wanted);
+    let mut found = ui.known.which(is_wanted);
     match sort {
         FileOrder::Newest => {}
         FileOrder::Name => found.sort_by_key(|update| update.name.to_ascii_lowercase()),
         FileOrder::Largest => found.sort_by_key(|update| Reverse(update.size_bytes)),
     }
-    let place = after.map(|after| found.iter().position(|update| update.file.as_str() == after));
+    let index = after.map(|after| found.iter().position(|update| update.file.as_str() == after));
     // If the `after` file no longer exists, return an empty page.
-    let first = place.map_or(0, |place| place.map_or(found.len(), |place| place + 1));
+    let first = index.map_or(0, |index| index.map_or(found.len(), |index| index + 1));
     let length = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1);
-    let mut files: Vec<FileOut> = found.iter().skip(first).take(length).map(|update| window.describe(update)).collect();
+    let mut files: Vec<FileOut> = found.iter().skip(first).take(length).map(|update| ui.describe(update)).collect();
     let rest = page::parameter("name", name.as_deref()) + page::order(sort);
-    let link = page::cut(&mut files, limit, |last| format!("/files?limit={limit}{rest}&after={}", last.id));
+    let link = page::paginate(&mut files, limit, |last| format!("/files?limit={limit}{rest}&after={}", last.id));
     Ok((link, Json(files)).into_response())
 }
 
 /// Returns only the latest version, because peers keep no history.
-async fn history(State(window): State<Window>, Path(id): Path<String>) -> Result<Json<[FileOut; 1]>, ApiError> {
-    let latest = window.find(&id)?;
-    Ok(Json([window.describe(&latest)]))
+async fn history(State(ui): State<PeerUi>, Path(id): Path<String>) -> Result<Json<[FileOut; 1]>, ApiError> {
+    let latest = ui.find(&id)?;
+    Ok(Json([ui.describe(&latest)]))
 }
 
 /// Downloads the latest version, like the server's `GET /files/{id}`.
 async fn download(
-    State(window): State<Window>,
+    State(ui): State<PeerUi>,
     Path(id): Path<String>,
     request: Parts,
 ) -> Result<Response<Body>, ApiError> {
-    let update = window.find(&id)?;
+    let update = ui.find(&id)?;
     let file = FileRecord::told(&update, update.stamp.wall_ms()).ok_or(ApiError::NotFound)?;
-    let why = "this peer does not serve downloads because it stores no content or belongs to a cluster; download from \
+    let reason = "this peer does not serve downloads because it stores no content or belongs to a cluster; download from \
      the server";
-    let contents = window.contents.ok_or_else(|| ApiError::Conflict(why.to_owned()))?;
+    let contents = ui.contents.ok_or_else(|| ApiError::Conflict(reason.to_owned()))?;
     let hash = file.content.ok_or(ApiError::NotFound)?;
     let open = async |part| {
-        let wanted = Wanted { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
+        let wanted = BlobRange { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
         contents.read(wanted).await.map_err(|error| match error {
-            ContentsError::Bad(Fault::Missing) => {
+            BlobError::Bad(BlobFault::Missing) => {
                 ApiError::Conflict("this peer has not finished fetching the file".to_owned())
             }
             error => ApiError::Internal(error.into()),
         })
     };
     let name = file.name.clone();
-    let report = move |error: &ContentsError| {
+    let report = move |error: &BlobError| {
         warn!(error = error as &dyn std::error::Error, name, "download from the peer dashboard failed");
     };
-    download::answer(&request, &file, open, report).await
+    download::respond(&request, &file, open, report).await
 }
 
-impl Window {
+impl PeerUi {
     fn find(&self, id: &str) -> Result<Arc<FileUpdate>, ApiError> {
         let id = file_id(id)?;
         self.known.which(|update| update.file == id).pop().ok_or(ApiError::NotFound)
@@ -145,3 +145,7 @@ impl Window {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::PeerUi as Window;

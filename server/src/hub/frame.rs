@@ -41,7 +41,7 @@ impl Frame {
     ///
     /// Fails if serialisation fails.
     pub fn json(&self) -> io::Result<Utf8Bytes> {
-        once(&self.json, || Ok(serde_json::to_string(&self.content)?.into()))
+        get_or_try_init(&self.json, || Ok(serde_json::to_string(&self.content)?.into()))
     }
 
     /// Returns the frame's JSON compressed with raw deflate (RFC 1951).
@@ -50,7 +50,7 @@ impl Frame {
     ///
     /// Fails if serialisation or compression fails.
     pub fn compressed(&self) -> io::Result<Bytes> {
-        once(&self.compressed, || {
+        get_or_try_init(&self.compressed, || {
             let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
             encoder.write_all(self.json()?.as_bytes())?;
             Ok(encoder.finish()?.into())
@@ -59,10 +59,10 @@ impl Frame {
 }
 
 /// Returns the cached value or computes it with `write`. Concurrent callers may each compute it.
-fn once<T: Clone>(place: &OnceLock<T>, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    if let Some(written) = place.get() {
+fn get_or_try_init<T: Clone>(cell: &OnceLock<T>, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    if let Some(written) = cell.get() {
         return Ok(written.clone());
     }
     let bytes = write()?;
-    Ok(place.get_or_init(|| bytes).clone())
+    Ok(cell.get_or_init(|| bytes).clone())
 }

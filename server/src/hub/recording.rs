@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shared::wire::event::Entry;
-use shared::wire::overview::{Kept, Overview, SNAPSHOT_FILES};
+use shared::wire::overview::{Overview, RestoredFiles, SNAPSHOT_FILES};
 use shared::wire::stream::StreamFrame;
 use tokio::time::Instant;
 
@@ -42,13 +42,13 @@ struct Recorded {
 
 impl Recording {
     /// Starts an empty recording with `overview` as its initial state.
-    pub(super) fn after_state(overview: &Overview) -> Self {
+    pub(super) fn starting_from(overview: &Overview) -> Self {
         let before = Arc::new(Overview { file_limit: SNAPSHOT_FILES, ..overview.clone() });
         Self { before, frames: VecDeque::new(), open: Vec::new(), due: None, size: 0 }
     }
 
     /// Appends an event and returns whether it started a new batch.
-    pub(super) fn note(&mut self, entry: Entry) -> bool {
+    pub(super) fn record(&mut self, entry: Entry) -> bool {
         let begins = self.open.is_empty();
         if begins {
             self.due = Some(Instant::now() + BATCH_TIME);
@@ -61,7 +61,7 @@ impl Recording {
     }
 
     /// Records a peer's restored file versions after the event numbered `last`. See [`newest_of`].
-    pub(super) fn keep(&mut self, kept: Kept, last: u64) {
+    pub(super) fn record_restored(&mut self, kept: RestoredFiles, last: u64) {
         self.close_batch();
         let size = 1 + kept.versions.len();
         self.push(StreamFrame::Kept(kept), last, size);
@@ -133,12 +133,12 @@ impl Recording {
 
 /// Truncates a peer's restored versions to the file limit of a snapshot, keeping the highest IDs, which are the newest
 /// files.
-pub(super) fn newest_of(kept: &Kept) -> Kept {
+pub(super) fn newest_of(kept: &RestoredFiles) -> RestoredFiles {
     let mut versions: Vec<_> = kept.versions.iter().collect();
     versions.sort_unstable();
     let files = usize::try_from(SNAPSHOT_FILES).unwrap_or(usize::MAX);
     let older = versions.len().saturating_sub(files);
-    Kept { versions: versions.into_iter().skip(older).cloned().collect(), ..*kept }
+    RestoredFiles { versions: versions.into_iter().skip(older).cloned().collect(), ..*kept }
 }
 
 #[cfg(test)]
@@ -154,9 +154,9 @@ mod tests {
         Entry { seq, at_ms: seq, event }
     }
 
-    fn kept(count: u32) -> Kept {
+    fn kept(count: u32) -> RestoredFiles {
         let versions = (0..count).map(|file| (format!("{file:06}").parse().unwrap(), Version(1), false)).collect();
-        Kept { peer: PeerId([1; 32]), versions, contents: false }
+        RestoredFiles { peer: PeerId([1; 32]), versions, contents: false }
     }
 
     fn frames(recording: &Recording) -> Vec<StreamFrame> {
@@ -165,10 +165,10 @@ mod tests {
 
     #[test]
     fn evicted_entries_fold_into_initial_state() {
-        let mut recording = Recording::after_state(&Overview::new(10, true));
-        recording.keep(kept(2), 0);
+        let mut recording = Recording::starting_from(&Overview::new(10, true));
+        recording.record_restored(kept(2), 0);
         for seq in 1..=LIMIT + 5 {
-            recording.note(started(seq));
+            recording.record(started(seq));
         }
         recording.close_batch();
         let frames = frames(&recording);
@@ -183,13 +183,13 @@ mod tests {
 
     #[test]
     fn lagging_reader_gets_batches_in_order() {
-        let mut recording = Recording::after_state(&Overview::new(10, true));
+        let mut recording = Recording::starting_from(&Overview::new(10, true));
         for last in [2, 5, 9] {
             let first = recording.frames.back().map_or(0, |recorded| recorded.last) + 1;
             for seq in first..=last {
-                recording.note(started(usize::try_from(seq).unwrap()));
+                recording.record(started(usize::try_from(seq).unwrap()));
             }
-            recording.keep(kept(1), last);
+            recording.record_restored(kept(1), last);
         }
         let ends = |seen| recording.after(seen).map(|(batch, last)| (batch.entries()[0].seq, last));
         assert_eq!(
@@ -200,21 +200,21 @@ mod tests {
 
     #[test]
     fn restored_versions_are_ordered_and_bounded() {
-        let mut recording = Recording::after_state(&Overview::new(10, true));
-        recording.note(started(1));
+        let mut recording = Recording::starting_from(&Overview::new(10, true));
+        recording.record(started(1));
         let mut many = kept(SNAPSHOT_FILES + 7);
         many.versions.reverse();
-        recording.keep(newest_of(&many), 1);
-        recording.note(started(2));
+        recording.record_restored(newest_of(&many), 1);
+        recording.record(started(2));
         recording.close_batch();
         let frames = frames(&recording);
-        let [_, StreamFrame::Batch { .. }, StreamFrame::Kept(told), StreamFrame::Batch { .. }] = frames.as_slice()
+        let [_, StreamFrame::Batch { .. }, StreamFrame::Kept(restored), StreamFrame::Batch { .. }] = frames.as_slice()
         else {
             panic!("{frames:?}")
         };
         let first: FileId = "000007".parse().unwrap();
-        assert_eq!((told.versions.len(), &told.versions[0].0), (SNAPSHOT_FILES.try_into().unwrap(), &first));
-        (0..1000).for_each(|_| recording.keep(kept(SNAPSHOT_FILES), 2));
+        assert_eq!((restored.versions.len(), &restored.versions[0].0), (SNAPSHOT_FILES.try_into().unwrap(), &first));
+        (0..1000).for_each(|_| recording.record_restored(kept(SNAPSHOT_FILES), 2));
         assert!(recording.size <= LIMIT && recording.frames.len() < 40);
     }
 }

@@ -3,24 +3,24 @@
 use std::sync::Arc;
 
 use shared::wire::overview::SNAPSHOT_FILES;
-use shared::wire::stream::{HEARTBEAT, OutboxView, Place, StreamFrame, VERSION};
+use shared::wire::stream::{HEARTBEAT, OutboxView, StreamFrame, StreamPosition, VERSION};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::hub::frame::Frame;
-use crate::hub::{Hub, Past};
+use crate::hub::{Hub, HubState};
 use crate::wall;
 
 /// A subscriber that lags by more events gets a snapshot, so that it does not show stale state as live. About one
 /// second of a busy overlay.
-const MOST_BEHIND: u64 = 4096;
+const MAX_LAG: u64 = 4096;
 
 /// A cursor into the event stream, with no queue of its own. A subscriber that lags too far gets a snapshot and the
 /// number of missed events.
 #[derive(Debug)]
 pub struct Subscription {
     hub: Hub,
-    news: watch::Receiver<()>,
+    wakeup: watch::Receiver<()>,
     /// Sequence number of the last event delivered.
     seen: u64,
     /// The hub's bulk load count at the last snapshot, or `None` before the first snapshot.
@@ -28,7 +28,7 @@ pub struct Subscription {
     /// The outbox counts last delivered.
     outbox: Option<OutboxView>,
     /// When the next heartbeat is due.
-    beat_at: Instant,
+    heartbeat_at: Instant,
 }
 
 enum Due {
@@ -36,38 +36,38 @@ enum Due {
     At(Instant),
 }
 
-impl Past {
+impl HubState {
     /// Returns whether a subscriber at sequence number `seen` can catch up without a snapshot.
-    fn leads_on_from(&self, seen: u64) -> bool {
+    fn can_resume_from(&self, seen: u64) -> bool {
         let behind = self.overview.seq.checked_sub(seen);
-        behind.is_some_and(|behind| behind <= MOST_BEHIND) && self.recording.goes_back_to(seen)
+        behind.is_some_and(|behind| behind <= MAX_LAG) && self.recording.goes_back_to(seen)
     }
 }
 
 impl Subscription {
     /// Creates a subscription, resuming at the given position if all later events are available.
-    pub(super) fn new(hub: Hub, place: Option<Place>) -> Self {
-        let resumed = place.filter(|place| place.began_ms == hub.inner.began_ms).and_then(|place| {
-            let past = hub.lock();
+    pub(super) fn new(hub: Hub, position: Option<StreamPosition>) -> Self {
+        let resumed = position.filter(|position| position.began_ms == hub.inner.began_ms).and_then(|position| {
+            let state = hub.lock();
             // A subscriber that saw an event after the last bulk load also received the snapshot for that load.
-            let has_loaded = past.loads == 0 || past.loaded_after < place.seq;
-            (has_loaded && past.leads_on_from(place.seq)).then_some((place.seq, past.loads))
+            let has_loaded = state.loads == 0 || state.loaded_after < position.seq;
+            (has_loaded && state.can_resume_from(position.seq)).then_some((position.seq, state.loads))
         });
         let (seen, loaded) = resumed.unzip();
-        let news = hub.inner.news.subscribe();
-        Self { hub, news, seen: seen.unwrap_or(0), loaded, outbox: None, beat_at: Instant::now() }
+        let wakeup = hub.inner.wakeup.subscribe();
+        Self { hub, wakeup, seen: seen.unwrap_or(0), loaded, outbox: None, heartbeat_at: Instant::now() }
     }
 
     /// Returns the next frame: a snapshot at the start or after lagging, otherwise a batch of events or a heartbeat.
     /// Cancel safe.
     pub async fn next_frame(&mut self) -> Arc<Frame> {
         loop {
-            self.news.mark_unchanged();
+            self.wakeup.mark_unchanged();
             match self.due() {
                 Due::Now(frame) => return frame,
                 Due::At(moment) => tokio::select! {
                     () = sleep_until(moment) => {}
-                    changed = self.news.changed() => drop(changed), // the hub keeps the sender alive
+                    changed = self.wakeup.changed() => drop(changed), // the hub keeps the sender alive
                 },
             }
         }
@@ -80,41 +80,41 @@ impl Subscription {
 
     fn due(&mut self) -> Due {
         let hub = self.hub.clone();
-        let mut past = hub.lock();
+        let mut state = hub.lock();
         let now = Instant::now();
-        let Some(loaded) = self.loaded else { return self.snapshot(&mut past, 0) };
-        if !past.leads_on_from(self.seen) {
-            let missed = past.overview.seq - self.seen;
-            return self.snapshot(&mut past, missed);
+        let Some(loaded) = self.loaded else { return self.snapshot(&mut state, 0) };
+        if !state.can_resume_from(self.seen) {
+            let missed = state.overview.seq - self.seen;
+            return self.snapshot(&mut state, missed);
         }
-        if self.beat_at <= now || self.outbox != past.outbox {
-            return self.heartbeat(&past);
+        if self.heartbeat_at <= now || self.outbox != state.outbox {
+            return self.heartbeat(&state);
         }
-        if past.loads != loaded && past.loaded_after <= self.seen {
-            return self.snapshot(&mut past, 0);
+        if state.loads != loaded && state.loaded_after <= self.seen {
+            return self.snapshot(&mut state, 0);
         }
-        if past.recording.due().is_some_and(|due| due <= now) {
-            past.recording.close_batch();
+        if state.recording.due().is_some_and(|due| due <= now) {
+            state.recording.close_batch();
         }
-        if let Some((batch, last)) = past.recording.after(self.seen) {
+        if let Some((batch, last)) = state.recording.after(self.seen) {
             self.seen = last;
             return Due::Now(batch);
         }
-        Due::At(past.recording.due().map_or(self.beat_at, |due| due.min(self.beat_at)))
+        Due::At(state.recording.due().map_or(self.heartbeat_at, |due| due.min(self.heartbeat_at)))
     }
 
-    fn snapshot(&mut self, past: &mut Past, missed: u64) -> Due {
+    fn snapshot(&mut self, state: &mut HubState, missed: u64) -> Due {
         // Close the batch so that events covered by the snapshot are not sent again.
-        past.recording.close_batch();
-        let overview = past.overview.recent(SNAPSHOT_FILES);
-        (self.seen, self.loaded, self.beat_at) = (overview.seq, Some(past.loads), Instant::now());
+        state.recording.close_batch();
+        let overview = state.overview.recent(SNAPSHOT_FILES);
+        (self.seen, self.loaded, self.heartbeat_at) = (overview.seq, Some(state.loads), Instant::now());
         let (began_ms, overview) = (self.hub.inner.began_ms, Box::new(overview));
         Due::Now(Arc::new(Frame::new(StreamFrame::Snapshot { format: VERSION, began_ms, missed, overview })))
     }
 
-    fn heartbeat(&mut self, past: &Past) -> Due {
-        (self.outbox, self.beat_at) = (past.outbox, Instant::now() + HEARTBEAT);
-        let beat = StreamFrame::Heartbeat { at_ms: wall::now_ms(), seq: self.seen, outbox: past.outbox };
+    fn heartbeat(&mut self, state: &HubState) -> Due {
+        (self.outbox, self.heartbeat_at) = (state.outbox, Instant::now() + HEARTBEAT);
+        let beat = StreamFrame::Heartbeat { at_ms: wall::now_ms(), seq: self.seen, outbox: state.outbox };
         Due::Now(Arc::new(Frame::new(beat)))
     }
 }
@@ -125,7 +125,7 @@ mod tests {
 
     use shared::ids::{PeerId, Version};
     use shared::wire::event::Event;
-    use shared::wire::overview::Kept;
+    use shared::wire::overview::RestoredFiles;
 
     use super::*;
 
@@ -145,8 +145,12 @@ mod tests {
         entries.iter().map(|entry| entry.seq).collect()
     }
 
-    fn kept() -> Kept {
-        Kept { peer: PeerId([1; 32]), versions: vec![("f".parse().unwrap(), Version(1), false)], contents: false }
+    fn kept() -> RestoredFiles {
+        RestoredFiles {
+            peer: PeerId([1; 32]),
+            versions: vec![("f".parse().unwrap(), Version(1), false)],
+            contents: false,
+        }
     }
 
     fn learned(port: u16) -> Event {
@@ -185,7 +189,7 @@ mod tests {
         let hub = Hub::new(10, true);
         let mut reader = hub.subscribe();
         next(&mut reader).await;
-        let most = MOST_BEHIND;
+        let most = MAX_LAG;
         (0..most).for_each(|_| hub.emit(learned(1)));
         let mut seen = 0;
         while seen < most {
@@ -220,16 +224,17 @@ mod tests {
         let hub = Hub::new(10, true);
         let StreamFrame::Snapshot { began_ms, .. } = next(&mut hub.subscribe()).await else { panic!("no snapshot") };
         (1..=5).for_each(|port| hub.emit(learned(port)));
-        let at = |seq| Place { began_ms, seq };
+        let at = |seq| StreamPosition { began_ms, seq };
         let mut back = hub.resume(at(0));
         assert_eq!(numbers(&mut back).await, [1, 2, 3, 4, 5]);
         hub.emit(learned(6));
         assert_eq!(numbers(&mut hub.resume(at(5))).await, [6]);
-        let begins_anew = async |place| matches!(next(&mut hub.resume(place)).await, StreamFrame::Snapshot { .. });
-        assert!(begins_anew(Place { began_ms: began_ms - 1, seq: 5 }).await, "the server restarted");
-        assert!(begins_anew(at(7)).await, "the position is in the future");
+        let gets_snapshot =
+            async |position| matches!(next(&mut hub.resume(position)).await, StreamFrame::Snapshot { .. });
+        assert!(gets_snapshot(StreamPosition { began_ms: began_ms - 1, seq: 5 }).await, "the server restarted");
+        assert!(gets_snapshot(at(7)).await, "the position is in the future");
         hub.load(kept());
-        assert!(begins_anew(at(6)).await, "the subscriber missed a bulk load");
+        assert!(gets_snapshot(at(6)).await, "the subscriber missed a bulk load");
         hub.emit(learned(7));
         next(&mut hub.subscribe()).await;
         hub.emit(learned(8));

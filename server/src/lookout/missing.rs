@@ -9,7 +9,7 @@ use shared::wire::overview::Overview;
 
 /// Counts of lost changes by probable cause.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Missing {
+pub(super) struct LostChanges {
     /// Changes lost while another consumer shared the queue.
     pub(super) taken: usize,
     /// Changes lost for any other reason.
@@ -18,7 +18,7 @@ pub(super) struct Missing {
 
 /// Detects confirmed changes that were never forwarded.
 #[derive(Debug)]
-pub(super) struct Search {
+pub(super) struct LossDetector {
     taken_after_ms: u64,
     vanished_after_ms: u64,
     began_ms: u64,
@@ -28,7 +28,7 @@ pub(super) struct Search {
     shared_ms: Option<u64>,
 }
 
-impl Search {
+impl LossDetector {
     /// Creates a detector. A change counts as lost `vanished_after` its confirmation, or `taken_after` it if another
     /// consumer shared the queue.
     pub(super) fn new(taken_after: Duration, vanished_after: Duration, now_ms: u64) -> Self {
@@ -57,8 +57,9 @@ impl Search {
     }
 
     /// Counts the lost changes. Valid only while the queue is empty.
-    pub(super) fn missing(&mut self, overview: &Overview, now_ms: u64) -> Missing {
-        let (mut missing, is_older) = (Missing::default(), |at_ms: u64, by_ms| now_ms.saturating_sub(at_ms) > by_ms);
+    pub(super) fn missing(&mut self, overview: &Overview, now_ms: u64) -> LostChanges {
+        let (mut missing, is_older) =
+            (LostChanges::default(), |at_ms: u64, by_ms| now_ms.saturating_sub(at_ms) > by_ms);
         for at_ms in unforwarded(overview) {
             if self.shared_ms.is_some_and(|shared_ms| at_ms <= shared_ms) {
                 missing.taken += usize::from(is_older(at_ms, self.taken_after_ms));
@@ -66,7 +67,7 @@ impl Search {
                 missing.vanished += usize::from(is_older(at_ms, self.vanished_after_ms));
             }
         }
-        self.inherited.retain(|file, version| !is_seen_to(overview, file, *version));
+        self.inherited.retain(|file, version| !is_accounted_for(overview, file, *version));
         if is_older(self.began_ms, self.vanished_after_ms) {
             missing.vanished += self.inherited.len();
         }
@@ -79,7 +80,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// Returns whether this process can observe forwarding, through its own bridge or its peers.
-pub(super) fn tells_what_is_forwarded(overview: &Overview) -> bool {
+pub(super) fn can_observe_forwarding(overview: &Overview) -> bool {
     match &overview.bridge {
         Some(state) => *state == PartState::Up,
         None => overview.running() > 0,
@@ -94,7 +95,7 @@ fn unforwarded(overview: &Overview) -> impl Iterator<Item = u64> {
 }
 
 /// Returns whether an earlier run's version has reached a peer or the bridge, or this run now tracks the file.
-fn is_seen_to(overview: &Overview, file: &FileId, version: Version) -> bool {
+fn is_accounted_for(overview: &Overview, file: &FileId, version: Version) -> bool {
     overview.files.get(file).is_some_and(|view| {
         let is_known = view.holders.values().any(|holding| holding.version >= version);
         is_known || view.stored_ms.is_some() || view.published_ms.is_some() || view.forwarded_ms.is_some()
@@ -108,14 +109,14 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE_MS: u64 = 10;
+    const TIMEOUT_MS: u64 = 10;
     const LATER_MS: u64 = 1000;
 
-    fn search() -> Search {
-        Search::new(Duration::ZERO, Duration::from_millis(PATIENCE_MS), 0)
+    fn new_detector() -> LossDetector {
+        LossDetector::new(Duration::ZERO, Duration::from_millis(TIMEOUT_MS), 0)
     }
 
-    fn tell(overview: &mut Overview, at_ms: u64, event: Event) {
+    fn emit(overview: &mut Overview, at_ms: u64, event: Event) {
         overview.apply(Entry { seq: overview.seq + 1, at_ms, event });
     }
 
@@ -141,57 +142,65 @@ mod tests {
 
     #[test]
     fn unforwarded_change_is_lost_after_timeout() {
-        let (mut overview, mut search) = (Overview::new(10, true), search());
-        tell(&mut overview, 1, published("f"));
-        tell(&mut overview, 2, published("g"));
-        tell(&mut overview, 3, forwarded("g"));
-        assert_eq!(search.missing(&overview, PATIENCE_MS), Missing::default(), "the change may still be in flight");
-        assert_eq!(search.missing(&overview, LATER_MS), Missing { taken: 0, vanished: 1 });
-        tell(&mut overview, 4, forwarded("f"));
-        assert_eq!(search.missing(&overview, LATER_MS), Missing::default());
+        let (mut overview, mut detector) = (Overview::new(10, true), new_detector());
+        emit(&mut overview, 1, published("f"));
+        emit(&mut overview, 2, published("g"));
+        emit(&mut overview, 3, forwarded("g"));
+        assert_eq!(
+            detector.missing(&overview, TIMEOUT_MS),
+            LostChanges::default(),
+            "the change may still be in flight"
+        );
+        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges { taken: 0, vanished: 1 });
+        emit(&mut overview, 4, forwarded("f"));
+        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges::default());
     }
 
     #[test]
     fn loss_is_detected_sooner_on_a_shared_queue() {
-        let (mut overview, mut search) = (Overview::new(10, true), search());
-        tell(&mut overview, 1, published("f"));
-        search.saw_others(2);
-        assert_eq!(search.missing(&overview, 3), Missing { taken: 1, vanished: 0 });
+        let (mut overview, mut detector) = (Overview::new(10, true), new_detector());
+        emit(&mut overview, 1, published("f"));
+        detector.saw_others(2);
+        assert_eq!(detector.missing(&overview, 3), LostChanges { taken: 1, vanished: 0 });
         // Published after the other consumer was last seen.
-        tell(&mut overview, 4, published("g"));
-        assert_eq!(search.missing(&overview, LATER_MS), Missing { taken: 1, vanished: 1 });
-        tell(&mut overview, 5, applied("f"));
-        tell(&mut overview, 6, applied("g"));
-        assert_eq!(search.missing(&overview, LATER_MS), Missing::default(), "late arrivals are not lost");
+        emit(&mut overview, 4, published("g"));
+        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges { taken: 1, vanished: 1 });
+        emit(&mut overview, 5, applied("f"));
+        emit(&mut overview, 6, applied("g"));
+        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges::default(), "late arrivals are not lost");
     }
 
     #[test]
     fn change_from_earlier_run_is_lost_if_no_peer_has_it() {
-        let (mut overview, mut search) = (Overview::new(10, true), search());
-        search.inherit(["f", "g", "h"].map(|file| (file.parse().unwrap(), Version::FIRST)).into());
-        tell(&mut overview, 1, applied("g"));
-        assert_eq!(search.missing(&overview, PATIENCE_MS), Missing::default(), "the changes may still be in flight");
-        assert_eq!(search.missing(&overview, LATER_MS), Missing { taken: 0, vanished: 2 });
+        let (mut overview, mut detector) = (Overview::new(10, true), new_detector());
+        detector.inherit(["f", "g", "h"].map(|file| (file.parse().unwrap(), Version::FIRST)).into());
+        emit(&mut overview, 1, applied("g"));
+        assert_eq!(
+            detector.missing(&overview, TIMEOUT_MS),
+            LostChanges::default(),
+            "the changes may still be in flight"
+        );
+        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges { taken: 0, vanished: 2 });
         // Published again.
-        tell(&mut overview, LATER_MS, published("f"));
-        assert_eq!(search.missing(&overview, LATER_MS), Missing { taken: 0, vanished: 1 });
-        tell(&mut overview, LATER_MS, forwarded("f"));
-        tell(&mut overview, LATER_MS, applied("h"));
-        assert_eq!(search.missing(&overview, 2 * LATER_MS), Missing::default());
+        emit(&mut overview, LATER_MS, published("f"));
+        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges { taken: 0, vanished: 1 });
+        emit(&mut overview, LATER_MS, forwarded("f"));
+        emit(&mut overview, LATER_MS, applied("h"));
+        assert_eq!(detector.missing(&overview, 2 * LATER_MS), LostChanges::default());
     }
 
     #[test]
     fn forwarding_is_observed_through_local_bridge_or_peers() {
-        let (mut overview, mut search) = (Overview::new(10, false), search());
-        assert!(!tells_what_is_forwarded(&overview), "there is no local bridge or peer");
+        let (mut overview, mut detector) = (Overview::new(10, false), new_detector());
+        assert!(!can_observe_forwarding(&overview), "there is no local bridge or peer");
         let (peer, addr) = (PeerId([1; 32]), ([127, 0, 0, 1], 9001).into());
-        tell(&mut overview, 1, Event::PeerStarted { peer, addr, files: 0 });
-        assert!(tells_what_is_forwarded(&overview));
-        tell(&mut overview, 1, published("f"));
-        assert_eq!(search.missing(&overview, LATER_MS).vanished, 1);
-        tell(&mut overview, 1, applied("f"));
-        assert_eq!(search.missing(&overview, LATER_MS).vanished, 0, "a local peer has the change");
-        tell(&mut overview, 1, Event::Bridge { state: PartState::Down { reason: "no broker".to_owned() } });
-        assert!(!tells_what_is_forwarded(&overview), "forwarding is not observable while the local bridge is down");
+        emit(&mut overview, 1, Event::PeerStarted { peer, addr, files: 0 });
+        assert!(can_observe_forwarding(&overview));
+        emit(&mut overview, 1, published("f"));
+        assert_eq!(detector.missing(&overview, LATER_MS).vanished, 1);
+        emit(&mut overview, 1, applied("f"));
+        assert_eq!(detector.missing(&overview, LATER_MS).vanished, 0, "a local peer has the change");
+        emit(&mut overview, 1, Event::Bridge { state: PartState::Down { reason: "no broker".to_owned() } });
+        assert!(!can_observe_forwarding(&overview), "forwarding is not observable while the local bridge is down");
     }
 }

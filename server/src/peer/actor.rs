@@ -26,16 +26,16 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tracing::{error, warn};
 
-use crate::cluster::certificates::Speaker;
+use crate::cluster::certificates::LeafKind;
 use crate::connection::Connection;
 use crate::connection::codec::Codec;
-use crate::dial::{HostPort, seen_from_here};
+use crate::dial::{HostPort, wildcard_to_loopback};
 use crate::peer::conn::{Conn, ConnContext, ConnEvent};
 use crate::peer::dialling;
-use crate::peer::door::{Door, Guest};
-use crate::peer::observer::{Observer as _, Observers, Place};
+use crate::peer::door::{PeerAcceptor, PendingConnection};
+use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::send_buffers::SendBuffers;
-use crate::peer::state::{Change, Journal, Kept};
+use crate::peer::state::{Change, Journal, PersistedState};
 use crate::peer::{PeerConfig, PeerError};
 use crate::shutdown::Tasks;
 use crate::transfer::Transfer;
@@ -46,15 +46,15 @@ use crate::wall;
 /// remote peers.
 const EVENT_QUEUE: usize = 128;
 /// Maximum messages handled between flushes. Batches writes under load without adding latency when idle.
-const TURN_MESSAGES: usize = 256;
+const MAX_BATCH_MESSAGES: usize = 256;
 /// Delay before changes to the known peer addresses are persisted.
-const KEEP_KNOWN_AFTER: Duration = Duration::from_secs(1);
+const SAVE_ADDRS_DELAY: Duration = Duration::from_secs(1);
 /// Polling interval while links are backlogged. Far shorter than the time needed to drain their queues.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(1);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Interval between wall clock readings. Well below the threshold for reporting clock skew.
-const CLOCK_EVERY: Duration = Duration::from_secs(1);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff after `accept` fails, usually because file descriptors are exhausted.
-const ACCEPT_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A request to the peer actor.
 #[derive(Debug)]
@@ -72,12 +72,12 @@ pub enum Command {
 /// Owns a peer's protocol state, connections and journal.
 #[derive(Debug)]
 pub struct Actor {
-    place: Place,
+    place: PeerEndpoint,
     config: PeerConfig,
     node: Node,
-    began: tokio::time::Instant,
+    started_at: tokio::time::Instant,
     listener: TcpListener,
-    door: Door,
+    acceptor: PeerAcceptor,
     /// End of the backoff after a failed `accept`.
     accept_after: Option<tokio::time::Instant>,
     /// Bootstrap contacts given as host names.
@@ -92,10 +92,10 @@ pub struct Actor {
     /// Updates to send to the journal at the next flush.
     changes: Vec<(JournalSeq, Arc<FileUpdate>)>,
     /// Without a journal: the sequence number to acknowledge as persisted at the next flush.
-    unkept: Option<JournalSeq>,
+    pending_ack: Option<JournalSeq>,
     /// The peer addresses most recently persisted.
     known: Vec<SocketAddr>,
-    keep_known_at: Option<tokio::time::Instant>,
+    save_addrs_at: Option<tokio::time::Instant>,
     /// When the wall clock was last read.
     clock_read: tokio::time::Instant,
     /// The cluster's current revocation list.
@@ -107,7 +107,7 @@ pub struct Actor {
 }
 
 enum Next {
-    Accepted(Guest),
+    Accepted(PendingConnection),
     Conn(ConnEvent),
     Command(Option<Command>),
     Stored(JournalSeq),
@@ -126,29 +126,29 @@ impl Actor {
     pub fn new(
         listener: TcpListener,
         config: PeerConfig,
-        kept: Kept,
+        persisted: PersistedState,
         observers: Observers,
         tasks: Tasks,
     ) -> Result<Self, PeerError> {
         let bound = listener.local_addr().map_err(PeerError::Listen)?;
         let listen = config.advertise.unwrap_or(bound);
-        let me = config.cluster.credentials(&kept.key, Speaker::Peer)?;
-        let place = Place { peer: me.peer(), addr: seen_from_here(listen), bound };
-        observers.started(place, &kept.catalogue);
+        let me = config.cluster.credentials(&persisted.key, LeafKind::Peer)?;
+        let place = PeerEndpoint { peer: me.peer(), addr: wildcard_to_loopback(listen), bound };
+        observers.started(place, &persisted.catalogue);
         let identity = Identity {
             peer: place.peer,
             listen,
-            durable: kept.journal.is_some(),
+            durable: persisted.journal.is_some(),
             content: config.transfer.is_some(),
             began_ms: wall::now_ms(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         };
         let gossip = Config { cluster: config.cluster.name().clone(), ..config.gossip.clone() };
-        let original = gossip.original && me.shown().is_none();
-        let node = Node::new(identity, gossip, kept.catalogue, getrandom::u64()?, Instant::START);
+        let original = gossip.original && me.tls_context().is_none();
+        let node = Node::new(identity, gossip, persisted.catalogue, getrandom::u64()?, Instant::START);
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (open, drained) = mpsc::channel(1);
-        let began = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         let links = SendBuffers::new(config.traffic.clone());
         let revoked = config.cluster.revocations().map(|revocations| revocations.watch());
         let contacts = config.cluster.watch_peers();
@@ -159,9 +159,9 @@ impl Actor {
             place,
             config,
             node,
-            began,
+            started_at,
             listener,
-            door: Door::default(),
+            acceptor: PeerAcceptor::default(),
             accept_after: None,
             names: BTreeMap::new(),
             links,
@@ -169,12 +169,12 @@ impl Actor {
             context,
             inbox,
             drained,
-            journal: kept.journal,
+            journal: persisted.journal,
             changes: Vec::new(),
-            unkept: None,
-            known: kept.known,
-            keep_known_at: None,
-            clock_read: began,
+            pending_ack: None,
+            known: persisted.known,
+            save_addrs_at: None,
+            clock_read: started_at,
             revoked,
             contacts,
             observers,
@@ -199,19 +199,19 @@ impl Actor {
     }
 
     /// Returns the peer's ID and addresses.
-    pub fn place(&self) -> Place {
+    pub fn place(&self) -> PeerEndpoint {
         self.place
     }
 
     /// Runs until [`Command::Leave`] (graceful shutdown) or cancellation (immediate stop).
     pub async fn run(mut self: Box<Self>, mut commands: mpsc::Receiver<Command>) {
-        self.begin();
-        let mut timer = pin!(tokio::time::sleep_until(self.began));
+        self.bootstrap();
+        let mut timer = pin!(tokio::time::sleep_until(self.started_at));
         let token = self.tasks.token().clone();
         let mut killed = pin!(token.cancelled());
         loop {
-            self.look_at_the_clock();
-            self.end_turn().await;
+            self.refresh_clock();
+            self.flush().await;
             let wake_at = self.wake_at();
             if timer.deadline() != wake_at {
                 timer.as_mut().reset(wake_at);
@@ -229,14 +229,14 @@ impl Actor {
                 }
             }
             match next {
-                Next::Accepted(guest) => self.door.look_at(guest, &self.context),
-                Next::Conn(event) => self.take_turn(event),
+                Next::Accepted(pending) => self.acceptor.look_at(pending, &self.context),
+                Next::Conn(event) => self.handle_events(event),
                 Next::Stored(seq) => self.feed(Input::Persisted { seq }),
-                Next::Revoked(list) => self.tell_revoked(&self.links.all(), list),
+                Next::Revoked(list) => self.send_revocations(&self.links.all(), list),
                 Next::Contacts(contacts) => self.join_through(contacts),
                 Next::Wake => self.feed(Input::Wake),
                 Next::Command(Some(command)) => {
-                    if self.obey(command, &mut commands) {
+                    if self.handle_commands(command, &mut commands) {
                         return self.leave().await;
                     }
                 }
@@ -246,14 +246,14 @@ impl Actor {
     }
 
     /// Rereads the wall clock, which can jump, for example when NTP synchronises after boot.
-    fn look_at_the_clock(&mut self) {
-        if self.clock_read.elapsed() >= CLOCK_EVERY {
+    fn refresh_clock(&mut self) {
+        if self.clock_read.elapsed() >= CLOCK_INTERVAL {
             self.clock_read = tokio::time::Instant::now();
             self.feed(Input::Clock { wall_ms: wall::now_ms() });
         }
     }
 
-    fn begin(&mut self) {
+    fn bootstrap(&mut self) {
         if !self.known.is_empty() {
             self.feed(Input::Recall { addrs: self.known.clone() });
         }
@@ -281,8 +281,8 @@ impl Actor {
     }
 
     fn wake_at(&self) -> tokio::time::Instant {
-        let wake_at = self.began + (self.node.next_wake() - Instant::START);
-        self.keep_known_at.map_or(wake_at, |keep_at| wake_at.min(keep_at))
+        let wake_at = self.started_at + (self.node.next_wake() - Instant::START);
+        self.save_addrs_at.map_or(wake_at, |keep_at| wake_at.min(keep_at))
     }
 
     async fn next(&mut self, commands: &mut mpsc::Receiver<Command>) -> Next {
@@ -291,18 +291,18 @@ impl Actor {
         tokio::select! {
             Some(event) = self.inbox.recv() => Next::Conn(event),
             command = commands.recv(), if !busy => Next::Command(command),
-            () = tokio::time::sleep(LOOK_AGAIN_AFTER), if busy => Next::Wake,
-            seq = next_of(stored) => Next::Stored(seq),
+            () = tokio::time::sleep(BUSY_POLL_INTERVAL), if busy => Next::Wake,
+            seq = next_value(stored) => Next::Stored(seq),
             list = next_revoked(self.revoked.as_mut()) => Next::Revoked(list),
-            contacts = next_of(self.contacts.as_mut()) => Next::Contacts(contacts),
-            accepted = accept(&self.door, &self.listener, self.accept_after) => match accepted {
-                Ok(guest) => {
+            contacts = next_value(self.contacts.as_mut()) => Next::Contacts(contacts),
+            accepted = accept(&self.acceptor, &self.listener, self.accept_after) => match accepted {
+                Ok(pending) => {
                     self.accept_after = None;
-                    Next::Accepted(guest)
+                    Next::Accepted(pending)
                 }
                 Err(error) => {
-                    warn!(%error, "[P2P] failed to accept a connection; retrying in {ACCEPT_AGAIN_AFTER:?}");
-                    self.accept_after = Some(tokio::time::Instant::now() + ACCEPT_AGAIN_AFTER);
+                    warn!(%error, "[P2P] failed to accept a connection; retrying in {ACCEPT_BACKOFF:?}");
+                    self.accept_after = Some(tokio::time::Instant::now() + ACCEPT_BACKOFF);
                     Next::Wake
                 }
             },
@@ -310,29 +310,29 @@ impl Actor {
     }
 
     /// Handles `command` and a batch of queued commands. Returns `true` if the peer should shut down.
-    fn obey(&mut self, command: Command, commands: &mut mpsc::Receiver<Command>) -> bool {
+    fn handle_commands(&mut self, command: Command, commands: &mut mpsc::Receiver<Command>) -> bool {
         let (mut next, mut handled) = (Some(command), 0);
         while let Some(command) = next {
             match command {
                 Command::Publish(update) => self.feed(Input::Publish { update }),
-                Command::Describe(answer) => {
+                Command::Describe(reply) => {
                     // The requester may have gone.
-                    drop(answer.send(describe(&self.node)));
+                    drop(reply.send(describe(&self.node)));
                     self.feed(Input::Measure);
                 }
-                Command::Known(answer) => drop(answer.send(self.node.catalogue().iter().cloned().collect())),
+                Command::Known(reply) => drop(reply.send(self.node.catalogue().iter().cloned().collect())),
                 Command::Leave => return true,
             }
             handled += 1;
-            next = if handled < TURN_MESSAGES { commands.try_recv().ok() } else { None };
+            next = if handled < MAX_BATCH_MESSAGES { commands.try_recv().ok() } else { None };
         }
         false
     }
 
     /// Handles `event` and a batch of queued connection events.
-    fn take_turn(&mut self, event: ConnEvent) {
+    fn handle_events(&mut self, event: ConnEvent) {
         let mut handled = self.conn_event(event);
-        while handled < TURN_MESSAGES
+        while handled < MAX_BATCH_MESSAGES
             && let Ok(event) = self.inbox.try_recv()
         {
             handled += self.conn_event(event);
@@ -343,7 +343,7 @@ impl Actor {
     fn conn_event(&mut self, event: ConnEvent) -> usize {
         match event {
             ConnEvent::Dialled { addr, connection: Ok(connection) } => {
-                let link = self.open(connection, self.unheard());
+                let link = self.open(connection, self.initial_codec());
                 self.feed(Input::LinkUp { link, remote: addr, dialled: Some(addr) });
             }
             ConnEvent::Dialled { addr, connection: Err(error) } => {
@@ -351,7 +351,7 @@ impl Actor {
             }
             ConnEvent::Named { name, connection: Ok(connection) } => {
                 let addr = connection.remote();
-                let link = self.open(connection, self.unheard());
+                let link = self.open(connection, self.initial_codec());
                 self.feed(Input::NameReached { name, link, addr });
             }
             ConnEvent::Named { name, connection: Err(error) } => {
@@ -395,18 +395,18 @@ impl Actor {
         let link = LinkId(self.opened);
         self.links.open(link, Conn::open(link, connection, codec, &self.context));
         if let Some(list) = self.config.cluster.revocations().and_then(|revocations| revocations.newest()) {
-            self.tell_revoked(&[link], list);
+            self.send_revocations(&[link], list);
         }
         link
     }
 
     /// Sends the revocation list. A send failure is detected with the next message.
-    fn tell_revoked(&mut self, to: &[LinkId], list: Arc<RevocationList>) {
-        self.say(to, &PeerMessage::Revocations(list));
+    fn send_revocations(&mut self, to: &[LinkId], list: Arc<RevocationList>) {
+        self.send(to, &PeerMessage::Revocations(list));
     }
 
     /// Returns the codec for a connection whose protocol is not yet known.
-    fn unheard(&self) -> Codec {
+    fn initial_codec(&self) -> Codec {
         Codec::Unknown { original: self.context.original }
     }
 
@@ -414,35 +414,35 @@ impl Actor {
     fn feed(&mut self, input: Input) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
-            self.node.handle(Instant::START + self.began.elapsed(), input);
+            self.node.handle(Instant::START + self.started_at.elapsed(), input);
             while let Some(output) = self.node.poll_output() {
                 match output {
                     Output::Dial { addr } => self.dial(addr),
                     Output::DialName { name } => self.dial_name(name),
-                    Output::Send { to, message } => inputs.extend(self.say(&to, &message)),
-                    Output::SendLines { to, lines } => inputs.extend(self.say_lines(&to, &lines)),
+                    Output::Send { to, message } => inputs.extend(self.send(&to, &message)),
+                    Output::SendLines { to, lines } => inputs.extend(self.send_lines(&to, &lines)),
                     Output::Close { link } => {
                         inputs.extend(self.links.write(link));
                         self.links.close(link);
                     }
                     Output::Persist { seq, update } => self.store(seq, update),
-                    Output::Event(event) => self.tell(&event),
+                    Output::Event(event) => self.emit(&event),
                 }
             }
         }
     }
 
-    fn say(&mut self, to: &[LinkId], message: &PeerMessage) -> Vec<Input> {
-        let said = self.links.append(to, message);
-        said.unwrap_or_else(|error| {
+    fn send(&mut self, to: &[LinkId], message: &PeerMessage) -> Vec<Input> {
+        let result = self.links.append(to, message);
+        result.unwrap_or_else(|error| {
             error!(%error, peer.addr = %self.place.addr, "[P2P] failed to encode a peer message");
             Vec::new()
         })
     }
 
-    fn say_lines(&mut self, to: &[LinkId], lines: &[Line]) -> Vec<Input> {
-        let said = self.links.append_lines(to, lines);
-        said.unwrap_or_else(|error| {
+    fn send_lines(&mut self, to: &[LinkId], lines: &[Line]) -> Vec<Input> {
+        let result = self.links.append_lines(to, lines);
+        result.unwrap_or_else(|error| {
             error!(%error, peer.addr = %self.place.addr, "[P2P] failed to encode a legacy JSON-lines message");
             Vec::new()
         })
@@ -470,41 +470,41 @@ impl Actor {
         if self.journal.is_some() {
             self.changes.push((seq, update));
         } else {
-            self.unkept = Some(seq);
+            self.pending_ack = Some(seq);
         }
     }
 
-    fn tell(&mut self, event: &NodeEvent) {
+    fn emit(&mut self, event: &NodeEvent) {
         if self.journal.is_some() && matches!(event, NodeEvent::Learned { .. } | NodeEvent::NeighbourDown { .. }) {
-            self.keep_known_at.get_or_insert_with(|| tokio::time::Instant::now() + KEEP_KNOWN_AFTER);
+            self.save_addrs_at.get_or_insert_with(|| tokio::time::Instant::now() + SAVE_ADDRS_DELAY);
         }
         if let Some(transfer) = &self.context.transfer {
-            tell_transfers(transfer, event);
+            notify_transfers(transfer, event);
         }
         self.observers.observe(self.place, event);
     }
 
     /// Flushes the links first, then the journal, which may have to wait for the disk.
-    async fn end_turn(&mut self) {
-        if let Some(seq) = self.unkept.take() {
+    async fn flush(&mut self) {
+        if let Some(seq) = self.pending_ack.take() {
             self.feed(Input::Persisted { seq });
         }
-        while let Some(consequence) = self.links.write_all() {
-            self.feed(consequence);
+        while let Some(input) = self.links.write_all() {
+            self.feed(input);
         }
         if self.journal.is_some() {
-            self.journal_all().await;
+            self.flush_journal().await;
         }
     }
 
-    async fn journal_all(&mut self) {
+    async fn flush_journal(&mut self) {
         let Some(journal) = &self.journal else { return };
         // The journal outlives the peer, so sending cannot fail.
         if !self.changes.is_empty() {
             drop(journal.changes.send(Change::Updates(std::mem::take(&mut self.changes))).await);
         }
         let now = tokio::time::Instant::now();
-        if self.keep_known_at.take_if(|keep_at| *keep_at <= now).is_none() {
+        if self.save_addrs_at.take_if(|keep_at| *keep_at <= now).is_none() {
             return;
         }
         let known: Vec<SocketAddr> = self.node.known().collect();
@@ -516,10 +516,10 @@ impl Actor {
 
     async fn leave(mut self: Box<Self>) {
         // Save the neighbours' addresses for the next start, because leaving clears them.
-        self.keep_known_at = Some(tokio::time::Instant::now());
-        self.journal_all().await;
+        self.save_addrs_at = Some(tokio::time::Instant::now());
+        self.flush_journal().await;
         self.feed(Input::Leave);
-        self.end_turn().await;
+        self.flush().await;
         let Self { links, context, journal, drained, tasks, .. } = &mut *self;
         links.clear();
         drop(std::mem::replace(&mut context.open, mpsc::channel(1).0));
@@ -543,7 +543,7 @@ fn has_content(update: &FileUpdate) -> bool {
 }
 
 /// Forwards membership changes to the transfer task, which uses them to find blob sources.
-fn tell_transfers(transfer: &Transfer, event: &NodeEvent) {
+fn notify_transfers(transfer: &Transfer, event: &NodeEvent) {
     match event {
         NodeEvent::NeighbourUp { peer, addr, content: true } => transfer.news().neighbour(*peer, Some(*addr)),
         NodeEvent::NeighbourDown { peer, .. } => transfer.news().neighbour(*peer, None),
@@ -553,11 +553,15 @@ fn tell_transfers(transfer: &Transfer, event: &NodeEvent) {
     }
 }
 
-async fn accept(door: &Door, listener: &TcpListener, after: Option<tokio::time::Instant>) -> std::io::Result<Guest> {
+async fn accept(
+    acceptor: &PeerAcceptor,
+    listener: &TcpListener,
+    after: Option<tokio::time::Instant>,
+) -> std::io::Result<PendingConnection> {
     if let Some(after) = after {
         tokio::time::sleep_until(after).await;
     }
-    door.accept(listener).await
+    acceptor.accept(listener).await
 }
 
 /// Summarises the node's links and counters for the API.
@@ -593,7 +597,7 @@ async fn next_revoked(revoked: Option<&mut watch::Receiver<Option<Arc<Revocation
 }
 
 /// Waits for the next value. Never completes if the channel is absent or closed.
-async fn next_of<T: Clone>(values: Option<&mut watch::Receiver<T>>) -> T {
+async fn next_value<T: Clone>(values: Option<&mut watch::Receiver<T>>) -> T {
     let Some(values) = values else { return pending().await };
     match values.changed().await {
         Ok(()) => values.borrow_and_update().clone(),

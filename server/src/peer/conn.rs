@@ -23,12 +23,12 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::certificates::Member;
-use crate::cluster::credentials::{Credentials, FORGED};
+use crate::cluster::credentials::{Credentials, FORGED_REVOCATIONS};
 use crate::connection::codec::{Codec, Decoded};
 use crate::connection::{Connection, Input, Output};
-use crate::fault_injection::Faults;
+use crate::fault_injection::InjectedFaults;
 use crate::peer::delivery::Delivery;
-use crate::peer::pool::Pool;
+use crate::peer::pool::Interner;
 use crate::shutdown::Tasks;
 use crate::transfer::Transfer;
 
@@ -117,7 +117,7 @@ pub struct ConnContext {
     /// The local peer's credentials.
     pub me: Credentials,
     /// Injected faults that apply to the connections.
-    pub faults: Faults,
+    pub faults: InjectedFaults,
     pub events: mpsc::Sender<ConnEvent>,
     /// Each connection holds a clone until its last byte is sent, so that shutdown can wait for it.
     pub open: mpsc::Sender<Infallible>,
@@ -126,7 +126,7 @@ pub struct ConnContext {
     /// Whether the legacy JSON-lines protocol is accepted.
     pub original: bool,
     /// Interner shared with the other peers of this process.
-    pub pool: Option<Pool>,
+    pub pool: Option<Interner>,
     /// Receives blob transfer connections.
     pub transfer: Option<Transfer>,
 }
@@ -174,7 +174,7 @@ struct Queue {
 }
 
 impl Queue {
-    fn waiting(&self) -> usize {
+    fn pending_bytes(&self) -> usize {
         self.bytes.len() + self.writing
     }
 }
@@ -225,7 +225,7 @@ impl Conn {
             return Backlog::Low;
         }
         let mut queue = self.sink.lock();
-        if queue.waiting() + rest.len() > FULL_BYTES {
+        if queue.pending_bytes() + rest.len() > FULL_BYTES {
             return Backlog::Full;
         }
         queue.bytes.extend_from_slice(rest);
@@ -233,7 +233,7 @@ impl Conn {
             queue.draining = true;
             self.tasks.spawn(drain(self.sink.clone()));
         }
-        if queue.waiting() <= CONGESTED_BYTES || queue.congested {
+        if queue.pending_bytes() <= CONGESTED_BYTES || queue.congested {
             return Backlog::Low;
         }
         queue.congested = true;
@@ -254,7 +254,7 @@ impl Conn {
     /// Whether the send queue is above the busy threshold but not congested.
     pub fn is_busy(&self) -> bool {
         let queue = self.sink.lock();
-        queue.waiting() > BUSY_BYTES && !queue.congested
+        queue.pending_bytes() > BUSY_BYTES && !queue.congested
     }
 
     /// Aborts the connection, discarding queued data.
@@ -322,7 +322,7 @@ struct Reader {
     member: Option<Member>,
     events: mpsc::Sender<ConnEvent>,
     delivery: Delivery<ConnEvent>,
-    pool: Option<Pool>,
+    pool: Option<Interner>,
 }
 
 impl Reader {
@@ -348,9 +348,9 @@ impl Reader {
 
     /// Reads until the connection ends and all messages are delivered, then returns the closing event.
     async fn read_to_the_end(&mut self) -> ConnEvent {
-        let over = self.read().await;
+        let close_event = self.read().await;
         self.delivery.finish().await;
-        over
+        close_event
     }
 
     async fn read(&mut self) -> ConnEvent {
@@ -361,9 +361,9 @@ impl Reader {
             if let Some(pool) = &self.pool {
                 pool.share(&mut decoded);
             }
-            for list in lists(&mut decoded) {
+            for list in take_revocation_lists(&mut decoded) {
                 if !self.me.take(list).await {
-                    return ConnEvent::Unreadable { link, reason: FORGED.to_owned() };
+                    return ConnEvent::Unreadable { link, reason: FORGED_REVOCATIONS.to_owned() };
                 }
             }
             if let Some(hello) = hello(&decoded) {
@@ -371,7 +371,7 @@ impl Reader {
                     return ConnEvent::Unreadable { link, reason: reason.to_owned() };
                 }
                 if hello.listen.is_some() {
-                    self.delivery.comes_from(hello.peer);
+                    self.delivery.set_remote(hello.peer);
                 }
             }
             if decoded.count() > 0 && !self.delivery.send(ConnEvent::Received { link, decoded }).await {
@@ -393,7 +393,7 @@ impl Reader {
 }
 
 /// Removes and returns the revocation lists among the decoded messages.
-fn lists(decoded: &mut Decoded) -> Vec<Arc<RevocationList>> {
+fn take_revocation_lists(decoded: &mut Decoded) -> Vec<Arc<RevocationList>> {
     let Decoded::Messages(messages) = decoded else { return Vec::new() };
     let is_list = |message: &mut PeerMessage| matches!(message, PeerMessage::Revocations(_));
     let lists = messages.extract_if(.., is_list).filter_map(|message| match message {

@@ -11,17 +11,17 @@ use shared::wire::event::PeerState;
 use tracing::info;
 
 use crate::peer::PeerError;
-use crate::peer::observer::{Observer, Place};
+use crate::peer::observer::{Observer, PeerEndpoint};
 
 /// Event counters of one peer.
 #[derive(Debug, Default)]
-pub struct Counts {
+pub struct EventCounters {
     events: Mutex<BTreeMap<(&'static str, Option<&'static str>), u64>>,
 }
 
-impl Counts {
+impl EventCounters {
     /// Formats non-zero counters as `name[.reason] count`: event counters, a semicolon, then the node's statistics.
-    fn words(&self, stats: &Stats) -> String {
+    fn summary(&self, stats: &Stats) -> String {
         let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         let events = events.iter().map(|((name, reason), count)| match reason {
             Some(reason) => format!("{name}.{reason} {count}"),
@@ -32,10 +32,10 @@ impl Counts {
     }
 }
 
-impl Observer for Counts {
-    fn started(&self, _at: Place, _kept: &Catalogue) {}
+impl Observer for EventCounters {
+    fn started(&self, _at: PeerEndpoint, _kept: &Catalogue) {}
 
-    fn observe(&self, _at: Place, event: &NodeEvent) {
+    fn observe(&self, _at: PeerEndpoint, event: &NodeEvent) {
         if matches!(event, NodeEvent::Applied { .. } | NodeEvent::Received { .. }) {
             return;
         }
@@ -43,15 +43,19 @@ impl Observer for Counts {
         *events.entry(event.name()).or_default() += 1;
     }
 
-    fn stopped(&self, at: Place, _state: PeerState, stats: &Stats) {
-        let words = self.words(stats);
-        if words != "; " {
-            info!(peer.addr = %at.addr, "[P2P] counters: {words}");
+    fn stopped(&self, at: PeerEndpoint, _state: PeerState, stats: &Stats) {
+        let summary = self.summary(stats);
+        if summary != "; " {
+            info!(peer.addr = %at.addr, "[P2P] counters: {summary}");
         }
     }
 
     fn state_was_damaged(&self, _aside: &Path, _why: &PeerError) {}
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::EventCounters as Counts;
 
 #[cfg(test)]
 mod tests {
@@ -62,18 +66,18 @@ mod tests {
 
     #[test]
     fn summary_lists_event_counts_and_node_stats() {
-        let (counts, addr, peer) = (Counts::default(), ([127, 0, 0, 1], 9001).into(), PeerId([1; 32]));
+        let (counts, addr, peer) = (EventCounters::default(), ([127, 0, 0, 1], 9001).into(), PeerId([1; 32]));
         let down = |reason| NodeEvent::NeighbourDown { peer, addr, reason };
         let rejected = NodeEvent::Rejected { file: "f".parse().unwrap(), reason: Refusal::LongName };
         let learned = NodeEvent::Learned { addr };
         let events = [down(Reason::Leaving), down(Reason::Lost("a".into())), down(Reason::Lost("b".into())), rejected];
         for event in events.iter().chain([&learned, &learned]) {
-            counts.observe(Place { peer, addr, bound: addr }, event);
+            counts.observe(PeerEndpoint { peer, addr, bound: addr }, event);
         }
         let mut stats = Stats { duplicates: 3, ..Stats::default() };
         stats.closed.insert("full", 2);
         assert_eq!(
-            counts.words(&stats),
+            counts.summary(&stats),
             "learned 2, neighbour_down.leaving 1, neighbour_down.lost 2, rejected.long_name 1; duplicates 3, closed.full 2"
         );
     }

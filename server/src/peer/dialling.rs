@@ -13,8 +13,8 @@ use crate::peer::conn::ConnEvent;
 
 /// Connects to `addr` and sends the result to `events`.
 pub(super) async fn dial(addr: SocketAddr, me: Credentials, events: mpsc::Sender<ConnEvent>, token: CancellationToken) {
-    let (place, resolver) = (addr.into(), Resolver::System);
-    let dialling = Connection::dial(&place, &resolver, &me);
+    let (target, resolver) = (addr.into(), Resolver::System);
+    let dialling = Connection::dial(&target, &resolver, &me);
     let Some(connection) = token.run_until_cancelled(dialling).await else { return };
     // The peer may have stopped.
     drop(events.send(ConnEvent::Dialled { addr, connection }).await);
@@ -23,13 +23,13 @@ pub(super) async fn dial(addr: SocketAddr, me: Credentials, events: mpsc::Sender
 /// Resolves a host name, connects and sends the result to `events`.
 pub(super) async fn dial_name(
     name: HostName,
-    place: HostPort,
+    target: HostPort,
     me: Credentials,
     resolver: Resolver,
     events: mpsc::Sender<ConnEvent>,
     token: CancellationToken,
 ) {
-    let dialling = Connection::dial(&place, &resolver, &me);
+    let dialling = Connection::dial(&target, &resolver, &me);
     let Some(connection) = token.run_until_cancelled(dialling).await else { return };
     drop(events.send(ConnEvent::Named { name, connection }).await);
 }

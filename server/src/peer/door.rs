@@ -27,29 +27,29 @@ use crate::broker::explain;
 use crate::cluster::credentials::Credentials;
 use crate::cluster::joining::Applicant;
 use crate::connection::codec::{Codec, Decoded};
-use crate::connection::{Arrival, Connection, HANDSHAKE, HELLO_LIMIT};
+use crate::connection::{Arrival, Connection, HELLO_TIMEOUT, TLS_HANDSHAKE_BYTE};
 use crate::dial::network;
 use crate::peer::conn::{ConnContext, ConnEvent};
-use crate::tally::Tally;
+use crate::tally::RateLimiter;
 use crate::transfer::{self, Transfer};
 
 /// Maximum connections in protocol detection at once. Equals a node's link limit.
-const MOST: usize = 64;
-/// Replaces [`HELLO_LIMIT`] while all handshake slots are taken. Allows a few intercontinental round trips.
-const LEAST_PATIENCE: Duration = Duration::from_secs(1);
+const MAX_PENDING: usize = 64;
+/// Replaces [`HELLO_TIMEOUT`] while all handshake slots are taken. Allows a few intercontinental round trips.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pending connections per address that get the full timeout. Beyond this the timeout shrinks proportionally, so that
 /// one address cannot hold all slots with idle connections.
 const FAIR_SHARE: u32 = 8;
-/// Failed handshakes allowed per address and [`PERIOD`]; each costs 0.5 ms of CPU. Further connections are dropped
+/// Failed handshakes allowed per address and [`FAILURE_WINDOW`]; each costs 0.5 ms of CPU. Further connections are dropped
 /// until the period ends. Sized for a machine with dozens of peers and an outdated certificate.
-const FAILURES: u32 = 100;
+const MAX_FAILURES: u32 = 100;
 /// Window for counting failed handshakes.
-const PERIOD: Duration = Duration::from_secs(1);
+const FAILURE_WINDOW: Duration = Duration::from_secs(1);
 /// How long an address is exempt from the failure limit after a member authenticates from it, since other hosts may
 /// share that address.
-const SEEN: Duration = Duration::from_hours(24);
+const MEMBER_EXEMPTION: Duration = Duration::from_hours(24);
 /// Bytes after which a legacy connection becomes a link, so that link rate limits apply.
-const MOST_LINE_BYTES: usize = 64 * 1024;
+const MAX_UNLINKED_BYTES: usize = 64 * 1024;
 
 /// Rejection reason when the handshake times out.
 const NO_HELLO: &str = "no hello";
@@ -71,162 +71,165 @@ pub fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
 
 /// Admission control for a peer's incoming connections.
 #[derive(Debug)]
-pub struct Door {
-    room: Arc<Semaphore>,
+pub struct PeerAcceptor {
+    slots: Arc<Semaphore>,
     /// Number of pending connections per address.
-    guests: Arc<Mutex<HashMap<IpAddr, u32>>>,
+    pending_by_addr: Arc<Mutex<HashMap<IpAddr, u32>>>,
     /// Whether all handshake slots are taken.
-    crowded: watch::Sender<bool>,
-    callers: Arc<Callers>,
+    saturated: watch::Sender<bool>,
+    history: Arc<HandshakeHistory>,
 }
 
 /// Recent handshake outcomes per remote address.
 #[derive(Debug)]
-struct Callers {
-    failures: Tally,
+struct HandshakeHistory {
+    failures: RateLimiter,
     /// Addresses from which a cluster member has authenticated.
-    members: Tally,
+    members: RateLimiter,
 }
 
-impl Callers {
-    fn are_unwelcome(&self, address: IpAddr) -> bool {
+impl HandshakeHistory {
+    fn is_blocked(&self, address: IpAddr) -> bool {
         self.failures.is_full(address) && !self.members.is_full(address)
     }
 }
 
 /// An accepted connection whose protocol is not yet known.
 #[derive(Debug)]
-pub struct Guest {
+pub struct PendingConnection {
     connection: Connection,
-    place: Place,
+    slot: Slot,
 }
 
 /// A handshake slot, released on drop.
 #[derive(Debug)]
-struct Place {
+struct Slot {
     address: IpAddr,
-    guests: Arc<Mutex<HashMap<IpAddr, u32>>>,
-    _room: OwnedSemaphorePermit,
+    pending_by_addr: Arc<Mutex<HashMap<IpAddr, u32>>>,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Place {
-    fn new(address: IpAddr, guests: Arc<Mutex<HashMap<IpAddr, u32>>>, room: OwnedSemaphorePermit) -> Self {
+impl Slot {
+    fn new(address: IpAddr, pending_by_addr: Arc<Mutex<HashMap<IpAddr, u32>>>, permit: OwnedSemaphorePermit) -> Self {
         let address = network(address);
-        *lock(&guests).entry(address).or_default() += 1;
-        Self { address, guests, _room: room }
+        *lock(&pending_by_addr).entry(address).or_default() += 1;
+        Self { address, pending_by_addr, _permit: permit }
     }
 
     /// Returns this connection's handshake timeout while all slots are taken.
-    fn time(&self) -> Duration {
-        let guests = lock(&self.guests).get(&self.address).copied().unwrap_or(1);
-        LEAST_PATIENCE * FAIR_SHARE / guests.max(FAIR_SHARE)
+    fn busy_timeout(&self) -> Duration {
+        let pending_by_addr = lock(&self.pending_by_addr).get(&self.address).copied().unwrap_or(1);
+        BUSY_TIMEOUT * FAIR_SHARE / pending_by_addr.max(FAIR_SHARE)
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
-        let mut guests = lock(&self.guests);
-        if let Some(count) = guests.get_mut(&self.address) {
+        let mut pending_by_addr = lock(&self.pending_by_addr);
+        if let Some(count) = pending_by_addr.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
-                guests.remove(&self.address);
+                pending_by_addr.remove(&self.address);
             }
         }
     }
 }
 
-fn lock(guests: &Mutex<HashMap<IpAddr, u32>>) -> MutexGuard<'_, HashMap<IpAddr, u32>> {
-    guests.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(pending_by_addr: &Mutex<HashMap<IpAddr, u32>>) -> MutexGuard<'_, HashMap<IpAddr, u32>> {
+    pending_by_addr.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The result of protocol detection.
-enum Fate {
+enum Detection {
     Link,
-    Gone,
-    TurnedAway(String),
+    Closed,
+    Rejected(String),
 }
 
-impl Default for Door {
+impl Default for PeerAcceptor {
     fn default() -> Self {
         Self {
-            room: Arc::new(Semaphore::new(MOST)),
-            guests: Arc::default(),
-            crowded: watch::channel(false).0,
-            callers: Arc::new(Callers { failures: Tally::new(FAILURES, PERIOD), members: Tally::new(1, SEEN) }),
+            slots: Arc::new(Semaphore::new(MAX_PENDING)),
+            pending_by_addr: Arc::default(),
+            saturated: watch::channel(false).0,
+            history: Arc::new(HandshakeHistory {
+                failures: RateLimiter::new(MAX_FAILURES, FAILURE_WINDOW),
+                members: RateLimiter::new(1, MEMBER_EXEMPTION),
+            }),
         }
     }
 }
 
-impl Door {
+impl PeerAcceptor {
     /// Waits for a free handshake slot and accepts a connection. Cancel safe.
     ///
     /// # Errors
     /// Fails if the `accept` system call fails.
-    pub async fn accept(&self, listener: &TcpListener) -> io::Result<Guest> {
-        let full = self.room.available_permits() == 0;
-        self.crowded.send_if_modified(|crowded| std::mem::replace(crowded, full) != full);
+    pub async fn accept(&self, listener: &TcpListener) -> io::Result<PendingConnection> {
+        let full = self.slots.available_permits() == 0;
+        self.saturated.send_if_modified(|saturated| std::mem::replace(saturated, full) != full);
         // The semaphore is never closed.
-        let room = self.room.clone().acquire_owned().await.map_err(io::Error::other)?;
-        self.crowded.send_if_modified(std::mem::take);
+        let permit = self.slots.clone().acquire_owned().await.map_err(io::Error::other)?;
+        self.saturated.send_if_modified(std::mem::take);
         let connection = loop {
             let connection = Connection::accept(listener).await?;
-            if !self.callers.are_unwelcome(connection.remote().ip()) {
+            if !self.history.is_blocked(connection.remote().ip()) {
                 break connection;
             }
         };
-        let place = Place::new(connection.remote().ip(), Arc::clone(&self.guests), room);
-        Ok(Guest { connection, place })
+        let slot = Slot::new(connection.remote().ip(), Arc::clone(&self.pending_by_addr), permit);
+        Ok(PendingConnection { connection, slot })
     }
 
     /// Spawns a task that detects the connection's protocol and reports the result to the peer.
-    pub fn look_at(&self, guest: Guest, context: &ConnContext) {
-        let host = Host {
+    pub fn look_at(&self, pending: PendingConnection, context: &ConnContext) {
+        let host = DetectionContext {
             me: context.me.clone(),
-            original: context.original,
+            allow_legacy: context.original,
             transfer: context.transfer.clone(),
             events: context.events.clone(),
-            crowded: self.crowded.subscribe(),
-            callers: Arc::clone(&self.callers),
+            saturated: self.saturated.subscribe(),
+            history: Arc::clone(&self.history),
         };
-        context.tasks.spawn(context.tasks.token().clone().run_until_cancelled_owned(detect_protocol(guest, host)));
+        context.tasks.spawn(context.tasks.token().clone().run_until_cancelled_owned(detect_protocol(pending, host)));
     }
 }
 
 /// State needed by a protocol detection task.
-struct Host {
+struct DetectionContext {
     me: Credentials,
     /// Whether the legacy JSON-lines protocol is accepted.
-    original: bool,
+    allow_legacy: bool,
     /// Receives blob transfer connections.
     transfer: Option<Transfer>,
     events: mpsc::Sender<ConnEvent>,
-    crowded: watch::Receiver<bool>,
-    callers: Arc<Callers>,
+    saturated: watch::Receiver<bool>,
+    history: Arc<HandshakeHistory>,
 }
 
-async fn detect_protocol(guest: Guest, host: Host) {
-    let Guest { connection, place } = guest;
-    let Host { me, original, transfer, events, crowded, callers } = host;
+async fn detect_protocol(pending: PendingConnection, host: DetectionContext) {
+    let PendingConnection { connection, slot } = pending;
+    let DetectionContext { me, allow_legacy, transfer, events, saturated, history } = host;
     let remote = connection.remote();
-    let mut patience = pin!(patience(crowded, &place));
-    let shown = tokio::select! {
+    let mut deadline = pin!(handshake_timeout(saturated, &slot));
+    let identified = tokio::select! {
         biased;
-        shown = identify(connection, &me, &callers) => shown,
-        () = patience.as_mut() => {
-            callers.failures.count(remote.ip());
+        identified = identify(connection, &me, &history) => identified,
+        () = deadline.as_mut() => {
+            history.failures.count(remote.ip());
             Err(NO_HELLO.to_owned())
         }
     };
-    let (mut connection, first) = match shown {
+    let (mut connection, first) = match identified {
         Ok(None) => return,
         Ok(Some((Arrival::Member(connection), first))) => (connection, first),
         Ok(Some((Arrival::Applicant(applicant), _))) => {
-            let is_let_in = tokio::select! {
-                is_let_in = admit(remote, applicant) => is_let_in,
-                () = patience => false,
+            let is_enrolled = tokio::select! {
+                is_enrolled = admit(remote, applicant) => is_enrolled,
+                () = deadline => false,
             };
-            if !is_let_in {
-                callers.failures.count(remote.ip());
+            if !is_enrolled {
+                history.failures.count(remote.ip());
             }
             return;
         }
@@ -239,23 +242,23 @@ async fn detect_protocol(guest: Guest, host: Host) {
             None => transfer::decline(connection).await,
         };
     }
-    let (mut codec, mut bytes) = (Codec::Unknown { original }, 0);
-    let fate = loop {
-        let Some(read) = read(&mut connection, &mut codec, patience.as_mut()).await else { break unheard(&codec) };
+    let (mut codec, mut bytes) = (Codec::Unknown { original: allow_legacy }, 0);
+    let detection = loop {
+        let Some(read) = read(&mut connection, &mut codec, deadline.as_mut()).await else { break on_timeout(&codec) };
         bytes += read;
-        let (lines, fate) = hear(&mut codec, read, bytes);
+        let (lines, detection) = decode(&mut codec, read, bytes);
         // No timeout: these lines have left the socket and would be lost.
         if !lines.is_empty() && events.send(ConnEvent::Brought { remote, lines }).await.is_err() {
             return;
         }
-        if let Some(fate) = fate {
-            break fate;
+        if let Some(detection) = detection {
+            break detection;
         }
     };
-    let event = match fate {
-        Fate::Link => ConnEvent::Came { connection, codec },
-        Fate::TurnedAway(reason) => ConnEvent::TurnedAway { remote, reason },
-        Fate::Gone => return,
+    let event = match detection {
+        Detection::Link => ConnEvent::Came { connection, codec },
+        Detection::Rejected(reason) => ConnEvent::TurnedAway { remote, reason },
+        Detection::Closed => return,
     };
     // The peer may have stopped.
     drop(events.send(event).await);
@@ -266,20 +269,20 @@ async fn detect_protocol(guest: Guest, host: Host) {
 async fn identify(
     connection: Connection,
     me: &Credentials,
-    callers: &Callers,
+    history: &HandshakeHistory,
 ) -> Result<Option<(Arrival, Option<u8>)>, String> {
     let (remote, Some(first)) = (connection.remote().ip(), connection.first_byte().await) else { return Ok(None) };
     let arrival = connection.identify(me).await.map_err(|error| {
         // Only TLS handshakes are expensive enough to rate-limit.
-        if first == HANDSHAKE {
-            callers.failures.count(remote);
+        if first == TLS_HANDSHAKE_BYTE {
+            history.failures.count(remote);
         }
         error.to_string()
     })?;
     let first = match &arrival {
         Arrival::Member(connection) => {
             if connection.member().is_some() {
-                callers.members.begin(remote);
+                history.members.begin(remote);
             }
             connection.first_byte().await
         }
@@ -293,7 +296,7 @@ async fn admit(remote: SocketAddr, applicant: Applicant) -> bool {
     match applicant.admit().await {
         Ok((machine, Ok(true))) => info!("[Cluster] enrolled machine {} at {remote}", machine.short()),
         Ok((machine, Ok(false))) => {
-            debug!("[Cluster] renewed the certificate of machine {} at {remote}", machine.short())
+            debug!("[Cluster] renewed the certificate of machine {} at {remote}", machine.short());
         }
         Ok((machine, Err(error))) => {
             warn!("[Cluster] refused to enrol machine {} at {remote}: {}", machine.short(), explain(&error));
@@ -313,51 +316,55 @@ async fn admit(remote: SocketAddr, applicant: Applicant) -> bool {
 async fn read(
     connection: &mut Connection,
     codec: &mut Codec,
-    patience: Pin<&mut impl Future<Output = ()>>,
+    deadline: Pin<&mut impl Future<Output = ()>>,
 ) -> Option<usize> {
     tokio::select! {
         biased;
         read = connection.hear(codec) => Some(read.unwrap_or(0)),
-        () = patience => None,
+        () = deadline => None,
     }
 }
 
 /// Decodes legacy lines after a read of `read` bytes (`bytes` in total). Also returns the detection result, once known.
-fn hear(codec: &mut Codec, read: usize, bytes: usize) -> (Vec<Line>, Option<Fate>) {
+fn decode(codec: &mut Codec, read: usize, bytes: usize) -> (Vec<Line>, Option<Detection>) {
     if matches!(codec, Codec::Frames(_)) {
-        return (Vec::new(), Some(Fate::Link));
+        return (Vec::new(), Some(Detection::Link));
     }
     let (decoded, failure) = if read == 0 { codec.end() } else { codec.take() };
     let lines = match decoded {
         Decoded::Lines(lines) => lines,
         Decoded::Messages(_) => Vec::new(),
     };
-    let fate = match failure {
-        Some(reason) => Some(Fate::TurnedAway(reason)),
-        None if read == 0 => Some(Fate::Gone),
-        None if matches!(codec, Codec::Lines(_)) && bytes > MOST_LINE_BYTES => Some(Fate::Link),
+    let detection = match failure {
+        Some(reason) => Some(Detection::Rejected(reason)),
+        None if read == 0 => Some(Detection::Closed),
+        None if matches!(codec, Codec::Lines(_)) && bytes > MAX_UNLINKED_BYTES => Some(Detection::Link),
         None => None,
     };
-    (lines, fate)
+    (lines, detection)
 }
 
 /// Returns the detection result for a connection that timed out.
-fn unheard(codec: &Codec) -> Fate {
+fn on_timeout(codec: &Codec) -> Detection {
     match codec {
-        Codec::Lines(_) => Fate::Link,
-        Codec::Unknown { .. } | Codec::Frames(_) | Codec::Neither(_) => Fate::TurnedAway(NO_HELLO.to_owned()),
+        Codec::Lines(_) => Detection::Link,
+        Codec::Unknown { .. } | Codec::Frames(_) | Codec::Neither(_) => Detection::Rejected(NO_HELLO.to_owned()),
     }
 }
 
 /// Completes when the handshake times out, which is sooner while all slots are taken.
-async fn patience(mut crowded: watch::Receiver<bool>, place: &Place) {
-    let came = Instant::now();
+async fn handshake_timeout(mut saturated: watch::Receiver<bool>, slot: &Slot) {
+    let accepted_at = Instant::now();
     let others_wait = async {
-        drop(crowded.wait_for(|crowded| *crowded).await);
-        sleep_until(came + place.time()).await;
+        drop(saturated.wait_for(|saturated| *saturated).await);
+        sleep_until(accepted_at + slot.busy_timeout()).await;
     };
-    drop(timeout_at(came + HELLO_LIMIT, others_wait).await);
+    drop(timeout_at(accepted_at + HELLO_TIMEOUT, others_wait).await);
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{PeerAcceptor as Door, PendingConnection as Guest};
 
 #[cfg(test)]
 mod tests {
@@ -373,26 +380,26 @@ mod tests {
     const LINE: &[u8] = b"{\"type\":\"event\",\"file_id\":\"f\",\"version\":1,\"from\":\"127.0.0.1:9001\",\"ts\":1}\n";
 
     /// Opens `count` connections and returns their detection tasks and client sockets.
-    async fn look_at_some(count: usize, events: &mpsc::Sender<ConnEvent>) -> (JoinSet<()>, Vec<Client>) {
+    async fn connect_clients(count: usize, events: &mpsc::Sender<ConnEvent>) -> (JoinSet<()>, Vec<Client>) {
         let listener = bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let (door, mut guests, mut clients) = (Door::default(), Vec::new(), Vec::new());
+        let (acceptor, mut pending_by_addr, mut clients) = (PeerAcceptor::default(), Vec::new(), Vec::new());
         for _ in 0..count {
             clients.push(Client::connect(listener.local_addr().unwrap()).unwrap());
-            guests.push(door.accept(&listener).await.unwrap());
+            pending_by_addr.push(acceptor.accept(&listener).await.unwrap());
         }
-        let host = || Host {
+        let host = || DetectionContext {
             me: Credentials::of_nobody(PeerId([1; 32])),
-            original: true,
+            allow_legacy: true,
             transfer: None,
             events: events.clone(),
-            crowded: door.crowded.subscribe(),
-            callers: Arc::clone(&door.callers),
+            saturated: acceptor.saturated.subscribe(),
+            history: Arc::clone(&acceptor.history),
         };
-        let detect = |guest| detect_protocol(guest, host());
-        let looking = guests.into_iter().map(detect).collect();
+        let detect = |pending| detect_protocol(pending, host());
+        let tasks = pending_by_addr.into_iter().map(detect).collect();
         // Let every task start waiting.
         yield_now().await;
-        (looking, clients)
+        (tasks, clients)
     }
 
     /// Simulates a suspended process: data arrives and the timeout expires before either is polled.
@@ -400,16 +407,16 @@ mod tests {
     async fn available_data_wins_over_expired_timeout() {
         const COUNT: usize = 32;
         let (events, mut inbox) = mpsc::channel(2 * COUNT);
-        let (looking, clients) = look_at_some(COUNT, &events).await;
+        let (tasks, clients) = connect_clients(COUNT, &events).await;
         for mut client in clients {
             client.write_all(LINE).unwrap();
         }
-        tokio::time::advance(HELLO_LIMIT * 2).await;
-        looking.join_all().await;
+        tokio::time::advance(HELLO_TIMEOUT * 2).await;
+        tasks.join_all().await;
         drop(events);
         for _ in 0..COUNT {
-            let heard = inbox.recv().await;
-            assert!(matches!(&heard, Some(ConnEvent::Brought { lines, .. }) if lines.len() == 1), "{heard:?}");
+            let event = inbox.recv().await;
+            assert!(matches!(&event, Some(ConnEvent::Brought { lines, .. }) if lines.len() == 1), "{event:?}");
         }
         assert!(inbox.recv().await.is_none());
     }
@@ -418,12 +425,12 @@ mod tests {
     async fn lines_are_delivered_when_the_peer_is_busy() {
         let (events, mut inbox) = mpsc::channel(1);
         events.send(ConnEvent::Drained { link: LinkId(1) }).await.unwrap();
-        let (looking, mut clients) = look_at_some(1, &events).await;
+        let (tasks, mut clients) = connect_clients(1, &events).await;
         clients[0].write_all(LINE).unwrap();
-        tokio::time::sleep(HELLO_LIMIT * 2).await;
+        tokio::time::sleep(HELLO_TIMEOUT * 2).await;
         assert!(matches!(inbox.recv().await, Some(ConnEvent::Drained { .. })));
         assert!(matches!(inbox.recv().await, Some(ConnEvent::Brought { .. })));
         assert!(matches!(inbox.recv().await, Some(ConnEvent::Came { .. })), "an open connection becomes a link");
-        looking.join_all().await;
+        tasks.join_all().await;
     }
 }

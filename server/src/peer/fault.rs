@@ -7,26 +7,26 @@ use shared::gossip::io::NodeEvent;
 use shared::ids::PeerId;
 use shared::wire::condition::Condition;
 
-use crate::peer::observer::Place;
+use crate::peer::observer::PeerEndpoint;
 
 /// The effect of an event on a peer's health conditions.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum ConditionChange {
     /// Raises a condition with a message.
-    Begins(Condition, String),
+    Raise(Condition, String),
     /// Clears these conditions.
-    Ends(&'static [Condition]),
+    Clear(&'static [Condition]),
 }
 
 /// Returns the condition change that `event` causes, if any.
-pub(super) fn change(at: Place, event: &NodeEvent) -> Option<Change> {
+pub(super) fn change(at: PeerEndpoint, event: &NodeEvent) -> Option<ConditionChange> {
     let (who, me) = (at.peer.short(), at.addr);
     Some(match event {
-        NodeEvent::Alone { time } => Change::Begins(
+        NodeEvent::Alone { time } => ConditionChange::Raise(
             Condition::PeerAlone,
             format!("peer {who} at {me} has found no neighbour for {} s", time.as_secs()),
         ),
-        NodeEvent::Twin { addr, stays_out: true } => Change::Begins(
+        NodeEvent::Twin { addr, stays_out: true } => ConditionChange::Raise(
             Condition::SameIdentity,
             format!(
                 "peer {who} at {me} will not join because the peer at {addr} has the same identity: was its \
@@ -35,7 +35,7 @@ pub(super) fn change(at: Place, event: &NodeEvent) -> Option<Change> {
                  invitation"
             ),
         ),
-        NodeEvent::Twin { addr, stays_out: false } => Change::Begins(
+        NodeEvent::Twin { addr, stays_out: false } => ConditionChange::Raise(
             Condition::SameIdentity,
             format!(
                 "peer {who} at {me} keeps running, but the peer at {addr} has the same identity and will not \
@@ -44,7 +44,7 @@ pub(super) fn change(at: Place, event: &NodeEvent) -> Option<Change> {
                  join with a new invitation"
             ),
         ),
-        NodeEvent::ClockWrong { file, origin, ahead } => Change::Begins(
+        NodeEvent::ClockWrong { file, origin, ahead } => ConditionChange::Raise(
             Condition::ClockWrong,
             format!(
                 "an update to {file} from peer {} reached peer {who} at {me} with a timestamp {} s ahead of \
@@ -53,9 +53,9 @@ pub(super) fn change(at: Place, event: &NodeEvent) -> Option<Change> {
                 ahead.as_secs()
             ),
         ),
-        NodeEvent::NeighbourUp { .. } => Change::Ends(&[Condition::PeerAlone]),
-        NodeEvent::NoTwin => Change::Ends(&[Condition::SameIdentity]),
-        NodeEvent::ClocksAgree => Change::Ends(&[Condition::ClockWrong]),
+        NodeEvent::NeighbourUp { .. } => ConditionChange::Clear(&[Condition::PeerAlone]),
+        NodeEvent::NoTwin => ConditionChange::Clear(&[Condition::SameIdentity]),
+        NodeEvent::ClocksAgree => ConditionChange::Clear(&[Condition::ClockWrong]),
         NodeEvent::Applied { .. }
         | NodeEvent::Received { .. }
         | NodeEvent::Learned { .. }
@@ -75,39 +75,42 @@ pub(super) fn change(at: Place, event: &NodeEvent) -> Option<Change> {
 }
 
 /// Conditions that are cleared when a peer stops.
-pub(super) const ENDS_WITH_THE_PEER: Change =
-    Change::Ends(&[Condition::PeerAlone, Condition::SameIdentity, Condition::ClockWrong]);
+pub(super) const CLEAR_ON_STOP: ConditionChange =
+    ConditionChange::Clear(&[Condition::PeerAlone, Condition::SameIdentity, Condition::ClockWrong]);
 
 /// Returns the message of the `DamagedPeerState` condition, which is never cleared.
-pub(super) fn damaged(aside: &Path) -> String {
-    format!("corrupt peer state was moved to {}; the peer will resynchronise from its neighbours", aside.display())
+pub(super) fn damaged_state_message(quarantined: &Path) -> String {
+    format!(
+        "corrupt peer state was moved to {}; the peer will resynchronise from its neighbours",
+        quarantined.display()
+    )
 }
 
 /// The active health conditions of each peer, with their messages.
 #[derive(Debug, Default)]
-pub(super) struct Faults(BTreeMap<(Condition, PeerId), String>);
+pub(super) struct PeerConditions(BTreeMap<(Condition, PeerId), String>);
 
-impl Faults {
+impl PeerConditions {
     /// Applies a change for one peer. Returns each affected condition with the combined message of all peers, or `None`
     /// if no peer has it any more. Raising an active condition keeps its first message.
-    pub(super) fn take(&mut self, peer: PeerId, change: Change) -> Vec<(Condition, Option<String>)> {
+    pub(super) fn apply(&mut self, peer: PeerId, change: ConditionChange) -> Vec<(Condition, Option<String>)> {
         match change {
-            Change::Begins(condition, fault) => {
+            ConditionChange::Raise(condition, message) => {
                 if self.0.contains_key(&(condition, peer)) {
                     return Vec::new();
                 }
-                self.0.insert((condition, peer), fault);
-                vec![(condition, self.all(condition))]
+                self.0.insert((condition, peer), message);
+                vec![(condition, self.combined_message(condition))]
             }
-            Change::Ends(conditions) => {
+            ConditionChange::Clear(conditions) => {
                 let ended = conditions.iter().filter(|condition| self.0.remove(&(**condition, peer)).is_some());
                 let ended: Vec<Condition> = ended.copied().collect();
-                ended.into_iter().map(|condition| (condition, self.all(condition))).collect()
+                ended.into_iter().map(|condition| (condition, self.combined_message(condition))).collect()
             }
         }
     }
 
-    fn all(&self, condition: Condition) -> Option<String> {
+    fn combined_message(&self, condition: Condition) -> Option<String> {
         let all: Vec<&str> = self.0.iter().filter(|((of, _), _)| *of == condition).map(|(_, text)| &**text).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
@@ -119,19 +122,19 @@ mod tests {
 
     use super::*;
 
-    fn at(n: u8) -> Place {
+    fn at(n: u8) -> PeerEndpoint {
         let addr = ([127, 0, 0, 1], u16::from(n)).into();
-        Place { peer: PeerId([n; 32]), addr, bound: addr }
+        PeerEndpoint { peer: PeerId([n; 32]), addr, bound: addr }
     }
 
-    fn news(faults: &mut Faults, at: Place, event: &NodeEvent) -> Vec<(Condition, bool)> {
-        let news = change(at, event).map(|change| faults.take(at.peer, change)).unwrap_or_default();
-        news.into_iter().map(|(condition, fault)| (condition, fault.is_some())).collect()
+    fn apply_event(active: &mut PeerConditions, at: PeerEndpoint, event: &NodeEvent) -> Vec<(Condition, bool)> {
+        let changes = change(at, event).map(|change| active.apply(at.peer, change)).unwrap_or_default();
+        changes.into_iter().map(|(condition, message)| (condition, message.is_some())).collect()
     }
 
     #[test]
     fn events_raise_and_clear_conditions() {
-        let (here, mut faults) = (at(1), Faults::default());
+        let (here, mut active) = (at(1), PeerConditions::default());
         let (peer, addr, file) = (here.peer, here.addr, "f".parse().unwrap());
         let ahead = Duration::from_hours(24);
         for (begins, ends, condition) in [
@@ -144,20 +147,20 @@ mod tests {
                 Condition::PeerAlone,
             ),
         ] {
-            assert_eq!(news(&mut faults, here, &begins), [(condition, true)]);
-            assert_eq!(news(&mut faults, here, &begins), [], "already raised");
-            assert_eq!(news(&mut faults, here, &ends), [(condition, false)]);
-            assert_eq!(news(&mut faults, here, &ends), []);
+            assert_eq!(apply_event(&mut active, here, &begins), [(condition, true)]);
+            assert_eq!(apply_event(&mut active, here, &begins), [], "already raised");
+            assert_eq!(apply_event(&mut active, here, &ends), [(condition, false)]);
+            assert_eq!(apply_event(&mut active, here, &ends), []);
         }
     }
 
     #[test]
     fn condition_lasts_until_cleared_at_every_peer() {
-        let (mut faults, alone) = (Faults::default(), NodeEvent::Alone { time: Duration::from_secs(30) });
-        news(&mut faults, at(1), &alone);
-        assert_eq!(news(&mut faults, at(2), &alone), [(Condition::PeerAlone, true)]);
-        let over = faults.take(at(1).peer, ENDS_WITH_THE_PEER);
+        let (mut active, alone) = (PeerConditions::default(), NodeEvent::Alone { time: Duration::from_secs(30) });
+        apply_event(&mut active, at(1), &alone);
+        assert_eq!(apply_event(&mut active, at(2), &alone), [(Condition::PeerAlone, true)]);
+        let over = active.apply(at(1).peer, CLEAR_ON_STOP);
         assert!(matches!(&over[..], [(Condition::PeerAlone, Some(left))] if !left.contains(';')), "{over:?}");
-        assert_eq!(faults.take(at(2).peer, ENDS_WITH_THE_PEER), [(Condition::PeerAlone, None)]);
+        assert_eq!(active.apply(at(2).peer, CLEAR_ON_STOP), [(Condition::PeerAlone, None)]);
     }
 }

@@ -12,7 +12,7 @@ use shared::wire::event::PeerState;
 use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
-use crate::peer::observer::{Observer, Place};
+use crate::peer::observer::{Observer, PeerEndpoint};
 
 /// The latest version of each file that is not deleted.
 #[derive(Debug, Default)]
@@ -22,8 +22,8 @@ pub struct KnownFiles {
 
 impl KnownFiles {
     /// Returns the files that match the predicate, newest first (file IDs are time-ordered).
-    pub fn which(&self, takes: impl Fn(&FileUpdate) -> bool) -> Vec<Arc<FileUpdate>> {
-        self.lock().values().rev().filter(|update| takes(update)).cloned().collect()
+    pub fn which(&self, predicate: impl Fn(&FileUpdate) -> bool) -> Vec<Arc<FileUpdate>> {
+        self.lock().values().rev().filter(|update| predicate(update)).cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<FileId, Arc<FileUpdate>>> {
@@ -32,12 +32,12 @@ impl KnownFiles {
 }
 
 impl Observer for KnownFiles {
-    fn started(&self, _at: Place, kept: &Catalogue) {
-        let living = kept.iter().filter(|update| !update.deleted);
-        *self.lock() = living.map(|update| (update.file.clone(), Arc::clone(update))).collect();
+    fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
+        let live = catalogue.iter().filter(|update| !update.deleted);
+        *self.lock() = live.map(|update| (update.file.clone(), Arc::clone(update))).collect();
     }
 
-    fn observe(&self, _at: Place, event: &NodeEvent) {
+    fn observe(&self, _at: PeerEndpoint, event: &NodeEvent) {
         if let NodeEvent::Applied { update, .. } = event {
             if update.deleted {
                 self.lock().remove(&update.file);
@@ -47,7 +47,7 @@ impl Observer for KnownFiles {
         }
     }
 
-    fn stopped(&self, _at: Place, _state: PeerState, _stats: &Stats) {}
+    fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
 
     fn state_was_damaged(&self, _aside: &Path, _why: &PeerError) {}
 }

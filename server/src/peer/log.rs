@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use shared::content::io::Fault;
+use shared::content::io::SourceFault;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
@@ -18,44 +18,44 @@ use tracing::{debug, info, warn};
 
 use crate::log_lines::Line;
 use crate::peer::PeerError;
-use crate::peer::fault::{self, Change, Faults};
-use crate::peer::log::repeated::Repeats;
-use crate::peer::observer::{Observer, Place};
+use crate::peer::fault::{self, ConditionChange, PeerConditions};
+use crate::peer::log::repeated::WarningThrottle;
+use crate::peer::observer::{Observer, PeerEndpoint};
 use crate::transfer::news::ContentEvent;
 
 mod repeated;
 
 /// Maximum addresses remembered for log deduplication. Only fabricated addresses should reach this limit.
-const ADDRS: usize = 16_384;
+const MAX_LOGGED_ADDRS: usize = 16_384;
 
 /// Logging state shared by all peers of a process.
 #[derive(Debug, Clone, Default)]
-pub struct Logs {
+pub struct PeerLoggers {
     process: Arc<Mutex<Process>>,
 }
 
 #[derive(Debug, Default)]
 struct Process {
     /// Peers that run or have run in this process.
-    ours: BTreeSet<PeerId>,
-    /// Addresses already logged, at most [`ADDRS`].
+    local_peers: BTreeSet<PeerId>,
+    /// Addresses already logged, at most [`MAX_LOGGED_ADDRS`].
     learned: BTreeSet<SocketAddr>,
 }
 
-impl Logs {
+impl PeerLoggers {
     /// Creates a logger for one peer.
-    pub fn of_a_peer(&self) -> Arc<Log> {
-        Arc::new(Log { logs: self.clone(), state: Mutex::default() })
+    pub fn of_a_peer(&self) -> Arc<PeerLogger> {
+        Arc::new(PeerLogger { logs: self.clone(), state: Mutex::default() })
     }
 
-    fn is_ours(&self, peer: &PeerId) -> bool {
-        self.lock().ours.contains(peer)
+    fn is_local(&self, peer: &PeerId) -> bool {
+        self.lock().local_peers.contains(peer)
     }
 
     /// Records `addr` and returns whether it is new to this process.
-    fn first_learns(&self, addr: SocketAddr) -> bool {
+    fn insert_addr(&self, addr: SocketAddr) -> bool {
         let learned = &mut self.lock().learned;
-        if learned.len() >= ADDRS {
+        if learned.len() >= MAX_LOGGED_ADDRS {
             learned.clear();
         }
         learned.insert(addr)
@@ -68,20 +68,20 @@ impl Logs {
 
 /// An observer that logs the events of one peer.
 #[derive(Debug)]
-pub struct Log {
-    logs: Logs,
+pub struct PeerLogger {
+    logs: PeerLoggers,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    repeats: Repeats,
-    faults: Faults,
+    throttle: WarningThrottle,
+    conditions: PeerConditions,
 }
 
-impl Observer for Log {
-    fn started(&self, at: Place, _kept: &Catalogue) {
-        self.logs.lock().ours.insert(at.peer);
+impl Observer for PeerLogger {
+    fn started(&self, at: PeerEndpoint, _kept: &Catalogue) {
+        self.logs.lock().local_peers.insert(at.peer);
         let known = if at.bound.ip().is_unspecified() && at.addr.ip().is_loopback() {
             ", advertised at the address that neighbours observe".to_owned()
         } else if at.bound == at.addr {
@@ -92,23 +92,27 @@ impl Observer for Log {
         info!(peer.id = %at.peer.short(), "{}{known}", Line::Listening(at.bound));
     }
 
-    fn observe(&self, at: Place, event: &NodeEvent) {
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
         if let Some(change) = fault::change(at, event) {
-            self.log_fault(at, change);
+            self.log_condition(at, change);
         }
         self.log_event(at, event);
     }
 
-    fn stopped(&self, at: Place, _state: PeerState, _stats: &Stats) {
-        self.log_fault(at, fault::ENDS_WITH_THE_PEER);
+    fn stopped(&self, at: PeerEndpoint, _state: PeerState, _stats: &Stats) {
+        self.log_condition(at, fault::CLEAR_ON_STOP);
         info!(peer.addr = %at.addr, "[P2P] stopped");
     }
 
-    fn state_was_damaged(&self, aside: &Path, why: &PeerError) {
-        warn!(error = why as &dyn std::error::Error, "[P2P] a peer's state is damaged: {}", fault::damaged(aside));
+    fn state_was_damaged(&self, quarantined: &Path, cause: &PeerError) {
+        warn!(
+            error = cause as &dyn std::error::Error,
+            "[P2P] a peer's state is damaged: {}",
+            fault::damaged_state_message(quarantined)
+        );
     }
 
-    fn content(&self, at: Place, event: &ContentEvent) {
+    fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
         let me = at.addr;
         match event {
             ContentEvent::Held { update, took, fetched_bytes } => {
@@ -119,7 +123,7 @@ impl Observer for Log {
             ContentEvent::Waits { update, reason } | ContentEvent::Failed { update, reason } => {
                 warn!(peer.addr = %me, "[P2P] cannot download {} v{}: {reason}", update.file, update.version);
             }
-            ContentEvent::Left { peer, fault: Fault::Lied } => {
+            ContentEvent::Left { peer, fault: SourceFault::Lied } => {
                 warn!(peer.addr = %me, "[P2P] peer {} sent corrupt data; temporarily excluded from downloads", peer.short());
             }
             ContentEvent::Left { peer, fault } => {
@@ -136,9 +140,9 @@ impl Observer for Log {
     }
 }
 
-impl Log {
-    fn log_fault(&self, at: Place, change: Change) {
-        for (condition, fault) in self.lock().faults.take(at.peer, change) {
+impl PeerLogger {
+    fn log_condition(&self, at: PeerEndpoint, change: ConditionChange) {
+        for (condition, fault) in self.lock().conditions.apply(at.peer, change) {
             if let Some(fault) = fault {
                 warn!(peer.addr = %at.addr, "{condition}: {fault}");
             } else {
@@ -147,24 +151,24 @@ impl Log {
         }
     }
 
-    fn log_event(&self, at: Place, event: &NodeEvent) {
+    fn log_event(&self, at: PeerEndpoint, event: &NodeEvent) {
         let me = at.addr;
         match event {
             NodeEvent::Applied { update, .. } => {
                 info!(peer.addr = %me, "{}", Line::Applied(&update.file, update.version));
             }
-            NodeEvent::Learned { addr } if self.logs.first_learns(*addr) => {
+            NodeEvent::Learned { addr } if self.logs.insert_addr(*addr) => {
                 info!(peer.addr = %me, "{}, discovered by {me}", Line::Learned(*addr));
             }
             NodeEvent::Learned { addr } => debug!(peer.addr = %me, "{}, discovered by {me}", Line::Learned(*addr)),
             NodeEvent::NeighbourUp { peer, addr, content: _ } => {
                 self.log_link(at, *peer, &Line::Connected(*addr));
-                if let Some(text) = self.lock().repeats.joined(*peer, Instant::now()) {
+                if let Some(text) = self.lock().throttle.joined(*peer, Instant::now()) {
                     info!(peer.addr = %me, "[P2P] joined {text}");
                 }
             }
             NodeEvent::NeighbourDown { peer, addr, reason } => {
-                self.lock().repeats.lost(peer);
+                self.lock().throttle.lost(peer);
                 self.log_link(at, *peer, &Line::Lost(&peer.short(), *addr, &reason.to_string()));
             }
             NodeEvent::Suspected { peer, addr } => {
@@ -182,7 +186,7 @@ impl Log {
             | NodeEvent::Misbehaved { .. }
             | NodeEvent::NotUnderstood { .. }
             | NodeEvent::Twin { .. }
-            | NodeEvent::Twins { .. } => self.log_what_repeats(at, event),
+            | NodeEvent::Twins { .. } => self.log_throttled(at, event),
             // These appear only in the event stream, or are logged as conditions.
             NodeEvent::Received { .. }
             | NodeEvent::Recorded { .. }
@@ -194,17 +198,17 @@ impl Log {
         }
     }
 
-    fn log_link(&self, at: Place, peer: PeerId, line: &Line<'_>) {
-        if self.logs.is_ours(&peer) {
+    fn log_link(&self, at: PeerEndpoint, peer: PeerId, line: &Line<'_>) {
+        if self.logs.is_local(&peer) {
             debug!(peer.addr = %at.addr, "{line}");
         } else {
             info!(peer.addr = %at.addr, "{line}");
         }
     }
 
-    fn log_what_repeats(&self, at: Place, event: &NodeEvent) {
+    fn log_throttled(&self, at: PeerEndpoint, event: &NodeEvent) {
         let me = at.addr;
-        match (self.lock().repeats.news(at.peer, event, Instant::now()), event) {
+        match (self.lock().throttle.warning_for(at.peer, event, Instant::now()), event) {
             (Some(text), NodeEvent::Misbehaved { remote, offences, .. }) => {
                 warn!(peer.addr = %me, offences, "{}", Line::Refused(*remote, &text));
             }
@@ -223,3 +227,7 @@ impl Log {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{PeerLogger as Log, PeerLoggers as Logs};

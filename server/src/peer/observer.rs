@@ -16,7 +16,7 @@ use crate::transfer::news::ContentEvent;
 
 /// The ID and addresses of the local peer that emitted an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct PeerEndpoint {
     pub peer: PeerId,
     /// Address at which to dial the peer. Loopback if it listens on all interfaces.
     pub addr: SocketAddr,
@@ -27,15 +27,15 @@ pub struct Place {
 /// Receives each peer's events in order. Callbacks run on the peer's event loop and must not block.
 pub trait Observer: Debug + Send + Sync {
     /// Called when a peer starts, with the catalogue it loaded.
-    fn started(&self, at: Place, kept: &Catalogue);
+    fn started(&self, at: PeerEndpoint, kept: &Catalogue);
     /// Called for each gossip protocol event.
-    fn observe(&self, at: Place, event: &NodeEvent);
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent);
     /// Called when a peer has stopped, with its final statistics.
-    fn stopped(&self, at: Place, state: PeerState, counted: &Stats);
+    fn stopped(&self, at: PeerEndpoint, state: PeerState, counted: &Stats);
     /// Called after a peer's corrupt state has been quarantined. The peer starts with an empty catalogue.
     fn state_was_damaged(&self, aside: &Path, why: &PeerError);
     /// Called for each blob transfer event, from the transfer threads.
-    fn content(&self, _at: Place, _event: &ContentEvent) {}
+    fn content(&self, _at: PeerEndpoint, _event: &ContentEvent) {}
 }
 
 /// Forwards every event to a list of observers, in order.
@@ -52,23 +52,27 @@ impl Observers {
 }
 
 impl Observer for Observers {
-    fn started(&self, at: Place, kept: &Catalogue) {
-        self.0.iter().for_each(|observer| observer.started(at, kept));
+    fn started(&self, at: PeerEndpoint, catalogue: &Catalogue) {
+        self.0.iter().for_each(|observer| observer.started(at, catalogue));
     }
 
-    fn observe(&self, at: Place, event: &NodeEvent) {
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
         self.0.iter().for_each(|observer| observer.observe(at, event));
     }
 
-    fn stopped(&self, at: Place, state: PeerState, counted: &Stats) {
-        self.0.iter().for_each(|observer| observer.stopped(at, state, counted));
+    fn stopped(&self, at: PeerEndpoint, state: PeerState, counters: &Stats) {
+        self.0.iter().for_each(|observer| observer.stopped(at, state, counters));
     }
 
-    fn state_was_damaged(&self, aside: &Path, why: &PeerError) {
-        self.0.iter().for_each(|observer| observer.state_was_damaged(aside, why));
+    fn state_was_damaged(&self, quarantined: &Path, cause: &PeerError) {
+        self.0.iter().for_each(|observer| observer.state_was_damaged(quarantined, cause));
     }
 
-    fn content(&self, at: Place, event: &ContentEvent) {
+    fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
         self.0.iter().for_each(|observer| observer.content(at, event));
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::PeerEndpoint as Place;

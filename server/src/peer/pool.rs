@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use shared::gossip::census::short_name;
+use shared::gossip::census::short_id;
 use shared::wire::census::Record;
 use shared::wire::peer::{Payload, PeerMessage};
 use shared::wire::update::FileUpdate;
@@ -10,46 +10,46 @@ use shared::wire::update::FileUpdate;
 use crate::connection::codec::Decoded;
 
 /// Log2 of the slots per table (16,384). A collision evicts the older value, which is then no longer deduplicated.
-const PLACE_BITS: u32 = 14;
+const SLOT_BITS: u32 = 14;
 /// Fibonacci hashing multiplier: 2^64 divided by the golden ratio (Knuth, TAOCP volume 3, section 6.4).
-const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A fixed-size interner for file updates and census records. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Pool {
-    places: Arc<Mutex<Places>>,
+pub struct Interner {
+    slots: Arc<Mutex<Slots>>,
 }
 
 #[derive(Debug)]
-struct Places {
+struct Slots {
     updates: Vec<Option<Arc<FileUpdate>>>,
     records: Vec<Option<Arc<Record>>>,
 }
 
-impl Default for Pool {
+impl Default for Interner {
     fn default() -> Self {
-        let places = Places { updates: vec![None; 1 << PLACE_BITS], records: vec![None; 1 << PLACE_BITS] };
-        Self { places: Arc::new(Mutex::new(places)) }
+        let slots = Slots { updates: vec![None; 1 << SLOT_BITS], records: vec![None; 1 << SLOT_BITS] };
+        Self { slots: Arc::new(Mutex::new(slots)) }
     }
 }
 
-impl Pool {
+impl Interner {
     /// Replaces decoded updates and records with their interned copies.
     pub fn share(&self, decoded: &mut Decoded) {
         let Decoded::Messages(messages) = decoded else { return };
-        let Places { updates, records } = &mut *self.lock();
+        let Slots { updates, records } = &mut *self.lock();
         for message in messages {
             match message {
-                PeerMessage::Broadcast { payload: Payload::Update(update), .. } => share_update(updates, update),
-                PeerMessage::Broadcast { payload: Payload::Record(record), .. } => share_record(records, record),
+                PeerMessage::Broadcast { payload: Payload::Update(update), .. } => intern_update(updates, update),
+                PeerMessage::Broadcast { payload: Payload::Record(record), .. } => intern_record(records, record),
                 PeerMessage::State { entries, .. } => {
                     for update in entries {
-                        share_update(updates, update);
+                        intern_update(updates, update);
                     }
                 }
                 PeerMessage::Records { entries, .. } => {
                     for record in entries {
-                        share_record(records, record);
+                        intern_record(records, record);
                     }
                 }
                 _ => {}
@@ -57,27 +57,31 @@ impl Pool {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Places> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Slots> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn share_update(places: &mut [Option<Arc<FileUpdate>>], update: &mut Arc<FileUpdate>) {
-    share(places, update.stamp.0 ^ update.version.0, update);
+fn intern_update(slots: &mut [Option<Arc<FileUpdate>>], update: &mut Arc<FileUpdate>) {
+    share(slots, update.stamp.0 ^ update.version.0, update);
 }
 
-fn share_record(places: &mut [Option<Arc<Record>>], record: &mut Arc<Record>) {
-    share(places, short_name(record.peer), record);
+fn intern_record(slots: &mut [Option<Arc<Record>>], record: &mut Arc<Record>) {
+    share(slots, short_id(record.peer), record);
 }
 
-fn share<T: Eq>(places: &mut [Option<Arc<T>>], number: u64, one: &mut Arc<T>) {
-    let place = usize::try_from(number.wrapping_mul(SPREAD) >> (u64::BITS - PLACE_BITS)).unwrap_or(0);
-    match places.get_mut(place) {
-        Some(Some(known)) if known == one => *one = known.clone(),
-        Some(place) => *place = Some(one.clone()),
+fn share<T: Eq>(slots: &mut [Option<Arc<T>>], number: u64, value: &mut Arc<T>) {
+    let slot = usize::try_from(number.wrapping_mul(HASH_MULTIPLIER) >> (u64::BITS - SLOT_BITS)).unwrap_or(0);
+    match slots.get_mut(slot) {
+        Some(Some(known)) if known == value => *value = known.clone(),
+        Some(slot) => *slot = Some(value.clone()),
         None => {}
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::Interner as Pool;
 
 #[cfg(test)]
 mod tests {
@@ -87,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    fn heard(version: u64, pool: &Pool) -> Arc<FileUpdate> {
+    fn intern_version(version: u64, pool: &Interner) -> Arc<FileUpdate> {
         let update = Arc::new(FileUpdate::injected("f".parse().unwrap(), Version(version), Stamp(7), PeerId([1; 32])));
         let id = MessageId { source: Source(1), seq: version };
         let message = PeerMessage::Broadcast { id, hops: 0, payload: Payload::Update(update) };
@@ -104,10 +108,10 @@ mod tests {
 
     #[test]
     fn equal_updates_share_one_allocation() {
-        let pool = Pool::default();
-        let first = heard(1, &pool);
-        assert!(Arc::ptr_eq(&first, &heard(1, &pool)));
-        let other = heard(2, &pool);
+        let pool = Interner::default();
+        let first = intern_version(1, &pool);
+        assert!(Arc::ptr_eq(&first, &intern_version(1, &pool)));
+        let other = intern_version(2, &pool);
         assert_eq!(other.version, Version(2));
         assert!(!Arc::ptr_eq(&first, &other));
     }

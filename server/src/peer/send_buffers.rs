@@ -12,9 +12,9 @@ use shared::wire::peer::{Payload, PeerMessage};
 use crate::peer::conn::{Backlog, Conn, Traffic};
 
 /// Buffer size at which a link is flushed immediately.
-const WRITE_BYTES: usize = 64 * 1024;
+const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 /// Capacity retained after a flush. Small because most links are idle.
-const KEPT_BYTES: usize = 512;
+const RETAINED_BYTES: usize = 512;
 
 /// The output buffers of a peer's open links.
 #[derive(Debug)]
@@ -89,16 +89,16 @@ impl SendBuffers {
     }
 
     fn append_bytes(&mut self, to: &[LinkId], bytes: &[u8]) -> Vec<Input> {
-        let mut consequences = Vec::new();
+        let mut inputs = Vec::new();
         for link in to {
             let Some(buffer) = self.open.get_mut(link) else { continue };
             buffer.bytes.extend_from_slice(bytes);
             self.dirty.insert(*link);
-            if buffer.bytes.len() >= WRITE_BYTES {
-                consequences.extend(self.write(*link));
+            if buffer.bytes.len() >= FLUSH_THRESHOLD_BYTES {
+                inputs.extend(self.write(*link));
             }
         }
-        consequences
+        inputs
     }
 
     /// Flushes one link. Returns an input for the node if the link became congested or overflowed.
@@ -109,7 +109,7 @@ impl SendBuffers {
         let buffer = self.open.get_mut(&link)?;
         let backlog = buffer.conn.send(&buffer.bytes);
         buffer.bytes.clear();
-        buffer.bytes.shrink_to(KEPT_BYTES);
+        buffer.bytes.shrink_to(RETAINED_BYTES);
         match backlog {
             Backlog::Low => None,
             Backlog::Congested => Some(Input::Congested { link }),
@@ -124,8 +124,8 @@ impl SendBuffers {
     /// Flushes all links, stopping early when one produces an input for the node.
     pub fn write_all(&mut self) -> Option<Input> {
         while let Some(link) = self.dirty.first().copied() {
-            if let Some(consequence) = self.write(link) {
-                return Some(consequence);
+            if let Some(input) = self.write(link) {
+                return Some(input);
             }
         }
         None
@@ -147,7 +147,7 @@ mod tests {
     use crate::connection::Connection;
     use crate::connection::codec::Codec;
     use crate::dial::Resolver;
-    use crate::fault_injection::Faults;
+    use crate::fault_injection::InjectedFaults;
     use crate::peer::conn::ConnContext;
     use crate::shutdown::Tasks;
 
@@ -169,7 +169,7 @@ mod tests {
         let (open, _drained) = mpsc::channel(1);
         let context = ConnContext {
             me: Credentials::of_nobody(PeerId([1; 32])),
-            faults: Faults::default(),
+            faults: InjectedFaults::default(),
             events,
             open,
             tasks: Tasks::default(),
@@ -189,10 +189,10 @@ mod tests {
         assert!(!buffers.are_busy(), "nothing was pushed");
 
         // The remote end does not read, and the drain task cannot run before the next await.
-        let mut said = 0;
+        let mut sent = 0;
         while !buffers.are_busy() {
-            said += 1;
-            assert!(said < MANY, "never busy");
+            sent += 1;
+            assert!(sent < MANY, "never busy");
             buffers.append(&[pushed], &update()).unwrap();
             assert!(buffers.write_all().is_none());
         }

@@ -16,8 +16,8 @@ use tokio::task;
 use tracing::{error, info};
 
 use crate::cluster::key::Key;
-use crate::db::access::{open_to_read, quick_check};
-use crate::db::aside::{free_name, is_usable, set_aside};
+use crate::db::access::{open_read_only, quick_check};
+use crate::db::aside::{free_name, is_usable, quarantine};
 use crate::db::{Db, DbError};
 use crate::peer::PeerError;
 use crate::private_file;
@@ -29,7 +29,7 @@ const WRITE_QUEUE: usize = 64;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Timeout for closing the database. Must be shorter than the peer's shutdown timeout.
-const CLOSE_LIMIT: Duration = Duration::from_millis(1500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// File name of the peer's database.
 pub const FILE: &str = "peer.sqlite";
 
@@ -40,7 +40,7 @@ const SCHEMA: &str = "
 
 /// Peer state loaded at startup.
 #[derive(Debug)]
-pub struct Kept {
+pub struct PersistedState {
     /// The peer's identity key.
     pub key: Key,
     pub catalogue: Catalogue,
@@ -86,34 +86,34 @@ pub enum Identity {
 ///
 /// # Errors
 /// Fails if the directory, key or database is inaccessible.
-pub async fn load(dir: Option<&Path>, identity: Identity, tasks: &Tasks) -> Result<Kept, PeerError> {
+pub async fn load(dir: Option<&Path>, identity: Identity, tasks: &Tasks) -> Result<PersistedState, PeerError> {
     let Some(dir) = dir else {
         let key = match identity {
             Identity::Given(key) => key,
             Identity::Kept | Identity::New => Key::generate()?,
         };
         let (catalogue, known) = (Catalogue::default(), Vec::new());
-        return Ok(Kept { key, catalogue, known, journal: None, set_aside: None });
+        return Ok(PersistedState { key, catalogue, known, journal: None, set_aside: None });
     };
     let dir = dir.to_owned();
     let opened = task::spawn_blocking(move || open(&dir, identity)).await;
-    let (key, db, Read { catalogue, known }, set_aside) = opened.map_err(|_panicked| DbError::Closed)??;
+    let (key, db, Tables { catalogue, known }, set_aside) = opened.map_err(|_panicked| DbError::Closed)??;
     let (changes, queue) = mpsc::channel(WRITE_QUEUE);
     let (done, stored) = watch::channel(JournalSeq::default());
     tasks.spawn(write(db, queue, done));
-    Ok(Kept { key, catalogue, known, journal: Some(Journal { changes, stored }), set_aside })
+    Ok(PersistedState { key, catalogue, known, journal: Some(Journal { changes, stored }), set_aside })
 }
 
-struct Read {
+struct Tables {
     catalogue: Catalogue,
     known: Vec<SocketAddr>,
 }
 
-type Opened = (Key, Db, Read, Option<(PathBuf, PeerError)>);
+type Opened = (Key, Db, Tables, Option<(PathBuf, PeerError)>);
 
 fn open(dir: &Path, identity: Identity) -> Result<Opened, PeerError> {
     let failed = |source| PeerError::Directory { path: dir.to_owned(), source };
-    let mut cleared = clear_way(dir).map_err(failed)?;
+    let mut cleared = quarantine_non_directory(dir).map_err(failed)?;
     private_file::make_folder(dir).map_err(failed)?;
     let key = match identity {
         Identity::Kept => Key::of(dir, false)?,
@@ -122,31 +122,32 @@ fn open(dir: &Path, identity: Identity) -> Result<Opened, PeerError> {
     };
     let path = dir.join(FILE);
     if !is_usable(&path) {
-        cleared = Some(set_aside(&path).map_err(failed)?);
+        cleared = Some(quarantine(&path).map_err(failed)?);
     }
-    let cleared = cleared
-        .map(|aside| (aside, PeerError::Damaged("the database or its directory has the wrong file type".to_owned())));
+    let cleared = cleared.map(|quarantined| {
+        (quarantined, PeerError::Damaged("the database or its directory has the wrong file type".to_owned()))
+    });
     // No disk-full callback: the store owns the disk reserve, and failed writes are retried.
     let open = || Db::open(&path, || (), read);
     match open() {
         Ok((db, read)) => Ok((key, db, read, cleared)),
         Err(error) if error.is_damage() => {
-            let aside = set_aside(&path).map_err(failed)?;
-            open().map(|(db, read)| (key, db, read, Some((aside, error))))
+            let quarantined = quarantine(&path).map_err(failed)?;
+            open().map(|(db, read)| (key, db, read, Some((quarantined, error))))
         }
         Err(error) => Err(error),
     }
 }
 
 /// Quarantines a non-directory found at `dir` or its parent and returns its new path. Blocking.
-fn clear_way(dir: &Path) -> std::io::Result<Option<PathBuf>> {
+fn quarantine_non_directory(dir: &Path) -> std::io::Result<Option<PathBuf>> {
     let mut folders = dir.parent().into_iter().chain([dir]);
     let Some(obstacle) = folders.find(|folder| folder.symlink_metadata().is_ok() && !folder.is_dir()) else {
         return Ok(None);
     };
-    let aside = free_name(obstacle);
-    std::fs::rename(obstacle, &aside)?;
-    Ok(Some(aside))
+    let quarantined = free_name(obstacle);
+    std::fs::rename(obstacle, &quarantined)?;
+    Ok(Some(quarantined))
 }
 
 /// Checks a stopped peer's database without modifying it. Blocking.
@@ -157,16 +158,16 @@ pub fn check(path: &Path) -> Result<(), PeerError> {
     if !is_usable(path) {
         return Err(PeerError::Damaged("not a regular file".to_owned()));
     }
-    let db = open_to_read(path)?;
+    let db = open_read_only(path)?;
     quick_check(&db)?;
     read_catalogue(&db)?;
     read_known(&db).map(drop)
 }
 
-fn read(db: &Connection) -> Result<Read, PeerError> {
+fn read(db: &Connection) -> Result<Tables, PeerError> {
     quick_check(db)?;
     db.execute_batch(SCHEMA).map_err(DbError::from)?;
-    Ok(Read { catalogue: read_catalogue(db)?, known: read_known(db)? })
+    Ok(Tables { catalogue: read_catalogue(db)?, known: read_known(db)? })
 }
 
 fn read_catalogue(db: &Connection) -> Result<Catalogue, PeerError> {
@@ -194,21 +195,21 @@ fn read_known(db: &Connection) -> Result<Vec<SocketAddr>, PeerError> {
 async fn write(db: Db, mut queue: mpsc::Receiver<Change>, done: watch::Sender<JournalSeq>) {
     let mut changes = Vec::new();
     while queue.recv_many(&mut changes, WRITE_QUEUE).await > 0 {
-        let group = Arc::new(Group::of(std::mem::take(&mut changes)));
-        if !commit_at_last(&db, &group, &done).await {
+        let batch = Arc::new(Batch::of(std::mem::take(&mut changes)));
+        if !commit_with_retry(&db, &batch, &done).await {
             break;
         }
-        if let Some((seq, _)) = group.updates.last() {
+        if let Some((seq, _)) = batch.updates.last() {
             done.send_replace(*seq);
         }
     }
-    db.close(CLOSE_LIMIT).await;
+    db.close(CLOSE_TIMEOUT).await;
 }
 
 /// Retries a commit until it succeeds. Returns `false` if the peer stopped first.
-async fn commit_at_last(db: &Db, group: &Arc<Group>, done: &watch::Sender<JournalSeq>) -> bool {
+async fn commit_with_retry(db: &Db, batch: &Arc<Batch>, done: &watch::Sender<JournalSeq>) -> bool {
     let mut failures = 0_u64;
-    while let Err(failure) = commit(db, Arc::clone(group)).await {
+    while let Err(failure) = commit(db, Arc::clone(batch)).await {
         if failures == 0 {
             error!(error = &failure as &dyn std::error::Error, "failed to write peer state; retrying");
         }
@@ -226,35 +227,35 @@ async fn commit_at_last(db: &Db, group: &Arc<Group>, done: &watch::Sender<Journa
 
 /// Changes written in one transaction.
 #[derive(Debug, Default)]
-struct Group {
+struct Batch {
     updates: Vec<(JournalSeq, Arc<FileUpdate>)>,
     known: Option<Vec<SocketAddr>>,
 }
 
-impl Group {
+impl Batch {
     fn of(changes: Vec<Change>) -> Self {
-        let mut group = Self::default();
+        let mut batch = Self::default();
         for change in changes {
             match change {
-                Change::Updates(updates) => group.updates.extend(updates),
-                Change::Known(known) => group.known = Some(known),
+                Change::Updates(updates) => batch.updates.extend(updates),
+                Change::Known(known) => batch.known = Some(known),
             }
         }
-        group
+        batch
     }
 }
 
-async fn commit(db: &Db, group: Arc<Group>) -> Result<(), DbError> {
+async fn commit(db: &Db, batch: Arc<Batch>) -> Result<(), DbError> {
     let written = db.write(move |db| {
         let mut upsert = db.prepare_cached(
             "INSERT INTO catalogue (file, body) VALUES (?1, ?2) ON CONFLICT (file) DO UPDATE SET body = excluded.body",
         )?;
-        for (_, update) in &group.updates {
+        for (_, update) in &batch.updates {
             let body =
                 serde_json::to_string(update).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))?;
             upsert.execute(params![update.file.as_str(), body])?;
         }
-        if let Some(known) = &group.known {
+        if let Some(known) = &batch.known {
             db.execute("DELETE FROM known", [])?;
             let mut insert = db.prepare_cached("INSERT INTO known VALUES (?1)")?;
             known.iter().try_for_each(|addr| insert.execute([addr.to_string()]).map(drop))?;
@@ -264,16 +265,20 @@ async fn commit(db: &Db, group: Arc<Group>) -> Result<(), DbError> {
     written.await
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::PersistedState as Kept;
+
 #[cfg(test)]
 mod tests {
     use shared::ids::PeerId;
 
     use super::*;
 
-    type Harm = fn(&Path);
+    type Corruption = fn(&Path);
 
-    /// Creates a database, applies `harm` to its file and reloads it.
-    async fn load_after(harm: impl FnOnce(&Path)) -> (PeerId, Kept) {
+    /// Creates a database, applies `corrupt` to its file and reloads it.
+    async fn load_after(corrupt: impl FnOnce(&Path)) -> (PeerId, PersistedState) {
         let dir = tempfile::tempdir().unwrap();
         let tasks = Tasks::default();
         let first = load(Some(dir.path()), Identity::Kept, &tasks).await.unwrap();
@@ -283,7 +288,7 @@ mod tests {
         drop(journal.changes);
         while journal.stored.changed().await.is_ok() {}
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "only the database and key remain after closing");
-        harm(&dir.path().join(FILE));
+        corrupt(&dir.path().join(FILE));
         (peer, load(Some(dir.path()), Identity::Kept, &tasks).await.unwrap())
     }
 
@@ -296,7 +301,7 @@ mod tests {
 
     #[tokio::test]
     async fn corrupt_state_is_quarantined() {
-        let damage: [(&str, Harm); 3] = [
+        let damage: [(&str, Corruption); 3] = [
             ("garbage", |file| std::fs::write(file, vec![7; 20_000]).unwrap()),
             ("a zeroed page", |file| {
                 let mut bytes = std::fs::read(file).unwrap();
@@ -308,17 +313,17 @@ mod tests {
                 Connection::open(file).unwrap().execute(change, []).unwrap();
             }),
         ];
-        for (what, harm) in damage {
-            let (peer, kept) = load_after(harm).await;
+        for (what, corrupt) in damage {
+            let (peer, kept) = load_after(corrupt).await;
             assert!(kept.key.peer() == peer && kept.catalogue.is_empty() && kept.journal.is_some(), "{what}");
-            let (aside, _why) = kept.set_aside.unwrap();
-            assert!(aside.to_str().unwrap().ends_with("peer.sqlite.damaged-1"), "{what}");
+            let (quarantined, _why) = kept.set_aside.unwrap();
+            assert!(quarantined.to_str().unwrap().ends_with("peer.sqlite.damaged-1"), "{what}");
         }
     }
 
     #[tokio::test]
     async fn wrong_file_types_are_quarantined() {
-        let obstacles: [(&str, Harm); 4] = [
+        let obstacles: [(&str, Corruption); 4] = [
             ("peers.damaged-1", |peers| std::fs::write(peers, "").unwrap()),
             ("peers/1.damaged-1", |peers| {
                 std::fs::create_dir(peers).unwrap();
@@ -329,13 +334,13 @@ mod tests {
                 std::fs::create_dir_all(peers.join("1/peer.sqlite-wal")).unwrap();
             }),
         ];
-        for (aside, obstacle) in obstacles {
+        for (quarantined, obstacle) in obstacles {
             let dir = tempfile::tempdir().unwrap();
             obstacle(&dir.path().join("peers"));
             let tasks = Tasks::default();
             let kept = load(Some(&dir.path().join("peers/1")), Identity::Kept, &tasks).await.unwrap();
-            assert!(kept.journal.is_some() && kept.set_aside.is_some(), "{aside}");
-            assert!(dir.path().join(aside).exists(), "{aside}");
+            assert!(kept.journal.is_some() && kept.set_aside.is_some(), "{quarantined}");
+            assert!(dir.path().join(quarantined).exists(), "{quarantined}");
         }
     }
 }

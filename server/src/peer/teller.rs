@@ -6,43 +6,43 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
-use shared::gossip::story::{self, Story};
+use shared::gossip::story::{self, EventMapper};
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PeerState};
-use shared::wire::overview::Kept;
+use shared::wire::overview::RestoredFiles;
 use shared::wire::update::FileUpdate;
 
 use crate::hub::Hub;
 use crate::peer::PeerError;
-use crate::peer::fault::{self, Change, Faults};
-use crate::peer::observer::{Observer, Place};
+use crate::peer::fault::{self, ConditionChange, PeerConditions};
+use crate::peer::observer::{Observer, PeerEndpoint};
 use crate::store::Store;
 use crate::transfer::news::ContentEvent;
 
 /// Maximum already stored blobs reported as individual events. Above this, subscribers get a new snapshot.
-const FEW: usize = 64;
+const MAX_INDIVIDUAL_EVENTS: usize = 64;
 
 /// An observer that publishes peer events to the hub. Shared by all peers of a process.
 #[derive(Debug)]
-pub struct Teller {
+pub struct EventPublisher {
     hub: Hub,
-    told: Mutex<Told>,
+    inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
-struct Told {
-    story: Story,
-    faults: Faults,
+struct Inner {
+    story: EventMapper,
+    conditions: PeerConditions,
 }
 
-impl Teller {
+impl EventPublisher {
     pub fn new(hub: Hub) -> Self {
-        Self { hub, told: Mutex::default() }
+        Self { hub, inner: Mutex::default() }
     }
 
-    fn set(&self, at: Place, change: Change) {
-        let mut told = self.lock();
-        for (condition, fault) in told.faults.take(at.peer, change) {
+    fn update_conditions(&self, at: PeerEndpoint, change: ConditionChange) {
+        let mut inner = self.lock();
+        for (condition, fault) in inner.conditions.apply(at.peer, change) {
             // Each peer's logger already logs the condition.
             match fault {
                 Some(fault) => drop(self.hub.begin(condition, fault)),
@@ -51,42 +51,42 @@ impl Teller {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Told> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Observer for Teller {
-    fn started(&self, at: Place, kept: &Catalogue) {
-        self.hub.load(story::kept(at.peer, kept));
-        let mut told = self.lock();
-        self.hub.emit(told.story.started(at.peer, at.addr, kept.files()));
+impl Observer for EventPublisher {
+    fn started(&self, at: PeerEndpoint, catalogue: &Catalogue) {
+        self.hub.load(story::restored_state(at.peer, catalogue));
+        let mut inner = self.lock();
+        self.hub.emit(inner.story.started(at.peer, at.addr, catalogue.files()));
     }
 
-    fn observe(&self, at: Place, event: &NodeEvent) {
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
         if let Some(change) = fault::change(at, event) {
-            self.set(at, change);
+            self.update_conditions(at, change);
         }
         // Emit under the lock to preserve causal order between peers.
-        let mut told = self.lock();
-        if let Some(event) = told.story.heard(at.peer, event) {
+        let mut inner = self.lock();
+        if let Some(event) = inner.story.heard(at.peer, event) {
             self.hub.emit(event);
         }
     }
 
-    fn stopped(&self, at: Place, state: PeerState, _stats: &Stats) {
-        self.set(at, fault::ENDS_WITH_THE_PEER);
-        let mut told = self.lock();
-        for event in told.story.stopped(at.peer, state) {
+    fn stopped(&self, at: PeerEndpoint, state: PeerState, _stats: &Stats) {
+        self.update_conditions(at, fault::CLEAR_ON_STOP);
+        let mut inner = self.lock();
+        for event in inner.story.stopped(at.peer, state) {
             self.hub.emit(event);
         }
     }
 
-    fn state_was_damaged(&self, aside: &Path, _why: &PeerError) {
-        self.hub.begin(Condition::DamagedPeerState, fault::damaged(aside));
+    fn state_was_damaged(&self, quarantined: &Path, _why: &PeerError) {
+        self.hub.begin(Condition::DamagedPeerState, fault::damaged_state_message(quarantined));
     }
 
-    fn content(&self, at: Place, event: &ContentEvent) {
+    fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
         let peer = at.peer;
         let of = |update: &FileUpdate| (update.file.clone(), update.version, update.owner.clone());
         self.hub.emit(match event {
@@ -104,10 +104,10 @@ impl Observer for Teller {
                 let ((file, version, owner), reason) = (of(update), reason.clone());
                 Event::ContentWaits { peer, file, version, reason, owner }
             }
-            ContentEvent::Kept(files, _) if files.len() > FEW => {
+            ContentEvent::Kept(files, _) if files.len() > MAX_INDIVIDUAL_EVENTS => {
                 let versions =
                     files.iter().map(|update| (update.file.clone(), update.version, update.deleted)).collect();
-                return self.hub.load(Kept { peer, versions, contents: true });
+                return self.hub.load(RestoredFiles { peer, versions, contents: true });
             }
             ContentEvent::Kept(files, _) => {
                 for (file, version, owner) in files.iter().map(|update| of(update)) {
@@ -126,15 +126,15 @@ impl Observer for Teller {
 /// Observer for the origin peer. Publishes link events only, since its catalogue is the server's. Reports received
 /// updates and corrupt blobs to the store.
 #[derive(Debug)]
-pub struct OriginTeller(pub Arc<Teller>, pub Store);
+pub struct OriginEventPublisher(pub Arc<EventPublisher>, pub Store);
 
-impl Observer for OriginTeller {
-    fn started(&self, at: Place, _kept: &Catalogue) {
-        let mut told = self.0.lock();
-        self.0.hub.emit(told.story.origin_started(at.peer, at.addr));
+impl Observer for OriginEventPublisher {
+    fn started(&self, at: PeerEndpoint, _kept: &Catalogue) {
+        let mut inner = self.0.lock();
+        self.0.hub.emit(inner.story.origin_started(at.peer, at.addr));
     }
 
-    fn observe(&self, at: Place, event: &NodeEvent) {
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
         match event {
             NodeEvent::Applied { update, .. } => self.1.heard(update),
             NodeEvent::Received { .. } => {}
@@ -142,15 +142,15 @@ impl Observer for OriginTeller {
         }
     }
 
-    fn stopped(&self, at: Place, state: PeerState, counted: &Stats) {
-        self.0.stopped(at, state, counted);
+    fn stopped(&self, at: PeerEndpoint, state: PeerState, counters: &Stats) {
+        self.0.stopped(at, state, counters);
     }
 
-    fn state_was_damaged(&self, aside: &Path, why: &PeerError) {
-        self.0.state_was_damaged(aside, why);
+    fn state_was_damaged(&self, quarantined: &Path, cause: &PeerError) {
+        self.0.state_was_damaged(quarantined, cause);
     }
 
-    fn content(&self, _at: Place, event: &ContentEvent) {
+    fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
         if let ContentEvent::Damaged { updates, read } = event {
             for update in updates {
                 self.1.report_damage(update, *read);
@@ -158,3 +158,7 @@ impl Observer for OriginTeller {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{EventPublisher as Teller, OriginEventPublisher as OriginTeller};

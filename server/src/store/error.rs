@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use shared::ids::Version;
 
 use crate::cluster::key::KeyError;
-use crate::contents::error::ContentsError;
+use crate::contents::error::BlobError;
 use crate::db::DbError;
 
 #[derive(Debug, thiserror::Error)]
@@ -13,7 +13,7 @@ pub enum StoreError {
     #[error("database operation failed")]
     Db(#[from] DbError),
     #[error(transparent)]
-    Contents(#[from] ContentsError),
+    Contents(#[from] BlobError),
     /// The catalogue is missing, but data from it still exists.
     #[error(
         "catalogue {} is missing, but the directory contains {beside}: restore the catalogue, or pass \

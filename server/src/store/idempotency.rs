@@ -11,7 +11,7 @@ use crate::store::{NewContent, metadata};
 use crate::wall;
 
 /// How long a key is retained. 24 hours is customary; clients stop retrying after minutes.
-const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
+const KEY_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 /// Maximum number of keys retained across all users (about 20 MB). The oldest are evicted first.
 const KEYS_MAX: i64 = 100_000;
 
@@ -19,7 +19,7 @@ const KEYS_MAX: i64 = 100_000;
 ///
 /// # Errors
 /// Fails if that upload differs from `new`, if the file has been deleted, or on a database error.
-pub(super) fn first_answer(
+pub(super) fn lookup(
     connection: &Connection,
     user: &UserId,
     key: &str,
@@ -27,7 +27,7 @@ pub(super) fn first_answer(
 ) -> Result<Option<FileRecord>, StoreError> {
     let select = "SELECT k.fingerprint, k.file, f.created_ms FROM idempotency k JOIN files f ON f.id = k.file
                   WHERE k.user = ?1 AND k.key = ?2 AND k.created_ms >= ?3";
-    let oldest = to_column(wall::now_ms().saturating_sub(KEPT_MS));
+    let oldest = to_column(wall::now_ms().saturating_sub(KEY_TTL_MS));
     let found = connection.prepare_cached(select).and_then(|mut select| {
         let row = |row: &rusqlite::Row<'_>| {
             let file: FileId = row.get::<_, String>(1)?.parse().map_err(|error| column_error(1, error))?;
@@ -35,8 +35,8 @@ pub(super) fn first_answer(
         };
         select.query_row(params![user.as_str(), key, oldest], row).optional()
     });
-    let Some((made, id, created_ms)) = found.map_err(DbError::from)? else { return Ok(None) };
-    if made != new.fingerprint() {
+    let Some((fingerprint, id, created_ms)) = found.map_err(DbError::from)? else { return Ok(None) };
+    if fingerprint != new.fingerprint() {
         return Err(StoreError::KeyReused);
     }
     if metadata::latest(connection, &id)?.is_none() {
@@ -48,14 +48,14 @@ pub(super) fn first_answer(
 }
 
 /// Records the idempotency key of `file`, and evicts expired and excess keys.
-pub(super) fn remember(
+pub(super) fn record(
     connection: &Connection,
     key: &str,
     fingerprint: [u8; 32],
     file: &FileRecord,
 ) -> Result<(), DbError> {
     let now = wall::now_ms();
-    let oldest = to_column(now.saturating_sub(KEPT_MS));
+    let oldest = to_column(now.saturating_sub(KEY_TTL_MS));
     connection.prepare_cached("DELETE FROM idempotency WHERE created_ms < ?1")?.execute([oldest])?;
     let insert = "INSERT INTO idempotency (user, key, fingerprint, file, created_ms) VALUES (?1, ?2, ?3, ?4, ?5)";
     let parameters = params![file.owner.as_str(), key, fingerprint, file.id.as_str(), to_column(now)];
@@ -77,7 +77,7 @@ impl NewContent {
     }
 
     /// Returns whether `file` has the same name, media type and content.
-    pub(super) fn is_in(&self, file: &FileRecord) -> bool {
+    pub(super) fn matches(&self, file: &FileRecord) -> bool {
         (&self.name, &self.content_type, Some(self.received.hash)) == (&file.name, &file.content_type, file.content)
     }
 

@@ -44,7 +44,7 @@ impl FileRecord {
             owner: update.owner.clone()?,
             version: update.version,
             name: update.name.clone(),
-            content_type: UNKNOWN_TYPE.to_owned(),
+            content_type: DEFAULT_MEDIA_TYPE.to_owned(),
             size_bytes: update.size_bytes,
             content: update.content,
             sha256: None,
@@ -56,7 +56,7 @@ impl FileRecord {
 }
 
 /// Media type used when none was supplied.
-pub const UNKNOWN_TYPE: &str = "application/octet-stream";
+pub const DEFAULT_MEDIA_TYPE: &str = "application/octet-stream";
 
 /// Grants a user read access to another user's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,7 +153,11 @@ pub(super) fn describe(file: &FileId, version: Version, name: &str) -> String {
 }
 
 /// Records blobs as pending deletion.
-pub(super) fn insert_forgotten(connection: &Connection, contents: &[ContentHash], at_ms: u64) -> Result<(), DbError> {
+pub(super) fn insert_pending_deletions(
+    connection: &Connection,
+    contents: &[ContentHash],
+    at_ms: u64,
+) -> Result<(), DbError> {
     let mut insert = connection.prepare_cached("INSERT OR REPLACE INTO forgotten (content, at_ms) VALUES (?1, ?2)")?;
     let mut insert = |content: &ContentHash| insert.execute(params![content.to_string(), to_column(at_ms)]).map(drop);
     Ok(contents.iter().try_for_each(&mut insert)?)
@@ -163,20 +167,20 @@ pub(super) fn insert_forgotten(connection: &Connection, contents: &[ContentHash]
 ///
 /// # Errors
 /// Fails on a database error.
-pub fn forgotten(connection: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
+pub fn pending_deletions(connection: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
     let mut select = connection.prepare("SELECT content, at_ms FROM forgotten")?;
     Ok(select.query_map([], |row| Ok((parsed(row, 0)?, unsigned(row, 1)?)))?.collect::<Result<_, _>>()?)
 }
 
 /// Removes a blob's pending-deletion record.
-pub(super) fn remove_forgotten(connection: &Connection, content: ContentHash) -> Result<(), DbError> {
+pub(super) fn remove_pending_deletion(connection: &Connection, content: ContentHash) -> Result<(), DbError> {
     connection.prepare_cached("DELETE FROM forgotten WHERE content = ?1")?.execute([content.to_string()])?;
     Ok(())
 }
 
 /// A file's latest version, possibly a tombstone, with the timestamp that peers use to order updates.
 #[derive(Debug)]
-pub(super) struct Newest {
+pub(super) struct LatestVersion {
     pub(super) file: FileRecord,
     pub(super) stamp: Stamp,
     pub(super) is_deleted: bool,
@@ -193,18 +197,18 @@ macro_rules! select_newest {
     };
 }
 
-fn newest(row: &Row<'_>) -> rusqlite::Result<Newest> {
-    Ok(Newest { file: record(row)?, stamp: Stamp(unsigned(row, 11)?), is_deleted: row.get(12)? })
+fn newest(row: &Row<'_>) -> rusqlite::Result<LatestVersion> {
+    Ok(LatestVersion { file: record(row)?, stamp: Stamp(unsigned(row, 11)?), is_deleted: row.get(12)? })
 }
 
 /// Returns the latest versions of up to `limit` files following `after` in ID order.
-pub(super) fn newest_after(connection: &Connection, after: &str, limit: u32) -> Result<Vec<Newest>, DbError> {
+pub(super) fn newest_after(connection: &Connection, after: &str, limit: u32) -> Result<Vec<LatestVersion>, DbError> {
     let mut select = connection.prepare_cached(select_newest!("f.id > ?1 ORDER BY f.id LIMIT ?2"))?;
     Ok(select.query_map(params![after, limit], newest)?.collect::<Result<_, _>>()?)
 }
 
 /// Returns the latest versions of the `limit` most recently changed files that have no event in the outbox.
-pub(super) fn handed_over(connection: &Connection, limit: u32) -> Result<Vec<(FileId, Version)>, DbError> {
+pub(super) fn published_versions(connection: &Connection, limit: u32) -> Result<Vec<(FileId, Version)>, DbError> {
     let mut select = connection.prepare(
         "SELECT f.id, f.version FROM versions v JOIN files f ON f.id = v.file AND f.version = v.version
          WHERE f.id NOT IN (SELECT event ->> 'file_id' FROM outbox WHERE event ->> 'file_id' IS NOT NULL)
@@ -243,7 +247,7 @@ fn record(row: &Row<'_>) -> rusqlite::Result<FileRecord> {
 
 /// A row of the `files` table: a file's current state without per-version metadata.
 #[derive(Debug)]
-pub(super) struct Standing {
+pub(super) struct FileState {
     pub(super) version: Version,
     pub(super) is_deleted: bool,
     pub(super) owner: UserId,
@@ -252,11 +256,11 @@ pub(super) struct Standing {
 }
 
 /// Returns a file's current state, even if it is deleted, or `None` if the ID is unknown.
-pub(super) fn standing(connection: &Connection, file: &FileId) -> Result<Option<Standing>, DbError> {
+pub(super) fn file_state(connection: &Connection, file: &FileId) -> Result<Option<FileState>, DbError> {
     let select = "SELECT version, deleted, owner, created_ms FROM files WHERE id = ?1";
     let standing = |row: &Row<'_>| {
         let (version, is_deleted) = (Version(unsigned(row, 0)?), row.get(1)?);
-        Ok(Standing { version, is_deleted, owner: parsed(row, 2)?, created_ms: unsigned(row, 3)? })
+        Ok(FileState { version, is_deleted, owner: parsed(row, 2)?, created_ms: unsigned(row, 3)? })
     };
     Ok(connection.prepare_cached(select)?.query_row([file.as_str()], standing).optional()?)
 }
@@ -375,7 +379,7 @@ pub(super) fn insert_version(connection: &Connection, file: &FileRecord, stamp: 
 }
 
 /// Returns the first blob following `after` in hash order that has no manifest.
-pub(super) fn uncut_after(connection: &Connection, after: &str) -> Result<Option<ContentHash>, DbError> {
+pub(super) fn next_unchunked(connection: &Connection, after: &str) -> Result<Option<ContentHash>, DbError> {
     let select = "SELECT content FROM versions WHERE content > ?1 AND manifest IS NULL ORDER BY content LIMIT 1";
     Ok(connection.prepare_cached(select)?.query_row([after], |row| parsed(row, 0)).optional()?)
 }
@@ -398,7 +402,7 @@ pub(super) fn set_manifest(
     connection: &Connection,
     content: ContentHash,
     manifest: ManifestHash,
-) -> Result<Vec<Newest>, DbError> {
+) -> Result<Vec<LatestVersion>, DbError> {
     let update = "UPDATE versions SET manifest = ?2 WHERE content = ?1 AND manifest IS NULL";
     connection.prepare_cached(update)?.execute([content.to_string(), manifest.to_string()])?;
     let mut select = connection.prepare_cached(select_newest!("v.content = ?1"))?;
@@ -419,7 +423,7 @@ pub(super) fn advance(
 }
 
 /// Drops a deleted file's shares and blob references. Returns the blobs, which other files may still reference.
-pub(super) fn forget_contents(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, DbError> {
+pub(super) fn release_blobs(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, DbError> {
     let select = "SELECT DISTINCT content FROM versions WHERE file = ?1 AND content IS NOT NULL";
     let mut select = connection.prepare_cached(select)?;
     let contents = select.query_map([file.as_str()], |row| parsed(row, 0))?.collect::<Result<_, _>>()?;
@@ -433,7 +437,7 @@ pub(super) fn forget_contents(connection: &Connection, file: &FileId) -> Result<
 
 /// Drops the blob references of all but the newest `kept` versions of a file. Returns the blobs, which other versions
 /// may still reference.
-pub(super) fn forget_older(connection: &Connection, file: &FileId, kept: u64) -> Result<Vec<ContentHash>, DbError> {
+pub(super) fn prune_versions(connection: &Connection, file: &FileId, kept: u64) -> Result<Vec<ContentHash>, DbError> {
     let oldest = "SELECT version FROM versions WHERE file = ?1 ORDER BY version DESC LIMIT 1 OFFSET ?2";
     let parameters = params![file.as_str(), to_column(kept.saturating_sub(1))];
     let oldest: Option<i64> = connection.prepare_cached(oldest)?.query_row(parameters, |row| row.get(0)).optional()?;
@@ -506,3 +510,7 @@ pub(super) fn remove_share(connection: &Connection, file: &FileId, target: &User
     let delete = "DELETE FROM shares WHERE file = ?1 AND target = ?2";
     Ok(connection.prepare_cached(delete)?.execute([file.as_str(), target.as_str()])? == 1)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{DEFAULT_MEDIA_TYPE as UNKNOWN_TYPE, pending_deletions as forgotten};

@@ -8,18 +8,18 @@ use shared::wire::queue::{ChangeKind, FileEvent};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::contents::error::ContentsError;
+use crate::contents::error::BlobError;
 use crate::db::DbError;
 use crate::store::error::StoreError;
-use crate::store::metadata::{self, FileRecord, Newest, column_error, count, to_column};
+use crate::store::metadata::{self, FileRecord, LatestVersion, column_error, count, to_column};
 use crate::store::{OutboxRow, Store};
 use crate::wall;
 
 /// Files republished per transaction, so that other writes are not starved.
-const REPUBLISHED: u32 = 500;
+const REPUBLISH_BATCH_SIZE: u32 = 500;
 /// Republishing is refused above this many pending events (an estimated 50 MiB), so that repeated requests during a
 /// broker outage cannot fill the disk.
-const BACKLOG: u64 = 100_000;
+const MAX_REPUBLISH_BACKLOG: u64 = 100_000;
 
 impl Store {
     /// Returns up to `limit` events after sequence number `after`, in order, excluding dead letters.
@@ -86,17 +86,17 @@ impl Store {
     /// Returns [`StoreError::Republishing`] if another call is running or the backlog is too large. After a database or
     /// disk error, earlier batches remain enqueued.
     pub async fn republish(&self, since_ms: u64) -> Result<u64, StoreError> {
-        let Ok(_alone) = self.keeper.republishing.try_acquire() else { return Err(StoreError::Republishing) };
-        if self.outbox_counts().await?.0 > BACKLOG {
+        let Ok(_alone) = self.inner.republishing.try_acquire() else { return Err(StoreError::Republishing) };
+        if self.outbox_counts().await?.0 > MAX_REPUBLISH_BACKLOG {
             return Err(StoreError::Republishing);
         }
         let (mut after, mut events) = (String::new(), 0);
         loop {
-            if self.keeper.space.is_low() {
-                return Err(ContentsError::NoRoom.into());
+            if self.inner.space.is_low() {
+                return Err(BlobError::NoRoom.into());
             }
-            let (from, origin) = (after, self.keeper.key.peer());
-            let again = move |connection: &Connection| republish_some(connection, &from, since_ms, origin);
+            let (from, origin) = (after, self.inner.key.peer());
+            let again = move |connection: &Connection| republish_batch(connection, &from, since_ms, origin);
             let (last, written) = self.db().write(again).await?;
             events += written;
             self.wake_relay();
@@ -109,10 +109,10 @@ impl Store {
 
     /// Records a blob's new manifest and republishes the files whose latest version references the blob.
     pub(super) async fn set_manifest(&self, content: ContentHash, manifest: ManifestHash) -> Result<(), StoreError> {
-        let origin = self.keeper.key.peer();
+        let origin = self.inner.key.peer();
         let set = move |connection: &Connection| {
             let newest = metadata::set_manifest(connection, content, manifest)?;
-            Ok::<_, StoreError>(newest.iter().try_for_each(|newest| add_again(connection, newest, origin))?)
+            Ok::<_, StoreError>(newest.iter().try_for_each(|newest| republish_version(connection, newest, origin))?)
         };
         self.db().write(set).await?;
         self.wake_relay();
@@ -125,7 +125,7 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn handed_over(&self, limit: u32) -> Result<Vec<(FileId, Version)>, StoreError> {
-        self.db().read(move |connection| Ok(metadata::handed_over(connection, limit)?)).await
+        self.db().read(move |connection| Ok(metadata::published_versions(connection, limit)?)).await
     }
 
     /// Returns a receiver that is notified after each commit that adds an event.
@@ -184,25 +184,25 @@ pub(super) fn add(connection: &Connection, change: Change<'_>) -> Result<(), DbE
 }
 
 /// Runs one batch of [`Store::republish`]. Returns the last file ID scanned and the number of events written.
-fn republish_some(
+fn republish_batch(
     connection: &Connection,
     after: &str,
     since_ms: u64,
     origin: PeerId,
 ) -> Result<(Option<String>, u64), StoreError> {
-    let files = metadata::newest_after(connection, after, REPUBLISHED)?;
+    let files = metadata::newest_after(connection, after, REPUBLISH_BATCH_SIZE)?;
     let last = files.last().map(|newest| newest.file.id.to_string());
     let mut written = 0;
     for newest in files.iter().filter(|newest| newest.file.stored_ms >= since_ms) {
-        add_again(connection, newest, origin)?;
+        republish_version(connection, newest, origin)?;
         written += 1;
     }
     Ok((last, written))
 }
 
 /// Enqueues another event for a file's latest version.
-fn add_again(connection: &Connection, newest: &Newest, origin: PeerId) -> Result<(), DbError> {
-    let Newest { file, stamp, is_deleted } = newest;
+fn republish_version(connection: &Connection, newest: &LatestVersion, origin: PeerId) -> Result<(), DbError> {
+    let LatestVersion { file, stamp, is_deleted } = newest;
     let kind = kind(file.version, *is_deleted);
     add(connection, Change { kind, file, stamp: *stamp, origin, target: None })
 }

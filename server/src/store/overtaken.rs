@@ -11,48 +11,48 @@ use shared::wire::update::FileUpdate;
 use tracing::warn;
 
 use crate::store::error::StoreError;
-use crate::store::{Keeper, Store, metadata};
+use crate::store::{Store, StoreInner, metadata};
 
 /// Maximum number of files listed in the condition message.
-const NAMED: usize = 3;
+const MAX_LISTED: usize = 3;
 /// Files compared per transaction, so that other readers are not starved.
-const COMPARED: usize = 10_000;
+const BATCH_SIZE: usize = 10_000;
 /// Maximum number of updates queued for the once-per-second comparison. Any excess is compared at the next start.
-const HEARD: usize = 100_000;
+const MAX_QUEUED: usize = 100_000;
 
 /// Versions that peers have and the catalogue lacks.
 #[derive(Debug, Default)]
-pub(super) struct Overtaken {
+pub(super) struct Divergence {
     /// Updates received by the origin peer and not compared yet.
     heard: BTreeMap<FileId, Arc<FileUpdate>>,
-    files: BTreeMap<FileId, Ahead>,
+    files: BTreeMap<FileId, VersionGap>,
 }
 
 /// An update from peers, and the version gap if the catalogue is behind it.
-type Compared = (Arc<FileUpdate>, Option<Ahead>);
+type Comparison = (Arc<FileUpdate>, Option<VersionGap>);
 
 /// The catalogue's version of a file and the newer one that peers have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Ahead {
+struct VersionGap {
     /// The catalogue's version, or `None` if it lacks the file.
-    here: Option<Version>,
-    there: Version,
+    local: Option<Version>,
+    peer_version: Version,
 }
 
-impl Overtaken {
+impl Divergence {
     /// Returns the peers' version of a file if it may be newer than the catalogue's.
-    pub(super) fn there(&self, file: &FileId) -> Option<Version> {
+    pub(super) fn peer_version(&self, file: &FileId) -> Option<Version> {
         let heard = self.heard.get(file).map(|update| update.version);
-        heard.max(self.files.get(file).map(|ahead| ahead.there))
+        heard.max(self.files.get(file).map(|ahead| ahead.peer_version))
     }
 
     /// Records comparison results without overwriting newer updates that arrived in the meantime.
-    fn note(&mut self, found: Vec<Compared>) {
+    fn record(&mut self, found: Vec<Comparison>) {
         for (update, ahead) in found {
             if self.heard.get(&update.file).is_some_and(|heard| Arc::ptr_eq(heard, &update)) {
                 self.heard.remove(&update.file);
             }
-            if self.files.get(&update.file).is_some_and(|known| known.there > update.version) {
+            if self.files.get(&update.file).is_some_and(|known| known.peer_version > update.version) {
                 continue;
             }
             match ahead {
@@ -64,12 +64,12 @@ impl Overtaken {
 
     /// Returns the condition message, or `None` if the catalogue is up to date.
     fn explain(&self) -> Option<String> {
-        let here = |ahead: &Ahead| ahead.here.map_or_else(|| "none".to_owned(), |here| format!("v{here}"));
-        let named = self.files.iter().take(NAMED);
+        let local = |ahead: &VersionGap| ahead.local.map_or_else(|| "none".to_owned(), |local| format!("v{local}"));
+        let named = self.files.iter().take(MAX_LISTED);
         let named: Vec<String> = named
-            .map(|(file, ahead)| format!("{file} (catalogue: {}, peers: v{})", here(ahead), ahead.there))
+            .map(|(file, ahead)| format!("{file} (catalogue: {}, peers: v{})", local(ahead), ahead.peer_version))
             .collect();
-        let more = if self.files.len() > NAMED { ", ..." } else { "" };
+        let more = if self.files.len() > MAX_LISTED { ", ..." } else { "" };
         (!named.is_empty()).then(|| {
             format!(
                 "the catalogue is behind the peers for {} files: {}{more}. Either an older catalogue was \
@@ -85,56 +85,60 @@ impl Overtaken {
 impl Store {
     /// Queues an update received by the origin peer for comparison with the catalogue.
     pub fn heard(&self, update: &Arc<FileUpdate>) {
-        let mut overtaken = self.keeper.overtaken();
-        if overtaken.heard.len() < HEARD {
-            overtaken.heard.insert(update.file.clone(), Arc::clone(update));
+        let mut divergence = self.inner.divergence();
+        if divergence.heard.len() < MAX_QUEUED {
+            divergence.heard.insert(update.file.clone(), Arc::clone(update));
         }
     }
 
     /// Compares the catalogue with the origin peer's files, and raises or clears [`Condition::CatalogueBehind`].
     pub async fn compare(&self, known: &[Arc<FileUpdate>]) {
-        for some in known.chunks(COMPARED) {
-            let (some, here) = (some.to_vec(), self.node());
-            match self.db().read(move |connection| ahead(connection, some, here)).await {
-                Ok(found) => self.keeper.overtaken().note(found),
+        for batch in known.chunks(BATCH_SIZE) {
+            let (batch, local) = (batch.to_vec(), self.node());
+            match self.db().read(move |connection| find_gaps(connection, batch, local)).await {
+                Ok(found) => self.inner.divergence().record(found),
                 Err(error) => {
                     warn!(error = &error as &dyn std::error::Error, "failed to compare the catalogue with the peers");
                 }
             }
         }
-        let detail = self.keeper.overtaken().explain();
+        let detail = self.inner.divergence().explain();
         match detail {
-            Some(detail) => self.keeper.hub.raise(Condition::CatalogueBehind, detail),
-            None => self.keeper.hub.clear(Condition::CatalogueBehind),
+            Some(detail) => self.inner.hub.raise(Condition::CatalogueBehind, detail),
+            None => self.inner.hub.clear(Condition::CatalogueBehind),
         }
     }
 
     /// Compares the catalogue with the updates queued since the last comparison.
-    pub(super) async fn compare_heard(&self) {
-        let heard: Vec<_> = self.keeper.overtaken().heard.values().cloned().collect();
+    pub(super) async fn compare_queued(&self) {
+        let heard: Vec<_> = self.inner.divergence().heard.values().cloned().collect();
         if !heard.is_empty() {
             self.compare(&heard).await;
         }
     }
 }
 
-impl Keeper {
-    pub(super) fn overtaken(&self) -> MutexGuard<'_, Overtaken> {
-        self.overtaken.lock().unwrap_or_else(PoisonError::into_inner)
+impl StoreInner {
+    pub(super) fn divergence(&self) -> MutexGuard<'_, Divergence> {
+        self.divergence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Pairs each update with its version gap. A gap exists if the catalogue has an older version, or lacks a file that
 /// this server created. Locally deleted files are ignored because they cannot get new versions.
-fn ahead(connection: &Connection, known: Vec<Arc<FileUpdate>>, here: PeerId) -> Result<Vec<Compared>, StoreError> {
+fn find_gaps(
+    connection: &Connection,
+    known: Vec<Arc<FileUpdate>>,
+    local: PeerId,
+) -> Result<Vec<Comparison>, StoreError> {
     let compare = |update: Arc<FileUpdate>| {
-        let there = update.version;
-        let ahead = match metadata::standing(connection, &update.file)? {
-            Some(standing) if standing.is_deleted || standing.version >= there => None,
-            Some(standing) => Some(Ahead { here: Some(standing.version), there }),
+        let peer_version = update.version;
+        let ahead = match metadata::file_state(connection, &update.file)? {
+            Some(standing) if standing.is_deleted || standing.version >= peer_version => None,
+            Some(standing) => Some(VersionGap { local: Some(standing.version), peer_version }),
             None => {
-                let is_missed = update.origin == here && update.owner.is_some() && !update.deleted;
-                is_missed.then_some(Ahead { here: None, there })
+                let is_missed = update.origin == local && update.owner.is_some() && !update.deleted;
+                is_missed.then_some(VersionGap { local: None, peer_version })
             }
         };
         Ok((update, ahead))
@@ -155,15 +159,19 @@ mod tests {
             Arc::new(FileUpdate::injected(file, Version(version), Stamp(0), PeerId([1; 32])))
         };
         let (old, new) = (update(2), update(3));
-        let ahead = |there| Some(Ahead { here: Some(Version(1)), there: Version(there) });
-        let mut overtaken = Overtaken::default();
-        overtaken.heard.insert(new.file.clone(), Arc::clone(&new));
-        overtaken.note(vec![(Arc::clone(&old), ahead(2))]);
-        assert_eq!(overtaken.there(&old.file), Some(Version(3)), "queued updates count before they are compared");
-        overtaken.note(vec![(Arc::clone(&new), ahead(3))]);
-        overtaken.note(vec![(old, None)]);
-        assert!(overtaken.heard.is_empty() && overtaken.explain().is_some_and(|told| told.contains("peers: v3")));
-        overtaken.note(vec![(new, None)]);
-        assert_eq!(overtaken.explain(), None);
+        let ahead = |peer_version| Some(VersionGap { local: Some(Version(1)), peer_version: Version(peer_version) });
+        let mut divergence = Divergence::default();
+        divergence.heard.insert(new.file.clone(), Arc::clone(&new));
+        divergence.record(vec![(Arc::clone(&old), ahead(2))]);
+        assert_eq!(
+            divergence.peer_version(&old.file),
+            Some(Version(3)),
+            "queued updates count before they are compared"
+        );
+        divergence.record(vec![(Arc::clone(&new), ahead(3))]);
+        divergence.record(vec![(old, None)]);
+        assert!(divergence.heard.is_empty() && divergence.explain().is_some_and(|detail| detail.contains("peers: v3")));
+        divergence.record(vec![(new, None)]);
+        assert_eq!(divergence.explain(), None);
     }
 }

@@ -15,7 +15,7 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn use_queue(&self, queue: String) -> Result<Vec<String>, StoreError> {
-        self.db().write(move |connection| Ok(note(connection, &queue).map_err(DbError::from)?)).await
+        self.db().write(move |connection| Ok(record_queue(connection, &queue).map_err(DbError::from)?)).await
     }
 
     /// Removes the record of a queue that no longer exists.
@@ -31,7 +31,7 @@ impl Store {
     }
 }
 
-fn note(connection: &Connection, queue: &str) -> rusqlite::Result<Vec<String>> {
+fn record_queue(connection: &Connection, queue: &str) -> rusqlite::Result<Vec<String>> {
     let key = format!("{PREFIX}{queue}");
     connection.execute("INSERT OR IGNORE INTO meta (key, value) VALUES (?1, ?2)", params![key, queue])?;
     let mut select = connection.prepare("SELECT value FROM meta WHERE key LIKE ?1 AND key <> ?2")?;

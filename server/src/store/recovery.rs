@@ -11,11 +11,11 @@ use tracing::info;
 use uuid::Uuid;
 
 use crate::store::error::StoreError;
-use crate::store::metadata::{self, FileRecord, Standing};
-use crate::store::{Keeper, Store, forget_contents, outbox};
+use crate::store::metadata::{self, FileRecord, FileState};
+use crate::store::{Store, StoreInner, outbox, release_blobs};
 
 /// Files recovered per transaction, so that other writes are not starved.
-const LOOKED_AT: usize = 500;
+const BATCH_SIZE: usize = 500;
 
 impl Store {
     /// Imports the updates in `known` that `origin` created and the catalogue lacks, and returns their count. Blobs
@@ -26,52 +26,52 @@ impl Store {
     pub async fn recover(&self, known: &[Arc<FileUpdate>], origin: PeerId) -> Result<u64, StoreError> {
         let made: Vec<_> = known.iter().filter(|update| update.origin == origin).cloned().collect();
         let mut files = 0;
-        for some in made.chunks(LOOKED_AT) {
-            let (keeper, some) = (Arc::clone(&self.keeper), some.to_vec());
-            let (taken, unused) = self.db().write(move |connection| keeper.take_some(connection, &some)).await?;
+        for batch in made.chunks(BATCH_SIZE) {
+            let (inner, batch) = (Arc::clone(&self.inner), batch.to_vec());
+            let (imported, unused) = self.db().write(move |connection| inner.import_batch(connection, &batch)).await?;
             self.wake_relay();
-            files += taken;
-            self.forget_unused(unused).await;
+            files += imported;
+            self.delete_unreferenced(unused).await;
         }
         if files > 0 {
             info!("recovered {files} files from peers; missing content will be fetched from them");
-            self.look_for_contents().await;
-            let keeper = Arc::clone(&self.keeper);
+            self.scan_blobs().await;
+            let inner = Arc::clone(&self.inner);
             // The runtime has already reported any panic.
-            drop(task::spawn_blocking(move || keeper.count_lost()).await);
+            drop(task::spawn_blocking(move || inner.count_lost()).await);
         }
         self.compare(known).await;
         Ok(files)
     }
 }
 
-impl Keeper {
+impl StoreInner {
     /// Imports a batch of updates. Returns the number imported and the blobs of pruned versions.
-    fn take_some(
+    fn import_batch(
         &self,
         connection: &Connection,
         known: &[Arc<FileUpdate>],
     ) -> Result<(u64, Vec<ContentHash>), StoreError> {
-        let (mut taken, mut unused) = (0, Vec::new());
+        let (mut imported, mut unused) = (0, Vec::new());
         for update in known {
-            if let Some(older) = self.take(connection, update)? {
-                taken += 1;
+            if let Some(older) = self.import(connection, update)? {
+                imported += 1;
                 unused.extend(older);
             }
         }
-        Ok((taken, unused))
+        Ok((imported, unused))
     }
 
     /// Imports one update. Returns the blobs of pruned versions, or `None` if the update was skipped.
-    fn take(&self, connection: &Connection, update: &FileUpdate) -> Result<Option<Vec<ContentHash>>, StoreError> {
-        let standing = metadata::standing(connection, &update.file)?;
-        let Some(mut file) = record(update, standing.as_ref()) else { return Ok(None) };
-        if let Some(former) = metadata::latest(connection, &file.id)? {
-            file.content_type = former.content_type;
+    fn import(&self, connection: &Connection, update: &FileUpdate) -> Result<Option<Vec<ContentHash>>, StoreError> {
+        let state = metadata::file_state(connection, &update.file)?;
+        let Some(mut file) = record(update, state.as_ref()) else { return Ok(None) };
+        if let Some(previous) = metadata::latest(connection, &file.id)? {
+            file.content_type = previous.content_type;
         }
-        match standing {
-            Some(former) => {
-                metadata::advance(connection, &file.id, former.version, file.version, update.deleted)?;
+        match state {
+            Some(previous) => {
+                metadata::advance(connection, &file.id, previous.version, file.version, update.deleted)?;
             }
             None => metadata::insert_file(connection, &file)?,
         }
@@ -81,26 +81,26 @@ impl Keeper {
             // Republish an adopted file under this origin, so that it can be recovered again if this catalogue is lost.
             self.add_version(connection, &file, outbox::kind(file.version, update.deleted))?;
         }
-        let Some(content) = file.content else { return forget_contents(connection, &file.id).map(Some) };
+        let Some(content) = file.content else { return release_blobs(connection, &file.id).map(Some) };
         self.contents.find_again(content);
         // Do not prune until the new blob arrives: older versions may be all that is left of the file.
         let is_here = self.contents.fault(content, file.size_bytes).is_none();
-        Ok(Some(if is_here { self.forget_older(connection, &file.id)? } else { Vec::new() }))
+        Ok(Some(if is_here { self.prune_versions(connection, &file.id)? } else { Vec::new() }))
     }
 }
 
 /// Converts an update to a catalogue record. Returns `None` if the update is not newer, has a different owner, or has
 /// nothing to recover.
-fn record(update: &FileUpdate, standing: Option<&Standing>) -> Option<FileRecord> {
+fn record(update: &FileUpdate, state: Option<&FileState>) -> Option<FileRecord> {
     let owner = update.owner.clone()?;
-    let is_news = match standing {
-        Some(former) => !former.is_deleted && former.version < update.version && former.owner == owner,
+    let is_newer = match state {
+        Some(previous) => !previous.is_deleted && previous.version < update.version && previous.owner == owner,
         None => !update.deleted,
     };
-    let has_all = update.deleted || update.content.is_some();
+    let is_complete = update.deleted || update.content.is_some();
     let made = || created_ms(&update.file).unwrap_or_else(|| update.stamp.wall_ms());
-    let created_ms = standing.map_or_else(made, |former| former.created_ms);
-    FileRecord::told(update, created_ms).filter(|_| is_news && has_all)
+    let created_ms = state.map_or_else(made, |previous| previous.created_ms);
+    FileRecord::told(update, created_ms).filter(|_| is_newer && is_complete)
 }
 
 /// Extracts the creation time from a `UUIDv7` file ID (RFC 9562, section 5.7).

@@ -19,10 +19,10 @@ use crate::store::error::StoreError;
 pub const VERSION: u32 = 2;
 
 /// Migrates the catalogue to the next schema version.
-type Step = fn(&Connection) -> Result<(), DbError>;
+type Migration = fn(&Connection) -> Result<(), DbError>;
 
 /// Migrations, indexed by the version they start from.
-const STEPS: [Step; VERSION as usize] = [count_versions, name_manifests];
+const MIGRATIONS: [Migration; VERSION as usize] = [migrate_to_1, migrate_to_2];
 
 /// Returns the schema version, which is 0 for an empty or unversioned database.
 ///
@@ -33,18 +33,18 @@ pub fn version(connection: &Connection) -> Result<u32, DbError> {
 }
 
 /// Creates the tables of a new catalogue.
-pub(super) fn make(connection: &Connection) -> Result<(), DbError> {
+pub(super) fn create(connection: &Connection) -> Result<(), DbError> {
     connection.execute_batch(include_str!("schema.sql"))?;
     set_version(connection)
 }
 
 /// Migrates the catalogue to the current schema version.
-pub(super) fn bring_up(connection: &Connection) -> Result<(), DbError> {
+pub(super) fn migrate(connection: &Connection) -> Result<(), DbError> {
     let from = version(connection)?;
     if from == VERSION {
         return Ok(());
     }
-    STEPS.iter().skip(usize::try_from(from).unwrap_or(usize::MAX)).try_for_each(|step| step(connection))?;
+    MIGRATIONS.iter().skip(usize::try_from(from).unwrap_or(usize::MAX)).try_for_each(|step| step(connection))?;
     set_version(connection)?;
     info!("migrated the catalogue schema from version {from} to {VERSION}");
     Ok(())
@@ -65,7 +65,7 @@ fn set_version(connection: &Connection) -> Result<(), DbError> {
 }
 
 /// Drops sent outbox rows, which version 0 could retain, and adds any missing tables.
-fn count_versions(connection: &Connection) -> Result<(), DbError> {
+fn migrate_to_1(connection: &Connection) -> Result<(), DbError> {
     let keeps_sent = "SELECT EXISTS (SELECT 1 FROM pragma_table_info('outbox') WHERE name = 'sent_ms')";
     if connection.query_row(keeps_sent, [], |row| row.get(0))? {
         connection.execute_batch(
@@ -79,6 +79,6 @@ fn count_versions(connection: &Connection) -> Result<(), DbError> {
 }
 
 /// Adds the manifest column.
-fn name_manifests(connection: &Connection) -> Result<(), DbError> {
+fn migrate_to_2(connection: &Connection) -> Result<(), DbError> {
     Ok(connection.execute_batch(include_str!("schema/to_2.sql"))?)
 }

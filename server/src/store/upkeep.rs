@@ -15,29 +15,29 @@ use tracing::{info, warn};
 use crate::contents::manifests;
 use crate::shutdown::Tasks;
 use crate::store::error::StoreError;
-use crate::store::faults::Found;
-use crate::store::{Keeper, Store, metadata};
+use crate::store::faults::BadBlob;
+use crate::store::{Store, StoreInner, metadata};
 
 /// Interval between free-space checks. Uploads also run their own check.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of free-space checks between recounts of `contents/lost`, which an operator may have cleaned up.
-const LOOKS_PER_COUNT: u32 = 60;
+const CHECKS_PER_RECOUNT: u32 = 60;
 /// Interval between scans for missing blobs. Not tuned; a scan reads only file metadata.
-const SURVEY_EVERY: Duration = Duration::from_mins(10);
+const SCAN_INTERVAL: Duration = Duration::from_mins(10);
 /// Blobs checked per batch.
-const SURVEYED: u32 = 500;
+const SCAN_BATCH_SIZE: u32 = 500;
 
 impl Store {
     /// Runs background maintenance until `tasks` shuts down.
     pub fn start_upkeep(&self, tasks: &Tasks) {
         let (store, token) = (self.clone(), tasks.token().clone());
-        tasks.spawn(async move { token.run_until_cancelled_owned(store.keep_up()).await });
+        tasks.spawn(async move { token.run_until_cancelled_owned(store.run_maintenance()).await });
     }
 
     /// Republishes all files if local peers are running but have none. Their state was lost, and nothing else would
     /// restore it.
     pub async fn tell_forgetful_peers(&self) {
-        let know_nothing = self.keeper.hub.read(|overview| overview.running() > 0 && overview.files.is_empty());
+        let know_nothing = self.inner.hub.read(|overview| overview.running() > 0 && overview.files.is_empty());
         if !know_nothing {
             return;
         }
@@ -51,104 +51,105 @@ impl Store {
         }
     }
 
-    async fn keep_up(self) {
+    async fn run_maintenance(self) {
         // Run concurrently, because chunking old blobs can take hours.
-        tokio::join!(self.look_through(), self.look_around());
+        tokio::join!(self.blob_scan_loop(), self.health_check_loop());
     }
 
-    async fn look_through(&self) {
-        self.look_for_contents().await;
-        if let Err(error) = self.cut_older().await {
+    async fn blob_scan_loop(&self) {
+        self.scan_blobs().await;
+        if let Err(error) = self.backfill_manifests().await {
             warn!(
                 error = &error as &dyn std::error::Error,
                 "failed to build manifests for existing blobs; will resume at the next start"
             );
         }
         loop {
-            sleep(SURVEY_EVERY).await;
-            self.look_for_contents().await;
+            sleep(SCAN_INTERVAL).await;
+            self.scan_blobs().await;
         }
     }
 
-    pub(super) async fn look_for_contents(&self) {
-        if let Err(error) = self.survey().await {
+    pub(super) async fn scan_blobs(&self) {
+        if let Err(error) = self.try_scan_blobs().await {
             warn!(error = &error as &dyn std::error::Error, "failed to scan for missing blobs");
         }
     }
 
-    async fn look_around(&self) {
-        let mut ticks = interval(LOOK_EVERY);
+    async fn health_check_loop(&self) {
+        let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for look in 0_u32.. {
+        for tick in 0_u32.. {
             ticks.tick().await;
-            let (keeper, db) = (Arc::clone(&self.keeper), self.db().clone());
-            let looked = task::spawn_blocking(move || {
-                keeper.look_for_room();
-                keeper.tell_displaced(db.displaced());
-                if look.is_multiple_of(LOOKS_PER_COUNT) {
-                    keeper.count_lost();
+            let (inner, db) = (Arc::clone(&self.inner), self.db().clone());
+            let check = task::spawn_blocking(move || {
+                inner.check_free_space();
+                inner.report_displaced(db.displaced());
+                if tick.is_multiple_of(CHECKS_PER_RECOUNT) {
+                    inner.count_lost();
                 }
             });
             // The runtime has already reported any panic.
-            drop(looked.await);
-            self.compare_heard().await;
+            drop(check.await);
+            self.compare_queued().await;
         }
     }
 
     /// Builds and publishes manifests for blobs stored before manifests existed, so that peers can fetch them.
-    async fn cut_older(&self) -> Result<(), StoreError> {
+    async fn backfill_manifests(&self) -> Result<(), StoreError> {
         let mut after = String::new();
-        let mut cut = 0_u64;
+        let mut chunked = 0_u64;
         while let Some(content) = {
             let from = after.clone();
-            self.db().read(move |connection| Ok::<_, StoreError>(metadata::uncut_after(connection, &from)?)).await?
+            self.db().read(move |connection| Ok::<_, StoreError>(metadata::next_unchunked(connection, &from)?)).await?
         } {
             after = content.to_string();
-            let keeper = Arc::clone(&self.keeper);
-            let made = task::spawn_blocking(move || manifests::make(keeper.contents.dir(), content)).await;
+            let inner = Arc::clone(&self.inner);
+            let made = task::spawn_blocking(move || manifests::create(inner.contents.dir(), content)).await;
             match made.map_err(|_panicked| StoreError::Interrupted)? {
                 Ok(manifest) => {
                     self.set_manifest(content, manifest.name()).await?;
-                    cut += 1;
+                    chunked += 1;
                 }
                 Err(error) => {
-                    warn!(error = &error as &dyn std::error::Error, %content, "failed to build a blob's manifest")
+                    warn!(error = &error as &dyn std::error::Error, %content, "failed to build a blob's manifest");
                 }
             }
         }
-        if cut > 0 {
-            info!(contents = cut, "built manifests for existing blobs; peers can now fetch them");
+        if chunked > 0 {
+            info!(contents = chunked, "built manifests for existing blobs; peers can now fetch them");
         }
         Ok(())
     }
 
     /// Checks that every referenced blob exists and has the expected size.
-    async fn survey(&self) -> Result<(), StoreError> {
+    async fn try_scan_blobs(&self) -> Result<(), StoreError> {
         let mut after = String::new();
         loop {
             let from = after.clone();
-            let batch = self.db().read(move |connection| metadata::contents_after(connection, &from, SURVEYED)).await?;
+            let batch =
+                self.db().read(move |connection| metadata::contents_after(connection, &from, SCAN_BATCH_SIZE)).await?;
             let Some((last, _)) = batch.last() else { return Ok(()) };
             after = last.to_string();
-            let keeper = Arc::clone(&self.keeper);
-            let suspects = task::spawn_blocking(move || keeper.suspects(batch)).await;
+            let inner = Arc::clone(&self.inner);
+            let suspects = task::spawn_blocking(move || inner.suspects(batch)).await;
             let suspects = suspects.map_err(|_panicked| StoreError::Interrupted)?;
             if suspects.is_empty() {
                 continue;
             }
-            let keeper = Arc::clone(&self.keeper);
+            let inner = Arc::clone(&self.inner);
             // Recheck on the writer, where no blob can be added or deleted concurrently.
-            self.db().write_alone(move |connection| keeper.confirm(connection, &suspects)).await?;
+            self.db().write_alone(move |connection| inner.confirm(connection, &suspects)).await?;
         }
     }
 }
 
-impl Keeper {
+impl StoreInner {
     /// Maintains the disk reserve, and raises or clears [`Condition::DiskFull`].
-    pub(super) fn look_for_room(&self) {
-        let tended = self.space.tend();
-        let mut outage = self.room_outage.lock().unwrap_or_else(PoisonError::into_inner);
-        match tended {
+    pub(super) fn check_free_space(&self) {
+        let result = self.space.tend();
+        let mut outage = self.space_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        match result {
             Ok(()) => {
                 outage.over(Instant::now()).into_iter().for_each(|text| info!("free-space checks recovered {text}"));
             }
@@ -168,7 +169,7 @@ impl Keeper {
     }
 
     /// Raises or clears the conditions for a moved, replaced or removed catalogue or lock file.
-    fn tell_displaced(&self, catalogue: Option<&Path>) {
+    fn report_displaced(&self, catalogue: Option<&Path>) {
         match catalogue {
             None => self.hub.clear(Condition::CatalogueDisplaced),
             Some(path) => self.hub.raise(
@@ -222,10 +223,10 @@ impl Keeper {
                 && metadata::is_used(connection, *hash)?
             {
                 let files = metadata::files_with(connection, *hash)?.join(", ");
-                faults.push(Found { content: *hash, fault, files });
+                faults.push(BadBlob { content: *hash, fault, files });
             }
         }
-        self.faults.found(faults, |_found| true);
+        self.bad_blobs.found(faults, |_found| true);
         Ok(())
     }
 }

@@ -20,11 +20,11 @@ use crate::tls::TrustError;
 pub const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
 /// Validity period. Some systems reject longer ones (Apple support article 103214).
-const VALID: Duration = Duration::from_hours(825 * 24);
+const VALIDITY: Duration = Duration::from_hours(825 * 24);
 /// The certificate is backdated by this much to tolerate clock skew.
-const CLOCKS_DIFFER: Duration = Duration::from_hours(24);
+const CLOCK_SKEW: Duration = Duration::from_hours(24);
 /// An older certificate is replaced at startup, and clients must then trust the new one.
-const OLD: Duration = Duration::from_hours(400 * 24);
+const MAX_AGE: Duration = Duration::from_hours(400 * 24);
 
 /// Returns the paths of the certificate and key in `dir`. Generates both if they are missing, old, or do not cover
 /// `host` and `names`. Blocking.
@@ -39,14 +39,14 @@ pub fn files(dir: &Path, host: IpAddr, names: impl Iterator<Item = String>) -> R
     // The system's host name may not be valid in a certificate.
     let all = own.chain(listens).chain(names).filter(|name| ServerName::try_from(name.as_str()).is_ok());
     let all: BTreeSet<String> = all.collect();
-    if key.exists() && is_young(&certificate) && covers(&certificate, &all) {
+    if key.exists() && is_recent(&certificate) && covers(&certificate, &all) {
         return Ok((certificate, key));
     }
     let mut params = CertificateParams::new(Vec::from_iter(all))?;
     params.distinguished_name.push(DnType::CommonName, "Grapevine");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    params.not_before = (SystemTime::now() - CLOCKS_DIFFER).into();
-    params.not_after = (SystemTime::now() + VALID - CLOCKS_DIFFER).into();
+    params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
+    params.not_after = (SystemTime::now() + VALIDITY - CLOCK_SKEW).into();
     let pair = KeyPair::generate()?;
     let made = params.self_signed(&pair)?.pem();
     let failed = |error: io::Error| TrustError::Write(dir.to_owned(), error);
@@ -65,7 +65,7 @@ fn covers(certificate: &Path, names: &BTreeSet<String>) -> bool {
     names.iter().all(|name| ServerName::try_from(name.as_str()).is_ok_and(|name| is_in(&name)))
 }
 
-fn is_young(path: &Path) -> bool {
+fn is_recent(path: &Path) -> bool {
     let made = fs::metadata(path).and_then(|found| found.modified());
-    made.is_ok_and(|made| made.elapsed().unwrap_or_default() < OLD)
+    made.is_ok_and(|made| made.elapsed().unwrap_or_default() < MAX_AGE)
 }

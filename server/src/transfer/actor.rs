@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shared::content::fetch::Fetcher;
-use shared::content::io::{Fault, Input, Output, RequestId, SourceId, State};
+use shared::content::io::{Input, Output, RequestId, SourceFault, SourceId, State};
 use shared::ids::{ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::time::Instant;
@@ -20,18 +20,18 @@ use tracing::debug;
 use crate::broker::explain;
 use crate::cluster::credentials::Credentials;
 use crate::contents::fault::Inode;
-use crate::fault_injection::Faults;
+use crate::fault_injection::InjectedFaults;
 use crate::shutdown::Tasks;
-use crate::transfer::actor::contents::Done;
+use crate::transfer::actor::contents::JobResult;
 use crate::transfer::connecting::{Contacts, Context};
-use crate::transfer::files::Files;
-use crate::transfer::holdings::Holdings;
-use crate::transfer::mailbox::{Mailbox, News};
+use crate::transfer::files::BlobRefs;
+use crate::transfer::holdings::BlobInventory;
+use crate::transfer::mailbox::{Mailbox, PendingChanges};
 use crate::transfer::news::{ContentEvent, Progress, Reporter};
-use crate::transfer::shelf::Shelf;
+use crate::transfer::shelf::BlobDir;
 use crate::transfer::talk::{Event, Link};
-use crate::transfer::telling::{self, Telling};
-use crate::transfer::{MOST_GUESTS, Rules, TransferConfig};
+use crate::transfer::telling::{self, Announcer};
+use crate::transfer::{MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy};
 
 mod contents;
 mod removal;
@@ -41,70 +41,70 @@ mod upkeep;
 /// Capacity of the connection event queue. A full queue applies backpressure to remote peers.
 const EVENT_QUEUE: usize = 1024;
 /// Maximum connection events handled per loop iteration.
-const TURN_EVENTS: usize = 256;
+const MAX_BATCH_EVENTS: usize = 256;
 /// Interval of periodic work such as free space checks and checkpoints.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The loop runs at least every [`LOOK_EVERY`], so a gap this long means that the process was suspended.
-const PAUSE: Duration = Duration::from_millis(1500);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The loop runs at least every [`MAINTENANCE_INTERVAL`], so a gap this long means that the process was suspended.
+const SUSPEND_THRESHOLD: Duration = Duration::from_millis(1500);
 /// Idle time after which unused outgoing connections are closed.
-const IDLE: Duration = Duration::from_mins(1);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Delay before a download is reported as stalled, to allow time for connecting.
-const WAITS_AFTER: Duration = Duration::from_secs(2);
+const STALL_REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// Owns a peer's downloads and transfer connections.
 #[derive(Debug)]
 pub(super) struct Actor {
     me: PeerId,
-    rules: Rules,
+    policy: TransferPolicy,
     context: Context,
     inbox: mpsc::Receiver<Event>,
     mailbox: Arc<Mailbox>,
     reporter: Reporter,
     tasks: Tasks,
     /// Origin of the fetcher's clock. Moved forward to exclude time during which the process was suspended.
-    began: tokio::time::Instant,
+    clock_origin: tokio::time::Instant,
     /// When the loop last ran.
     ran_at: tokio::time::Instant,
     rng: Rng,
     fetcher: Fetcher,
-    files: Files,
-    holdings: Arc<Holdings>,
+    files: BlobRefs,
+    inventory: Arc<BlobInventory>,
     contacts: Contacts,
     links: BTreeMap<SourceId, Link>,
-    guests: Arc<Semaphore>,
+    inbound_permits: Arc<Semaphore>,
     last_source: u64,
-    telling: Telling,
+    announcer: Announcer,
     progress: Progress,
     /// Start time and reason of each stalled download. The time is cleared once the stall is reported.
-    waiting: BTreeMap<ManifestHash, (Option<tokio::time::Instant>, String)>,
+    stalled: BTreeMap<ManifestHash, (Option<tokio::time::Instant>, String)>,
     /// Previous versions whose chunks each download can reuse.
-    former: BTreeMap<ManifestHash, Vec<ManifestHash>>,
+    previous: BTreeMap<ManifestHash, Vec<ManifestHash>>,
     /// Pending downloads for which a peer has offered at least one chunk.
     offered: BTreeSet<ManifestHash>,
     /// Origin blobs that the store has yet to provide, with the inode of any corrupt copy.
-    lacking: BTreeMap<ManifestHash, Option<Inode>>,
+    missing: BTreeMap<ManifestHash, Option<Inode>>,
     /// Files whose blobs were found on disk and have not been reported yet.
-    kept: Vec<Arc<FileUpdate>>,
+    already_stored: Vec<Arc<FileUpdate>>,
     /// Disk jobs running on the blocking pool.
-    jobs: JoinSet<Done>,
+    jobs: JoinSet<JobResult>,
     /// Complete blobs waiting to be synced and renamed.
-    to_keep: Vec<ManifestHash>,
+    commit_queue: Vec<ManifestHash>,
     /// Verified blobs held back because the commit queue is full.
-    right: Vec<ManifestHash>,
-    is_keeping: bool,
+    verified: Vec<ManifestHash>,
+    is_committing: bool,
     /// Earliest time for the next manifest rebuild. `None` while one is running.
-    cut_at: Option<tokio::time::Instant>,
-    noting: BTreeSet<ManifestHash>,
+    rebuild_at: Option<tokio::time::Instant>,
+    busy_blobs: BTreeSet<ManifestHash>,
     /// Retry times of downloads suspended by a disk error.
-    again: BTreeMap<ManifestHash, tokio::time::Instant>,
-    look_at: tokio::time::Instant,
+    retry_at: BTreeMap<ManifestHash, tokio::time::Instant>,
+    maintenance_at: tokio::time::Instant,
     busy_at: tokio::time::Instant,
     /// When free space was last checked.
-    room_at: Option<tokio::time::Instant>,
+    space_checked_at: Option<tokio::time::Instant>,
     /// Position of the periodic scan over complete blobs.
-    looked_for: ManifestHash,
+    scan_cursor: ManifestHash,
     /// Position of the periodic scan over missing origin blobs.
-    lacked: ManifestHash,
+    missing_cursor: ManifestHash,
 }
 
 impl Actor {
@@ -112,7 +112,7 @@ impl Actor {
     pub(super) fn new(
         hello: ContentHello,
         credentials: Credentials,
-        faults: Faults,
+        faults: InjectedFaults,
         config: TransferConfig,
         reporter: Reporter,
         seed: u64,
@@ -120,46 +120,46 @@ impl Actor {
     ) -> Self {
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (me, now) = (hello.peer, tokio::time::Instant::now());
-        let holdings = Arc::new(Holdings::new(Shelf::new(config.dir, config.depot)));
+        let inventory = Arc::new(BlobInventory::new(BlobDir::new(config.dir, config.depot)));
         let (up, down) = (Arc::clone(&config.rules.up), Arc::clone(&config.rules.down));
-        let (token, known) = (tasks.token().clone(), Arc::clone(&holdings));
-        let context = Context { hello, credentials, faults, holdings: known, events, up, down, token };
+        let (token, known) = (tasks.token().clone(), Arc::clone(&inventory));
+        let context = Context { hello, credentials, faults, inventory: known, events, up, down, token };
         Self {
             me,
-            rules: config.rules,
+            policy: config.rules,
             context,
             inbox,
             mailbox: Arc::default(),
             reporter,
             tasks,
-            began: now,
+            clock_origin: now,
             ran_at: now,
             rng: Rng::from_seed(seed),
             fetcher: Fetcher::new(me, seed, Instant::START),
-            files: Files::default(),
-            holdings,
+            files: BlobRefs::default(),
+            inventory,
             contacts: Contacts::default(),
             links: BTreeMap::new(),
-            guests: Arc::new(Semaphore::new(MOST_GUESTS)),
+            inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)),
             last_source: 0,
-            telling: Telling::default(),
+            announcer: Announcer::default(),
             progress: Progress::default(),
-            waiting: BTreeMap::new(),
-            former: BTreeMap::new(),
+            stalled: BTreeMap::new(),
+            previous: BTreeMap::new(),
             offered: BTreeSet::new(),
-            lacking: BTreeMap::new(),
-            kept: Vec::new(),
+            missing: BTreeMap::new(),
+            already_stored: Vec::new(),
             jobs: JoinSet::new(),
-            to_keep: Vec::new(),
-            right: Vec::new(),
-            is_keeping: false,
-            cut_at: Some(now),
-            noting: BTreeSet::new(),
-            again: BTreeMap::new(),
-            look_at: now,
-            room_at: None,
-            looked_for: ManifestHash([0; 32]),
-            lacked: ManifestHash([0; 32]),
+            commit_queue: Vec::new(),
+            verified: Vec::new(),
+            is_committing: false,
+            rebuild_at: Some(now),
+            busy_blobs: BTreeSet::new(),
+            retry_at: BTreeMap::new(),
+            maintenance_at: now,
+            space_checked_at: None,
+            scan_cursor: ManifestHash([0; 32]),
+            missing_cursor: ManifestHash([0; 32]),
             busy_at: now,
         }
     }
@@ -180,81 +180,82 @@ impl Actor {
         loop {
             let wake_at = self.wake_at();
             tokio::select! {
-                news = self.mailbox.next() => self.take_news(news),
-                Some(event) = self.inbox.recv() => self.take_turn(event),
+                changes = self.mailbox.next() => self.apply_changes(changes),
+                Some(event) = self.inbox.recv() => self.handle_events(event),
                 Some(done) = self.jobs.join_next() => {
                     // The runtime has already reported any panic.
                     if let Ok(done) = done {
-                        self.done(done);
+                        self.on_job_done(done);
                     }
                 }
                 () = sleep_until(wake_at) => self.feed(Input::Wake),
             }
             self.context.faults.thawed(&self.me).await;
-            self.see_to_the_rest();
+            self.run_due_work();
         }
     }
 
     fn wake_at(&self) -> tokio::time::Instant {
-        let fetcher = self.fetcher.next_wake().map(|at| self.began + (at - Instant::START));
-        let waiting = self.waiting.values().filter_map(|(since, _)| since.map(|since| since + WAITS_AFTER)).min();
+        let fetcher = self.fetcher.next_wake().map(|at| self.clock_origin + (at - Instant::START));
+        let waiting =
+            self.stalled.values().filter_map(|(since, _)| since.map(|since| since + STALL_REPORT_DELAY)).min();
         let dial = if self.fetcher.is_idle() {
             None
         } else {
-            self.contacts.next_due(|peer| is_out(&self.links, &self.fetcher, peer))
+            self.contacts.next_due(|peer| is_excluded(&self.links, &self.fetcher, peer))
         };
-        let due = [fetcher, waiting, dial, self.telling.next_due(), self.progress.next_due()];
-        due.into_iter().flatten().chain([self.look_at]).min().unwrap_or(self.look_at)
+        let due = [fetcher, waiting, dial, self.announcer.next_due(), self.progress.next_due()];
+        due.into_iter().flatten().chain([self.maintenance_at]).min().unwrap_or(self.maintenance_at)
     }
 
     /// Runs after every event: performs any dials, announcements, reports and maintenance that are due.
-    fn see_to_the_rest(&mut self) {
+    fn run_due_work(&mut self) {
         let now = tokio::time::Instant::now();
-        self.excuse_pause(now);
+        self.discount_suspension(now);
         if !self.fetcher.is_idle() {
             self.busy_at = now;
-            for (peer, addr) in self.contacts.due(now, |peer| is_out(&self.links, &self.fetcher, peer)) {
+            for (peer, addr) in self.contacts.due(now, |peer| is_excluded(&self.links, &self.fetcher, peer)) {
                 self.dial(peer, addr);
             }
         }
-        for (source, message) in self.telling.due(now) {
-            self.say(source, message);
+        for (source, message) in self.announcer.due(now) {
+            self.send(source, message);
         }
         self.report_progress(now);
-        if now >= self.look_at {
-            self.look_at = now + LOOK_EVERY;
-            self.look_around(now);
+        if now >= self.maintenance_at {
+            self.maintenance_at = now + MAINTENANCE_INTERVAL;
+            self.run_maintenance(now);
         }
     }
 
     /// Excludes time when this process was suspended or starved of CPU, so that sources do not time out because of it.
-    fn excuse_pause(&mut self, now: tokio::time::Instant) {
+    fn discount_suspension(&mut self, now: tokio::time::Instant) {
         let pause = now - self.ran_at;
         self.ran_at = now;
-        if pause >= PAUSE {
-            self.began += pause;
+        if pause >= SUSPEND_THRESHOLD {
+            self.clock_origin += pause;
         }
     }
 
-    fn take_news(&mut self, news: News) {
-        for (peer, addr) in news.neighbours {
-            self.contacts.neighbour(peer, addr);
+    fn apply_changes(&mut self, changes: PendingChanges) {
+        for (peer, addr) in changes.neighbours {
+            self.contacts.set_neighbour(peer, addr);
         }
-        for (peer, addr) in news.others {
-            self.contacts.other(peer, addr);
+        for (peer, addr) in changes.others {
+            self.contacts.set_other(peer, addr);
         }
-        for connection in news.connections {
-            let Ok(place) = Arc::clone(&self.guests).try_acquire_owned() else { continue };
+        for connection in changes.connections {
+            let Ok(permit) = Arc::clone(&self.inbound_permits).try_acquire_owned() else { continue };
             let serve = self.context.clone().accept(self.next_source(), connection);
             self.tasks.spawn(async move {
                 serve.await;
-                drop(place);
+                drop(permit);
             });
         }
-        for update in news.files.into_values() {
-            self.changed(update);
+        for update in changes.files.into_values() {
+            self.on_file_changed(update);
         }
-        self.report_kept();
+        self.report_already_stored();
     }
 
     fn next_source(&mut self) -> SourceId {
@@ -268,15 +269,15 @@ impl Actor {
         self.tasks.spawn(self.context.clone().dial(source, peer, addr));
     }
 
-    fn say(&self, source: SourceId, message: ContentMessage) {
+    fn send(&self, source: SourceId, message: ContentMessage) {
         if let Some(link) = self.links.get(&source) {
-            link.say(message);
+            link.send(message);
         }
     }
 
     /// Registers a connection. Of two connections to one peer, both sides keep the one dialled by the smaller ID. If
     /// the same peer dialled both, it has lost the older one, so the newer wins.
-    fn linked(&mut self, source: SourceId, link: Link) {
+    fn on_connected(&mut self, source: SourceId, link: Link) {
         let peer = link.peer;
         debug!(%peer, "transfer connection opened");
         if link.dialled.is_some() {
@@ -286,7 +287,7 @@ impl Actor {
         let other = self.links.iter().find(|(_, other)| other.peer == peer);
         if let Some((other, is_better)) = other.map(|(other, old)| (*other, dialler(&link) <= dialler(old))) {
             if !is_better {
-                return link.part("duplicate connection");
+                return link.close("duplicate connection");
             }
             self.close(other, "duplicate connection");
         }
@@ -296,89 +297,91 @@ impl Actor {
 
     fn close(&mut self, source: SourceId, reason: &str) {
         if let Some(link) = self.links.remove(&source) {
-            link.part(reason);
-            self.telling.closed(source);
+            link.close(reason);
+            self.announcer.closed(source);
             self.feed(Input::SourceDown { source });
         }
     }
 
     /// Closes outgoing connections that neither side is using.
     fn close_idle(&mut self, now: tokio::time::Instant) {
-        if now < self.busy_at + IDLE {
+        if now < self.busy_at + IDLE_TIMEOUT {
             return;
         }
-        let idle =
-            self.links.iter().filter(|(source, link)| link.dialled.is_some() && !self.telling.is_interested(**source));
+        let idle = self
+            .links
+            .iter()
+            .filter(|(source, link)| link.dialled.is_some() && !self.announcer.is_interested(**source));
         for source in idle.map(|(source, _)| *source).collect::<Vec<_>>() {
             self.close(source, "no downloads pending");
         }
     }
 
-    fn take_turn(&mut self, event: Event) {
-        self.on(event);
-        for _ in 1..TURN_EVENTS {
+    fn handle_events(&mut self, event: Event) {
+        self.handle_event(event);
+        for _ in 1..MAX_BATCH_EVENTS {
             let Ok(event) = self.inbox.try_recv() else { return };
-            self.on(event);
+            self.handle_event(event);
         }
     }
 
-    fn on(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Up { source, link } => self.linked(source, link),
-            Event::Unreached { peer, reason } => {
+            Event::Up { source, link } => self.on_connected(source, link),
+            Event::DialFailed { peer, reason } => {
                 debug!(%peer, reason, "failed to open a transfer connection");
                 self.contacts.dialled(peer, false, &mut self.rng);
             }
-            Event::Said { source, message } => self.said(source, message),
-            Event::Came { source, request, bytes, chunk } => {
+            Event::Message { source, message } => self.handle_message(source, message),
+            Event::Received { source, request, bytes, chunk } => {
                 self.feed(Input::Bytes { source, request, count: bytes });
-                let Some(came) = chunk else { return };
-                if came.is_right {
-                    let (run, now) = (Run { first: came.number, count: 1 }, tokio::time::Instant::now());
+                let Some(received) = chunk else { return };
+                if received.is_valid {
+                    let (run, now) = (Run { first: received.number, count: 1 }, tokio::time::Instant::now());
                     // A late chunk may belong to a download that has ended.
-                    if self.holdings.coming(came.manifest).is_some() {
-                        self.telling.came(came.manifest, run, now);
+                    if self.inventory.partial(received.manifest).is_some() {
+                        self.announcer.add_chunks(received.manifest, run, now);
                     }
                     if let Some(link) = self.links.get(&source) {
-                        self.progress.came(came.manifest, link.peer, came.moved_bytes);
+                        self.progress.record(received.manifest, link.peer, received.transferred_bytes);
                     }
                 } else {
-                    self.say(source, ContentMessage::Damaged { manifest: came.manifest, chunk: came.number });
+                    self.send(source, ContentMessage::Damaged { manifest: received.manifest, chunk: received.number });
                 }
-                self.feed(Input::Chunk { source, request, chunk: came.number, is_right: came.is_right });
+                self.feed(Input::Chunk { source, request, chunk: received.number, is_right: received.is_valid });
             }
             Event::DiskFailed { manifest, error } => self.disk_failed(manifest, &error),
             Event::Down { source, reason } => {
                 if let Some(link) = self.links.remove(&source) {
                     debug!(peer = %link.peer, reason = explain(&reason), "transfer connection closed");
                     self.contacts.dialled(link.peer, false, &mut self.rng);
-                    self.telling.closed(source);
+                    self.announcer.closed(source);
                     self.feed(Input::SourceDown { source });
                 }
             }
         }
     }
 
-    fn said(&mut self, source: SourceId, message: ContentMessage) {
+    fn handle_message(&mut self, source: SourceId, message: ContentMessage) {
         match message {
             ContentMessage::Interest { manifest } => {
-                if !self.telling.interest(source, manifest) {
+                if !self.announcer.subscribe(source, manifest) {
                     return self.close(source, "too many interests");
                 }
-                let is_whole = self.holdings.whole(manifest).is_some();
-                let said = if is_whole {
-                    self.telling.no_interest(source, manifest);
+                let is_whole = self.inventory.complete(manifest).is_some();
+                let messages = if is_whole {
+                    self.announcer.unsubscribe(source, manifest);
                     vec![ContentMessage::Have { manifest, held: Held::All }]
                 } else {
-                    telling::all_of(manifest, self.holdings.coming(manifest).as_deref())
+                    telling::initial_announcement(manifest, self.inventory.partial(manifest).as_deref())
                 };
-                for message in said {
-                    self.say(source, message);
+                for message in messages {
+                    self.send(source, message);
                 }
             }
-            ContentMessage::NoInterest { manifest } => self.telling.no_interest(source, manifest),
+            ContentMessage::NoInterest { manifest } => self.announcer.unsubscribe(source, manifest),
             ContentMessage::Have { manifest, held } => {
-                if self.former.contains_key(&manifest) && held != Held::Runs(Vec::new()) {
+                if self.previous.contains_key(&manifest) && held != Held::Runs(Vec::new()) {
                     self.offered.insert(manifest);
                 }
                 self.feed(Input::Have { source, manifest, held });
@@ -393,7 +396,7 @@ impl Actor {
             ContentMessage::Refused { request, why } => {
                 self.feed(Input::Refused { source, request: RequestId(request), why });
             }
-            ContentMessage::Damaged { manifest, chunk } => self.look_at_damage(manifest, chunk),
+            ContentMessage::Damaged { manifest, chunk } => self.inspect_chunk(manifest, chunk),
             // The reader handles these messages itself.
             ContentMessage::Hello(_)
             | ContentMessage::Goodbye { .. }
@@ -411,29 +414,29 @@ impl Actor {
 
     /// Passes an input to the fetcher and executes its outputs, feeding back any inputs they produce.
     fn feed(&mut self, input: Input) {
-        self.excuse_pause(tokio::time::Instant::now());
+        self.discount_suspension(tokio::time::Instant::now());
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
-            self.fetcher.handle(Instant::START + self.began.elapsed(), input);
+            self.fetcher.handle(Instant::START + self.clock_origin.elapsed(), input);
             while let Some(output) = self.fetcher.poll_output() {
-                inputs.extend(self.carry_out(output));
+                inputs.extend(self.execute(output));
             }
         }
     }
 
-    fn carry_out(&mut self, output: Output) -> Option<Input> {
+    fn execute(&mut self, output: Output) -> Option<Input> {
         match output {
-            Output::Interest { source, manifest } => self.say(source, ContentMessage::Interest { manifest }),
-            Output::NoInterest { source, manifest } => self.say(source, ContentMessage::NoInterest { manifest }),
+            Output::Interest { source, manifest } => self.send(source, ContentMessage::Interest { manifest }),
+            Output::NoInterest { source, manifest } => self.send(source, ContentMessage::NoInterest { manifest }),
             Output::AskRoot { source, request, manifest } => {
-                self.say(source, ContentMessage::AskRoot { request: request.0, manifest });
+                self.send(source, ContentMessage::AskRoot { request: request.0, manifest });
             }
             Output::AskPages { source, request, manifest, pages } => {
-                self.say(source, ContentMessage::AskPages { request: request.0, manifest, pages });
+                self.send(source, ContentMessage::AskPages { request: request.0, manifest, pages });
             }
             Output::AskChunks { source, request, manifest, chunks } => {
-                if let (Some(link), Some(holding)) = (self.links.get(&source), self.holdings.coming(manifest)) {
-                    link.ask(request, holding, chunks);
+                if let (Some(link), Some(blob)) = (self.links.get(&source), self.inventory.partial(manifest)) {
+                    link.request_chunks(request, blob, chunks);
                 }
             }
             Output::Cancel { source, request } => {
@@ -441,61 +444,61 @@ impl Actor {
                     link.cancel(request);
                 }
             }
-            Output::Leave { source, peer, fault } => self.leave(source, peer, fault),
-            Output::Look { manifest } => self.look(manifest),
-            Output::Check { manifest } => self.check(manifest),
+            Output::Leave { source, peer, fault } => self.drop_source(source, peer, fault),
+            Output::Look { manifest } => self.prepare(manifest),
+            Output::Check { manifest } => self.verify(manifest),
             Output::Seek { manifest } => self.seek(manifest),
             Output::Rest { manifest } => self.close_empty(manifest),
-            Output::State { manifest, state } => self.stands(manifest, state),
+            Output::State { manifest, state } => self.on_state_changed(manifest, state),
             Output::Slow { source, time } => debug!(source = source.0, ?time, "a download source is slow"),
         }
         None
     }
 
     /// Disconnects a source that the fetcher has dropped.
-    fn leave(&mut self, source: SourceId, peer: PeerId, fault: Fault) {
+    fn drop_source(&mut self, source: SourceId, peer: PeerId, fault: SourceFault) {
         self.contacts.dialled(peer, false, &mut self.rng);
         if let Some(link) = self.links.remove(&source) {
-            link.part(&fault.to_string());
+            link.close(&fault.to_string());
         }
-        self.telling.closed(source);
+        self.announcer.closed(source);
         self.report(ContentEvent::Left { peer, fault });
     }
 
     /// Dials the origin and other peers when no connected peer has a blob. Does nothing while neighbours are being
     /// dialled.
     fn seek(&mut self, manifest: ManifestHash) {
-        let Some(origin) = self.files.with(manifest).next().map(|update| update.origin) else { return };
+        let Some(origin) = self.files.referring_to(manifest).next().map(|update| update.origin) else { return };
         if self.contacts.is_dialling_neighbours() {
             return;
         }
-        let is_out = |peer| is_out(&self.links, &self.fetcher, peer);
-        let found = self.contacts.seek(origin, is_out, &mut self.rng);
+        let exclude = |peer| is_excluded(&self.links, &self.fetcher, peer);
+        let found = self.contacts.seek(origin, exclude, &mut self.rng);
         for (peer, addr) in found {
             self.dial(peer, addr);
         }
     }
 
-    fn stands(&mut self, manifest: ManifestHash, state: State) {
+    fn on_state_changed(&mut self, manifest: ManifestHash, state: State) {
         let now = tokio::time::Instant::now();
         let reason = match state {
             State::Waiting | State::Checking | State::Fetching => None,
             State::NoRoom => Some("not enough disk space or quota".to_owned()),
             State::NoSource(lack) => Some(lack.to_string()),
-            State::Done => return self.is_whole(manifest),
-            State::Failed(failure) => return self.failed(manifest, &explain(&failure)),
+            State::Done => return self.on_complete(manifest),
+            State::Failed(failure) => return self.on_failed(manifest, &explain(&failure)),
         };
         match reason {
-            None => drop(self.waiting.remove(&manifest)),
-            Some(reason) => match self.waiting.get_mut(&manifest) {
+            None => drop(self.stalled.remove(&manifest)),
+            Some(reason) => match self.stalled.get_mut(&manifest) {
                 Some((_, known)) => *known = reason,
-                None => drop(self.waiting.insert(manifest, (Some(now), reason))),
+                None => drop(self.stalled.insert(manifest, (Some(now), reason))),
             },
         }
     }
 }
 
 /// Whether a peer should not be dialled, because it is already connected or the fetcher avoids it.
-fn is_out(links: &BTreeMap<SourceId, Link>, fetcher: &Fetcher, peer: PeerId) -> bool {
+fn is_excluded(links: &BTreeMap<SourceId, Link>, fetcher: &Fetcher, peer: PeerId) -> bool {
     links.values().any(|link| link.peer == peer) || fetcher.avoids(peer)
 }

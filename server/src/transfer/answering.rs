@@ -12,45 +12,45 @@ use shared::wire::receipts::Receipt;
 use tokio::sync::mpsc;
 
 use crate::cluster::credentials::Credentials;
-use crate::transfer::holding::Holding;
-use crate::transfer::holdings::Holdings;
+use crate::transfer::holding::LocalBlob;
+use crate::transfer::holdings::BlobInventory;
 use crate::transfer::talk::LinkError;
 
 /// Capacity of the response queue: one response per open request, and as many refusals.
-pub(super) const ANSWER_QUEUE: usize = 2 * MAX_OPEN_REQUESTS;
+pub(super) const RESPONSE_QUEUE: usize = 2 * MAX_OPEN_REQUESTS;
 
 /// A queued response. The first field is the request ID.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Response {
     Refused(u32, Refusal),
     /// The root of a manifest.
-    Root(u32, Arc<Holding>),
+    Root(u32, Arc<LocalBlob>),
     /// A range of manifest pages.
-    Pages(u32, Arc<Holding>, Run),
+    Pages(u32, Arc<LocalBlob>, Run),
     /// A range of chunks. Chunks for which the requester sent base checksums are sent as deltas.
-    Chunks(u32, Arc<Holding>, Run, Vec<Near>),
+    Chunks(u32, Arc<LocalBlob>, Run, Vec<Near>),
     /// A signed statement that this peer stores the blob.
     Receipt(u32, Receipt),
 }
 
 /// The remote peer's requests that have not been answered yet.
 #[derive(Debug, Default)]
-pub(super) struct Open {
+pub(super) struct OpenRequests {
     /// Size in bytes by request ID.
     requests: Mutex<BTreeMap<u32, u64>>,
 }
 
 /// Handles the requests received on one transfer connection.
 #[derive(Debug)]
-pub(super) struct Answering {
-    pub(super) holdings: Arc<Holdings>,
+pub(super) struct Responder {
+    pub(super) inventory: Arc<BlobInventory>,
     /// Used to sign receipts.
     pub(super) credentials: Credentials,
-    pub(super) answers: mpsc::Sender<Answer>,
-    pub(super) open: Arc<Open>,
+    pub(super) responses: mpsc::Sender<Response>,
+    pub(super) open: Arc<OpenRequests>,
 }
 
-impl Open {
+impl OpenRequests {
     /// Removes a request. Returns `false` if it was already cancelled or answered.
     pub(super) fn take(&self, request: u32) -> bool {
         self.lock().remove(&request).is_some()
@@ -72,13 +72,13 @@ impl Open {
     }
 }
 
-impl Answering {
+impl Responder {
     /// Handles a request for a manifest's root.
     ///
     /// # Errors
     /// Fails if the response queue is full.
     pub(super) fn root(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
-        self.answer(request, manifest, |holding| Ok((0, Answer::Root(request, holding))))
+        self.respond(request, manifest, |blob| Ok((0, Response::Root(request, blob))))
     }
 
     /// Handles a request for manifest pages.
@@ -86,9 +86,9 @@ impl Answering {
     /// # Errors
     /// Fails if the response queue is full.
     pub(super) fn pages(&self, request: u32, manifest: ManifestHash, pages: Run) -> Result<(), LinkError> {
-        self.answer(request, manifest, |holding| {
-            let are_there = pages.end() <= holding.manifest.pages();
-            if are_there { Ok((0, Answer::Pages(request, holding, pages))) } else { Err(Refusal::NotAllowed) }
+        self.respond(request, manifest, |blob| {
+            let in_range = pages.end() <= blob.manifest.pages();
+            if in_range { Ok((0, Response::Pages(request, blob, pages))) } else { Err(Refusal::NotAllowed) }
         })
     }
 
@@ -103,17 +103,17 @@ impl Answering {
         chunks: Run,
         near: Vec<Near>,
     ) -> Result<(), LinkError> {
-        self.answer(request, manifest, |holding| {
-            if chunks.end() > holding.manifest.chunks() {
+        self.respond(request, manifest, |blob| {
+            if chunks.end() > blob.manifest.chunks() {
                 return Err(Refusal::NotAllowed);
             }
-            if !(chunks.first..chunks.end()).all(|chunk| holding.gives(chunk)) {
+            if !(chunks.first..chunks.end()).all(|chunk| blob.can_serve(chunk)) {
                 return Err(Refusal::Lacks);
             }
             // Queued delta base checksums also count towards the limit.
             let near_bytes: usize = near.iter().map(|near| near.sums.0.len()).sum();
-            let bytes = holding.len_bytes(chunks) + u64::try_from(near_bytes).unwrap_or(u64::MAX);
-            Ok((bytes, Answer::Chunks(request, holding, chunks, near)))
+            let bytes = blob.len_bytes(chunks) + u64::try_from(near_bytes).unwrap_or(u64::MAX);
+            Ok((bytes, Response::Chunks(request, blob, chunks, near)))
         })
     }
 
@@ -122,12 +122,12 @@ impl Answering {
     /// # Errors
     /// Fails if the response queue is full.
     pub(super) fn receipt(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
-        self.answer(request, manifest, |holding| {
-            if holding.given().is_some() {
+        self.respond(request, manifest, |blob| {
+            if blob.servable_runs().is_some() {
                 return Err(Refusal::Lacks);
             }
-            let receipt = self.credentials.receipt(holding.manifest.content(), holding.manifest.size_bytes());
-            Ok((0, Answer::Receipt(request, receipt.ok_or(Refusal::NotAllowed)?)))
+            let receipt = self.credentials.receipt(blob.manifest.content(), blob.manifest.size_bytes());
+            Ok((0, Response::Receipt(request, receipt.ok_or(Refusal::NotAllowed)?)))
         })
     }
 
@@ -136,20 +136,21 @@ impl Answering {
         self.open.take(request);
     }
 
-    fn answer(
+    fn respond(
         &self,
         request: u32,
         manifest: ManifestHash,
-        answer: impl FnOnce(Arc<Holding>) -> Result<(u64, Answer), Refusal>,
+        response: impl FnOnce(Arc<LocalBlob>) -> Result<(u64, Response), Refusal>,
     ) -> Result<(), LinkError> {
-        let found = self.holdings.find(manifest).ok_or(Refusal::Lacks);
-        let answer = found.and_then(answer).and_then(|(bytes, answer)| self.open.add(request, bytes).map(|()| answer));
-        let answer = answer.unwrap_or_else(|why| Answer::Refused(request, why));
-        self.answers.try_send(answer).map_err(|_full| LinkError::Greedy)
+        let found = self.inventory.find(manifest).ok_or(Refusal::Lacks);
+        let response =
+            found.and_then(response).and_then(|(bytes, response)| self.open.add(request, bytes).map(|()| response));
+        let response = response.unwrap_or_else(|why| Response::Refused(request, why));
+        self.responses.try_send(response).map_err(|_full| LinkError::TooManyRequests)
     }
 }
 
-impl Answer {
+impl Response {
     /// Returns the ID of the open request that this answers, or `None` for a refusal.
     pub(super) fn request(&self) -> Option<u32> {
         match self {
@@ -168,14 +169,14 @@ impl Answer {
         };
         match self {
             Self::Refused(request, why) => vec![ContentMessage::Refused { request: *request, why: *why }],
-            Self::Root(request, holding) => {
+            Self::Root(request, blob) => {
                 let root =
-                    holding.manifest.root().map(|bytes| ContentMessage::Root { request: *request, bytes: Blob(bytes) });
+                    blob.manifest.root().map(|bytes| ContentMessage::Root { request: *request, bytes: Blob(bytes) });
                 vec![or_refused(*request, root)]
             }
-            Self::Pages(request, holding, pages) => {
+            Self::Pages(request, blob, pages) => {
                 let page = |number: u32| {
-                    let bytes = Blob(holding.manifest.page_bytes(number)?);
+                    let bytes = Blob(blob.manifest.page_bytes(number)?);
                     Some(ContentMessage::Page { request: *request, number, bytes })
                 };
                 (pages.first..pages.end()).map(|number| or_refused(*request, page(number))).collect()

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{AtFlags, CWD, copy_file_range, linkat};
-use shared::content::bits::Bits;
-use shared::content::manifest::{Manifest, Place};
+use shared::content::bits::BitSet;
+use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::content::Run;
 
@@ -21,7 +21,7 @@ const READ_BYTES: usize = 256 * 1024;
 
 /// An open blob file, complete or partial.
 #[derive(Debug)]
-pub(super) struct Body {
+pub(super) struct BlobFile {
     file: File,
     /// Chunks that have been written to the file.
     written: Mutex<Written>,
@@ -38,12 +38,12 @@ pub(super) struct Body {
 #[derive(Debug)]
 enum Written {
     All,
-    Chunks(Bits),
+    Chunks(BitSet),
 }
 
-impl Body {
+impl BlobFile {
     /// Wraps the file of a complete, durable blob.
-    pub(super) fn whole(file: File) -> Self {
+    pub(super) fn complete(file: File) -> Self {
         Self::new(file, Written::All)
     }
 
@@ -51,14 +51,14 @@ impl Body {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub(super) fn make(path: &Path, size_bytes: u64) -> io::Result<Self> {
+    pub(super) fn create(path: &Path, size_bytes: u64) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
         file.set_len(size_bytes)?;
-        Ok(Self::new(file, Written::Chunks(Bits::default())))
+        Ok(Self::new(file, Written::Chunks(BitSet::default())))
     }
 
     /// Wraps a partial file in which an earlier run stored `chunks`.
-    pub(super) fn part(file: File, chunks: Bits) -> Self {
+    pub(super) fn partial(file: File, chunks: BitSet) -> Self {
         Self::new(file, Written::Chunks(chunks))
     }
 
@@ -93,10 +93,10 @@ impl Body {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub(super) fn write(&self, chunk: u32, place: &Place, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn write(&self, chunk: u32, location: &ChunkLocation, bytes: &[u8]) -> io::Result<()> {
         if !self.has(chunk) {
-            self.file.write_all_at(bytes, place.offset)?;
-            self.wrote(chunk);
+            self.file.write_all_at(bytes, location.offset)?;
+            self.mark_written(chunk);
         }
         Ok(())
     }
@@ -106,11 +106,11 @@ impl Body {
     ///
     /// # Errors
     /// Fails on an I/O error or an early end of file.
-    pub(super) fn copy(&self, chunk: u32, place: &Place, other: &File, mut from: u64) -> io::Result<()> {
+    pub(super) fn copy(&self, chunk: u32, location: &ChunkLocation, other: &File, mut from: u64) -> io::Result<()> {
         if self.has(chunk) {
             return Ok(());
         }
-        let (mut to, mut left) = (place.offset, u64::from(place.len_bytes));
+        let (mut to, mut left) = (location.offset, u64::from(location.len_bytes));
         while left > 0 {
             let len = usize::try_from(left).unwrap_or(usize::MAX);
             let copied = copy_file_range(other, Some(&mut from), &self.file, Some(&mut to), len)?;
@@ -119,11 +119,11 @@ impl Body {
             }
             left -= u64::try_from(copied).unwrap_or(left);
         }
-        self.wrote(chunk);
+        self.mark_written(chunk);
         Ok(())
     }
 
-    fn wrote(&self, chunk: u32) {
+    fn mark_written(&self, chunk: u32) {
         self.dirty.store(true, Ordering::Release);
         if let Written::Chunks(chunks) = &mut *self.lock() {
             chunks.insert(chunk);
@@ -150,7 +150,7 @@ impl Body {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub(super) fn is_right(&self, content: ContentHash) -> io::Result<bool> {
+    pub(super) fn verify(&self, content: ContentHash) -> io::Result<bool> {
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
         if !*checked {
             let (mut hasher, mut buffer, mut offset) = (blake3::Hasher::new(), vec![0; READ_BYTES], 0);
@@ -171,25 +171,25 @@ impl Body {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub(super) fn wrong_chunks(&self, manifest: &Manifest) -> io::Result<Vec<Run>> {
-        let mut wrong = Bits::default();
+    pub(super) fn corrupt_chunks(&self, manifest: &Manifest) -> io::Result<Vec<Run>> {
+        let mut corrupt = BitSet::default();
         for chunk in 0..manifest.chunks() {
-            if !self.is_chunk_right(manifest, chunk)? {
-                wrong.insert(chunk);
+            if !self.verify_chunk(manifest, chunk)? {
+                corrupt.insert(chunk);
             }
         }
-        Ok(wrong.runs().collect())
+        Ok(corrupt.runs().collect())
     }
 
     /// Whether a chunk matches its hash. Blocking.
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub(super) fn is_chunk_right(&self, manifest: &Manifest, chunk: u32) -> io::Result<bool> {
-        let Some(place) = manifest.chunk(chunk) else { return Ok(false) };
-        match self.read(place.offset, place.len_bytes) {
+    pub(super) fn verify_chunk(&self, manifest: &Manifest, chunk: u32) -> io::Result<bool> {
+        let Some(location) = manifest.chunk(chunk) else { return Ok(false) };
+        match self.read(location.offset, location.len_bytes) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
-            read => read.map(|bytes| place.hash == ChunkHash(*blake3::hash(&bytes).as_bytes())),
+            read => read.map(|bytes| location.hash == ChunkHash(*blake3::hash(&bytes).as_bytes())),
         }
     }
 
@@ -198,8 +198,8 @@ impl Body {
     /// # Errors
     /// Fails on an I/O error.
     pub(super) fn sync(&self) -> io::Result<()> {
-        let _turn = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.is_sound()?;
+        let _guard = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check_usable()?;
         if self.dirty.swap(false, Ordering::AcqRel)
             && let Err(error) = self.file.sync_data()
         {
@@ -213,7 +213,7 @@ impl Body {
     ///
     /// # Errors
     /// Fails if a sync has failed or the file was deleted. The blob must then be written to a new file.
-    pub(super) fn is_sound(&self) -> io::Result<()> {
+    pub(super) fn check_usable(&self) -> io::Result<()> {
         if self.failed.load(Ordering::Acquire) {
             return Err(io::Error::other("an earlier sync of the blob file failed"));
         }

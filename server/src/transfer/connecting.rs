@@ -16,24 +16,24 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::broker::explain;
-use crate::cluster::certificates::Speaker;
+use crate::cluster::certificates::LeafKind;
 use crate::cluster::credentials::Credentials;
 use crate::connection::bulk::{Bulk, Detached};
-use crate::connection::{Connection, HELLO_LIMIT};
+use crate::connection::{Connection, HELLO_TIMEOUT};
 use crate::dial::Resolver;
-use crate::fault_injection::Faults;
-use crate::transfer::answering::{ANSWER_QUEUE, Answering, Open};
-use crate::transfer::holdings::Holdings;
-use crate::transfer::incoming::Incoming;
+use crate::fault_injection::InjectedFaults;
+use crate::transfer::answering::{OpenRequests, RESPONSE_QUEUE, Responder};
+use crate::transfer::holdings::BlobInventory;
+use crate::transfer::incoming::RecvBuffer;
 use crate::transfer::reader::Reader;
-use crate::transfer::talk::{Asked, Event, Link, LinkError, TALK_QUEUE};
+use crate::transfer::talk::{Event, Link, LinkError, OUTGOING_QUEUE, SentRequests};
 use crate::transfer::throttle::Throttle;
 use crate::transfer::writer::Writer;
 
 /// Backoff for redialling an unreachable peer.
-const AGAIN: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_secs(30) };
+const DIAL_BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_secs(30) };
 /// Number of non-neighbours dialled at once when searching for a blob.
-const SOUGHT: usize = 3;
+const SEARCH_FANOUT: usize = 3;
 
 /// Addresses and dial state of potential blob sources.
 #[derive(Debug, Default)]
@@ -47,14 +47,14 @@ pub(super) struct Contacts {
 
 impl Contacts {
     /// Sets a neighbour's address, or removes the neighbour if `addr` is `None`.
-    pub(super) fn neighbour(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
+    pub(super) fn set_neighbour(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
         self.failed.remove(&peer);
-        put(&mut self.neighbours, peer, addr);
+        set_addr(&mut self.neighbours, peer, addr);
     }
 
     /// Sets the address of a peer from the census, or removes the peer if `addr` is `None`.
-    pub(super) fn other(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
-        put(&mut self.others, peer, addr);
+    pub(super) fn set_other(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
+        set_addr(&mut self.others, peer, addr);
         if addr.is_none() {
             self.failed.remove(&peer);
         }
@@ -64,21 +64,21 @@ impl Contacts {
         self.dialling.iter().any(|peer| self.neighbours.contains_key(peer))
     }
 
-    /// Returns the neighbours to dial now and marks them as being dialled. Skips peers that match `is_out`.
-    pub(super) fn due(&mut self, now: Instant, is_out: impl Fn(PeerId) -> bool) -> Vec<(PeerId, SocketAddr)> {
-        let may_be = |peer: &PeerId| {
+    /// Returns the neighbours to dial now and marks them as being dialled. Skips peers that match `exclude`.
+    pub(super) fn due(&mut self, now: Instant, exclude: impl Fn(PeerId) -> bool) -> Vec<(PeerId, SocketAddr)> {
+        let is_eligible = |peer: &PeerId| {
             let waits = self.failed.get(peer).is_some_and(|(_, at)| *at > now);
-            !self.dialling.contains(peer) && !waits && !is_out(*peer)
+            !self.dialling.contains(peer) && !waits && !exclude(*peer)
         };
-        let due: Vec<_> = self.neighbours.iter().filter(|(peer, _)| may_be(peer)).map(|(a, b)| (*a, *b)).collect();
+        let due: Vec<_> = self.neighbours.iter().filter(|(peer, _)| is_eligible(peer)).map(|(a, b)| (*a, *b)).collect();
         self.dialling.extend(due.iter().map(|(peer, _)| *peer));
         due
     }
 
     /// Returns the earliest time at which an unreachable neighbour may be redialled.
-    pub(super) fn next_due(&self, is_out: impl Fn(PeerId) -> bool) -> Option<Instant> {
-        let may_be = |peer: &PeerId| self.neighbours.contains_key(peer) && !self.dialling.contains(peer);
-        let waiting = self.failed.iter().filter(|(peer, _)| may_be(peer) && !is_out(**peer));
+    pub(super) fn next_due(&self, exclude: impl Fn(PeerId) -> bool) -> Option<Instant> {
+        let is_eligible = |peer: &PeerId| self.neighbours.contains_key(peer) && !self.dialling.contains(peer);
+        let waiting = self.failed.iter().filter(|(peer, _)| is_eligible(peer) && !exclude(**peer));
         waiting.map(|(_, (_, at))| *at).min()
     }
 
@@ -86,16 +86,16 @@ impl Contacts {
     pub(super) fn seek(
         &mut self,
         origin: PeerId,
-        is_out: impl Fn(PeerId) -> bool,
+        exclude: impl Fn(PeerId) -> bool,
         rng: &mut Rng,
     ) -> Vec<(PeerId, SocketAddr)> {
-        let may_be = |peer: PeerId| !self.dialling.contains(&peer) && !is_out(peer);
+        let is_eligible = |peer: PeerId| !self.dialling.contains(&peer) && !exclude(peer);
         let mut found: Vec<_> = self.others.get_key_value(&origin).into_iter().map(|(a, b)| (*a, *b)).collect();
-        found.retain(|(peer, _)| may_be(*peer));
-        let mut rest: Vec<_> = self.others.iter().filter(|(peer, _)| **peer != origin && may_be(**peer)).collect();
-        while found.len() < SOUGHT && !rest.is_empty() {
-            let place = usize::try_from(rng.below(u64::try_from(rest.len()).unwrap_or(u64::MAX))).unwrap_or(0);
-            let (peer, addr) = rest.swap_remove(place);
+        found.retain(|(peer, _)| is_eligible(*peer));
+        let mut rest: Vec<_> = self.others.iter().filter(|(peer, _)| **peer != origin && is_eligible(**peer)).collect();
+        while found.len() < SEARCH_FANOUT && !rest.is_empty() {
+            let index = usize::try_from(rng.below(u64::try_from(rest.len()).unwrap_or(u64::MAX))).unwrap_or(0);
+            let (peer, addr) = rest.swap_remove(index);
             found.push((*peer, *addr));
         }
         self.dialling.extend(found.iter().map(|(peer, _)| *peer));
@@ -108,17 +108,17 @@ impl Contacts {
         if is_reached {
             self.failed.remove(&peer);
         } else if self.neighbours.contains_key(&peer) || self.others.contains_key(&peer) {
-            let (times, at) = self.failed.entry(peer).or_insert((0, Instant::now()));
-            *at = Instant::now() + AGAIN.delay(*times, rng);
-            *times = times.saturating_add(1);
+            let (attempts, at) = self.failed.entry(peer).or_insert((0, Instant::now()));
+            *at = Instant::now() + DIAL_BACKOFF.delay(*attempts, rng);
+            *attempts = attempts.saturating_add(1);
         }
     }
 }
 
-fn put(places: &mut BTreeMap<PeerId, SocketAddr>, peer: PeerId, addr: Option<SocketAddr>) {
+fn set_addr(addrs: &mut BTreeMap<PeerId, SocketAddr>, peer: PeerId, addr: Option<SocketAddr>) {
     match addr {
-        Some(addr) => drop(places.insert(peer, addr)),
-        None => drop(places.remove(&peer)),
+        Some(addr) => drop(addrs.insert(peer, addr)),
+        None => drop(addrs.remove(&peer)),
     }
 }
 
@@ -127,8 +127,8 @@ fn put(places: &mut BTreeMap<PeerId, SocketAddr>, peer: PeerId, addr: Option<Soc
 pub(super) struct Context {
     pub(super) hello: ContentHello,
     pub(super) credentials: Credentials,
-    pub(super) faults: Faults,
-    pub(super) holdings: Arc<Holdings>,
+    pub(super) faults: InjectedFaults,
+    pub(super) inventory: Arc<BlobInventory>,
     pub(super) events: mpsc::Sender<Event>,
     /// Upload bandwidth limit.
     pub(super) up: Arc<Throttle>,
@@ -147,7 +147,7 @@ impl Context {
         };
         match opened.await {
             Ok(bulk) => self.serve(source, bulk, Some((peer, addr))).await,
-            Err(error) => drop(self.events.send(Event::Unreached { peer, reason: explain(&error) }).await),
+            Err(error) => drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await),
         }
     }
 
@@ -160,48 +160,62 @@ impl Context {
     }
 
     async fn serve(self, source: SourceId, bulk: Arc<Bulk>, dialled: Option<(PeerId, SocketAddr)>) {
-        let (answers, answer_queue) = mpsc::channel(ANSWER_QUEUE);
-        let (open, asked) = (Arc::new(Open::default()), Arc::new(Asked::default()));
+        let (responses, response_queue) = mpsc::channel(RESPONSE_QUEUE);
+        let (open, sent_requests) = (Arc::new(OpenRequests::default()), Arc::new(SentRequests::default()));
         let mut reader = Reader {
             source,
-            incoming: Incoming::new(Arc::clone(&bulk), self.down, self.faults),
-            asked: Arc::clone(&asked),
-            answering: Answering {
-                holdings: Arc::clone(&self.holdings),
+            incoming: RecvBuffer::new(Arc::clone(&bulk), self.down, self.faults),
+            sent_requests: Arc::clone(&sent_requests),
+            responder: Responder {
+                inventory: Arc::clone(&self.inventory),
                 credentials: self.credentials.clone(),
-                answers,
+                responses,
                 open: Arc::clone(&open),
             },
             events: self.events.clone(),
         };
-        let greeted = timeout(HELLO_LIMIT, greet(&self.hello, &bulk, &mut reader.incoming, dialled.is_some())).await;
+        let greeted =
+            timeout(HELLO_TIMEOUT, handshake(&self.hello, &bulk, &mut reader.incoming, dialled.is_some())).await;
         let greeted = match greeted.unwrap_or(Err(LinkError::NoHello)) {
             // The address may belong to a different peer by now.
-            Ok(peer) if dialled.is_some_and(|(dialled, _)| dialled != peer) => Err(LinkError::Another),
+            Ok(peer) if dialled.is_some_and(|(dialled, _)| dialled != peer) => Err(LinkError::WrongPeer),
             greeted => greeted,
         };
         let peer = match greeted {
             Ok(peer) => peer,
             Err(error) => {
                 if let Some((peer, _)) = dialled {
-                    drop(self.events.send(Event::Unreached { peer, reason: explain(&error) }).await);
+                    drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await);
                 }
                 return;
             }
         };
-        let (talk, said) = mpsc::channel(TALK_QUEUE);
-        let cut = self.token.child_token();
-        let link =
-            Link { peer, dialled: dialled.map(|(_, addr)| addr), talk, asked: Arc::clone(&asked), cut: cut.clone() };
+        let (outgoing, outgoing_queue) = mpsc::channel(OUTGOING_QUEUE);
+        let abort = self.token.child_token();
+        let link = Link {
+            peer,
+            dialled: dialled.map(|(_, addr)| addr),
+            outgoing,
+            sent_requests: Arc::clone(&sent_requests),
+            abort: abort.clone(),
+        };
         if self.events.send(Event::Up { source, link }).await.is_err() {
             return;
         }
         let member = bulk.member();
-        let writer = Writer { bulk, talk: said, asked, answers: answer_queue, open, up: self.up, out: Vec::new() };
+        let writer = Writer {
+            bulk,
+            outgoing: outgoing_queue,
+            sent_requests,
+            responses: response_queue,
+            open,
+            up: self.up,
+            out: Vec::new(),
+        };
         let reason = tokio::select! {
             reason = reader.run() => reason,
             written = writer.run() => written.err().unwrap_or(LinkError::Closed),
-            () = cut.cancelled() => LinkError::Closed,
+            () = abort.cancelled() => LinkError::Closed,
             () = self.credentials.parted(member) => LinkError::Revoked,
         };
         drop(self.events.send(Event::Down { source, reason }).await);
@@ -209,34 +223,34 @@ impl Context {
 }
 
 /// Exchanges and validates hello messages. Returns the remote peer's ID.
-pub(super) async fn greet(
+pub(super) async fn handshake(
     own: &ContentHello,
     bulk: &Bulk,
-    incoming: &mut Incoming,
+    incoming: &mut RecvBuffer,
     dialled: bool,
 ) -> Result<PeerId, LinkError> {
     let hello = encode(&ContentMessage::Hello(own.clone()))?;
     if dialled {
         bulk.write_all(&[&[FIRST_BYTE][..], &hello].concat()).await?;
     } else {
-        while incoming.get().is_empty() {
-            incoming.more(1).await?;
+        while incoming.buffered().is_empty() {
+            incoming.fill(1).await?;
         }
-        incoming.use_up(1);
+        incoming.consume(1);
     }
     let theirs = match incoming.message().await? {
         ContentMessage::Hello(theirs) => theirs,
         ContentMessage::Goodbye { reason } => return Err(LinkError::Goodbye(reason)),
         _ => return Err(LinkError::NoHello),
     };
-    if bulk.member().is_some_and(|member| member.disagrees(theirs.peer, Speaker::Peer).is_some()) {
-        return Err(LinkError::Another);
+    if bulk.member().is_some_and(|member| member.disagrees(theirs.peer, LeafKind::Peer).is_some()) {
+        return Err(LinkError::WrongPeer);
     }
-    incoming.comes_from(theirs.peer, own.peer).await;
+    incoming.set_remote(theirs.peer, own.peer).await;
     let error = if (theirs.major, &theirs.cluster) != (own.major, &own.cluster) {
-        LinkError::Stranger
+        LinkError::Incompatible
     } else if theirs.peer == own.peer {
-        LinkError::Myself
+        LinkError::SelfConnection
     } else if dialled {
         return Ok(theirs.peer);
     } else {

@@ -8,55 +8,55 @@ use shared::wire::update::FileUpdate;
 
 /// The latest version of each file with content, indexed by file and by blob.
 #[derive(Debug, Default)]
-pub(super) struct Files {
+pub(super) struct BlobRefs {
     newest: BTreeMap<FileId, Arc<FileUpdate>>,
     /// The files that refer to each blob.
-    users: BTreeMap<ManifestHash, BTreeSet<FileId>>,
+    refs: BTreeMap<ManifestHash, BTreeSet<FileId>>,
 }
 
 /// The effect of a file update on blob references.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Turn {
+pub(super) struct RefChange {
     /// A blob that gained its first reference.
-    pub(super) begun: Option<ManifestHash>,
+    pub(super) added: Option<ManifestHash>,
     /// A blob that lost its last reference.
-    pub(super) ended: Option<ManifestHash>,
+    pub(super) released: Option<ManifestHash>,
 }
 
-impl Files {
+impl BlobRefs {
     /// Applies a new version or the deletion of a file.
-    pub(super) fn take(&mut self, update: Arc<FileUpdate>) -> Turn {
+    pub(super) fn apply(&mut self, update: Arc<FileUpdate>) -> RefChange {
         let file = update.file.clone();
         let content = update.manifest.filter(|_| !update.deleted && update.content.is_some());
-        let former = match content {
+        let previous = match content {
             Some(_) => self.newest.insert(file.clone(), update),
             None => self.newest.remove(&file),
         };
-        let former = former.and_then(|former| former.manifest);
-        if former == content {
-            return Turn::default();
+        let previous = previous.and_then(|previous| previous.manifest);
+        if previous == content {
+            return RefChange::default();
         }
-        let mut turn = Turn::default();
+        let mut change = RefChange::default();
         if let Some(name) = content {
-            let users = self.users.entry(name).or_default();
-            turn.begun = users.is_empty().then_some(name);
-            users.insert(file.clone());
+            let refs = self.refs.entry(name).or_default();
+            change.added = refs.is_empty().then_some(name);
+            refs.insert(file.clone());
         }
-        if let Some(name) = former
-            && let Some(users) = self.users.get_mut(&name)
+        if let Some(name) = previous
+            && let Some(refs) = self.refs.get_mut(&name)
         {
-            users.remove(&file);
-            if users.is_empty() {
-                self.users.remove(&name);
-                turn.ended = Some(name);
+            refs.remove(&file);
+            if refs.is_empty() {
+                self.refs.remove(&name);
+                change.released = Some(name);
             }
         }
-        turn
+        change
     }
 
     /// Returns the files that refer to a blob.
-    pub(super) fn with(&self, name: ManifestHash) -> impl Iterator<Item = &Arc<FileUpdate>> {
-        self.users.get(&name).into_iter().flatten().filter_map(|file| self.newest.get(file))
+    pub(super) fn referring_to(&self, name: ManifestHash) -> impl Iterator<Item = &Arc<FileUpdate>> {
+        self.refs.get(&name).into_iter().flatten().filter_map(|file| self.newest.get(file))
     }
 }
 
@@ -79,16 +79,19 @@ mod tests {
 
     #[test]
     fn blob_is_needed_while_a_file_refers_to_it() {
-        let mut files = Files::default();
-        let turn = |begun: Option<u8>, ended: Option<u8>| Turn { begun: begun.map(name), ended: ended.map(name) };
-        assert_eq!(files.take(update("a", 1, Some(1))), turn(Some(1), None));
-        assert_eq!(files.take(update("b", 1, Some(1))), turn(None, None), "already referenced");
-        assert_eq!(files.take(update("a", 2, Some(2))), turn(Some(2), None), "b still refers to blob 1");
-        assert_eq!(files.take(update("b", 2, Some(2))), turn(None, Some(1)));
-        assert_eq!(files.take(update("b", 3, Some(2))), turn(None, None), "a new name");
-        assert_eq!(files.with(name(2)).count(), 2);
-        assert_eq!(files.take(update("a", 3, None)), turn(None, None));
-        assert_eq!(files.take(update("b", 4, None)), turn(None, Some(2)));
-        assert_eq!(files.with(name(2)).count(), 0);
+        let mut files = BlobRefs::default();
+        let change = |added: Option<u8>, released: Option<u8>| RefChange {
+            added: added.map(name),
+            released: released.map(name),
+        };
+        assert_eq!(files.apply(update("a", 1, Some(1))), change(Some(1), None));
+        assert_eq!(files.apply(update("b", 1, Some(1))), change(None, None), "already referenced");
+        assert_eq!(files.apply(update("a", 2, Some(2))), change(Some(2), None), "b still refers to blob 1");
+        assert_eq!(files.apply(update("b", 2, Some(2))), change(None, Some(1)));
+        assert_eq!(files.apply(update("b", 3, Some(2))), change(None, None), "a new name");
+        assert_eq!(files.referring_to(name(2)).count(), 2);
+        assert_eq!(files.apply(update("a", 3, None)), change(None, None));
+        assert_eq!(files.apply(update("b", 4, None)), change(None, Some(2)));
+        assert_eq!(files.referring_to(name(2)).count(), 0);
     }
 }

@@ -8,56 +8,56 @@ use shared::wire::content::{ContentMessage, frame};
 use tokio::time::{Instant, timeout};
 
 use crate::connection::bulk::Bulk;
-use crate::fault_injection::{Faults, Way};
+use crate::fault_injection::{InjectedFaults, LinkFaults};
 use crate::transfer::talk::LinkError;
 use crate::transfer::throttle::Throttle;
 
 /// Buffer size while only control messages arrive.
 const SMALL_BYTES: usize = 16 * 1024;
 /// Read-ahead beyond the requested bytes, to reduce system calls.
-const AHEAD_BYTES: usize = 256 * 1024;
+const READ_AHEAD_BYTES: usize = 256 * 1024;
 /// Idle time before a large buffer is freed. Reallocating it for every response costs a sixth of the transfer time.
-const KEEP_ROOM: Duration = Duration::from_secs(1);
+const SHRINK_AFTER: Duration = Duration::from_secs(1);
 /// A read faster than this is assumed to return data already buffered by the socket. Well below typical injected
 /// latency.
-const AT_ONCE: Duration = Duration::from_millis(1);
+const BUFFERED_READ_TIME: Duration = Duration::from_millis(1);
 
 /// A contiguous receive buffer that applies the bandwidth limit and injected faults.
 #[derive(Debug)]
-pub(super) struct Incoming {
+pub(super) struct RecvBuffer {
     from: Arc<Bulk>,
     /// Download bandwidth limit.
     down: Arc<Throttle>,
     bytes: Vec<u8>,
     start: usize,
     end: usize,
-    faults: Faults,
-    way: Option<Way>,
+    faults: InjectedFaults,
+    link_faults: Option<LinkFaults>,
     /// Arrival time of data that is still subject to injected latency.
-    came_at: Option<Instant>,
+    received_at: Option<Instant>,
 }
 
-impl Incoming {
-    pub(super) fn new(from: Arc<Bulk>, down: Arc<Throttle>, faults: Faults) -> Self {
-        Self { from, down, bytes: Vec::new(), start: 0, end: 0, faults, way: None, came_at: None }
+impl RecvBuffer {
+    pub(super) fn new(from: Arc<Bulk>, down: Arc<Throttle>, faults: InjectedFaults) -> Self {
+        Self { from, down, bytes: Vec::new(), start: 0, end: 0, faults, link_faults: None, received_at: None }
     }
 
     /// Sets the link's endpoints for fault injection and waits out any delay on the hello.
-    pub(super) async fn comes_from(&mut self, other: PeerId, me: PeerId) {
-        self.way = self.faults.way([other, me]);
-        self.came_at = Some(Instant::now());
-        self.arrive().await;
+    pub(super) async fn set_remote(&mut self, other: PeerId, me: PeerId) {
+        self.link_faults = self.faults.way([other, me]);
+        self.received_at = Some(Instant::now());
+        self.apply_faults().await;
     }
 
     /// Waits until injected faults allow the buffered data to be delivered. Cancel safe.
-    async fn arrive(&mut self) {
+    async fn apply_faults(&mut self) {
         // Boxed to keep this rare path from enlarging the future.
-        match (&mut self.way, self.came_at) {
-            (Some(way), Some(came_at)) if way.is_harmed() => Box::pin(way.pass(came_at)).await,
-            (Some(way), None) if way.is_harmed() => Box::pin(way.open()).await,
+        match (&mut self.link_faults, self.received_at) {
+            (Some(link), Some(received_at)) if link.is_harmed() => Box::pin(link.pass(received_at)).await,
+            (Some(link), None) if link.is_harmed() => Box::pin(link.open()).await,
             _ => {}
         }
-        self.came_at = None;
+        self.received_at = None;
     }
 
     /// Reads the next message. Cancel safe.
@@ -66,27 +66,27 @@ impl Incoming {
     /// Fails if the connection ends or the frame is invalid.
     pub(super) async fn message(&mut self) -> Result<ContentMessage, LinkError> {
         loop {
-            self.arrive().await;
-            if let Some((message, taken)) = frame::read(self.get())? {
-                self.use_up(taken);
+            self.apply_faults().await;
+            if let Some((message, taken)) = frame::read(self.buffered())? {
+                self.consume(taken);
                 return Ok(message);
             }
-            self.more_or_rest().await?;
+            self.fill_or_shrink().await?;
         }
     }
 
     /// Returns the unconsumed bytes.
-    pub(super) fn get(&self) -> &[u8] {
+    pub(super) fn buffered(&self) -> &[u8] {
         self.bytes.get(self.start..self.end).unwrap_or_default()
     }
 
     /// Returns the first `len_bytes` unconsumed bytes, or an empty slice if there are fewer.
     pub(super) fn first(&self, len_bytes: u32) -> &[u8] {
-        self.get().get(..usize::try_from(len_bytes).unwrap_or(usize::MAX)).unwrap_or_default()
+        self.buffered().get(..usize::try_from(len_bytes).unwrap_or(usize::MAX)).unwrap_or_default()
     }
 
     /// Discards the first `count` buffered bytes.
-    pub(super) fn use_up(&mut self, count: usize) {
+    pub(super) fn consume(&mut self, count: usize) {
         self.start = self.start.saturating_add(count).min(self.end);
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
@@ -97,34 +97,34 @@ impl Incoming {
     ///
     /// # Errors
     /// Fails if the connection is closed or broken.
-    pub(super) async fn more(&mut self, wanted: usize) -> Result<(), LinkError> {
-        self.make_room(wanted);
+    pub(super) async fn fill(&mut self, wanted: usize) -> Result<(), LinkError> {
+        self.reserve(wanted);
         // Keep throttled reads small, so that the sender does not appear stalled.
-        let room = u64::try_from(self.bytes.len() - self.end).unwrap_or(u64::MAX);
-        let piece = usize::try_from(self.down.piece(room)).unwrap_or(usize::MAX);
-        let asked_at = Instant::now();
+        let spare = u64::try_from(self.bytes.len() - self.end).unwrap_or(u64::MAX);
+        let piece = usize::try_from(self.down.batch_size(spare)).unwrap_or(usize::MAX);
+        let started_at = Instant::now();
         let count = self.from.read(self.bytes.get_mut(self.end..self.end + piece).unwrap_or_default()).await?;
         // Data already in the socket was delayed together with the preceding data.
-        if self.way.is_some() && asked_at.elapsed() >= AT_ONCE {
-            self.came_at = Some(Instant::now());
+        if self.link_faults.is_some() && started_at.elapsed() >= BUFFERED_READ_TIME {
+            self.received_at = Some(Instant::now());
         }
         self.end += count;
-        self.arrive().await;
+        self.apply_faults().await;
         if count == 0 {
             return Err(LinkError::Closed);
         }
-        self.down.pass(u64::try_from(count).unwrap_or(u64::MAX)).await;
+        self.down.acquire(u64::try_from(count).unwrap_or(u64::MAX)).await;
         Ok(())
     }
 
     /// Reads once from the socket, freeing a large buffer if the connection is idle.
-    async fn more_or_rest(&mut self) -> Result<(), LinkError> {
-        let wanted = self.get().len() + 1;
+    async fn fill_or_shrink(&mut self) -> Result<(), LinkError> {
+        let wanted = self.buffered().len() + 1;
         if self.bytes.len() <= SMALL_BYTES {
-            return self.more(wanted).await;
+            return self.fill(wanted).await;
         }
-        let read = timeout(KEEP_ROOM, self.more(wanted)).await;
-        if read.is_err() && self.get().is_empty() {
+        let read = timeout(SHRINK_AFTER, self.fill(wanted)).await;
+        if read.is_err() && self.buffered().is_empty() {
             self.bytes = Vec::new();
         }
         read.unwrap_or(Ok(()))
@@ -134,21 +134,21 @@ impl Incoming {
     ///
     /// # Errors
     /// Fails if the connection ends first.
-    pub(super) async fn pass_over(&mut self, len_bytes: u32) -> Result<(), LinkError> {
+    pub(super) async fn skip(&mut self, len_bytes: u32) -> Result<(), LinkError> {
         let mut left = usize::try_from(len_bytes).unwrap_or(usize::MAX);
         loop {
-            let here = self.get().len().min(left);
-            self.use_up(here);
-            left -= here;
+            let available = self.buffered().len().min(left);
+            self.consume(available);
+            left -= available;
             if left == 0 {
                 return Ok(());
             }
-            self.more(1).await?;
+            self.fill(1).await?;
         }
     }
 
-    fn make_room(&mut self, wanted: usize) {
-        let capacity = if wanted > SMALL_BYTES { wanted + AHEAD_BYTES } else { SMALL_BYTES };
+    fn reserve(&mut self, wanted: usize) {
+        let capacity = if wanted > SMALL_BYTES { wanted + READ_AHEAD_BYTES } else { SMALL_BYTES };
         if self.start + wanted > self.bytes.len() || self.end == self.bytes.len() {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);

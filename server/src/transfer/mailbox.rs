@@ -12,18 +12,18 @@ use tokio::sync::Notify;
 use crate::connection::bulk::Detached;
 
 /// Maximum queued connections; further ones are closed. Matches the listener's handshake limit.
-const CONNECTIONS: usize = 64;
+const MAX_QUEUED_CONNECTIONS: usize = 64;
 
 /// Coalesces changes until the transfer actor collects them.
 #[derive(Debug, Default)]
 pub struct Mailbox {
-    news: Mutex<News>,
-    came: Notify,
+    pending: Mutex<PendingChanges>,
+    notify: Notify,
 }
 
 /// The changes accumulated since the mailbox was last read.
 #[derive(Debug, Default)]
-pub(super) struct News {
+pub(super) struct PendingChanges {
     /// The latest version of each changed file.
     pub(super) files: BTreeMap<FileId, Arc<FileUpdate>>,
     /// Addresses of neighbours that serve blobs. `None` marks a removal.
@@ -37,44 +37,44 @@ pub(super) struct News {
 impl Mailbox {
     /// Posts a new version of a file.
     pub fn changed(&self, update: &Arc<FileUpdate>) {
-        self.put(|news| drop(news.files.insert(update.file.clone(), Arc::clone(update))));
+        self.put(|pending| drop(pending.files.insert(update.file.clone(), Arc::clone(update))));
     }
 
     /// Posts the address of a neighbour that serves blobs, or `None` if it disconnected.
     pub fn neighbour(&self, peer: PeerId, addr: Option<SocketAddr>) {
-        self.put(|news| {
-            news.neighbours.insert(peer, addr);
+        self.put(|pending| {
+            pending.neighbours.insert(peer, addr);
         });
     }
 
     /// Posts the address of a peer from the census, or `None` if it left.
     pub fn told(&self, peer: PeerId, addr: Option<SocketAddr>) {
-        self.put(|news| {
-            news.others.insert(peer, addr);
+        self.put(|pending| {
+            pending.others.insert(peer, addr);
         });
     }
 
     /// Queues an incoming connection, or closes it if the queue is full.
     pub(super) fn connected(&self, connection: Detached) {
-        self.put(|news| {
-            if news.connections.len() < CONNECTIONS {
-                news.connections.push(connection);
+        self.put(|pending| {
+            if pending.connections.len() < MAX_QUEUED_CONNECTIONS {
+                pending.connections.push(connection);
             }
         });
     }
 
     /// Waits for changes and takes all of them. Cancel safe.
-    pub(super) async fn next(&self) -> News {
-        self.came.notified().await;
+    pub(super) async fn next(&self) -> PendingChanges {
+        self.notify.notified().await;
         std::mem::take(&mut *self.lock())
     }
 
-    fn put(&self, put: impl FnOnce(&mut News)) {
+    fn put(&self, put: impl FnOnce(&mut PendingChanges)) {
         put(&mut self.lock());
-        self.came.notify_one();
+        self.notify.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, News> {
-        self.news.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, PendingChanges> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shared::content::io::Fault;
+use shared::content::io::SourceFault;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::contents::fault::Inode;
 
 /// Minimum interval between progress events for one blob.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An event about a peer's blob downloads or storage.
 #[derive(Debug, Clone)]
@@ -55,7 +55,7 @@ pub enum ContentEvent {
         read: Inode,
     },
     /// A peer was dropped as a download source.
-    Left { peer: PeerId, fault: Fault },
+    Left { peer: PeerId, fault: SourceFault },
 }
 
 /// Callback that receives transfer events.
@@ -71,23 +71,23 @@ impl fmt::Debug for Reporter {
 /// Tracks the progress of active downloads.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    ways: BTreeMap<ManifestHash, Way>,
+    downloads: BTreeMap<ManifestHash, Download>,
     /// Downloads with unreported progress, usually a small subset.
-    untold: BTreeSet<ManifestHash>,
+    unreported: BTreeSet<ManifestHash>,
 }
 
 #[derive(Debug)]
-struct Way {
-    began: Instant,
-    told_at: Instant,
+struct Download {
+    started_at: Instant,
+    reported_at: Instant,
     new_bytes: u64,
-    all_bytes: u64,
+    total_bytes: u64,
     from: BTreeSet<PeerId>,
 }
 
 /// A download's progress since the previous report.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Step {
+pub(super) struct ProgressReport {
     pub(super) manifest: ManifestHash,
     pub(super) bytes_per_second: u64,
     /// Peers that sent data.
@@ -97,43 +97,52 @@ pub(super) struct Step {
 impl Progress {
     /// Starts tracking a download.
     pub(super) fn begin(&mut self, manifest: ManifestHash, now: Instant) {
-        let way = Way { began: now, told_at: now, new_bytes: 0, all_bytes: 0, from: BTreeSet::new() };
-        self.ways.entry(manifest).or_insert(way);
+        let download =
+            Download { started_at: now, reported_at: now, new_bytes: 0, total_bytes: 0, from: BTreeSet::new() };
+        self.downloads.entry(manifest).or_insert(download);
     }
 
     /// Records bytes received from a peer.
-    pub(super) fn came(&mut self, manifest: ManifestHash, from: PeerId, bytes: u32) {
-        if let Some(way) = self.ways.get_mut(&manifest) {
-            self.untold.insert(manifest);
-            way.new_bytes += u64::from(bytes);
-            way.all_bytes += u64::from(bytes);
-            way.from.insert(from);
+    pub(super) fn record(&mut self, manifest: ManifestHash, from: PeerId, bytes: u32) {
+        if let Some(download) = self.downloads.get_mut(&manifest) {
+            self.unreported.insert(manifest);
+            download.new_bytes += u64::from(bytes);
+            download.total_bytes += u64::from(bytes);
+            download.from.insert(from);
         }
     }
 
     /// Stops tracking a download. Returns its duration and the total bytes received.
     pub(super) fn end(&mut self, manifest: ManifestHash, now: Instant) -> (Duration, u64) {
-        self.untold.remove(&manifest);
-        self.ways.remove(&manifest).map_or((Duration::ZERO, 0), |way| (now - way.began, way.all_bytes))
+        self.unreported.remove(&manifest);
+        self.downloads
+            .remove(&manifest)
+            .map_or((Duration::ZERO, 0), |download| (now - download.started_at, download.total_bytes))
     }
 
     /// Returns the time of the next progress report.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.untold.iter().filter_map(|name| self.ways.get(name)).map(|way| way.told_at + TELL_EVERY).min()
+        self.unreported
+            .iter()
+            .filter_map(|name| self.downloads.get(name))
+            .map(|download| download.reported_at + REPORT_INTERVAL)
+            .min()
     }
 
     /// Takes the progress reports that are due.
-    pub(super) fn due(&mut self, now: Instant) -> Vec<Step> {
-        let is_due = |name: &ManifestHash| self.ways.get(name).is_some_and(|way| way.told_at + TELL_EVERY <= now);
-        let due: Vec<_> = self.untold.extract_if(.., is_due).collect();
-        let step = |manifest: ManifestHash| {
-            let way = self.ways.get_mut(&manifest)?;
-            let millis = u64::try_from((now - way.told_at).as_millis()).unwrap_or(u64::MAX).max(1);
-            let bytes_per_second = std::mem::take(&mut way.new_bytes).saturating_mul(1000) / millis;
-            way.told_at = now;
-            let from = std::mem::take(&mut way.from).into_iter().collect();
-            Some(Step { manifest, bytes_per_second, from })
+    pub(super) fn due(&mut self, now: Instant) -> Vec<ProgressReport> {
+        let is_due = |name: &ManifestHash| {
+            self.downloads.get(name).is_some_and(|download| download.reported_at + REPORT_INTERVAL <= now)
         };
-        due.into_iter().filter_map(step).collect()
+        let due: Vec<_> = self.unreported.extract_if(.., is_due).collect();
+        let report = |manifest: ManifestHash| {
+            let download = self.downloads.get_mut(&manifest)?;
+            let millis = u64::try_from((now - download.reported_at).as_millis()).unwrap_or(u64::MAX).max(1);
+            let bytes_per_second = std::mem::take(&mut download.new_bytes).saturating_mul(1000) / millis;
+            download.reported_at = now;
+            let from = std::mem::take(&mut download.from).into_iter().collect();
+            Some(ProgressReport { manifest, bytes_per_second, from })
+        };
+        due.into_iter().filter_map(report).collect()
     }
 }

@@ -7,30 +7,30 @@ use std::time::Duration;
 
 use shared::content::io::{RequestId, SourceId};
 use shared::content::leaves;
-use shared::content::manifest::Place;
+use shared::content::manifest::ChunkLocation;
 use shared::ids::ChunkHash;
 use shared::wire::content::{ContentMessage, Run};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::transfer::answering::Answering;
-use crate::transfer::holding::Holding;
-use crate::transfer::incoming::Incoming;
-use crate::transfer::talk::{Asked, Came, Coming, Event, LinkError};
+use crate::transfer::answering::Responder;
+use crate::transfer::holding::LocalBlob;
+use crate::transfer::incoming::RecvBuffer;
+use crate::transfer::talk::{Destination, Event, LinkError, Received, SentRequests};
 
 /// Interval between progress events while a chunk arrives slowly. Well below the fetcher's stall timeout.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Idle time after which a connection is closed, to free the slots of vanished peers. Either side can reconnect.
-const QUIET: Duration = Duration::from_mins(10);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The reading half of a transfer connection.
 #[derive(Debug)]
 pub(super) struct Reader {
     /// Identifies this connection to the fetcher.
     pub(super) source: SourceId,
-    pub(super) incoming: Incoming,
-    pub(super) asked: Arc<Asked>,
-    pub(super) answering: Answering,
+    pub(super) incoming: RecvBuffer,
+    pub(super) sent_requests: Arc<SentRequests>,
+    pub(super) responder: Responder,
     pub(super) events: mpsc::Sender<Event>,
 }
 
@@ -38,10 +38,10 @@ impl Reader {
     /// Reads until the connection ends and returns the reason.
     pub(super) async fn run(mut self) -> LinkError {
         loop {
-            let done = match timeout(QUIET, self.incoming.message()).await {
-                Ok(Ok(message)) => self.heard(message).await,
+            let done = match timeout(IDLE_TIMEOUT, self.incoming.message()).await {
+                Ok(Ok(message)) => self.handle_message(message).await,
                 Ok(Err(error)) => Err(error),
-                Err(_elapsed) => Err(LinkError::Quiet),
+                Err(_elapsed) => Err(LinkError::IdleTimeout),
             };
             if let Err(error) = done {
                 return error;
@@ -49,38 +49,38 @@ impl Reader {
         }
     }
 
-    async fn heard(&mut self, message: ContentMessage) -> Result<(), LinkError> {
+    async fn handle_message(&mut self, message: ContentMessage) -> Result<(), LinkError> {
         match message {
             ContentMessage::Chunks { len_bytes, request, chunks } => {
-                match self.asked.comes(RequestId(request), chunks, len_bytes, None)? {
-                    Some(coming) => self.chunks(RequestId(request), chunks, &coming.holding).await,
-                    None => self.incoming.pass_over(len_bytes).await,
+                match self.sent_requests.match_response(RequestId(request), chunks, len_bytes, None)? {
+                    Some(destination) => self.receive_chunks(RequestId(request), chunks, &destination.blob).await,
+                    None => self.incoming.skip(len_bytes).await,
                 }
             }
             ContentMessage::Leaves { len_bytes, request, chunk, leaves } => {
                 let chunks = Run { first: chunk, count: 1 };
-                match self.asked.comes(RequestId(request), chunks, len_bytes, Some(&leaves))? {
-                    Some(coming) => self.leaves(RequestId(request), chunk, &coming, &leaves).await,
-                    None => self.incoming.pass_over(len_bytes).await,
+                match self.sent_requests.match_response(RequestId(request), chunks, len_bytes, Some(&leaves))? {
+                    Some(destination) => self.receive_delta(RequestId(request), chunk, &destination, &leaves).await,
+                    None => self.incoming.skip(len_bytes).await,
                 }
             }
-            ContentMessage::Unknown { len_bytes, .. } => self.incoming.pass_over(len_bytes).await,
-            ContentMessage::AskRoot { request, manifest } => self.answering.root(request, manifest),
-            ContentMessage::AskPages { request, manifest, pages } => self.answering.pages(request, manifest, pages),
+            ContentMessage::Unknown { len_bytes, .. } => self.incoming.skip(len_bytes).await,
+            ContentMessage::AskRoot { request, manifest } => self.responder.root(request, manifest),
+            ContentMessage::AskPages { request, manifest, pages } => self.responder.pages(request, manifest, pages),
             ContentMessage::AskChunks { request, manifest, chunks, near } => {
-                self.answering.chunks(request, manifest, chunks, near)
+                self.responder.chunks(request, manifest, chunks, near)
             }
-            ContentMessage::AskReceipt { request, manifest } => self.answering.receipt(request, manifest),
+            ContentMessage::AskReceipt { request, manifest } => self.responder.receipt(request, manifest),
             ContentMessage::Cancel { request } => {
-                self.answering.cancel(request);
+                self.responder.cancel(request);
                 Ok(())
             }
             ContentMessage::Goodbye { reason } => Err(LinkError::Goodbye(reason)),
             ContentMessage::Hello(_) => Err(LinkError::NoHello),
-            ContentMessage::Receipt { .. } => Err(LinkError::Unasked),
+            ContentMessage::Receipt { .. } => Err(LinkError::Unsolicited),
             ContentMessage::Refused { request, .. } => {
-                self.asked.end(RequestId(request));
-                self.tell(Event::Said { source: self.source, message }).await
+                self.sent_requests.abandon(RequestId(request));
+                self.emit(Event::Message { source: self.source, message }).await
             }
             ContentMessage::Interest { .. }
             | ContentMessage::NoInterest { .. }
@@ -88,99 +88,100 @@ impl Reader {
             | ContentMessage::Gone { .. }
             | ContentMessage::Root { .. }
             | ContentMessage::Page { .. }
-            | ContentMessage::Damaged { .. } => self.tell(Event::Said { source: self.source, message }).await,
+            | ContentMessage::Damaged { .. } => self.emit(Event::Message { source: self.source, message }).await,
         }
     }
 
-    async fn tell(&self, event: Event) -> Result<(), LinkError> {
+    async fn emit(&self, event: Event) -> Result<(), LinkError> {
         // Close the connection if the transfer actor has stopped.
         self.events.send(event).await.map_err(|_gone| LinkError::Closed)
     }
 
-    async fn chunks(&mut self, request: RequestId, chunks: Run, holding: &Holding) -> Result<(), LinkError> {
+    async fn receive_chunks(&mut self, request: RequestId, chunks: Run, blob: &LocalBlob) -> Result<(), LinkError> {
         for number in chunks.first..chunks.end() {
-            let place = holding.manifest.chunk(number).ok_or(LinkError::Unasked)?;
-            let told = self.gather(request, place.len_bytes).await?;
-            let bytes = self.incoming.first(place.len_bytes);
-            let kept = keep(holding, number, &place, bytes);
-            self.incoming.use_up(bytes.len());
-            self.came(request, place.len_bytes - told, holding, number, place.len_bytes, kept).await?;
+            let location = blob.manifest.chunk(number).ok_or(LinkError::Unsolicited)?;
+            let reported = self.buffer_exact(request, location.len_bytes).await?;
+            let bytes = self.incoming.first(location.len_bytes);
+            let stored = verify_and_store(blob, number, &location, bytes);
+            self.incoming.consume(bytes.len());
+            self.report_chunk(request, location.len_bytes - reported, blob, number, location.len_bytes, stored).await?;
         }
         Ok(())
     }
 
     /// Receives a chunk as a delta: only the leaves that differ from the previous version.
-    async fn leaves(
+    async fn receive_delta(
         &mut self,
         request: RequestId,
         number: u32,
-        coming: &Coming,
+        destination: &Destination,
         leaves: &[Run],
     ) -> Result<(), LinkError> {
-        let holding = &coming.holding;
-        let place = holding.manifest.chunk(number).ok_or(LinkError::Unasked)?;
-        let len_bytes = leaves::len_bytes(leaves, place.len_bytes);
-        let told = self.gather(request, len_bytes).await?;
+        let blob = &destination.blob;
+        let location = blob.manifest.chunk(number).ok_or(LinkError::Unsolicited)?;
+        let len_bytes = leaves::len_bytes(leaves, location.len_bytes);
+        let reported = self.buffer_exact(request, len_bytes).await?;
         let new = self.incoming.first(len_bytes);
-        let kept = holding.former_bytes(number).and_then(|mut bytes| {
+        let stored = blob.read_base(number).and_then(|mut bytes| {
             leaves::put(&mut bytes, leaves, new);
-            let is_right = keep(holding, number, &place, &bytes)?;
+            let is_valid = verify_and_store(blob, number, &location, &bytes)?;
             // Do not blame the sender if the local delta base has changed.
-            if !is_right && holding.near(number) != coming.near {
+            if !is_valid && blob.base_checksums(number) != destination.base_checksums {
                 return Err(io::Error::other("the previous version changed on disk during a delta transfer"));
             }
-            Ok(is_right)
+            Ok(is_valid)
         });
-        self.incoming.use_up(new.len());
+        self.incoming.consume(new.len());
         // Credit the source with the whole chunk, for its throughput estimate and request window.
-        self.came(request, place.len_bytes - told, holding, number, len_bytes, kept).await
+        self.report_chunk(request, location.len_bytes - reported, blob, number, len_bytes, stored).await
     }
 
     /// Reports the result of verifying and storing a chunk to the transfer actor.
-    async fn came(
+    async fn report_chunk(
         &self,
         request: RequestId,
         bytes: u32,
-        holding: &Holding,
+        blob: &LocalBlob,
         number: u32,
-        moved_bytes: u32,
-        kept: io::Result<bool>,
+        transferred_bytes: u32,
+        stored: io::Result<bool>,
     ) -> Result<(), LinkError> {
-        let manifest = holding.manifest.name();
-        match kept {
-            Ok(is_right) => {
-                let chunk = Some(Came { manifest, number, moved_bytes, is_right });
-                self.tell(Event::Came { source: self.source, request, bytes, chunk }).await
+        let manifest = blob.manifest.name();
+        match stored {
+            Ok(is_valid) => {
+                let chunk = Some(Received { manifest, number, transferred_bytes, is_valid });
+                self.emit(Event::Received { source: self.source, request, bytes, chunk }).await
             }
             Err(error) => {
-                self.tell(Event::DiskFailed { manifest, error }).await?;
+                self.emit(Event::DiskFailed { manifest, error }).await?;
                 Err(LinkError::Closed)
             }
         }
     }
 
     /// Waits until `len_bytes` bytes are buffered. Returns how many were already reported as progress.
-    async fn gather(&mut self, request: RequestId, len_bytes: u32) -> Result<u32, LinkError> {
+    async fn buffer_exact(&mut self, request: RequestId, len_bytes: u32) -> Result<u32, LinkError> {
         let wanted = usize::try_from(len_bytes).unwrap_or(usize::MAX);
-        let (mut told, mut told_at) = (0, Instant::now());
-        while self.incoming.get().len() < wanted {
-            self.incoming.more(wanted).await?;
-            let here = u32::try_from(self.incoming.get().len()).unwrap_or(u32::MAX);
-            if here < len_bytes && told_at.elapsed() >= TELL_EVERY {
-                self.tell(Event::Came { source: self.source, request, bytes: here - told, chunk: None }).await?;
-                (told, told_at) = (here, Instant::now());
+        let (mut reported, mut reported_at) = (0, Instant::now());
+        while self.incoming.buffered().len() < wanted {
+            self.incoming.fill(wanted).await?;
+            let buffered = u32::try_from(self.incoming.buffered().len()).unwrap_or(u32::MAX);
+            if buffered < len_bytes && reported_at.elapsed() >= PROGRESS_INTERVAL {
+                self.emit(Event::Received { source: self.source, request, bytes: buffered - reported, chunk: None })
+                    .await?;
+                (reported, reported_at) = (buffered, Instant::now());
             }
         }
-        Ok(told)
+        Ok(reported)
     }
 }
 
 /// Stores a chunk if it matches its hash, and returns whether it did. Blocking.
-fn keep(holding: &Holding, number: u32, place: &Place, bytes: &[u8]) -> io::Result<bool> {
-    let is_right = place.hash == ChunkHash(*blake3::hash(bytes).as_bytes());
-    if is_right {
-        holding.body.write(number, place, bytes)?;
-        holding.add(number);
+fn verify_and_store(blob: &LocalBlob, number: u32, location: &ChunkLocation, bytes: &[u8]) -> io::Result<bool> {
+    let is_valid = location.hash == ChunkHash(*blake3::hash(bytes).as_bytes());
+    if is_valid {
+        blob.body.write(number, location, bytes)?;
+        blob.add(number);
     }
-    Ok(is_right)
+    Ok(is_valid)
 }

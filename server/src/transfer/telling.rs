@@ -9,36 +9,36 @@ use shared::ids::ManifestHash;
 use shared::wire::content::{ContentMessage, HAVE_EVERY_MS, Held, MAX_INTERESTS, MAX_RUNS, Run};
 use tokio::time::Instant;
 
-use crate::transfer::holding::Holding;
+use crate::transfer::holding::LocalBlob;
 
 /// Tracks which chunks have been announced on each connection.
 #[derive(Debug, Default)]
-pub(super) struct Telling {
+pub(super) struct Announcer {
     /// Per connection and blob, the number of received chunks already announced.
     interested: BTreeMap<SourceId, BTreeMap<ManifestHash, usize>>,
-    coming: BTreeMap<ManifestHash, Coming>,
+    downloads: BTreeMap<ManifestHash, ReceivedChunks>,
 }
 
 /// The received chunks of one download, in arrival order.
 #[derive(Debug, Default)]
-struct Coming {
+struct ReceivedChunks {
     chunks: Vec<u32>,
     /// Time of the next announcement, if there are new chunks.
     due: Option<Instant>,
-    told_at: Option<Instant>,
+    announced_at: Option<Instant>,
 }
 
-impl Telling {
+impl Announcer {
     /// Subscribes a connection to a blob's announcements. Returns `false` if it exceeds [`MAX_INTERESTS`].
-    pub(super) fn interest(&mut self, source: SourceId, manifest: ManifestHash) -> bool {
-        let heard = self.coming.get(&manifest).map_or(0, |coming| coming.chunks.len());
+    pub(super) fn subscribe(&mut self, source: SourceId, manifest: ManifestHash) -> bool {
+        let announced = self.downloads.get(&manifest).map_or(0, |download| download.chunks.len());
         let interests = self.interested.entry(source).or_default();
-        interests.insert(manifest, heard);
+        interests.insert(manifest, announced);
         interests.len() <= MAX_INTERESTS
     }
 
     /// Unsubscribes a connection from a blob's announcements.
-    pub(super) fn no_interest(&mut self, source: SourceId, manifest: ManifestHash) {
+    pub(super) fn unsubscribe(&mut self, source: SourceId, manifest: ManifestHash) {
         if let Some(interests) = self.interested.get_mut(&source) {
             interests.remove(&manifest);
         }
@@ -55,63 +55,64 @@ impl Telling {
     }
 
     /// Records received chunks and schedules their announcement.
-    pub(super) fn came(&mut self, manifest: ManifestHash, run: Run, now: Instant) {
-        let coming = self.coming.entry(manifest).or_default();
-        coming.chunks.extend(run.first..run.end());
-        let soonest = coming.told_at.map_or(now, |told_at| told_at + Duration::from_millis(HAVE_EVERY_MS));
-        coming.due.get_or_insert(soonest.max(now));
+    pub(super) fn add_chunks(&mut self, manifest: ManifestHash, run: Run, now: Instant) {
+        let download = self.downloads.entry(manifest).or_default();
+        download.chunks.extend(run.first..run.end());
+        let soonest =
+            download.announced_at.map_or(now, |announced_at| announced_at + Duration::from_millis(HAVE_EVERY_MS));
+        download.due.get_or_insert(soonest.max(now));
     }
 
     /// Stops announcing a blob and returns its former subscribers.
-    pub(super) fn ended(&mut self, manifest: ManifestHash) -> Vec<SourceId> {
-        self.coming.remove(&manifest);
+    pub(super) fn finish(&mut self, manifest: ManifestHash) -> Vec<SourceId> {
+        self.downloads.remove(&manifest);
         let interested = self.interested.iter_mut();
         interested.filter_map(|(source, interests)| interests.remove(&manifest).map(|_heard| *source)).collect()
     }
 
     /// Returns the time of the next announcement.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.coming.values().filter_map(|coming| coming.due).min()
+        self.downloads.values().filter_map(|download| download.due).min()
     }
 
     /// Takes the announcements that are due, with their recipients.
     pub(super) fn due(&mut self, now: Instant) -> Vec<(SourceId, ContentMessage)> {
-        let mut told = Vec::new();
-        for (manifest, coming) in &mut self.coming {
-            if coming.due.take_if(|due| *due <= now).is_none() {
+        let mut messages = Vec::new();
+        for (manifest, download) in &mut self.downloads {
+            if download.due.take_if(|due| *due <= now).is_none() {
                 continue;
             }
-            coming.told_at = Some(now);
+            download.announced_at = Some(now);
             for (source, interests) in &mut self.interested {
-                let Some(heard) = interests.get_mut(manifest) else { continue };
-                let news = coming.chunks.get(*heard..).unwrap_or_default();
-                *heard = coming.chunks.len();
-                told.extend(have(*manifest, &runs_of(news)).into_iter().map(|message| (*source, message)));
+                let Some(announced) = interests.get_mut(manifest) else { continue };
+                let new_chunks = download.chunks.get(*announced..).unwrap_or_default();
+                *announced = download.chunks.len();
+                messages.extend(have(*manifest, &runs_of(new_chunks)).into_iter().map(|message| (*source, message)));
             }
         }
-        told
+        messages
     }
 }
 
 /// Builds the `Have` messages that list all servable chunks of a blob. The list is empty for an unknown blob.
-pub(super) fn all_of(manifest: ManifestHash, holding: Option<&Holding>) -> Vec<ContentMessage> {
-    match holding.map(Holding::given) {
+pub(super) fn initial_announcement(manifest: ManifestHash, blob: Option<&LocalBlob>) -> Vec<ContentMessage> {
+    match blob.map(LocalBlob::servable_runs) {
         Some(None) => vec![ContentMessage::Have { manifest, held: Held::All }],
         Some(Some(runs)) => {
-            let mut said = have(manifest, &runs);
+            let mut messages = have(manifest, &runs);
             // A message with fewer than `MAX_RUNS` runs terminates the list.
             if runs.len() % MAX_RUNS == 0 {
-                said.push(ContentMessage::Have { manifest, held: Held::Runs(Vec::new()) });
+                messages.push(ContentMessage::Have { manifest, held: Held::Runs(Vec::new()) });
             }
-            said
+            messages
         }
         None => vec![ContentMessage::Have { manifest, held: Held::Runs(Vec::new()) }],
     }
 }
 
 fn have(manifest: ManifestHash, runs: &[Run]) -> Vec<ContentMessage> {
-    let said = runs.chunks(MAX_RUNS).map(|runs| ContentMessage::Have { manifest, held: Held::Runs(runs.to_vec()) });
-    said.collect()
+    let messages = runs.chunks(MAX_RUNS).map(|runs| ContentMessage::Have { manifest, held: Held::Runs(runs.to_vec()) });
+    messages.collect()
 }
 
 /// Merges unordered chunk indices into contiguous runs.
@@ -139,35 +140,35 @@ mod tests {
         Run { first, count }
     }
 
-    fn says(telling: &mut Telling, now: Instant) -> Vec<(u64, Vec<Run>)> {
+    fn announcements(announcer: &mut Announcer, now: Instant) -> Vec<(u64, Vec<Run>)> {
         let runs = |message| match message {
             ContentMessage::Have { held: Held::Runs(runs), .. } => runs,
             other => panic!("{other:?}"),
         };
-        telling.due(now).into_iter().map(|(source, message)| (source.0, runs(message))).collect()
+        announcer.due(now).into_iter().map(|(source, message)| (source.0, runs(message))).collect()
     }
 
     #[tokio::test]
     async fn chunks_are_announced_once_and_rate_limited() {
-        let (mut telling, now) = (Telling::default(), Instant::now());
-        telling.came(NAME, run(0, 2), now);
-        assert!(telling.interest(SourceId(1), NAME), "the first subscription is accepted");
-        assert_eq!(says(&mut telling, now), []);
-        telling.came(NAME, run(5, 1), now);
-        telling.came(NAME, run(4, 1), now);
-        assert_eq!(says(&mut telling, now), []);
+        let (mut announcer, now) = (Announcer::default(), Instant::now());
+        announcer.add_chunks(NAME, run(0, 2), now);
+        assert!(announcer.subscribe(SourceId(1), NAME), "the first subscription is accepted");
+        assert_eq!(announcements(&mut announcer, now), []);
+        announcer.add_chunks(NAME, run(5, 1), now);
+        announcer.add_chunks(NAME, run(4, 1), now);
+        assert_eq!(announcements(&mut announcer, now), []);
         let later = now + Duration::from_millis(HAVE_EVERY_MS);
-        assert_eq!(telling.next_due(), Some(later));
-        assert_eq!(says(&mut telling, later), [(1, vec![run(4, 2)])]);
-        assert_eq!((telling.next_due(), telling.ended(NAME)), (None, vec![SourceId(1)]));
-        assert!(!telling.is_interested(SourceId(1)));
+        assert_eq!(announcer.next_due(), Some(later));
+        assert_eq!(announcements(&mut announcer, later), [(1, vec![run(4, 2)])]);
+        assert_eq!((announcer.next_due(), announcer.finish(NAME)), (None, vec![SourceId(1)]));
+        assert!(!announcer.is_interested(SourceId(1)));
     }
 
     #[tokio::test]
     async fn subscriptions_are_limited() {
-        let mut telling = Telling::default();
+        let mut announcer = Announcer::default();
         let name = |number: usize| ManifestHash(*blake3::hash(&number.to_be_bytes()).as_bytes());
-        assert!((0..MAX_INTERESTS).all(|number| telling.interest(SourceId(1), name(number))));
-        assert!(!telling.interest(SourceId(1), name(MAX_INTERESTS)));
+        assert!((0..MAX_INTERESTS).all(|number| announcer.subscribe(SourceId(1), name(number))));
+        assert!(!announcer.subscribe(SourceId(1), name(MAX_INTERESTS)));
     }
 }

@@ -14,13 +14,13 @@ const BURST: Duration = Duration::from_millis(100);
 pub struct Throttle {
     bytes_per_second: Option<u64>,
     /// Time at which the next transfer may start.
-    paid_at: Mutex<Option<Instant>>,
+    next_free_at: Mutex<Option<Instant>>,
     /// Number of waiting tasks.
     waiting: AtomicU64,
 }
 
 /// Counts a task as waiting until dropped.
-struct Turn<'a>(&'a AtomicU64);
+struct WaitGuard<'a>(&'a AtomicU64);
 
 impl Throttle {
     /// Creates a limiter. `None` means unlimited.
@@ -32,36 +32,36 @@ impl Throttle {
         self.bytes_per_second.is_some()
     }
 
-    /// Returns how many bytes to transfer at once, up to `most`. Shrinks as more tasks wait, to keep each wait short.
-    pub(super) fn piece(&self, most: u64) -> u64 {
+    /// Returns how many bytes to transfer at once, up to `max`. Shrinks as more tasks wait, to keep each wait short.
+    pub(super) fn batch_size(&self, max: u64) -> u64 {
         let others = self.waiting.load(Ordering::Relaxed);
-        self.bytes_per_second.map_or(most, |rate| (rate / 10 / (others + 1)).clamp(1, most))
+        self.bytes_per_second.map_or(max, |rate| (rate / 10 / (others + 1)).clamp(1, max))
     }
 
     /// Waits until `bytes` may be transferred. Cancelling does not refund them.
-    pub(super) async fn pass(&self, bytes: u64) {
+    pub(super) async fn acquire(&self, bytes: u64) {
         let Some(rate) = self.bytes_per_second else { return };
         let at = {
-            let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut next_free_at = self.next_free_at.lock().unwrap_or_else(PoisonError::into_inner);
             let now = Instant::now();
-            let at = paid_at.unwrap_or(now).max(now.checked_sub(BURST).unwrap_or(now));
-            let price = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));
-            *paid_at = Some(at + price);
+            let at = next_free_at.unwrap_or(now).max(now.checked_sub(BURST).unwrap_or(now));
+            let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));
+            *next_free_at = Some(at + cost);
             at
         };
-        let _turn = Turn::new(&self.waiting);
+        let _guard = WaitGuard::new(&self.waiting);
         sleep_until(at).await;
     }
 }
 
-impl<'a> Turn<'a> {
+impl<'a> WaitGuard<'a> {
     fn new(waiting: &'a AtomicU64) -> Self {
         waiting.fetch_add(1, Ordering::Relaxed);
         Self(waiting)
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -78,12 +78,12 @@ mod tests {
         let throttle = Throttle::new(Some(1000));
         let begun = Instant::now();
         for _ in 0..51 {
-            throttle.pass(throttle.piece(1 << 20)).await;
+            throttle.acquire(throttle.batch_size(1 << 20)).await;
         }
-        assert_eq!((begun.elapsed().as_secs(), throttle.piece(1 << 20)), (5, 100));
+        assert_eq!((begun.elapsed().as_secs(), throttle.batch_size(1 << 20)), (5, 100));
         let free = Throttle::default();
-        free.pass(u64::MAX).await;
-        assert_eq!((begun.elapsed().as_secs(), free.piece(7)), (5, 7));
+        free.acquire(u64::MAX).await;
+        assert_eq!((begun.elapsed().as_secs(), free.batch_size(7)), (5, 7));
     }
 
     #[tokio::test(start_paused = true)]
@@ -93,7 +93,7 @@ mod tests {
             let mut longest = Duration::ZERO;
             for _ in 0..50 {
                 let begun = Instant::now();
-                throttle.pass(throttle.piece(1 << 20)).await;
+                throttle.acquire(throttle.batch_size(1 << 20)).await;
                 longest = longest.max(begun.elapsed());
             }
             longest

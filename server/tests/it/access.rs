@@ -19,11 +19,11 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use crate::browser::file;
 use crate::pipeline::Server;
-use crate::support::app::{App, PATIENCE, assert_problem, form};
+use crate::support::app::{App, TIMEOUT, assert_problem, form};
 use crate::support::browser::Browser;
 
 /// Adds a user and returns a new token for that user.
-fn token_of(dir: &Path, name: &str, role: UserRole) -> String {
+fn add_user_with_token(dir: &Path, name: &str, role: UserRole) -> String {
     let name = name.parse().unwrap();
     // The first user must be an admin.
     drop(add_user(dir, &"root".parse().unwrap(), UserRole::Admin));
@@ -37,7 +37,7 @@ pub(crate) fn secret_of(token: &str) -> &str {
 }
 
 /// The documented permissions of each role.
-fn may(role: UserRole, method: &str, path: &str) -> bool {
+fn is_allowed(role: UserRole, method: &str, path: &str) -> bool {
     let (is_health, reads) = (path == "/health" || path == "/ready", method == "get");
     match role {
         UserRole::Admin => true,
@@ -53,19 +53,19 @@ fn may(role: UserRole, method: &str, path: &str) -> bool {
 #[tokio::test]
 async fn every_route_enforces_documented_roles() {
     let app = App::start().await;
-    let mut tokens = UserRole::ALL.map(|role| (role, token_of(&app.dir, &role.to_string(), role)));
+    let mut tokens = UserRole::ALL.map(|role| (role, add_user_with_token(&app.dir, &role.to_string(), role)));
     // The admin goes last because its requests change state.
     tokens.rotate_left(1);
-    let description: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
+    let description: Value = app.request(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     let mut tried = 0;
     for (path, methods) in description["paths"].as_object().unwrap() {
         for method in methods.as_object().unwrap().keys() {
             // Fill the path parameters with IDs that do not exist.
             let real = path.replace(['{', '}'], "0");
-            let call = || app.call(method.to_uppercase().parse().unwrap(), &real);
-            let answer = call().send().await.unwrap();
+            let call = || app.request(method.to_uppercase().parse().unwrap(), &real);
+            let response = call().send().await.unwrap();
             assert_eq!(
-                answer.status() == StatusCode::UNAUTHORIZED,
+                response.status() == StatusCode::UNAUTHORIZED,
                 path != "/health",
                 "{method} {path} without a token"
             );
@@ -74,7 +74,7 @@ async fn every_route_enforces_documented_roles() {
                 assert!(status != StatusCode::UNAUTHORIZED, "{method} {path} by a {role}");
                 assert_eq!(
                     status != StatusCode::FORBIDDEN,
-                    may(*role, method, path),
+                    is_allowed(*role, method, path),
                     "{method} {path} by a {role}: {status}"
                 );
                 tried += 1;
@@ -88,14 +88,14 @@ async fn every_route_enforces_documented_roles() {
 async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
     let app = App::start().await;
     // Once accounts exist, `X-User-Id` alone is not trusted.
-    let [ann, bob] =
-        [("ann", UserRole::Admin), ("bob", UserRole::User)].map(|(name, role)| token_of(&app.dir, name, role));
+    let [ann, bob] = [("ann", UserRole::Admin), ("bob", UserRole::User)]
+        .map(|(name, role)| add_user_with_token(&app.dir, name, role));
     let upload =
-        |token: &str| app.call(Method::POST, "/files").bearer_auth(token).multipart(form("uploaded", "a", "a"));
+        |token: &str| app.request(Method::POST, "/files").bearer_auth(token).multipart(form("uploaded", "a", "a"));
     let file: Value = upload(&bob).send().await.unwrap().json().await.unwrap();
     assert_eq!(file["owner_id"], "bob");
     let path = format!("/files/{}", file["id"].as_str().unwrap());
-    let get = |token: &str| app.call(Method::GET, &path).bearer_auth(token);
+    let get = |token: &str| app.request(Method::GET, &path).bearer_auth(token);
     assert_eq!(get(&ann).send().await.unwrap().status(), 404, "ann can read bob's file");
     assert_eq!(
         get(&ann).header("x-user-id", "bob").send().await.unwrap().status(),
@@ -103,11 +103,11 @@ async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
         "an admin may act as another user"
     );
     assert_problem(get(&bob).header("x-user-id", "ann").send().await.unwrap(), 403, "somebody-else").await;
-    assert_problem(app.by("bob", Method::GET, &path).send().await.unwrap(), 401, "no-token").await;
-    let basic = app.call(Method::GET, &path).basic_auth("bob", Some("secret")).send().await.unwrap();
+    assert_problem(app.request_as("bob", Method::GET, &path).send().await.unwrap(), 401, "no-token").await;
+    let basic = app.request(Method::GET, &path).basic_auth("bob", Some("secret")).send().await.unwrap();
     assert_eq!(basic.headers()["www-authenticate"], "Bearer");
     // Basic credentials meant for a reverse proxy are ignored.
-    let behind_proxy = app.call(Method::GET, &path).basic_auth("bob", Some("secret"));
+    let behind_proxy = app.request(Method::GET, &path).basic_auth("bob", Some("secret"));
     let behind_proxy = behind_proxy.header("cookie", format!("grapevine={bob}")).send().await.unwrap();
     assert_eq!(behind_proxy.status(), 200);
 
@@ -131,12 +131,12 @@ async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
 #[tokio::test]
 async fn admins_manage_users_and_tokens_over_the_api() {
     let app = App::start().await;
-    let nobody =
-        app.call(Method::POST, "/users").json(&json!({ "name": "ann", "role": "admin" })).send().await.unwrap();
-    assert_problem(nobody, 409, "conflict").await;
-    let root = token_of(&app.dir, "ann", UserRole::Admin);
+    let anonymous =
+        app.request(Method::POST, "/users").json(&json!({ "name": "ann", "role": "admin" })).send().await.unwrap();
+    assert_problem(anonymous, 409, "conflict").await;
+    let root = add_user_with_token(&app.dir, "ann", UserRole::Admin);
     let call = async |method: Method, path: &str, body: Value| {
-        let call = app.call(method, path).bearer_auth(&root);
+        let call = app.request(method, path).bearer_auth(&root);
         if body.is_null() { call } else { call.json(&body) }.send().await.unwrap()
     };
     let bob = json!({ "name": "bob", "role": "viewer" });
@@ -146,7 +146,8 @@ async fn admins_manage_users_and_tokens_over_the_api() {
     assert_eq!(made.status(), 201);
     let made: Value = made.json().await.unwrap();
     let token = made["token"].as_str().unwrap();
-    let as_bob = async || app.call(Method::GET, "/topology").bearer_auth(token).send().await.unwrap().status().as_u16();
+    let as_bob =
+        async || app.request(Method::GET, "/topology").bearer_auth(token).send().await.unwrap().status().as_u16();
     assert_eq!(as_bob().await, 200);
     let tokens: Vec<Value> = call(Method::GET, "/tokens", Value::Null).await.json().await.unwrap();
     let bobs = tokens.iter().find(|token| token["user"] == "bob").unwrap();
@@ -163,18 +164,18 @@ async fn admins_manage_users_and_tokens_over_the_api() {
 #[tokio::test(flavor = "multi_thread")]
 async fn user_header_is_accepted_only_from_trusted_proxies() {
     let (header, of) = ("--user-header=Remote-User", |net: &str| format!("--trusted-proxy={net}"));
-    let believed = Server::start(0, &[header, &of("127.0.0.0/8")]);
+    let trusting = Server::start(0, &[header, &of("127.0.0.0/8")]);
     let ask = async |server: &Server, user: &str| {
         let call = reqwest::Client::new().get(format!("{}/files", server.url));
         let call = if user.is_empty() { call } else { call.header("remote-user", user) };
         call.send().await.unwrap()
     };
-    assert_eq!(ask(&believed, "ann").await.status(), 200);
-    assert_problem(ask(&believed, "").await, 401, "no-token").await;
-    let peers = reqwest::Client::new().post(format!("{}/peers", believed.url)).header("remote-user", "ann");
+    assert_eq!(ask(&trusting, "ann").await.status(), 200);
+    assert_problem(ask(&trusting, "").await, 401, "no-token").await;
+    let peers = reqwest::Client::new().post(format!("{}/peers", trusting.url)).header("remote-user", "ann");
     assert_problem(peers.send().await.unwrap(), 403, "not-allowed").await;
-    add_user(believed.dir(), &"root".parse().unwrap(), UserRole::Admin).unwrap();
-    assert_problem(ask(&believed, "ann").await, 403, "no-account").await;
+    add_user(trusting.dir(), &"root".parse().unwrap(), UserRole::Admin).unwrap();
+    assert_problem(ask(&trusting, "ann").await, 403, "no-account").await;
     let other = Server::start(0, &[header, &of("10.0.0.0/8")]);
     assert_problem(ask(&other, "ann").await, 400, "bad-request").await;
 }
@@ -183,18 +184,26 @@ async fn user_header_is_accepted_only_from_trusted_proxies() {
 async fn stream_hides_other_users_files_and_closes_on_revocation() {
     let app = App::start().await;
     let before = app.upload("alice", "before", "x").await;
-    let [alice, bob] = ["alice", "bob"].map(|name| token_of(&app.dir, name, UserRole::User));
+    let [alice, bob] = ["alice", "bob"].map(|name| add_user_with_token(&app.dir, name, UserRole::User));
     let mut request = format!("ws://{}/ws", app.address).into_client_request().unwrap();
     request.headers_mut().insert("cookie", format!("other=1; grapevine={bob}").parse().unwrap());
     let (mut socket, _) = connect_async(request).await.unwrap();
     let upload = async |token: &str| -> Value {
         let body = form("uploaded", "after", "xy");
-        app.call(Method::POST, "/files").bearer_auth(token).multipart(body).send().await.unwrap().json().await.unwrap()
+        app.request(Method::POST, "/files")
+            .bearer_auth(token)
+            .multipart(body)
+            .send()
+            .await
+            .unwrap()
+            .json()
+            .await
+            .unwrap()
     };
     let (alices, bobs) = (upload(&alice).await, upload(&bob).await);
     let (mut heard, mut last) = (String::new(), None);
     while !heard.contains(bobs["id"].as_str().unwrap()) {
-        let message = timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap();
+        let message = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
         let Message::Text(text) = message else { continue };
         heard.push_str(&text);
         // Filtering leaves no gaps in the sequence numbers.
@@ -210,7 +219,8 @@ async fn stream_hides_other_users_files_and_closes_on_revocation() {
     }
     for hidden in [before.id.as_str(), alices["id"].as_str().unwrap()] {
         assert!(!heard.contains(hidden), "{heard}");
-        let events = app.call(Method::GET, &format!("/events?file={hidden}")).bearer_auth(&bob).send().await.unwrap();
+        let events =
+            app.request(Method::GET, &format!("/events?file={hidden}")).bearer_auth(&bob).send().await.unwrap();
         assert_eq!(events.json::<Value>().await.unwrap(), serde_json::json!([]));
     }
 
@@ -218,17 +228,19 @@ async fn stream_hides_other_users_files_and_closes_on_revocation() {
     let shared = alices["id"].as_str().unwrap();
     let share = serde_json::json!({ "target_user_id": "bob" });
     let path = format!("/shares/{shared}");
-    assert!(app.call(Method::POST, &path).bearer_auth(&alice).json(&share).send().await.unwrap().status().is_success());
-    let told = async |socket: &mut WebSocketStream<MaybeTlsStream<TcpStream>>, word: &str| {
-        let is_told = |message| matches!(message, Message::Text(text) if text.contains(shared) && text.contains(word));
-        let heard = async { while !is_told(socket.next().await.unwrap().unwrap()) {} };
-        timeout(PATIENCE, heard).await.unwrap();
+    assert!(
+        app.request(Method::POST, &path).bearer_auth(&alice).json(&share).send().await.unwrap().status().is_success()
+    );
+    let wait_for_frame = async |socket: &mut WebSocketStream<MaybeTlsStream<TcpStream>>, word: &str| {
+        let is_match = |message| matches!(message, Message::Text(text) if text.contains(shared) && text.contains(word));
+        let heard = async { while !is_match(socket.next().await.unwrap().unwrap()) {} };
+        timeout(TIMEOUT, heard).await.unwrap();
     };
     // Sharing triggers a new snapshot with the file's history.
-    told(&mut socket, "snapshot").await;
+    wait_for_frame(&mut socket, "snapshot").await;
     let path = format!("/files/{shared}");
     assert!(
-        app.call(Method::DELETE, &path)
+        app.request(Method::DELETE, &path)
             .header("if-match", "*")
             .bearer_auth(&alice)
             .send()
@@ -237,11 +249,11 @@ async fn stream_hides_other_users_files_and_closes_on_revocation() {
             .status()
             .is_success()
     );
-    told(&mut socket, "deleted").await;
+    wait_for_frame(&mut socket, "deleted").await;
     // The propagation of the deletion is visible too.
     let (file, version, owner) = (shared.parse().unwrap(), Version(2), None);
     app.state.hub.emit(Event::FilePublished { file, version, owner });
-    told(&mut socket, "file_published").await;
+    wait_for_frame(&mut socket, "file_published").await;
 
     revoke_token(&app.dir, bob.split('_').nth(1).unwrap()).unwrap();
     let end = async {
@@ -251,63 +263,63 @@ async fn stream_hides_other_users_files_and_closes_on_revocation() {
             }
         }
     };
-    assert!(timeout(PATIENCE, end).await.unwrap().contains("isn't valid any more"));
+    assert!(timeout(TIMEOUT, end).await.unwrap().contains("isn't valid any more"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn browser_signs_in_with_a_token() {
     let app = App::start().await;
-    let token = token_of(&app.dir, "bob", UserRole::User);
+    let token = add_user_with_token(&app.dir, "bob", UserRole::User);
     let browser = Browser::open(&app.url("/ui/")).await;
     let enter = async |token: &str| {
-        browser.finds("input").await.send_keys(token).await.unwrap();
-        browser.clicks("button").await;
+        browser.find("input").await.send_keys(token).await.unwrap();
+        browser.click("button").await;
     };
     enter("gvt_0_0").await;
-    browser.is_so("return document.body.innerText.includes(`isn't valid`)").await;
+    browser.wait_until("return document.body.innerText.includes(`isn't valid`)").await;
     assert!(
         std::fs::read_to_string(app.dir.join("audit.log")).unwrap().contains("\"/signin\""),
         "the failed sign-in was not audited"
     );
     enter(&token).await;
-    browser.is_so("return location.pathname == '/ui/' && localStorage.getItem('grapevine.user') == 'bob'").await;
-    browser.is_so("return document.body.innerText.includes('Connected')").await;
+    browser.wait_until("return location.pathname == '/ui/' && localStorage.getItem('grapevine.user') == 'bob'").await;
+    browser.wait_until("return document.body.innerText.includes('Connected')").await;
     // Without access to `/recording`, the timeline shows the events this tab received.
     let (song, name) = file("song", b"la la");
-    browser.chooses("[data-testid='upload-input']", song.path()).await;
-    browser.goes_to("time").await;
-    browser.sees("event-row", &format!("{name} uploaded as v1")).await;
-    browser.has("[data-testid='live']", "aria-current", "true").await;
+    browser.select_file("[data-testid='upload-input']", song.path()).await;
+    browser.open_view("time").await;
+    browser.wait_for_text("event-row", &format!("{name} uploaded as v1")).await;
+    browser.wait_for_attribute("[data-testid='live']", "aria-current", "true").await;
     // The curl examples include the token header.
-    browser.is_so("return document.body.textContent.includes('Authorization: Bearer $GRAPEVINE_TOKEN')").await;
-    assert_eq!(browser.runs("return document.cookie").await.unwrap(), "", "scripts can read the token");
-    browser.clicks("a[href='../signout']").await;
-    browser.is_so("return location.pathname == '/signin'").await;
-    browser.runs("setTimeout(() => location.href = '/ui/')").await.unwrap();
-    browser.is_so("return location.pathname == '/signin' && document.readyState == 'complete'").await;
+    browser.wait_until("return document.body.textContent.includes('Authorization: Bearer $GRAPEVINE_TOKEN')").await;
+    assert_eq!(browser.eval("return document.cookie").await.unwrap(), "", "scripts can read the token");
+    browser.click("a[href='../signout']").await;
+    browser.wait_until("return location.pathname == '/signin'").await;
+    browser.eval("setTimeout(() => location.href = '/ui/')").await.unwrap();
+    browser.wait_until("return location.pathname == '/signin' && document.readyState == 'complete'").await;
 
     // A revoked token redirects to sign-in instead of reporting an outage.
     enter(&token).await;
-    browser.is_so("return location.pathname == '/ui/' && document.body.innerText.includes('Connected')").await;
+    browser.wait_until("return location.pathname == '/ui/' && document.body.innerText.includes('Connected')").await;
     revoke_token(&app.dir, token.split('_').nth(1).unwrap()).unwrap();
-    browser.is_so("return location.pathname == '/signin'").await;
+    browser.wait_until("return location.pathname == '/signin'").await;
 }
 
 #[test]
 fn cli_manages_accounts_and_public_bind_requires_them() {
     let dir = tempfile::tempdir().unwrap();
-    let run = |words: &str| {
+    let run = |args: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
-        let done = command.args(words.split(' ')).args(["--data-dir", dir.path().to_str().unwrap()]).output().unwrap();
+        let done = command.args(args.split(' ')).args(["--data-dir", dir.path().to_str().unwrap()]).output().unwrap();
         (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
     };
-    let (code, said) = run("serve --host 0.0.0.0 --port 0");
-    assert!(code == 2 && said.contains("whoever reaches it could do everything"), "{said}");
+    let (code, output) = run("serve --host 0.0.0.0 --port 0");
+    assert!(code == 2 && output.contains("whoever reaches it could do everything"), "{output}");
     assert!(run("user add bob").1.contains("has to be an admin"));
     assert!(run("user add ann --role admin").1.contains("lets nobody in without one"));
     let (_, token) = run("token create ann --expires 90d");
     let (id, secret) = token.trim().strip_prefix("gvt_").unwrap().split_once('_').unwrap();
-    for (words, code, part) in [
+    for (args, code, part) in [
         ("user list", 0, "ann  admin"),
         ("token list", 0, id),
         ("user add ann", 2, "there is a user ann already"),
@@ -318,11 +330,11 @@ fn cli_manages_accounts_and_public_bind_requires_them() {
         ("token revoke 0", 2, "there is no token 0"),
         (&format!("token revoke {id}"), 0, "of no use"),
     ] {
-        let (ended, said) = run(words);
-        assert!(ended == code && said.contains(part), "{words}: {said}");
-        assert!(!said.contains(secret), "`{words}` printed a secret");
+        let (ended, output) = run(args);
+        assert!(ended == code && output.contains(part), "{args}: {output}");
+        assert!(!output.contains(secret), "`{args}` printed a secret");
     }
     std::fs::write(dir.path().join(FILE), "nonsense").unwrap();
-    let (code, said) = run("serve --port 0");
-    assert!(code == 2 && said.contains("users.json is damaged"), "{said}");
+    let (code, output) = run("serve --port 0");
+    assert!(code == 2 && output.contains("users.json is damaged"), "{output}");
 }

@@ -11,25 +11,25 @@ use serde_json::Value;
 use crate::support::app::eventually;
 
 /// Runs `bench gossip` with the given arguments plus flags that keep the run short.
-fn bench(words: &str) -> Output {
+fn bench(args: &str) -> Output {
     let short = "--nodes 4 --rest 0 --idle 0.1 --rounds 2 --burst 50 --versions 300 --stop 0.5 --busy 1 --json";
     Command::new(env!("CARGO_BIN_EXE_grapevine"))
         .args(["bench", "gossip"])
-        .args(short.split(' ').chain(words.split(' ')))
+        .args(short.split(' ').chain(args.split(' ')))
         .env_remove("RUST_LOG")
         .output()
         .unwrap()
 }
 
-fn figures(words: &str) -> Value {
-    let output = bench(words);
+fn bench_results(args: &str) -> Value {
+    let output = bench(args);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
 #[test]
 fn gossip_bench_measures_both_systems_without_loss() {
-    let figures = figures("--phases idle,alone,streams");
+    let figures = bench_results("--phases idle,alone,streams");
     for system in ["baseline", "grapevine"] {
         assert_eq!(figures[system]["lost"], 0, "{figures:#}");
         assert_eq!(figures[system]["burst"]["updates"], 50);
@@ -41,7 +41,7 @@ fn gossip_bench_measures_both_systems_without_loss() {
 
 #[test]
 fn new_and_outdated_peers_catch_up() {
-    let figures = figures("--phases newcomer,difference,versions --files 1000");
+    let figures = bench_results("--phases newcomer,difference,versions --files 1000");
     assert_eq!(figures["baseline"], Value::Null);
     let ours = &figures["grapevine"];
     assert_eq!(ours["lost"], 0, "{figures:#}");
@@ -52,8 +52,8 @@ fn new_and_outdated_peers_catch_up() {
 
 #[test]
 fn content_bench_reports_ratios_to_baseline() {
-    let words = "bench content --nodes 2 --size 2MiB --runs 1 --small-files 20 --rounds 2 --json";
-    let output = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words.split(' ')).output().unwrap();
+    let args = "bench content --nodes 2 --size 2MiB --runs 1 --small-files 20 --rounds 2 --json";
+    let output = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args.split(' ')).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let figures: Value = serde_json::from_slice(&output.stdout).unwrap();
     for ratio in ["ratio", "ratio_ideal"] {
@@ -79,8 +79,8 @@ fn partition_requires_a_private_network_namespace() {
     }
     let output = bench("--phases split");
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("the network can't be split") && said.lines().count() == 1, "{said}");
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(message.contains("the network can't be split") && message.lines().count() == 1, "{message}");
 }
 
 /// Lists the benchmark files that a process has open, excluding memfds.

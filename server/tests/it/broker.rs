@@ -13,20 +13,20 @@ use uuid::Uuid;
 use crate::support::rabbit::Rabbit;
 
 /// Hang timeout for one step, generous enough for a busy machine.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn embedded_broker_meets_the_contract() {
-    check_promises(&Embedded::default()).await;
+    check_contract(&Embedded::default()).await;
 }
 
 #[tokio::test]
 async fn rabbitmq_meets_the_contract() {
     let rabbit = Rabbit::start().await;
-    check_promises(&rabbit.broker()).await;
+    check_contract(&rabbit.broker()).await;
 }
 
-async fn check_promises(broker: &impl Broker) {
+async fn check_contract(broker: &impl Broker) {
     every_message_is_settled_and_delivered(broker).await;
     unacknowledged_messages_are_delivered_again(broker).await;
     no_more_than_the_prefetch_is_delivered(broker).await;
@@ -35,62 +35,62 @@ async fn check_promises(broker: &impl Broker) {
 }
 
 async fn every_message_is_settled_and_delivered(broker: &impl Broker) {
-    let mut publisher = soon(broker.publisher()).await;
-    let mut deliveries = soon(broker.subscribe()).await;
+    let mut publisher = expect_ok(broker.publisher()).await;
+    let mut deliveries = expect_ok(broker.subscribe()).await;
     let waited = timeout(Duration::from_millis(50), deliveries.next()).await;
     assert!(waited.is_err(), "nothing was published yet");
     let messages: Vec<_> = (0..WINDOW).map(message).collect();
-    soon(publisher.send(messages.clone())).await;
+    expect_ok(publisher.send(messages.clone())).await;
     for sent in &messages {
-        let delivery = soon(deliveries.next()).await;
+        let delivery = expect_ok(deliveries.next()).await;
         assert_eq!((delivery.id, &delivery.body), (sent.id, &sent.body));
-        soon(deliveries.ack(delivery.tag)).await;
+        expect_ok(deliveries.ack(delivery.tag)).await;
     }
-    assert_eq!(taken(&mut publisher, messages.len()).await, ids(&messages));
+    assert_eq!(expect_confirmed(&mut publisher, messages.len()).await, ids(&messages));
 }
 
 async fn unacknowledged_messages_are_delivered_again(broker: &impl Broker) {
-    let mut publisher = soon(broker.publisher()).await;
+    let mut publisher = expect_ok(broker.publisher()).await;
     let messages: Vec<_> = (0..3).map(message).collect();
-    soon(publisher.send(messages.clone())).await;
-    let mut deliveries = soon(broker.subscribe()).await;
+    expect_ok(publisher.send(messages.clone())).await;
+    let mut deliveries = expect_ok(broker.subscribe()).await;
     let first = receive(&mut deliveries, 3).await;
-    soon(deliveries.ack(first[0].tag)).await;
+    expect_ok(deliveries.ack(first[0].tag)).await;
     drop(deliveries);
-    let mut deliveries = soon(broker.subscribe()).await;
+    let mut deliveries = expect_ok(broker.subscribe()).await;
     let again = receive(&mut deliveries, 2).await;
     assert!(again.iter().all(|delivery| delivery.redelivered));
     assert_eq!(again.iter().map(|delivery| delivery.id).collect::<BTreeSet<_>>(), ids(&messages[1..]));
     for delivery in again {
-        soon(deliveries.ack(delivery.tag)).await;
+        expect_ok(deliveries.ack(delivery.tag)).await;
     }
-    assert_eq!(taken(&mut publisher, 3).await, ids(&messages));
+    assert_eq!(expect_confirmed(&mut publisher, 3).await, ids(&messages));
 }
 
 async fn no_more_than_the_prefetch_is_delivered(broker: &impl Broker) {
-    let mut publisher = soon(broker.publisher()).await;
+    let mut publisher = expect_ok(broker.publisher()).await;
     let prefetch = usize::from(PREFETCH);
-    soon(publisher.send((0..=prefetch).map(message).collect())).await;
-    let mut deliveries = soon(broker.subscribe()).await;
+    expect_ok(publisher.send((0..=prefetch).map(message).collect())).await;
+    let mut deliveries = expect_ok(broker.subscribe()).await;
     let held = receive(&mut deliveries, prefetch).await;
     let more = timeout(Duration::from_millis(100), deliveries.next()).await;
     assert!(more.is_err(), "more than {PREFETCH} unacknowledged deliveries");
     for delivery in held {
-        soon(deliveries.ack(delivery.tag)).await;
+        expect_ok(deliveries.ack(delivery.tag)).await;
     }
-    let last = soon(deliveries.next()).await;
-    soon(deliveries.ack(last.tag)).await;
-    taken(&mut publisher, prefetch + 1).await;
+    let last = expect_ok(deliveries.next()).await;
+    expect_ok(deliveries.ack(last.tag)).await;
+    expect_confirmed(&mut publisher, prefetch + 1).await;
 }
 
 async fn a_rejected_message_is_a_dead_letter(broker: &impl Broker) {
-    let before = soon(broker.dead_letters()).await;
-    let mut publisher = soon(broker.publisher()).await;
-    soon(publisher.send(vec![message(0)])).await;
-    let mut deliveries = soon(broker.subscribe()).await;
-    let poison = soon(deliveries.next()).await;
-    soon(deliveries.reject(poison.tag, "poison")).await;
-    dead_letters_become(broker, before + 1).await;
+    let before = expect_ok(broker.dead_letters()).await;
+    let mut publisher = expect_ok(broker.publisher()).await;
+    expect_ok(publisher.send(vec![message(0)])).await;
+    let mut deliveries = expect_ok(broker.subscribe()).await;
+    let poison = expect_ok(deliveries.next()).await;
+    expect_ok(deliveries.reject(poison.tag, "poison")).await;
+    wait_for_dead_letters(broker, before + 1).await;
     let more = timeout(Duration::from_millis(50), deliveries.next()).await;
     assert!(more.is_err(), "a rejected message was redelivered");
     let settled = settle(&mut publisher, 1).await;
@@ -98,14 +98,14 @@ async fn a_rejected_message_is_a_dead_letter(broker: &impl Broker) {
 }
 
 async fn a_message_that_is_never_acknowledged_is_a_dead_letter(broker: &impl Broker) {
-    let before = soon(broker.dead_letters()).await;
-    let mut publisher = soon(broker.publisher()).await;
-    soon(publisher.send(vec![message(0)])).await;
+    let before = expect_ok(broker.dead_letters()).await;
+    let mut publisher = expect_ok(broker.publisher()).await;
+    expect_ok(publisher.send(vec![message(0)])).await;
     for _ in 0..=REDELIVERY_LIMIT {
-        let mut deliveries = soon(broker.subscribe()).await;
-        soon(deliveries.next()).await;
+        let mut deliveries = expect_ok(broker.subscribe()).await;
+        expect_ok(deliveries.next()).await;
     }
-    dead_letters_become(broker, before + 1).await;
+    wait_for_dead_letters(broker, before + 1).await;
     let settled = settle(&mut publisher, 1).await;
     assert!(matches!(&settled[..], [(_, Outcome::Taken | Outcome::DeadLettered(_))]), "{settled:?}");
 }
@@ -113,9 +113,9 @@ async fn a_message_that_is_never_acknowledged_is_a_dead_letter(broker: &impl Bro
 #[tokio::test]
 async fn embedded_broker_rejects_messages_over_capacity() {
     let broker = Embedded::default();
-    let mut publisher = soon(broker.publisher()).await;
-    soon(publisher.send((0..CAPACITY + 10).map(message).collect())).await;
-    let outcomes = soon(publisher.settled()).await;
+    let mut publisher = expect_ok(broker.publisher()).await;
+    expect_ok(publisher.send((0..CAPACITY + 10).map(message).collect())).await;
+    let outcomes = expect_ok(publisher.settled()).await;
     let refused = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::NotTaken(_))).count();
     assert_eq!((outcomes.len(), refused), (CAPACITY + 10, 10));
 }
@@ -126,41 +126,41 @@ async fn rabbitmq_crash_loses_nothing_and_hang_times_out() {
     let mut rabbit = Rabbit::start().await;
     let broker = rabbit.broker();
     let messages: Vec<_> = (0..COUNT).map(message).collect();
-    let mut publisher = soon(broker.publisher()).await;
+    let mut publisher = expect_ok(broker.publisher()).await;
     let mut confirmed = BTreeSet::new();
     for window in messages[..COUNT / 2].chunks(WINDOW) {
-        soon(publisher.send(window.to_vec())).await;
-        confirmed.append(&mut taken(&mut publisher, window.len()).await);
+        expect_ok(publisher.send(window.to_vec())).await;
+        confirmed.append(&mut expect_confirmed(&mut publisher, window.len()).await);
     }
-    soon(publisher.send(messages[COUNT / 2..][..WINDOW].to_vec())).await;
+    expect_ok(publisher.send(messages[COUNT / 2..][..WINDOW].to_vec())).await;
     rabbit.kill().await;
     // The last window may be only partly confirmed, so publish all of it again.
-    while soon_or_not(publisher.settled()).await.is_ok() {}
+    while with_timeout(publisher.settled()).await.is_ok() {}
     rabbit.restart().await;
-    let mut publisher = soon(broker.publisher()).await;
+    let mut publisher = expect_ok(broker.publisher()).await;
     for window in messages[COUNT / 2..].chunks(WINDOW) {
-        soon(publisher.send(window.to_vec())).await;
-        confirmed.append(&mut taken(&mut publisher, window.len()).await);
+        expect_ok(publisher.send(window.to_vec())).await;
+        confirmed.append(&mut expect_confirmed(&mut publisher, window.len()).await);
     }
-    let mut deliveries = soon(broker.subscribe()).await;
+    let mut deliveries = expect_ok(broker.subscribe()).await;
     while !confirmed.is_empty() {
-        let delivery = soon(deliveries.next()).await;
+        let delivery = expect_ok(deliveries.next()).await;
         confirmed.remove(&delivery.id);
-        soon(deliveries.ack(delivery.tag)).await;
+        expect_ok(deliveries.ack(delivery.tag)).await;
     }
 
     rabbit.freeze();
-    soon(publisher.send(vec![message(0)])).await;
+    expect_ok(publisher.send(vec![message(0)])).await;
     // `TimedOut` shows that the confirm timeout fired before missed heartbeats closed the connection.
-    let error = soon_or_not(publisher.settled()).await.unwrap_err();
+    let error = with_timeout(publisher.settled()).await.unwrap_err();
     assert!(matches!(error, BrokerError::TimedOut { .. }), "{error}");
     for _ in 0..2 {
-        let error = soon_or_not(broker.publisher()).await.unwrap_err();
+        let error = with_timeout(broker.publisher()).await.unwrap_err();
         assert!(matches!(error, BrokerError::TimedOut { .. }), "{error}");
     }
     rabbit.thaw();
-    let deadline = Instant::now() + LIMIT;
-    while soon_or_not(broker.publisher()).await.is_err() {
+    let deadline = Instant::now() + TIMEOUT;
+    while with_timeout(broker.publisher()).await.is_err() {
         assert!(Instant::now() < deadline, "the broker did not recover");
     }
 }
@@ -177,7 +177,7 @@ fn ids(messages: &[Message]) -> BTreeSet<Uuid> {
 async fn receive(deliveries: &mut impl Deliveries, count: usize) -> Vec<Delivery> {
     let mut received = Vec::new();
     while received.len() < count {
-        received.push(soon(deliveries.next()).await);
+        received.push(expect_ok(deliveries.next()).await);
     }
     received
 }
@@ -186,31 +186,31 @@ async fn receive(deliveries: &mut impl Deliveries, count: usize) -> Vec<Delivery
 async fn settle(publisher: &mut impl Publisher, count: usize) -> Vec<(Uuid, Outcome)> {
     let mut settled = Vec::new();
     while settled.len() < count {
-        let outcomes = soon(publisher.settled()).await;
+        let outcomes = expect_ok(publisher.settled()).await;
         settled.extend(outcomes.into_iter().filter(|(_, outcome)| *outcome != Outcome::Held));
     }
     settled
 }
 
 /// Asserts that the next `count` messages are confirmed and returns their IDs.
-async fn taken(publisher: &mut impl Publisher, count: usize) -> BTreeSet<Uuid> {
+async fn expect_confirmed(publisher: &mut impl Publisher, count: usize) -> BTreeSet<Uuid> {
     let settled = settle(publisher, count).await;
     assert!(settled.iter().all(|(_, outcome)| *outcome == Outcome::Taken), "{settled:?}");
     settled.into_iter().map(|(id, _)| id).collect()
 }
 
-async fn dead_letters_become(broker: &impl Broker, count: u64) {
-    let deadline = Instant::now() + LIMIT;
-    while soon(broker.dead_letters()).await != count {
+async fn wait_for_dead_letters(broker: &impl Broker, count: u64) {
+    let deadline = Instant::now() + TIMEOUT;
+    while expect_ok(broker.dead_letters()).await != count {
         assert!(Instant::now() < deadline, "expected {count} dead letters");
         sleep(Duration::from_millis(50)).await;
     }
 }
 
-async fn soon<T>(work: impl Future<Output = Result<T, BrokerError>>) -> T {
-    soon_or_not(work).await.unwrap()
+async fn expect_ok<T>(work: impl Future<Output = Result<T, BrokerError>>) -> T {
+    with_timeout(work).await.unwrap()
 }
 
-async fn soon_or_not<T>(work: impl Future<Output = Result<T, BrokerError>>) -> Result<T, BrokerError> {
-    timeout(LIMIT, work).await.expect("the broker operation hung")
+async fn with_timeout<T>(work: impl Future<Output = Result<T, BrokerError>>) -> Result<T, BrokerError> {
+    timeout(TIMEOUT, work).await.expect("the broker operation hung")
 }

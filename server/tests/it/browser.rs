@@ -26,7 +26,7 @@ use crate::support::process::Process;
 fn serve(port: u16, dir: &Path) -> Process {
     let (port, dir) = (port.to_string(), dir.to_str().unwrap());
     let process = Process::start(&["serve", "--port", &port, "--peer-port", "0", "--peers", "5", "--data-dir", dir]);
-    process.says(Line::Ready(None));
+    process.wait_for_log(Line::Ready(None));
     process
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn file(prefix: &str, bytes: &[u8]) -> (NamedTempFile, String) {
 }
 
 /// Builds a direct API request as `alice`, the dashboard's default user.
-fn by_alice(method: Method, port: u16, path: &str) -> RequestBuilder {
+fn request_as_alice(method: Method, port: u16, path: &str) -> RequestBuilder {
     Client::new().request(method, format!("http://127.0.0.1:{port}{path}")).header("x-user-id", "alice")
 }
 
@@ -53,41 +53,41 @@ async fn upload_propagates_while_peers_join_and_leave() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/")).await;
-    browser.sees("connection", "Connected").await;
-    browser.counts("[data-testid='peer-row'][data-state='up']", 5).await;
+    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     // The graph also shows the origin peer.
-    browser.has("[data-testid='topology']", "data-peers", "6").await;
+    browser.wait_for_attribute("[data-testid='topology']", "data-peers", "6").await;
 
     let (song, name) = file("song", b"heard it through the grapevine");
-    browser.chooses("[data-testid='upload-input']", song.path()).await;
-    browser.knows("file-row", &name).await;
-    browser.knows("file-reach", "5 of 5 peers").await;
-    let result = browser.sees("upload-progress", "after it was stored").await.text().await.unwrap();
+    browser.select_file("[data-testid='upload-input']", song.path()).await;
+    browser.wait_in_files_view("file-row", &name).await;
+    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
+    let result = browser.wait_for_text("upload-progress", "after it was stored").await.text().await.unwrap();
     let reached = result.lines().find(|line| line.contains("after it was stored")).unwrap();
     assert!(reached.contains("5 of 5 peers, "), "{result}");
 
-    browser.clicks("[data-testid='peer-start']").await;
-    browser.counts("[data-testid='peer-row'][data-state='up']", 6).await;
-    browser.knows("file-reach", "6 of 6 peers").await;
-    browser.has("[data-testid='topology']", "data-peers", "7").await;
-    browser.sees("upload-progress", "now 6 of 6 peers").await;
-    browser.sees("upload-progress", reached).await;
+    browser.click("[data-testid='peer-start']").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 6).await;
+    browser.wait_in_files_view("file-reach", "6 of 6 peers").await;
+    browser.wait_for_attribute("[data-testid='topology']", "data-peers", "7").await;
+    browser.wait_for_text("upload-progress", "now 6 of 6 peers").await;
+    browser.wait_for_text("upload-progress", reached).await;
 
     // When a button disappears, its replacement gets the focus.
-    browser.clicks("[data-testid='peer-row'][data-state='up'] [data-testid='peer-leave']").await;
-    browser.counts("[data-testid='peer-row'][data-state='left']", 1).await;
-    browser.has_focus("[data-state='left'] [data-testid='peer-rejoin']").await;
-    browser.knows("file-reach", "5 of 5 peers").await;
-    browser.clicks("[data-testid='peer-row'][data-state='up'] [data-testid='peer-kill']").await;
-    browser.counts("[data-testid='peer-row'][data-state='killed']", 1).await;
-    browser.has_focus("[data-state='killed'] [data-testid='peer-rejoin']").await;
-    browser.knows("file-reach", "4 of 5 peers, 1 down").await;
-    browser.clicks("[data-testid='peer-row'][data-state='killed'] [data-testid='peer-rejoin']").await;
-    browser.counts("[data-testid='peer-row'][data-state='up']", 5).await;
-    browser.has_focus("[data-state='up'] [data-testid='peer-leave']").await;
-    browser.knows("file-reach", "5 of 5 peers").await;
-    browser.sees("upload-progress", reached).await;
-    browser.is_so("return !document.body.innerText.includes('came faster than')").await;
+    browser.click("[data-testid='peer-row'][data-state='up'] [data-testid='peer-leave']").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='left']", 1).await;
+    browser.wait_for_focus("[data-state='left'] [data-testid='peer-rejoin']").await;
+    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
+    browser.click("[data-testid='peer-row'][data-state='up'] [data-testid='peer-kill']").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='killed']", 1).await;
+    browser.wait_for_focus("[data-state='killed'] [data-testid='peer-rejoin']").await;
+    browser.wait_in_files_view("file-reach", "4 of 5 peers, 1 down").await;
+    browser.click("[data-testid='peer-row'][data-state='killed'] [data-testid='peer-rejoin']").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
+    browser.wait_for_focus("[data-state='up'] [data-testid='peer-leave']").await;
+    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
+    browser.wait_for_text("upload-progress", reached).await;
+    browser.wait_until("return !document.body.innerText.includes('came faster than')").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
     drop(server);
 }
@@ -96,42 +96,42 @@ async fn upload_propagates_while_peers_join_and_leave() {
 async fn keeps_both(browser: &Browser, port: u16, id: &str) {
     let (own, own_name) = file("own", b"own");
     let replace = format!("[data-file-id='{id}'] [data-testid='file-replace']");
-    browser.goes_to("files").await;
-    browser.runs(&format!("document.querySelector(`{replace}`).dispatchEvent(new MouseEvent('click'))")).await.unwrap();
+    browser.open_view("files").await;
+    browser.eval(&format!("document.querySelector(`{replace}`).dispatchEvent(new MouseEvent('click'))")).await.unwrap();
     let body = Form::new().part("uploaded", Part::bytes(b"again".as_slice()).file_name("theirs.txt"));
-    let theirs = by_alice(Method::PUT, port, &format!("/files/{id}")).header("if-match", "\"4\"");
+    let theirs = request_as_alice(Method::PUT, port, &format!("/files/{id}")).header("if-match", "\"4\"");
     assert_eq!(theirs.multipart(body).send().await.unwrap().status(), 200);
-    browser.sees("file-row", "v5").await;
-    browser.chooses(&replace, own.path()).await;
-    browser.goes_to("live").await;
-    browser.finds(&format!("[data-testid='upload-item'] a[href='#files/{id}']")).await;
-    browser.clicks("[data-testid='upload-keep']").await;
-    browser.knows("file-row", &own_name).await;
+    browser.wait_for_text("file-row", "v5").await;
+    browser.select_file(&replace, own.path()).await;
+    browser.open_view("live").await;
+    browser.find(&format!("[data-testid='upload-item'] a[href='#files/{id}']")).await;
+    browser.click("[data-testid='upload-keep']").await;
+    browser.wait_in_files_view("file-row", &own_name).await;
 }
 
 /// Shares a file and checks that focus moves to the input and back to the menu button.
 async fn shares_without_the_mouse(browser: &Browser, row: &str) {
-    browser.goes_to("files").await;
-    browser.clicks(&format!("{row} [popovertarget]")).await;
-    browser.clicks(&format!("{row} .menu button[aria-expanded]")).await;
-    browser.has_focus("[data-testid='share-with']").await;
-    browser.finds("[data-testid='share-with']").await.send_keys("bob\n").await.unwrap();
-    browser.sees("notice", "bob can now see").await;
-    browser.has_focus(&format!("{row} [popovertarget]")).await;
+    browser.open_view("files").await;
+    browser.click(&format!("{row} [popovertarget]")).await;
+    browser.click(&format!("{row} .menu button[aria-expanded]")).await;
+    browser.wait_for_focus("[data-testid='share-with']").await;
+    browser.find("[data-testid='share-with']").await.send_keys("bob\n").await.unwrap();
+    browser.wait_for_text("notice", "bob can now see").await;
+    browser.wait_for_focus(&format!("{row} [popovertarget]")).await;
     // The recipient sees the file.
-    browser.becomes("bob").await;
-    browser.counts("[data-testid='file-row']", 1).await;
-    browser.sees("file-row", "alice's").await;
+    browser.switch_user("bob").await;
+    browser.wait_for_count("[data-testid='file-row']", 1).await;
+    browser.wait_for_text("file-row", "alice's").await;
 }
 
 /// Checks the copy button without the Clipboard API, as on plain HTTP.
 async fn copies_a_line_without_a_clipboard(browser: &Browser) {
-    browser.runs("Object.defineProperty(navigator, 'clipboard', { value: undefined }); return null").await.unwrap();
-    browser.goes_to("live").await;
-    browser.clicks(".curl summary").await;
-    browser.clicks(".curl[open] .commands button").await;
+    browser.eval("Object.defineProperty(navigator, 'clipboard', { value: undefined }); return null").await.unwrap();
+    browser.open_view("live").await;
+    browser.click(".curl summary").await;
+    browser.click(".curl[open] .commands button").await;
     browser
-        .is_so("return /Copied|Selected/.test(document.querySelector('.curl[open] .commands button').innerText)")
+        .wait_until("return /Copied|Selected/.test(document.querySelector('.curl[open] .commands button').innerText)")
         .await;
 }
 
@@ -141,20 +141,20 @@ async fn replace_drop_cancel_retry_and_share() {
     let _server = serve(port, dir.path());
     // Unknown paths under `/ui/` lead to the dashboard.
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/a/b")).await;
-    browser.sees("connection", "Connected").await;
+    browser.wait_for_text("connection", "Connected").await;
     let (one, name) = file("one", b"one");
-    browser.chooses("[data-testid='upload-input']", one.path()).await;
-    browser.knows("file-row", &name).await;
-    browser.clicks("[data-testid='upload-end']").await; // dismissed
+    browser.select_file("[data-testid='upload-input']", one.path()).await;
+    browser.wait_in_files_view("file-row", &name).await;
+    browser.click("[data-testid='upload-end']").await; // dismissed
 
     // Replacing a file updates the row that started the upload.
     let (two, second_name) = file("two", b"two");
-    browser.goes_to("files").await;
-    browser.chooses("[data-testid='file-replace']", two.path()).await;
-    browser.sees("file-row", "v2").await;
-    browser.goes_to("live").await;
-    browser.sees("upload-progress", "5 of 5 peers").await;
-    browser.clicks("[data-testid='upload-end']").await;
+    browser.open_view("files").await;
+    browser.select_file("[data-testid='file-replace']", two.path()).await;
+    browser.wait_for_text("file-row", "v2").await;
+    browser.open_view("live").await;
+    browser.wait_for_text("upload-progress", "5 of 5 peers").await;
+    browser.click("[data-testid='upload-end']").await;
 
     // Files dropped outside the drop zone are uploaded without navigating away.
     let drop = "const data = new DataTransfer();
@@ -163,48 +163,49 @@ async fn replace_drop_cancel_retry_and_share() {
             new DragEvent(kind, { dataTransfer: data, bubbles: true, cancelable: true }));
         return [happen('dragover'), happen('drop')];";
     assert_eq!(
-        browser.runs(drop).await.unwrap(),
+        browser.eval(drop).await.unwrap(),
         serde_json::json!([false, false]),
         "both events must have their default prevented"
     );
     for name in ["one.txt", "another.txt", "dropped.txt"] {
-        browser.knows("file-row", name).await;
-        browser.clicks("[data-testid='upload-end']").await;
+        browser.wait_in_files_view("file-row", name).await;
+        browser.click("[data-testid='upload-end']").await;
     }
 
     // Cancel an upload in progress, then retry it.
     let (large, large_name) = file("large", &vec![b'x'; 300_000]);
-    browser.sends_slowly(Some(30_000)).await;
-    browser.chooses("[data-testid='upload-input']", large.path()).await;
-    browser.sees("upload-progress", " left").await;
-    browser.clicks("[data-testid='upload-end']").await;
-    browser.sees("upload-progress", "nothing was stored").await;
-    browser.sends_slowly(None).await;
-    browser.clicks("[data-testid='upload-retry']").await;
-    browser.knows("file-row", &large_name).await;
-    browser.clicks("[data-testid='upload-end']").await;
+    browser.throttle_uploads(Some(30_000)).await;
+    browser.select_file("[data-testid='upload-input']", large.path()).await;
+    browser.wait_for_text("upload-progress", " left").await;
+    browser.click("[data-testid='upload-end']").await;
+    browser.wait_for_text("upload-progress", "nothing was stored").await;
+    browser.throttle_uploads(None).await;
+    browser.click("[data-testid='upload-retry']").await;
+    browser.wait_in_files_view("file-row", &large_name).await;
+    browser.click("[data-testid='upload-end']").await;
 
     // A retry does not overwrite another client's newer version until the user confirms.
     let third = files("alice", port).await.into_iter().find(|file| file.filename == second_name).unwrap();
     let row = format!("[data-file-id='{}']", third.id);
-    browser.sends_slowly(Some(30_000)).await;
-    browser.goes_to("files").await;
-    browser.chooses(&format!("{row} [data-testid='file-replace']"), large.path()).await;
-    browser.goes_to("live").await;
-    browser.sees("upload-progress", " left").await;
-    browser.clicks("[data-testid='upload-end']").await;
-    browser.sees("upload-progress", "nothing was stored").await;
+    browser.throttle_uploads(Some(30_000)).await;
+    browser.open_view("files").await;
+    browser.select_file(&format!("{row} [data-testid='file-replace']"), large.path()).await;
+    browser.open_view("live").await;
+    browser.wait_for_text("upload-progress", " left").await;
+    browser.click("[data-testid='upload-end']").await;
+    browser.wait_for_text("upload-progress", "nothing was stored").await;
     let body = Form::new().part("uploaded", Part::bytes(b"theirs".as_slice()).file_name("theirs.txt"));
-    let theirs =
-        by_alice(Method::PUT, port, &format!("/files/{}", third.id)).header("if-match", "\"2\"").multipart(body);
+    let theirs = request_as_alice(Method::PUT, port, &format!("/files/{}", third.id))
+        .header("if-match", "\"2\"")
+        .multipart(body);
     assert_eq!(theirs.send().await.unwrap().status(), 200);
-    browser.sends_slowly(None).await;
-    browser.clicks("[data-testid='upload-retry']").await;
-    browser.sees("upload-progress", "version 3").await;
-    browser.sees("upload-retry", "Replace the newer version").await;
-    browser.clicks("[data-testid='upload-retry']").await;
-    browser.knows("file-row", "v4").await;
-    browser.clicks("[data-testid='upload-end']").await;
+    browser.throttle_uploads(None).await;
+    browser.click("[data-testid='upload-retry']").await;
+    browser.wait_for_text("upload-progress", "version 3").await;
+    browser.wait_for_text("upload-retry", "Replace the newer version").await;
+    browser.click("[data-testid='upload-retry']").await;
+    browser.wait_in_files_view("file-row", "v4").await;
+    browser.click("[data-testid='upload-end']").await;
 
     keeps_both(&browser, port, &third.id).await;
 
@@ -220,44 +221,44 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
-    browser.sees("connection", "Connected").await;
-    browser.sees("age", "heard").await;
+    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_for_text("age", "heard").await;
     let (song, name) = file("song", b"la la");
-    browser.chooses("[data-testid='upload-input']", song.path()).await;
-    browser.sees("upload-progress", "5 of 5 peers").await;
-    browser.goes_to("lab").await;
-    browser.finds("[data-testid='lab-run']").await;
-    browser.goes_to("live").await;
+    browser.select_file("[data-testid='upload-input']", song.path()).await;
+    browser.wait_for_text("upload-progress", "5 of 5 peers").await;
+    browser.open_view("lab").await;
+    browser.find("[data-testid='lab-run']").await;
+    browser.open_view("live").await;
 
     server.freeze();
-    browser.sees("stale", "ago").await;
-    browser.has("[data-testid='page']", "class", "page old").await;
+    browser.wait_for_text("stale", "ago").await;
+    browser.wait_for_attribute("[data-testid='page']", "class", "page old").await;
     for action in ["peer-start", "peer-kill", "lab-run"] {
-        browser.has(&format!("[data-testid='{action}']"), "aria-disabled", "true").await;
+        browser.wait_for_attribute(&format!("[data-testid='{action}']"), "aria-disabled", "true").await;
     }
-    browser.clicks("[data-testid='peer-kill']").await;
-    browser.sees("notice", "nothing was done").await;
+    browser.click("[data-testid='peer-kill']").await;
+    browser.wait_for_text("notice", "nothing was done").await;
     server.thaw();
-    browser.sees("connection", "Connected").await;
-    browser.counts("[data-testid='stale']", 0).await;
-    browser.counts("[data-testid='peer-row'][data-state='up']", 5).await;
+    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_for_count("[data-testid='stale']", 0).await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
 
     server.kill();
-    browser.sees("connection", "Disconnected").await;
-    browser.sees("stale", "ago").await;
-    browser.goes_to("time").await;
-    browser.sees("not-fetched", "couldn't be fetched").await;
+    browser.wait_for_text("connection", "Disconnected").await;
+    browser.wait_for_text("stale", "ago").await;
+    browser.open_view("time").await;
+    browser.wait_for_text("not-fetched", "couldn't be fetched").await;
     let _again = serve(port, dir.path());
-    browser.sees("connection", "Connected").await;
-    browser.presses("Try again").await;
-    browser.sees("event-row", "started").await;
-    browser.goes_to("live").await;
-    browser.counts("[data-testid='peer-row'][data-state='up']", 5).await;
+    browser.wait_for_text("connection", "Connected").await;
+    browser.click_button("Try again").await;
+    browser.wait_for_text("event-row", "started").await;
+    browser.open_view("live").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     // Earlier results survive the reconnect.
-    browser.knows("file-row", &name).await;
-    browser.knows("file-reach", "5 of 5 peers").await;
-    browser.sees("upload-progress", "5 of 5 peers").await;
-    browser.counts("[data-testid='upload-progress'] [data-step='open']", 0).await;
+    browser.wait_in_files_view("file-row", &name).await;
+    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
+    browser.wait_for_text("upload-progress", "5 of 5 peers").await;
+    browser.wait_for_count("[data-testid='upload-progress'] [data-step='open']", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -265,42 +266,42 @@ async fn dashboard_is_accessible_in_both_themes() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
-    browser.sees("connection", "Connected").await;
+    browser.wait_for_text("connection", "Connected").await;
     let (song, _) = file("song", b"la la");
-    browser.chooses("[data-testid='upload-input']", song.path()).await;
-    browser.sees("upload-progress", "after it was stored").await;
-    browser.clicks("[data-testid='peer-kill']").await;
-    browser.counts("[data-testid='peer-row'][data-state='killed']", 1).await;
-    browser.goes_to("lab").await;
-    browser.clicks("[data-testid='lab-run']").await;
-    browser.finds("[data-testid='lab-race'] tbody tr").await;
-    browser.goes_to("files").await;
-    browser.clicks("[data-testid='file-row'] [popovertarget]").await;
-    browser.clicks("[data-testid='file-row'] .menu button[aria-expanded]").await;
-    browser.finds("[data-testid='share-with']").await;
+    browser.select_file("[data-testid='upload-input']", song.path()).await;
+    browser.wait_for_text("upload-progress", "after it was stored").await;
+    browser.click("[data-testid='peer-kill']").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='killed']", 1).await;
+    browser.open_view("lab").await;
+    browser.click("[data-testid='lab-run']").await;
+    browser.find("[data-testid='lab-race'] tbody tr").await;
+    browser.open_view("files").await;
+    browser.click("[data-testid='file-row'] [popovertarget]").await;
+    browser.click("[data-testid='file-row'] .menu button[aria-expanded]").await;
+    browser.find("[data-testid='share-with']").await;
     let width = |width: u32| {
-        browser.commands(
+        browser.devtools(
             "Emulation.setDeviceMetricsOverride",
             serde_json::json!({"width": width, "height": 1200, "deviceScaleFactor": 1, "mobile": false}),
         )
     };
     let check = async |when: &str| {
         for (scheme, pixels) in [("light", 1280), ("light", 360), ("dark", 360), ("dark", 1280)] {
-            browser.prefers(scheme).await;
+            browser.set_color_scheme(scheme).await;
             width(pixels).await;
-            for place in ["live", "files", "time", "lab", "simulator"] {
-                browser.goes_to(place).await;
-                let faults = browser.accessibility_faults().await;
-                assert_eq!(faults, Vec::<String>::new(), "{place}, {scheme}, {pixels} pixels wide, {when}");
-                browser.is_pictured(&format!("{place}-{scheme}-{pixels}-{when}.png")).await;
+            for view in ["live", "files", "time", "lab", "simulator"] {
+                browser.open_view(view).await;
+                let faults = browser.accessibility_violations().await;
+                assert_eq!(faults, Vec::<String>::new(), "{view}, {scheme}, {pixels} pixels wide, {when}");
+                browser.screenshot(&format!("{view}-{scheme}-{pixels}-{when}.png")).await;
                 let is_wide = "return document.documentElement.scrollWidth > innerWidth";
-                assert_eq!(browser.runs(is_wide).await.unwrap(), false, "{place} scrolls sideways at {pixels} pixels");
+                assert_eq!(browser.eval(is_wide).await.unwrap(), false, "{view} scrolls sideways at {pixels} pixels");
             }
         }
     };
     check("connected").await;
     server.freeze();
-    browser.sees("stale", "ago").await;
+    browser.wait_for_text("stale", "ago").await;
     check("while the server hangs").await;
 }
 
@@ -309,22 +310,22 @@ async fn conditions_are_shown_and_cleared_under_a_base_path() {
     let app = App::start_under("/vine").await;
     app.state.hub.raise(Condition::DamagedPeerState, "the state of peer 2 was set aside");
     let browser = Browser::open(&app.url("/vine/ui/")).await;
-    browser.sees("conditions", "the state of peer 2 was set aside").await;
-    browser.goes_to("time").await;
-    browser.sees("event-row", "condition").await;
-    browser.prefers("dark").await;
-    assert_eq!(browser.accessibility_faults().await, Vec::<String>::new());
+    browser.wait_for_text("conditions", "the state of peer 2 was set aside").await;
+    browser.open_view("time").await;
+    browser.wait_for_text("event-row", "condition").await;
+    browser.set_color_scheme("dark").await;
+    assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
     app.state.hub.clear(Condition::DamagedPeerState);
-    browser.counts("[data-testid='conditions'] li", 0).await;
+    browser.wait_for_count("[data-testid='conditions'] li", 0).await;
 
     // Every request stays under the base path.
-    browser.goes_to("live").await;
+    browser.open_view("live").await;
     let (song, name) = file("song", b"la la");
-    browser.chooses("[data-testid='upload-input']", song.path()).await;
-    browser.knows("file-row", &name).await;
+    browser.select_file("[data-testid='upload-input']", song.path()).await;
+    browser.wait_in_files_view("file-row", &name).await;
     let paths = "return performance.getEntriesByType('resource').map(entry => new URL(entry.name).pathname)";
-    let paths: Vec<String> = serde_json::from_value(browser.runs(paths).await.unwrap()).unwrap();
+    let paths: Vec<String> = serde_json::from_value(browser.eval(paths).await.unwrap()).unwrap();
     assert!(paths.iter().any(|path| path == "/vine/files"), "{paths:?}");
     assert!(paths.iter().all(|path| path.starts_with("/vine/")), "{paths:?}");
-    browser.is_so("return document.querySelector('.curl code').textContent.includes('/vine/files')").await;
+    browser.wait_until("return document.querySelector('.curl code').textContent.includes('/vine/files')").await;
 }

@@ -37,8 +37,8 @@ use tokio_rustls::TlsConnector;
 
 use crate::pipeline::Server;
 use crate::support::ports::free_ports;
-use crate::support::process::{PATIENCE, Process};
-use crate::support::recorder::Recorder;
+use crate::support::process::{Process, TIMEOUT};
+use crate::support::recorder::RecordingProxy;
 use crate::support::stranger::hello;
 
 const CLUSTER: &str = "home";
@@ -48,8 +48,8 @@ const DAY: Duration = Duration::from_hours(24);
 const SECRETS: [&str; 2] = ["confidential-plans.txt", "The recipe is two parts of everything."];
 
 /// Runs `grapevine cluster` and returns its exit code and combined output.
-pub(crate) fn run(words: &[&str]) -> (i32, String) {
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).arg("cluster").args(words).output().unwrap();
+pub(crate) fn run(args: &[&str]) -> (i32, String) {
+    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).arg("cluster").args(args).output().unwrap();
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
 }
 
@@ -64,15 +64,15 @@ pub(crate) fn path(dir: &TempDir) -> &str {
 /// Creates a cluster and starts a server that holds its CA key.
 pub(crate) fn first_member() -> Server {
     let dir = tempfile::tempdir().unwrap();
-    cluster::begin(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
-    Server::at(dir, 1, &[])
+    cluster::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
+    Server::start_in(dir, 1, &[])
 }
 
 /// Enrols a new machine and returns its data directory.
 pub(crate) async fn member(server: &Server, role: Role) -> TempDir {
-    let (dir, place) =
+    let (dir, target) =
         (tempfile::tempdir().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)));
-    let invitation = admin::invite(server.dir(), &place.into(), role, 1, HOUR).unwrap();
+    let invitation = admin::invite(server.dir(), &target.into(), role, 1, HOUR).unwrap();
     cluster::join(dir.path(), &invitation).await.unwrap();
     dir
 }
@@ -82,36 +82,36 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
     let (first, second, third) =
         (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     assert_eq!(run(&["init", CLUSTER, "--data-dir", path(&first)]).0, 0);
-    let (code, said) = run(&["init", CLUSTER, "--data-dir", path(&first)]);
-    assert!(code == 2 && said.contains("belongs to the cluster home already"), "{said}");
-    let (code, said) = run(&["invite", "--data-dir", path(&second)]);
-    assert!(code == 2 && said.contains("belongs to no cluster"), "{said}");
+    let (code, output) = run(&["init", CLUSTER, "--data-dir", path(&first)]);
+    assert!(code == 2 && output.contains("belongs to the cluster home already"), "{output}");
+    let (code, output) = run(&["invite", "--data-dir", path(&second)]);
+    assert!(code == 2 && output.contains("belongs to no cluster"), "{output}");
 
-    let server = Server::at(first, 2, &[]);
+    let server = Server::start_in(first, 2, &[]);
     let file = upload(&server, "plan.txt", b"plan").await;
-    let place = format!("127.0.0.1:{}", server.peer_port().await);
-    let (code, command) = run(&["invite", "--address", &place, "--data-dir", path_of(server.dir())]);
+    let target = format!("127.0.0.1:{}", server.peer_port().await);
+    let (code, command) = run(&["invite", "--address", &target, "--data-dir", path_of(server.dir())]);
     assert_eq!(code, 0, "{command}");
-    let words: Vec<&str> = command.lines().next().unwrap().split_whitespace().collect();
-    let ["grapevine", "cluster", "join", invitation] = words[..] else { panic!("{command}") };
-    let (code, said) = run(&["join", invitation, "--data-dir", path(&second)]);
-    assert_eq!(code, 0, "{said}");
-    let (code, said) = run(&["join", invitation, "--data-dir", path(&third)]);
-    assert!(code == 1 && said.contains("no such invitation"), "{said}");
-    assert!(!server.process().says("isn't let in").contains(invitation));
+    let args: Vec<&str> = command.lines().next().unwrap().split_whitespace().collect();
+    let ["grapevine", "cluster", "join", invitation] = args[..] else { panic!("{command}") };
+    let (code, output) = run(&["join", invitation, "--data-dir", path(&second)]);
+    assert_eq!(code, 0, "{output}");
+    let (code, output) = run(&["join", invitation, "--data-dir", path(&third)]);
+    assert!(code == 1 && output.contains("no such invitation"), "{output}");
+    assert!(!server.process().wait_for_log("isn't let in").contains(invitation));
 
-    let (code, said) = run(&["status", "--json", "--data-dir", path(&second)]);
-    assert!(code == 0 && said.contains(r#""cluster":"home""#) && said.contains(r#""invites":false"#), "{said}");
+    let (code, output) = run(&["status", "--json", "--data-dir", path(&second)]);
+    assert!(code == 0 && output.contains(r#""cluster":"home""#) && output.contains(r#""invites":false"#), "{output}");
     let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&second)]);
-    peer.says(Line::Holds(&file.id.parse().unwrap(), Version(1)));
+    peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
     drop(peer);
-    let (code, said) = run_serve(path(&second));
-    assert!(code == 2 && said.contains("as peer; this command needs api"), "{said}");
+    let (code, output) = run_serve(path(&second));
+    assert!(code == 2 && output.contains("as peer; this command needs api"), "{output}");
     assert_eq!(run(&["leave", "--data-dir", path(&second)]).0, 0);
     assert!(run(&["status", "--data-dir", path(&second)]).1.contains("belongs to no cluster"));
-    let (code, said) = run(&["leave", "--data-dir", path_of(server.dir())]);
-    assert!(code == 2 && said.contains("in use"), "{said}");
+    let (code, output) = run(&["leave", "--data-dir", path_of(server.dir())]);
+    assert!(code == 2 && output.contains("in use"), "{output}");
 }
 
 fn path_of(dir: &Path) -> &str {
@@ -120,14 +120,14 @@ fn path_of(dir: &Path) -> &str {
 
 fn run_serve(dir: &str) -> (i32, String) {
     let [port] = free_ports();
-    let words = ["serve", "--port", &port.to_string(), "--data-dir", dir];
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words).output().unwrap();
+    let args = ["serve", "--port", &port.to_string(), "--data-dir", dir];
+    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).output().unwrap();
     (done.status.code().unwrap(), String::from_utf8(done.stderr).unwrap())
 }
 
 /// Transfers a file between two peers through recording proxies, with the server stopped, and returns the secrets found
 /// in the traffic.
-async fn what_is_heard(is_encrypted: bool) -> Vec<String> {
+async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
     let mut server = if is_encrypted { first_member() } else { Server::start(1, &[]) };
     let file = upload(&server, SECRETS[0], SECRETS[1].repeat(3000).as_bytes()).await;
     let (id, tasks): (FileId, _) = (file.id.parse().unwrap(), Tasks::default());
@@ -138,21 +138,21 @@ async fn what_is_heard(is_encrypted: bool) -> Vec<String> {
     }
     for dir in &dirs {
         let [port] = free_ports();
-        let recorder = Recorder::before(port, &tasks).await;
-        let (port, place) = (port.to_string(), format!("127.0.0.1:{}", recorder.port()));
+        let recorder = RecordingProxy::start(port, &tasks).await;
+        let (port, target) = (port.to_string(), format!("127.0.0.1:{}", recorder.port()));
         let joins = format!("127.0.0.1:{contact}");
         let peer = Process::start(&[
             "peer",
             "--port",
             &port,
             "--advertise",
-            &place,
+            &target,
             "--peer",
             &joins,
             "--data-dir",
             path(dir),
         ]);
-        peer.says(Line::Holds(&id, Version(1)));
+        peer.wait_for_log(Line::Holds(&id, Version(1)));
         if recorders.is_empty() {
             server.stop();
         }
@@ -162,17 +162,17 @@ async fn what_is_heard(is_encrypted: bool) -> Vec<String> {
     }
     assert!(recorders[0].len() > SECRETS[1].len() * 3000, "the file bypassed the recording proxy");
     let secrets = SECRETS.iter().map(ToString::to_string).chain([file.id]);
-    secrets.filter(|secret| recorders.iter().any(|recorder| recorder.heard(secret))).collect()
+    secrets.filter(|secret| recorders.iter().any(|recorder| recorder.contains(secret))).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn traffic_between_members_is_encrypted() {
-    assert_eq!(what_is_heard(false).await.len(), 3, "the control run must expose all secrets");
-    assert_eq!(what_is_heard(true).await, Vec::<String>::new());
+    assert_eq!(leaked_secrets(false).await.len(), 3, "the control run must expose all secrets");
+    assert_eq!(leaked_secrets(true).await, Vec::<String>::new());
 }
 
 /// A client certificate chain and key, for testing invalid credentials.
-struct Shown {
+struct ClientIdentity {
     certificates: Vec<CertificateDer<'static>>,
     key: KeyPair,
 }
@@ -187,19 +187,20 @@ fn key() -> KeyPair {
     KeyPair::generate_for(&PKCS_ED25519).unwrap()
 }
 
-impl Shown {
+impl ClientIdentity {
     /// Builds a member's chain signed by `authority`. `change` edits the machine certificate before signing.
-    fn by(authority: &KeyPair, change: impl FnOnce(&mut CertificateParams)) -> Self {
-        let mut authoritys = CertificateParams::default();
-        authoritys.distinguished_name = named(CLUSTER);
-        let mut machines = CertificateParams::default();
-        machines.distinguished_name = named("a machine");
-        machines.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        change(&mut machines);
+    fn issued_by(authority: &KeyPair, change: impl FnOnce(&mut CertificateParams)) -> Self {
+        let mut ca_params = CertificateParams::default();
+        ca_params.distinguished_name = named(CLUSTER);
+        let mut machine_params = CertificateParams::default();
+        machine_params.distinguished_name = named("a machine");
+        machine_params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        change(&mut machine_params);
         let own = CertificateParams::new(["peer.grapevine".to_owned()]).unwrap();
         let (machine, key) = (key(), key());
-        let machines_certificate = machines.signed_by(&machine, &Issuer::from_params(&authoritys, authority)).unwrap();
-        let own = own.signed_by(&key, &Issuer::from_params(&machines, &machine)).unwrap();
+        let machines_certificate =
+            machine_params.signed_by(&machine, &Issuer::from_params(&ca_params, authority)).unwrap();
+        let own = own.signed_by(&key, &Issuer::from_params(&machine_params, &machine)).unwrap();
         Self { certificates: vec![own.der().clone(), machines_certificate.der().clone()], key }
     }
 }
@@ -213,29 +214,29 @@ async fn connect(server: SocketAddr) -> TcpStream {
 }
 
 /// Sends a bridge's `Hello` with the given credentials and returns the client's address.
-async fn introduces_itself(
+async fn send_bridge_hello(
     server: SocketAddr,
     roots: &RootCertStore,
     version: &'static SupportedProtocolVersion,
-    shown: Option<Shown>,
+    identity: Option<ClientIdentity>,
 ) -> SocketAddr {
-    says(server, roots, version, shown, &hello(MAJOR, CLUSTER)).await
+    send_over_tls(server, roots, version, identity, &hello(MAJOR, CLUSTER)).await
 }
 
 /// Sends one message over TLS, waits for the peer to close the connection and returns the client's address.
-async fn says(
+async fn send_over_tls(
     server: SocketAddr,
     roots: &RootCertStore,
     version: &'static SupportedProtocolVersion,
-    shown: Option<Shown>,
-    word: &PeerMessage,
+    identity: Option<ClientIdentity>,
+    message: &PeerMessage,
 ) -> SocketAddr {
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_protocol_versions(&[version])
         .unwrap()
         .with_root_certificates(roots.clone());
-    let mut config = match shown {
-        Some(Shown { certificates, key, .. }) => {
+    let mut config = match identity {
+        Some(ClientIdentity { certificates, key, .. }) => {
             let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
             config.with_client_auth_cert(certificates, key).unwrap()
         }
@@ -247,10 +248,10 @@ async fn says(
     let talked = async {
         let mut stream =
             TlsConnector::from(Arc::new(config)).connect("peer.grapevine".try_into().unwrap(), stream).await?;
-        stream.write_all(&frame::encode(word).unwrap()).await?;
+        stream.write_all(&frame::encode(message).unwrap()).await?;
         stream.read_to_end(&mut Vec::new()).await
     };
-    let ended: io::Result<usize> = timeout(PATIENCE, talked).await.expect("the peer did not close the connection");
+    let ended: io::Result<usize> = timeout(TIMEOUT, talked).await.expect("the peer did not close the connection");
     drop(ended);
     addr
 }
@@ -258,9 +259,9 @@ async fn says(
 #[tokio::test(flavor = "multi_thread")]
 async fn non_members_are_rejected_with_a_reason() {
     let server = first_member();
-    let place = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await));
+    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await));
     let refused = |addr: SocketAddr, reason: &str| {
-        let line = server.process().says(format!("refused {addr}"));
+        let line = server.process().wait_for_log(format!("refused {addr}"));
         assert!(line.contains(reason), "{reason:?} isn't in {line:?}");
     };
     let plain_hello = frame::encode(&hello(MAJOR, CLUSTER)).unwrap();
@@ -273,7 +274,7 @@ async fn non_members_are_rejected_with_a_reason() {
         (&[22, 3, 1, 0, 200], "closed the connection"),
         (&garbage, "doesn't encrypt"),
     ] {
-        let mut stream = connect(place).await;
+        let mut stream = connect(target).await;
         let addr = stream.local_addr().unwrap();
         // The peer may close the connection before the write completes.
         drop(stream.write_all(bytes).await);
@@ -292,29 +293,35 @@ async fn non_members_are_rejected_with_a_reason() {
         let permitted_subtrees = vec![GeneralSubtree::DnsName("bridge.grapevine".to_owned())];
         params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
     };
-    for (shown, reason) in [
+    for (identity, reason) in [
         (None, "shows no certificate"),
-        (Some(Shown::by(&key(), |_| {})), "different clusters"),
-        (Some(Shown::by(&ours, |params| params.not_after = (now - DAY).into())), "has expired"),
-        (Some(Shown::by(&ours, |params| params.not_before = (now + 2 * DAY).into())), "isn't valid yet"),
-        (Some(Shown::by(&ours, bridges_only)), "allows nothing of that kind"),
+        (Some(ClientIdentity::issued_by(&key(), |_| {})), "different clusters"),
+        (Some(ClientIdentity::issued_by(&ours, |params| params.not_after = (now - DAY).into())), "has expired"),
+        (
+            Some(ClientIdentity::issued_by(&ours, |params| params.not_before = (now + 2 * DAY).into())),
+            "isn't valid yet",
+        ),
+        (Some(ClientIdentity::issued_by(&ours, bridges_only)), "allows nothing of that kind"),
         // A peer certificate used to connect as a bridge.
-        (Some(Shown::by(&ours, |_| {})), "another role"),
+        (Some(ClientIdentity::issued_by(&ours, |_| {})), "another role"),
     ] {
-        refused(introduces_itself(place, &roots, &TLS13, shown).await, reason);
+        refused(send_bridge_hello(target, &roots, &TLS13, identity).await, reason);
     }
     let mut as_peer = hello(MAJOR, CLUSTER);
     if let PeerMessage::Hello(hello) = &mut as_peer {
-        (hello.listen, hello.purpose) = (Some(place), Purpose::Join);
+        (hello.listen, hello.purpose) = (Some(target), Purpose::Join);
     }
-    let right = Some(Shown::by(&ours, |_| {}));
-    refused(says(place, &roots, &TLS13, right, &as_peer).await, "somebody else's");
-    refused(introduces_itself(place, &roots, &TLS12, Some(Shown::by(&ours, |_| {}))).await, "another version of TLS");
+    let right = Some(ClientIdentity::issued_by(&ours, |_| {}));
+    refused(send_over_tls(target, &roots, &TLS13, right, &as_peer).await, "somebody else's");
+    refused(
+        send_bridge_hello(target, &roots, &TLS12, Some(ClientIdentity::issued_by(&ours, |_| {}))).await,
+        "another version of TLS",
+    );
 
     let file = upload(&server, "plan.txt", b"plan").await;
     let (dir, [port]) = (member(&server, Role::Peer).await, free_ports());
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
-    peer.says(Line::Holds(&file.id.parse().unwrap(), Version(1)));
+    peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -329,8 +336,8 @@ async fn expired_certificate_is_renewed_only_for_its_key_holder() {
     std::fs::write(&path, serde_json::to_vec(&old).unwrap()).unwrap();
     let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", self::path(&dir)]);
-    peer.says("this machine has a new certificate");
-    peer.says("[P2P] connected ");
+    peer.wait_for_log("this machine has a new certificate");
+    peer.wait_for_log("[P2P] connected ");
     let renewed = read();
     assert!(renewed.until_ms >= fresh.until_ms && renewed.peers == fresh.peers);
 
@@ -347,25 +354,25 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
     let server = first_member();
     let dirs = [member(&server, Role::Peer).await, member(&server, Role::Peer).await];
     let ports: [u16; 2] = free_ports();
-    let start = |place: usize| {
-        let words = ["peer", "--port", &ports[place].to_string(), "--data-dir", path(&dirs[place])];
-        Process::start(&words)
+    let start = |target: usize| {
+        let args = ["peer", "--port", &ports[target].to_string(), "--data-dir", path(&dirs[target])];
+        Process::start(&args)
     };
     let status = run(&["status", "--json", "--data-dir", path(&dirs[1])]).1;
     let machine = serde_json::from_str::<Status>(&status).unwrap().machine;
     let (kept, revoked) = (start(0), start(1));
-    kept.says(Line::Connected(([127, 0, 0, 1], ports[1]).into()));
+    kept.wait_for_log(Line::Connected(([127, 0, 0, 1], ports[1]).into()));
     let before = upload(&server, "before.txt", b"before").await;
-    revoked.says(Line::Holds(&before.id.parse().unwrap(), Version(1)));
+    revoked.wait_for_log(Line::Holds(&before.id.parse().unwrap(), Version(1)));
 
     let dir = path_of(server.dir());
-    let (code, said) = run(&["revoke", &machine.to_string()[..12], "--data-dir", dir]);
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = run(&["revoke", &machine.to_string()[..12], "--data-dir", dir]);
+    assert_eq!(code, 0, "{output}");
     // The revocation spreads by gossip.
-    kept.says(format!("lost neighbour {}", machine.short()));
+    kept.wait_for_log(format!("lost neighbour {}", machine.short()));
     let unknown = "ab".repeat(32);
-    let (code, said) = run(&["revoke", &unknown, "--data-dir", dir]);
-    assert!(code == 0 && said.contains("No machine with this id"), "{said}");
+    let (code, output) = run(&["revoke", &unknown, "--data-dir", dir]);
+    assert!(code == 0 && output.contains("No machine with this id"), "{output}");
     assert!(run(&["members", "--data-dir", dir]).1.contains(&format!("{}  peer  since", machine.short())));
     assert!(
         run(&["members", "--json", "--data-dir", dir])
@@ -373,17 +380,17 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
             .contains(&format!("{{\"machine\":\"{machine}\",\"role\":\"peer\""))
     );
     let after = upload(&server, "after.txt", b"after").await;
-    kept.says(Line::Holds(&after.id.parse().unwrap(), Version(1)));
+    kept.wait_for_log(Line::Holds(&after.id.parse().unwrap(), Version(1)));
 
     // The revocation survives restarts of both peers.
     revoked.kill();
     kept.kill();
     let (revoked, _kept) = (start(1), start(0));
-    server.process().says("was revoked from the cluster");
-    revoked.says("this machine was revoked");
+    server.process().wait_for_log("was revoked from the cluster");
+    revoked.wait_for_log("this machine was revoked");
     assert_eq!(revoked.count(after.id), 0, "the revoked machine received a later update");
-    let place = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await));
-    let again = admin::invite(server.dir(), &place.into(), Role::Peer, 1, HOUR).unwrap();
+    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await));
+    let again = admin::invite(server.dir(), &target.into(), Role::Peer, 1, HOUR).unwrap();
     drop(revoked);
     let backup = dirs[0].path().join("backup");
     let recovery_key = cluster::backup::save(server.dir(), &backup).unwrap();

@@ -9,12 +9,12 @@ use shared::wire::rest::FileOut;
 use crate::support::app::App;
 
 async fn call(app: &App, method: &Method, path: &str, headers: &[(&str, &str)]) -> Response {
-    let call = app.by("alice", method.clone(), path);
+    let call = app.request_as("alice", method.clone(), path);
     headers.iter().fold(call, |call, (name, value)| call.header(*name, *value)).send().await.unwrap()
 }
 
-fn header<'a>(answer: &'a Response, name: &str) -> &'a str {
-    answer.headers().get(name).map_or("", |value| value.to_str().unwrap())
+fn header<'a>(response: &'a Response, name: &str) -> &'a str {
+    response.headers().get(name).map_or("", |value| value.to_str().unwrap())
 }
 
 /// Methods, request headers and the expected status.
@@ -62,16 +62,16 @@ async fn preconditions_follow_rfc_9110() {
     ];
     for (methods, headers, status) in table {
         for method in *methods {
-            let answer = call(&app, method, &path, headers).await;
-            assert_eq!(answer.status().as_u16(), *status, "{method} {headers:?}");
+            let response = call(&app, method, &path, headers).await;
+            assert_eq!(response.status().as_u16(), *status, "{method} {headers:?}");
             if *status == 412 || *status == 304 {
-                assert_eq!(header(&answer, "etag"), "\"1\"", "{method} {headers:?}");
+                assert_eq!(header(&response, "etag"), "\"1\"", "{method} {headers:?}");
             }
         }
     }
     // Authorization is checked before preconditions.
     app.share("alice", &file.id, "bob").await;
-    let put = app.by("bob", Method::DELETE, &path).header("if-match", "\"7\"").send().await.unwrap();
+    let put = app.request_as("bob", Method::DELETE, &path).header("if-match", "\"7\"").send().await.unwrap();
     assert_eq!(put.status(), 403);
     let put = app.put("alice", &file.id, "*", "new").header("if-none-match", "\"2\"").send().await.unwrap();
     assert_eq!(put.status(), 200);
@@ -82,8 +82,8 @@ async fn range_of_empty_file_returns_whole_file() {
     let app = App::start().await;
     let path = format!("/files/{}", app.upload("alice", "empty", "").await.id);
     for range in ["bytes=0-", "bytes=0-0", "bytes=-5"] {
-        let answer = call(&app, &Method::GET, &path, &[("range", range)]).await;
-        assert_eq!((answer.status().as_u16(), header(&answer, "content-length")), (200, "0"), "{range}");
+        let response = call(&app, &Method::GET, &path, &[("range", range)]).await;
+        assert_eq!((response.status().as_u16(), header(&response, "content-length")), (200, "0"), "{range}");
     }
 }
 
@@ -115,7 +115,7 @@ async fn responses_set_cache_headers_and_revalidate() {
         let again = call(&app, &Method::GET, path, &[("if-none-match", &tag)]).await;
         assert_eq!((again.status().as_u16(), header(&again, "etag")), (304, tag.as_str()), "{path}");
         assert_eq!(header(&again, "cache-control"), policy, "{path}");
-        let vary = |answer: &Response| answer.headers().get_all("vary").iter().cloned().collect::<BTreeSet<_>>();
+        let vary = |response: &Response| response.headers().get_all("vary").iter().cloned().collect::<BTreeSet<_>>();
         assert_eq!(vary(&again), vary(&first), "{path}");
         for (headers, status) in [(&[][..], 200), (&[("if-none-match", tag.as_str())], 304)] {
             let head = call(&app, &Method::HEAD, path, headers).await;
@@ -179,10 +179,10 @@ async fn history_is_paginated_newest_first() {
     }
     let (mut path, mut seen) = (format!("/files/{}/history?limit=2", file.id), Vec::new());
     loop {
-        let answer = app.get("alice", &path).await;
-        let next = header(&answer, "link").strip_prefix('<').and_then(|link| link.split_once('>'));
+        let response = app.get("alice", &path).await;
+        let next = header(&response, "link").strip_prefix('<').and_then(|link| link.split_once('>'));
         let next = next.map(|(next, _)| next.to_owned());
-        let page: Vec<FileOut> = answer.json().await.unwrap();
+        let page: Vec<FileOut> = response.json().await.unwrap();
         assert!(page.len() <= 2);
         seen.extend(page.into_iter().map(|file| file.version));
         let Some(next) = next else { break };
@@ -192,7 +192,7 @@ async fn history_is_paginated_newest_first() {
     for (query, status) in
         [("limit=0", 422), ("limit=501", 422), ("before=0", 422), ("after=1", 422), ("before=1", 200)]
     {
-        let answer = app.get("alice", &format!("/files/{}/history?{query}", file.id)).await;
-        assert_eq!(answer.status().as_u16(), status, "{query}");
+        let response = app.get("alice", &format!("/files/{}/history?{query}", file.id)).await;
+        assert_eq!(response.status().as_u16(), status, "{query}");
     }
 }

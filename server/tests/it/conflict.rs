@@ -46,15 +46,15 @@ async fn update_and_delete_require_if_match() {
     let app = App::start().await;
     let id = app.upload("alice", "a", "0").await.id;
     let path = format!("/files/{id}");
-    let put = app.by("alice", Method::PUT, &path).multipart(form("uploaded", "a", "1")).send().await.unwrap();
+    let put = app.request_as("alice", Method::PUT, &path).multipart(form("uploaded", "a", "1")).send().await.unwrap();
     assert_problem(put, 428, "precondition-required").await;
-    let delete = app.by("alice", Method::DELETE, &path).send().await.unwrap();
+    let delete = app.request_as("alice", Method::DELETE, &path).send().await.unwrap();
     assert_problem(delete, 428, "precondition-required").await;
     for stale in ["\"2\"", "W/\"1\"", "1", "\"7\", \"8\""] {
         let put = app.put("alice", &id, stale, "1").send().await.unwrap();
         assert_eq!(put.headers()["etag"], "\"1\"");
         assert_problem(put, 412, "version-mismatch").await;
-        let delete = app.by("alice", Method::DELETE, &path).header("if-match", stale).send().await.unwrap();
+        let delete = app.request_as("alice", Method::DELETE, &path).header("if-match", stale).send().await.unwrap();
         assert_problem(delete, 412, "version-mismatch").await;
     }
     assert_eq!(app.put("alice", &id, "\"9\", \"1\"", "1").send().await.unwrap().status(), 200);

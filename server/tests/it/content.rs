@@ -27,7 +27,7 @@ mod strangers;
 const MIB: usize = 1 << 20;
 
 /// Returns deterministic pseudo-random bytes.
-fn noise(seed: u64, len: usize) -> Vec<u8> {
+fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
     let mut rng = Rng::from_seed(seed);
     std::iter::from_fn(|| Some(rng.any().to_le_bytes())).flatten().take(len).collect()
 }
@@ -61,11 +61,11 @@ impl Peer {
     fn restart(&mut self) {
         let (port, dir) = (self.port.to_string(), self.dir.path().to_str().unwrap().to_owned());
         let contacts: Vec<String> = self.contacts.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let mut words = vec!["peer", "--port", &port, "--data-dir", &dir];
-        words.extend(contacts.iter().flat_map(|contact| ["--peer", contact]));
-        words.extend(self.flags.iter().map(String::as_str));
-        let process = Process::start(&words);
-        process.says(Line::Listening(([127, 0, 0, 1], self.port).into()));
+        let mut args = vec!["peer", "--port", &port, "--data-dir", &dir];
+        args.extend(contacts.iter().flat_map(|contact| ["--peer", contact]));
+        args.extend(self.flags.iter().map(String::as_str));
+        let process = Process::start(&args);
+        process.wait_for_log(Line::Listening(([127, 0, 0, 1], self.port).into()));
         self.process = Some(process);
     }
 
@@ -77,26 +77,26 @@ impl Peer {
         self.process.take().unwrap().kill();
     }
 
-    fn content(&self, file: &FileOut) -> PathBuf {
+    fn blob_path(&self, file: &FileOut) -> PathBuf {
         self.dir.path().join("contents").join(&file.content_hash)
     }
 
     /// Waits until the peer holds the file, verifies it and returns the number of bytes fetched.
-    pub(crate) fn holds(&self, file: &FileOut, bytes: &[u8]) -> usize {
-        let line = self.process().says(Line::Holds(&file.id.parse().unwrap(), Version(file.version)));
+    pub(crate) fn wait_for_file(&self, file: &FileOut, bytes: &[u8]) -> usize {
+        let line = self.process().wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(file.version)));
         let fetched = line.split("fetched_bytes=").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
-        self.is_kept(file, bytes);
+        self.wait_for_blob(file, bytes);
         fetched
     }
 
     /// Waits for the blob to get its final name, which happens once it is durable, and verifies it.
-    fn is_kept(&self, file: &FileOut, bytes: &[u8]) {
-        let end = std::time::Instant::now() + crate::support::process::PATIENCE;
-        while !self.content(file).exists() {
+    fn wait_for_blob(&self, file: &FileOut, bytes: &[u8]) {
+        let end = std::time::Instant::now() + crate::support::process::TIMEOUT;
+        while !self.blob_path(file).exists() {
             assert!(std::time::Instant::now() < end, "{} was not stored", file.filename);
             std::thread::yield_now();
         }
-        assert!(fs::read(self.content(file)).unwrap() == bytes, "{} has the wrong content", file.filename);
+        assert!(fs::read(self.blob_path(file)).unwrap() == bytes, "{} has the wrong content", file.filename);
     }
 }
 
@@ -108,7 +108,7 @@ fn copies(dir: &Path, content: &str) -> (usize, BTreeSet<u64>) {
     (found.len(), found.into_iter().collect())
 }
 
-async fn held_by_all(server: &Server, peers: u32, id: &str) {
+async fn wait_for_replicas(server: &Server, peers: u32, id: &str) {
     let is_held = async || server.get::<FileOut>(&format!("/files/{id}/meta")).await.peers_holding == Some(peers);
     eventually("every peer holds the file", is_held).await;
 }
@@ -116,9 +116,10 @@ async fn held_by_all(server: &Server, peers: u32, id: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn verified_blob_is_shared_by_local_peers() {
     let server = Server::start(3, &[]);
-    for (name, bytes) in [("small", b"grapevine".to_vec()), ("large", noise(1, 3 * MIB)), ("empty", Vec::new())] {
+    for (name, bytes) in [("small", b"grapevine".to_vec()), ("large", random_bytes(1, 3 * MIB)), ("empty", Vec::new())]
+    {
         let file = server.upload(name.to_owned(), bytes).await.unwrap();
-        held_by_all(&server, 3, &file.id).await;
+        wait_for_replicas(&server, 3, &file.id).await;
         let on_the_disk = || copies(server.dir(), &file.content_hash);
         eventually("each peer has a link to the blob", async || on_the_disk().0 == 4).await;
         assert_eq!(on_the_disk().1.len(), 1, "{name}: one copy");
@@ -128,8 +129,8 @@ async fn verified_blob_is_shared_by_local_peers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn own_copies_stores_one_copy_per_peer() {
     let server = Server::start(2, &["--own-copies"]);
-    let file = server.upload("a".to_owned(), noise(1, MIB)).await.unwrap();
-    held_by_all(&server, 2, &file.id).await;
+    let file = server.upload("a".to_owned(), random_bytes(1, MIB)).await.unwrap();
+    wait_for_replicas(&server, 2, &file.id).await;
     eventually("each peer has a copy", async || copies(server.dir(), &file.content_hash).1.len() == 3).await;
 }
 
@@ -137,9 +138,9 @@ async fn own_copies_stores_one_copy_per_peer() {
 async fn blob_is_found_when_neighbours_store_no_content() {
     let server = Server::start(1, &["--content", "none"]);
     let peer = Peer::start(&[server.peer_port().await]);
-    let bytes = noise(2, 2 * MIB);
+    let bytes = random_bytes(2, 2 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    peer.holds(&file, &bytes);
+    peer.wait_for_file(&file, &bytes);
     assert_eq!(server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await.peers_holding, Some(0));
 }
 
@@ -147,40 +148,40 @@ async fn blob_is_found_when_neighbours_store_no_content() {
 async fn new_version_transfers_only_changes_and_replaces_old_blob() {
     let server = Server::start(1, &[]);
     let peer = Peer::start(&[server.peer_port().await]);
-    let mut bytes = noise(3, 16 * MIB);
+    let mut bytes = random_bytes(3, 16 * MIB);
     let first = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    assert_eq!(peer.holds(&first, &bytes), bytes.len());
+    assert_eq!(peer.wait_for_file(&first, &bytes), bytes.len());
     // Insert 4 KiB in the middle. The shifted data after it must be reused.
-    bytes.splice(5 * MIB..5 * MIB, noise(4, 4096));
+    bytes.splice(5 * MIB..5 * MIB, random_bytes(4, 4096));
     let second = server.put(&first.id, 1, bytes.clone()).await;
-    let fetched = peer.holds(&second, &bytes);
+    let fetched = peer.wait_for_file(&second, &bytes);
     assert!(fetched < MIB, "fetched {fetched} bytes for a 4 KiB insertion");
-    eventually("the old blob is removed", async || !peer.content(&first).exists()).await;
+    eventually("the old blob is removed", async || !peer.blob_path(&first).exists()).await;
     // Each changed byte costs only the surrounding 4 KiB.
     let changed: Vec<usize> = (0..bytes.len()).step_by(400_000).collect();
-    for place in &changed {
-        bytes[*place] = !bytes[*place];
+    for offset in &changed {
+        bytes[*offset] = !bytes[*offset];
     }
     let third = server.put(&first.id, 2, bytes.clone()).await;
-    let fetched = peer.holds(&third, &bytes);
+    let fetched = peer.wait_for_file(&third, &bytes);
     assert!(fetched <= changed.len() * 4096, "fetched {fetched} bytes for {} changed bytes", changed.len());
     server.delete(&first.id, 3).await;
-    eventually("the deleted file's blob is removed", async || !peer.content(&third).exists()).await;
+    eventually("the deleted file's blob is removed", async || !peer.blob_path(&third).exists()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_restores_missing_blob_from_a_peer() {
     let server = Server::start(0, &[]);
     let peer = Peer::start(&[server.peer_port().await]);
-    let bytes = noise(13, 2 * MIB);
+    let bytes = random_bytes(13, 2 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    peer.holds(&file, &bytes);
+    peer.wait_for_file(&file, &bytes);
     let contents = server.dir().join("contents");
     fs::remove_file(contents.join("manifests").join(&file.content_hash)).unwrap();
     fs::remove_file(contents.join(&file.content_hash)).unwrap();
     let path = format!("/files/{}", file.id);
-    assert_eq!(server.call(&path).await.status().as_u16(), 500, "the first download detects the loss");
-    let is_back = async || server.call(&path).await.bytes().await.is_ok_and(|found| found == bytes);
+    assert_eq!(server.get_response(&path).await.status().as_u16(), 500, "the first download detects the loss");
+    let is_back = async || server.get_response(&path).await.bytes().await.is_ok_and(|found| found == bytes);
     eventually("the file is served again", is_back).await;
 }
 
@@ -188,16 +189,16 @@ async fn server_restores_missing_blob_from_a_peer() {
 async fn old_blob_is_kept_while_another_file_uses_it() {
     let server = Server::start(0, &[]);
     let peer = Peer::with(&[server.peer_port().await], &["--download-limit", "4MiB"]);
-    let (old, new) = (noise(14, 5000), noise(15, 6 * MIB));
+    let (old, new) = (random_bytes(14, 5000), random_bytes(15, 6 * MIB));
     let first = server.upload("a".to_owned(), old.clone()).await.unwrap();
-    peer.holds(&first, &old);
+    peer.wait_for_file(&first, &old);
     let second = server.put(&first.id, 1, new.clone()).await;
     // Upload the copy while the new version is still downloading.
     let copy = server.upload("a.old".to_owned(), old.clone()).await.unwrap();
-    peer.holds(&second, &new);
+    peer.wait_for_file(&second, &new);
     server.delete(&first.id, 2).await;
-    eventually("the new version is removed", async || !peer.content(&second).exists()).await;
-    peer.is_kept(&copy, &old);
+    eventually("the new version is removed", async || !peer.blob_path(&second).exists()).await;
+    peer.wait_for_blob(&copy, &old);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -207,63 +208,63 @@ async fn corrupt_blob_is_repaired_from_another_peer() {
     let mut late = Peer::start(&[port]);
     late.kill();
     let holder = Peer::start(&[port]);
-    let bytes = noise(16, 2 * MIB);
+    let bytes = random_bytes(16, 2 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    holder.holds(&file, &bytes);
+    holder.wait_for_file(&file, &bytes);
     let path = server.dir().join("contents").join(&file.content_hash);
     fs::File::options().write(true).open(&path).unwrap().write_all_at(&[!bytes[9]], 9).unwrap();
     late.restart();
-    late.holds(&file, &bytes);
+    late.wait_for_file(&file, &bytes);
     let other = server.upload("b".to_owned(), bytes[1..].to_vec()).await.unwrap();
-    late.holds(&other, &bytes[1..]);
+    late.wait_for_file(&other, &bytes[1..]);
     // Any read detects the corruption, whether by a peer or by this download.
     let path = format!("/files/{}", file.id);
-    let is_mended = async || server.call(&path).await.bytes().await.is_ok_and(|found| found == bytes);
-    eventually("the server's copy is repaired", is_mended).await;
+    let is_repaired = async || server.get_response(&path).await.bytes().await.is_ok_and(|found| found == bytes);
+    eventually("the server's copy is repaired", is_repaired).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_once_replicated() {
     let mut server = Server::start(0, &[]);
     let first = Peer::start(&[server.peer_port().await]);
-    let bytes = noise(5, 8 * MIB);
+    let bytes = random_bytes(5, 8 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    first.holds(&file, &bytes);
+    first.wait_for_file(&file, &bytes);
     server.kill();
     let second = Peer::start(&[first.port]);
-    second.holds(&file, &bytes);
+    second.wait_for_file(&file, &bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_refetches_blob_after_fsck_repair() {
     let server = Server::start(0, &[]);
     let mut peer = Peer::start(&[server.peer_port().await]);
-    let bytes = noise(10, 2 * MIB);
+    let bytes = random_bytes(10, 2 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    peer.holds(&file, &bytes);
+    peer.wait_for_file(&file, &bytes);
     peer.kill();
     let fsck = |more: &[&str]| grapevine(&[&["fsck", "--data-dir", peer.dir.path().to_str().unwrap()], more].concat());
     assert_eq!(fsck(&[]).0, 0);
-    fs::File::options().write(true).open(peer.content(&file)).unwrap().write_all_at(&[!bytes[9]], 9).unwrap();
-    let (code, said, _) = fsck(&[]);
-    assert!(code == 1 && said.contains(&file.content_hash), "{said}");
-    let (code, said, _) = fsck(&["--repair"]);
-    assert!(code == 0 && said.contains("the peer fetches it again"), "{said}");
+    fs::File::options().write(true).open(peer.blob_path(&file)).unwrap().write_all_at(&[!bytes[9]], 9).unwrap();
+    let (code, report, _) = fsck(&[]);
+    assert!(code == 1 && report.contains(&file.content_hash), "{report}");
+    let (code, report, _) = fsck(&["--repair"]);
+    assert!(code == 0 && report.contains("the peer fetches it again"), "{report}");
     peer.restart();
-    peer.is_kept(&file, &bytes);
+    peer.wait_for_blob(&file, &bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn running_peer_refetches_removed_blob() {
     let server = Server::start(0, &[]);
     let peer = Peer::start(&[server.peer_port().await]);
-    let bytes = noise(12, 2 * MIB);
+    let bytes = random_bytes(12, 2 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    peer.holds(&file, &bytes);
-    fs::remove_file(peer.content(&file)).unwrap();
-    peer.is_kept(&file, &bytes);
-    fs::File::options().write(true).open(peer.content(&file)).unwrap().set_len(9).unwrap();
-    let is_whole = async || fs::read(peer.content(&file)).is_ok_and(|found| found == bytes);
+    peer.wait_for_file(&file, &bytes);
+    fs::remove_file(peer.blob_path(&file)).unwrap();
+    peer.wait_for_blob(&file, &bytes);
+    fs::File::options().write(true).open(peer.blob_path(&file)).unwrap().set_len(9).unwrap();
+    let is_whole = async || fs::read(peer.blob_path(&file)).is_ok_and(|found| found == bytes);
     eventually("the truncated blob is repaired", is_whole).await;
     let manifest = peer.dir.path().join("contents/manifests").join(&file.content_hash);
     eventually("the manifest exists", async || manifest.exists()).await;
@@ -275,48 +276,48 @@ async fn running_peer_refetches_removed_blob() {
 async fn holders_are_listed_and_serve_downloads() {
     let server = Server::start(1, &["--content", "*.txt"]);
     let mut peer = Peer::start(&[server.peer_port().await]);
-    let bytes = noise(9, 3 * MIB);
+    let bytes = random_bytes(9, 3 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    peer.holds(&file, &bytes);
-    let said: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
-    assert_eq!((said.asked, said.silent, said.size_bytes), (3, 0, file.size_bytes));
-    assert_eq!(said.holders.len(), 2, "expected the origin peer and the remote peer: {said:?}");
-    for holder in &said.holders {
+    peer.wait_for_file(&file, &bytes);
+    let report: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
+    assert_eq!((report.asked, report.silent, report.size_bytes), (3, 0, file.size_bytes));
+    assert_eq!(report.holders.len(), 2, "expected the origin peer and the remote peer: {report:?}");
+    for holder in &report.holders {
         assert_eq!(holder.held_bytes, file.size_bytes);
-        let got = server.call(&format!("/peers/{}/files/{}", holder.peer_id, file.id)).await;
+        let got = server.get_response(&format!("/peers/{}/files/{}", holder.peer_id, file.id)).await;
         assert_eq!(got.status().as_u16(), 200);
         assert!(got.bytes().await.unwrap() == bytes);
     }
     let topology: TopologyOut = server.get("/topology").await;
     let local = topology.peers.iter().find(|peer| peer.state == PeerState::Up).unwrap();
-    assert_problem(server.call(&format!("/peers/{}/files/{}", local.id, file.id)).await, 409, "conflict").await;
-    let elsewhere = said.holders.iter().find(|holder| holder.addr.port() == peer.port).unwrap();
+    assert_problem(server.get_response(&format!("/peers/{}/files/{}", local.id, file.id)).await, 409, "conflict").await;
+    let elsewhere = report.holders.iter().find(|holder| holder.addr.port() == peer.port).unwrap();
     peer.kill();
     // The status depends on whether the server has noticed the crash yet.
-    let gone = server.call(&format!("/peers/{}/files/{}", elsewhere.peer_id, file.id)).await;
+    let gone = server.get_response(&format!("/peers/{}/files/{}", elsewhere.peer_id, file.id)).await;
     assert!([404, 502].contains(&gone.status().as_u16()), "{gone:?}");
-    let said: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
-    assert_eq!(said.holders.len(), 1, "{said:?}");
+    let report: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
+    assert_eq!(report.holders.len(), 1, "{report:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn download_resumes_after_a_crash() {
     let server = Server::start(0, &[]);
     let mut peer = Peer::start(&[server.peer_port().await]);
-    let bytes = noise(6, 192 * MIB);
+    let bytes = random_bytes(6, 192 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
     let partial = peer.dir.path().join("contents/partial");
     let is_noted =
         || fs::read_dir(&partial).unwrap().any(|entry| entry.unwrap().path().extension().is_some_and(|e| e == "have"));
-    eventually("progress is saved or the download completes", async || is_noted() || peer.content(&file).exists())
+    eventually("progress is saved or the download completes", async || is_noted() || peer.blob_path(&file).exists())
         .await;
-    let was_whole = peer.content(&file).exists();
+    let was_whole = peer.blob_path(&file).exists();
     peer.kill();
     peer.restart();
     if was_whole {
-        return peer.is_kept(&file, &bytes);
+        return peer.wait_for_blob(&file, &bytes);
     }
-    let fetched = peer.holds(&file, &bytes);
+    let fetched = peer.wait_for_file(&file, &bytes);
     assert!(fetched < bytes.len(), "the download restarted from the beginning");
 }
 
@@ -325,35 +326,35 @@ async fn download_fails_over_when_source_crashes() {
     let server = Server::start(0, &[]);
     let port = server.peer_port().await;
     let mut relay = Peer::start(&[port]);
-    let bytes = noise(11, 192 * MIB);
+    let bytes = random_bytes(11, 192 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    relay.holds(&file, &bytes);
+    relay.wait_for_file(&file, &bytes);
     let peer = Peer::start(&[relay.port]);
     let has_begun =
         || fs::read_dir(peer.dir.path().join("contents/partial")).is_ok_and(|mut entries| entries.next().is_some());
-    eventually("the download starts", async || has_begun() || peer.content(&file).exists()).await;
+    eventually("the download starts", async || has_begun() || peer.blob_path(&file).exists()).await;
     relay.kill();
-    peer.holds(&file, &bytes);
+    peer.wait_for_file(&file, &bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_verified_chunks_are_accepted_from_a_corrupt_source() {
     let mut server = Server::start(0, &[]);
     let port = server.peer_port().await;
-    let bytes = noise(7, 2 * MIB);
+    let bytes = random_bytes(7, 2 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
     // Corruption on disk goes unnoticed until the blob is read.
     let path = server.dir().join("contents").join(&file.content_hash);
     fs::File::options().write(true).open(&path).unwrap().write_all_at(&[!bytes[MIB]], MIB as u64).unwrap();
     let peer = Peer::start(&[port]);
-    peer.process().says("sends contents that aren't right");
-    server.process().says("damaged on the disk");
-    assert!(!peer.content(&file).exists());
+    peer.process().wait_for_log("sends contents that aren't right");
+    server.process().wait_for_log("damaged on the disk");
+    assert!(!peer.blob_path(&file).exists());
     // Uploading the same content repairs the blob.
     let again = server.upload("b".to_owned(), bytes.clone()).await.unwrap();
     assert_eq!(again.content_hash, file.content_hash);
     let other = Peer::start(&[port]);
-    other.holds(&file, &bytes);
+    other.wait_for_file(&file, &bytes);
     server.stop();
 }
 
@@ -365,8 +366,8 @@ async fn separate_overlay_fetches_blobs_announced_through_rabbitmq() {
     let (url, entry) = (rabbit.url(), format!("127.0.0.1:{}", peer.port));
     let _bridge = Process::start(&["bridge", "--peer", &entry, "--amqp-url", &url]);
     let server = Server::start(0, &["--no-bridge", "--amqp-url", &url]);
-    let bytes = noise(8, MIB);
+    let bytes = random_bytes(8, MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    peer.holds(&file, &bytes);
-    other.holds(&file, &bytes);
+    peer.wait_for_file(&file, &bytes);
+    other.wait_for_file(&file, &bytes);
 }

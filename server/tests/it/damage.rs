@@ -15,7 +15,7 @@ use server::store::{Store, StoreConfig};
 use tempfile::TempDir;
 
 use crate::support::app::{App, UPLOAD_MAX, assert_problem, eventually, form};
-use crate::support::process::{PATIENCE, Process};
+use crate::support::process::{Process, TIMEOUT};
 
 /// A file size that spans several download blocks.
 const LARGE: usize = 700_000;
@@ -23,7 +23,7 @@ const LARGE: usize = 700_000;
 /// Damages or obstructs the blob at a path.
 type Obstacle = fn(&Path);
 
-fn content(dir: &Path, bytes: impl AsRef<[u8]>) -> PathBuf {
+fn blob_path(dir: &Path, bytes: impl AsRef<[u8]>) -> PathBuf {
     dir.join("contents").join(blake3::hash(bytes.as_ref()).to_hex().as_str())
 }
 
@@ -39,22 +39,22 @@ async fn upload_many(app: &App, range: std::ops::Range<u32>) {
 
 /// Returns the readiness flag and condition names from `/ready`.
 async fn conditions(app: &App) -> (bool, Vec<String>) {
-    let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
+    let ready: Value = app.request(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
     let names = ready["conditions"].as_array().unwrap().iter();
     (ready["ready"] == true, names.map(|condition| condition["name"].as_str().unwrap().to_owned()).collect())
 }
 
 /// Runs `grapevine` and returns its exit code and combined output.
-fn grapevine(words: &[&str]) -> (i32, String) {
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words).output().unwrap();
-    let said = [done.stdout, done.stderr].concat();
-    (done.status.code().unwrap(), String::from_utf8(said).unwrap())
+fn grapevine(args: &[&str]) -> (i32, String) {
+    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).output().unwrap();
+    let output = [done.stdout, done.stderr].concat();
+    (done.status.code().unwrap(), String::from_utf8(output).unwrap())
 }
 
 /// Returns a crashed data directory whose last uploads exist only in the WAL, and an older copy of its catalogue.
 async fn crashed() -> (TempDir, Vec<u8>) {
     let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let stop = async |app: App| app.state.store.close(PATIENCE).await;
+    let stop = async |app: App| app.state.store.close(TIMEOUT).await;
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     upload_many(&app, 0..20).await;
     stop(app).await;
@@ -80,16 +80,16 @@ async fn failed_start_preserves_mismatched_wal() {
     for _ in 0..2 {
         let opened = open(dir.path()).await;
         assert!(matches!(opened, Err(StoreError::DamagedCatalogue { .. })), "{opened:?}");
-        let (code, said) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
-        assert_eq!(code, 1, "{said}");
+        let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
+        assert_eq!(code, 1, "{output}");
         assert!(fs::read(&catalogue).unwrap() == old && fs::read(&log).unwrap() == written);
     }
     // `SQLite` would delete the WAL of an empty database file.
     fs::write(&catalogue, "").unwrap();
     let opened = open(dir.path()).await;
     assert!(matches!(opened, Err(StoreError::EmptyCatalogue { .. })), "{opened:?}");
-    let (code, said) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
-    assert!(code == 1 && said.contains("there is its log"), "{said}");
+    let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
+    assert!(code == 1 && output.contains("there is its log"), "{output}");
     assert!(fs::read(&log).unwrap() == written);
     fs::write(&catalogue, right).unwrap();
     let store = open(dir.path()).await.unwrap();
@@ -103,7 +103,7 @@ async fn wal_from_another_catalogue_state_is_rejected() {
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     upload_many(&app, 0..20).await;
     let path = format!("/files/{}", app.upload("alice", "a", "one").await.id);
-    app.state.store.close(PATIENCE).await;
+    app.state.store.close(TIMEOUT).await;
     let old = fs::read(&catalogue).unwrap();
     let rename = async |app: &App, version: u32| {
         let replaced = app.put("alice", &path[7..], &format!("\"{version}\""), "one").send().await.unwrap();
@@ -111,25 +111,25 @@ async fn wal_from_another_catalogue_state_is_rejected() {
     };
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     rename(&app, 1).await;
-    app.state.store.close(PATIENCE).await;
+    app.state.store.close(TIMEOUT).await;
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     rename(&app, 2).await;
     let (crashed, its_log) = (fs::read(&catalogue).unwrap(), fs::read(&log).unwrap());
-    app.state.store.close(PATIENCE).await;
+    app.state.store.close(TIMEOUT).await;
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     rename(&app, 3).await;
-    app.state.store.close(PATIENCE).await;
+    app.state.store.close(TIMEOUT).await;
     let new = fs::read(&catalogue).unwrap();
     drop(app);
 
-    for (bytes, why) in [(&old, "it is older than its log"), (&new, "it is newer than its log")] {
+    for (bytes, reason) in [(&old, "it is older than its log"), (&new, "it is newer than its log")] {
         fs::write(&catalogue, bytes).unwrap();
         fs::write(&log, &its_log).unwrap();
-        let (code, said) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
-        assert!(code == 1 && said.contains(why), "{code}: {said}");
-        let words = ["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()];
-        let (code, said) = grapevine(&words);
-        assert!(code == 2 && said.lines().count() == 1 && said.contains(why), "{code}: {said}");
+        let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
+        assert!(code == 1 && output.contains(reason), "{code}: {output}");
+        let args = ["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()];
+        let (code, output) = grapevine(&args);
+        assert!(code == 2 && output.lines().count() == 1 && output.contains(reason), "{code}: {output}");
         assert!(
             fs::read(&catalogue).unwrap() == *bytes && fs::read(&log).unwrap() == its_log,
             "the catalogue or WAL was modified"
@@ -140,7 +140,7 @@ async fn wal_from_another_catalogue_state_is_rejected() {
     let newest = async || {
         let app = App::start_in(dir.path(), UPLOAD_MAX).await;
         let meta: Value = app.get("alice", &format!("{path}/meta")).await.json().await.unwrap();
-        app.state.store.close(PATIENCE).await;
+        app.state.store.close(TIMEOUT).await;
         meta["version"].as_u64().unwrap()
     };
     assert_eq!(newest().await, 3);
@@ -161,7 +161,7 @@ async fn displaced_catalogue_blocks_writes_and_is_reported() {
             if replace {
                 fs::copy(&away, &file).unwrap();
             }
-            let upload = app.by("alice", Method::POST, "/files").multipart(form("uploaded", "a", "late"));
+            let upload = app.request_as("alice", Method::POST, "/files").multipart(form("uploaded", "a", "late"));
             assert_problem(upload.send().await.unwrap(), 503, "catalogue-displaced").await;
             eventually("the condition is raised", async || {
                 conditions(&app).await == (false, vec!["catalogue_displaced".to_owned()])
@@ -175,7 +175,7 @@ async fn displaced_catalogue_blocks_writes_and_is_reported() {
         eventually("the condition clears", async || conditions(&app).await == (true, vec![])).await;
         app.upload("alice", name, name).await;
     }
-    app.state.store.close(PATIENCE).await;
+    app.state.store.close(TIMEOUT).await;
     let store = open(&app.dir).await.unwrap();
     assert_eq!(store.list("alice".parse().unwrap(), None, 10).await.unwrap().len(), 3);
 }
@@ -183,13 +183,13 @@ async fn displaced_catalogue_blocks_writes_and_is_reported() {
 #[tokio::test]
 async fn removing_lock_file_does_not_admit_a_second_server() {
     let dir = tempfile::tempdir().unwrap();
-    let words = ["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()];
-    let server = Process::start(&words);
-    server.says(Line::Ready(None));
+    let args = ["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()];
+    let server = Process::start(&args);
+    server.wait_for_log(Line::Ready(None));
     fs::remove_file(dir.path().join("lock")).unwrap();
-    server.says("displaced lock: ");
-    let (code, said) = grapevine(&words);
-    assert!(code == 2 && said.contains("in use"), "{code}: {said}");
+    server.wait_for_log("displaced lock: ");
+    let (code, output) = grapevine(&args);
+    assert!(code == 2 && output.contains("in use"), "{code}: {output}");
     assert!(server.terminate().success());
 }
 
@@ -197,13 +197,13 @@ async fn removing_lock_file_does_not_admit_a_second_server() {
 async fn idempotent_retry_repairs_the_blob() {
     let app = App::start().await;
     let upload = async || {
-        let upload = app.by("alice", Method::POST, "/files").header("idempotency-key", "k");
+        let upload = app.request_as("alice", Method::POST, "/files").header("idempotency-key", "k");
         upload.multipart(form("uploaded", "a", "precious")).send().await.unwrap()
     };
     let uploaded = async || {
-        let answer = upload().await;
-        assert_eq!(answer.status(), 201);
-        answer.headers()["location"].to_str().unwrap().to_owned()
+        let response = upload().await;
+        assert_eq!(response.status(), 201);
+        response.headers()["location"].to_str().unwrap().to_owned()
     };
     let harms: [Obstacle; 3] = [
         |path| fs::remove_file(path).unwrap(),
@@ -213,12 +213,12 @@ async fn idempotent_retry_repairs_the_blob() {
     ];
     let path = uploaded().await;
     for harm in harms {
-        harm(&content(&app.dir, "precious"));
+        harm(&blob_path(&app.dir, "precious"));
         assert_eq!(uploaded().await, path);
         assert_eq!(app.get("alice", &path).await.text().await.unwrap(), "precious");
     }
     // A retry does not resurrect a deleted file.
-    app.by("alice", Method::DELETE, &path).header("if-match", "*").send().await.unwrap();
+    app.request_as("alice", Method::DELETE, &path).header("if-match", "*").send().await.unwrap();
     assert_problem(upload().await, 410, "key-spent").await;
     assert_eq!(app.contents().0, Vec::<String>::new());
 }
@@ -240,7 +240,7 @@ async fn non_regular_blob_is_quarantined_on_reupload() {
     for (n, obstacle) in (1..).zip(OBSTACLES) {
         let bytes = format!("content {n}");
         let file = app.upload("alice", "a", bytes.clone()).await;
-        let (path, place) = (format!("/files/{}", file.id), content(&app.dir, &bytes));
+        let (path, place) = (format!("/files/{}", file.id), blob_path(&app.dir, &bytes));
         fs::remove_file(&place).unwrap();
         obstacle(&place);
         assert_problem(app.get("alice", &path).await, 500, "bad-content").await;
@@ -257,9 +257,9 @@ async fn fsck_reports_every_obstructed_path() {
     for n in 0..OBSTACLES.len() {
         app.upload("alice", "name of a file", n.to_string()).await;
     }
-    app.state.store.close(PATIENCE).await;
+    app.state.store.close(TIMEOUT).await;
     for (n, obstacle) in OBSTACLES.iter().enumerate() {
-        let place = content(dir.path(), n.to_string());
+        let place = blob_path(dir.path(), n.to_string());
         fs::remove_file(&place).unwrap();
         obstacle(&place);
     }
@@ -269,19 +269,19 @@ async fn fsck_reports_every_obstructed_path() {
     fs::write(dir.path().join("contents/lost"), "").unwrap();
     let data = dir.path().to_str().unwrap();
     let named = ["peers/1/peer.sqlite: ", "peers/2: ", "contents/tmp/x: ", "contents/lost: "];
-    let places = (0..OBSTACLES.len()).map(|n| content(dir.path(), n.to_string()).display().to_string());
+    let places = (0..OBSTACLES.len()).map(|n| blob_path(dir.path(), n.to_string()).display().to_string());
     let places: Vec<String> = places.chain(named.map(|name| dir.path().join(name).display().to_string())).collect();
-    let (code, said) = grapevine(&["fsck", "--data-dir", data]);
+    let (code, output) = grapevine(&["fsck", "--data-dir", data]);
     for place in &places {
-        assert!(said.lines().any(|line| line.starts_with(place)), "{place}: {said}");
+        assert!(output.lines().any(|line| line.starts_with(place)), "{place}: {output}");
     }
-    assert!(code == 1 && said.contains("8 faults, 0 of them") && said.contains("name of a file"), "{said}");
-    assert!(said.ends_with("--repair puts right what can be\n"), "{said}");
-    let (code, said) = grapevine(&["fsck", "--repair", "--data-dir", data]);
-    assert!(code == 1 && said.contains("8 faults, 3 of them mended"), "{said}");
+    assert!(code == 1 && output.contains("8 faults, 0 of them") && output.contains("name of a file"), "{output}");
+    assert!(output.ends_with("--repair puts right what can be\n"), "{output}");
+    let (code, output) = grapevine(&["fsck", "--repair", "--data-dir", data]);
+    assert!(code == 1 && output.contains("8 faults, 3 of them mended"), "{output}");
     // The remaining faults cannot be repaired.
-    let (code, said) = grapevine(&["fsck", "--data-dir", data]);
-    assert!(code == 1 && said.ends_with("grapevine: error: 5 faults\n"), "{said}");
+    let (code, output) = grapevine(&["fsck", "--data-dir", data]);
+    assert!(code == 1 && output.ends_with("grapevine: error: 5 faults\n"), "{output}");
 }
 
 #[tokio::test]
@@ -289,14 +289,14 @@ async fn startup_renames_or_skips_stray_entries() {
     let dir = tempfile::tempdir().unwrap();
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     let kept = app.upload("alice", "a", "kept").await;
-    app.state.store.close(PATIENCE).await;
+    app.state.store.close(TIMEOUT).await;
     fs::create_dir(dir.path().join("contents/tmp/x")).unwrap();
     fs::write(dir.path().join("contents/lost"), "a note").unwrap();
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     assert_eq!(app.get("alice", &format!("/files/{}", kept.id)).await.text().await.unwrap(), "kept");
     assert_eq!(fs::read(dir.path().join("contents/lost.1")).unwrap(), b"a note");
     assert_eq!(
-        app.by("alice", Method::DELETE, &format!("/files/{}", kept.id))
+        app.request_as("alice", Method::DELETE, &format!("/files/{}", kept.id))
             .header("if-match", "*")
             .send()
             .await
@@ -315,7 +315,7 @@ async fn stale_reader_does_not_mark_repaired_blob_corrupt() {
     let record = store.file(file.id.parse().unwrap(), "alice".parse().unwrap(), None).await.unwrap();
     let mut harmed = bytes.clone();
     harmed[LARGE / 2] ^= 1;
-    fs::write(content(&app.dir, &bytes), harmed).unwrap();
+    fs::write(blob_path(&app.dir, &bytes), harmed).unwrap();
     let slow = store.open_content(&record, 0..record.size_bytes).await.unwrap();
     app.upload("bob", "b", bytes.clone()).await;
     let (reporting, reported) = (store.clone(), record.clone());

@@ -41,24 +41,24 @@ async fn open(dir: &Path, config: StoreConfig) -> Result<Store, StoreError> {
     Store::open(dir, config, Hub::new(10, true)).await
 }
 
-fn content(dir: &Path, bytes: impl AsRef<[u8]>) -> PathBuf {
+fn blob_path(dir: &Path, bytes: impl AsRef<[u8]>) -> PathBuf {
     dir.join("contents").join(blake3::hash(bytes.as_ref()).to_hex().as_str())
 }
 
-fn lost(dir: &Path, bytes: impl AsRef<[u8]>) -> PathBuf {
+fn quarantine_path(dir: &Path, bytes: impl AsRef<[u8]>) -> PathBuf {
     dir.join("contents/lost").join(blake3::hash(bytes.as_ref()).to_hex().as_str())
 }
 
 /// Returns the readiness flag and condition names from `/ready`.
 async fn conditions(app: &App) -> (bool, Vec<String>) {
-    let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
+    let ready: Value = app.request(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
     let names = ready["conditions"].as_array().unwrap().iter();
     (ready["ready"] == true, names.map(|condition| condition["name"].as_str().unwrap().to_owned()).collect())
 }
 
 /// Runs `grapevine` and returns its exit code, standard output and standard error.
-pub(crate) fn grapevine(words: &[&str]) -> (i32, String, String) {
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words).output().unwrap();
+pub(crate) fn grapevine(args: &[&str]) -> (i32, String, String) {
+    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (done.status.code().unwrap(), text(done.stdout), text(done.stderr))
 }
@@ -70,7 +70,7 @@ async fn startup_never_deletes_acknowledged_blobs() {
     fs::rename(&catalogue, &copy).unwrap();
     let new = StoreConfig { new_catalogue: true, ..StoreConfig::default() };
     let app = App::start_with(dir.path(), UPLOAD_MAX, new).await;
-    assert!(!content(dir.path(), "kept").exists() && lost(dir.path(), "kept").exists());
+    assert!(!blob_path(dir.path(), "kept").exists() && quarantine_path(dir.path(), "kept").exists());
     assert_eq!(conditions(&app).await, (true, vec!["lost_contents".to_owned()]));
     stop(app).await;
     // Restoring the catalogue brings its blobs back from quarantine.
@@ -93,8 +93,8 @@ async fn older_catalogue_quarantines_unknown_blobs() {
     stop(app).await;
     fs::rename(&copy, &catalogue).unwrap();
     open(dir.path(), StoreConfig::default()).await.unwrap();
-    assert!(content(dir.path(), "first").exists());
-    assert_eq!(fs::read(lost(dir.path(), "second")).unwrap(), b"second");
+    assert!(blob_path(dir.path(), "first").exists());
+    assert_eq!(fs::read(quarantine_path(dir.path(), "second")).unwrap(), b"second");
 }
 
 #[tokio::test]
@@ -113,12 +113,12 @@ async fn missing_catalogue_is_not_treated_as_a_first_start() {
     Connection::open(dir.path().join("grapevine.db")).unwrap().execute_batch("PRAGMA journal_mode = WAL").unwrap();
     assert_eq!(fs::metadata(dir.path().join("grapevine.db")).unwrap().len(), 4096);
     refused(dir.path()).await;
-    assert!(content(dir.path(), "kept").exists());
-    let (code, _, said) =
+    assert!(blob_path(dir.path(), "kept").exists());
+    let (code, _, output) =
         grapevine(&["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()]);
-    let lines: Vec<&str> = said.lines().collect();
-    assert!(code == 2 && lines.len() == 1 && lines[0].contains("--new-catalogue"), "{code}: {said}");
-    assert!(said.contains("grapevine.db is empty"), "the error must distinguish empty from missing: {said}");
+    let lines: Vec<&str> = output.lines().collect();
+    assert!(code == 2 && lines.len() == 1 && lines[0].contains("--new-catalogue"), "{code}: {output}");
+    assert!(output.contains("grapevine.db is empty"), "the error must distinguish empty from missing: {output}");
     // Leftover peer state also shows that a catalogue existed.
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("peers/1")).unwrap();
@@ -141,13 +141,13 @@ async fn interrupted_removal_completes_and_spares_newer_blobs() {
     };
     let later = jiff::Timestamp::now().as_millisecond() + 60_000;
     for (bytes, at_ms) in [("deleted", later), ("deleted, and come again", 1), ("kept", later)] {
-        fs::write(content(dir.path(), bytes), bytes).unwrap();
+        fs::write(blob_path(dir.path(), bytes), bytes).unwrap();
         remember(bytes, at_ms);
     }
     let store = open(dir.path(), StoreConfig::default()).await.unwrap();
-    assert!(!content(dir.path(), "deleted").exists() && !lost(dir.path(), "deleted").exists());
-    assert!(lost(dir.path(), "deleted, and come again").exists());
-    assert!(content(dir.path(), "kept").exists());
+    assert!(!blob_path(dir.path(), "deleted").exists() && !quarantine_path(dir.path(), "deleted").exists());
+    assert!(quarantine_path(dir.path(), "deleted, and come again").exists());
+    assert!(blob_path(dir.path(), "kept").exists());
     store.close(LIMIT).await;
     let catalogue = Connection::open(dir.path().join("grapevine.db")).unwrap();
     let left: i64 = catalogue.query_row("SELECT count(*) FROM forgotten", [], |row| row.get(0)).unwrap();
@@ -174,10 +174,10 @@ async fn corrupt_catalogue_is_rejected() {
     fs::write(&catalogue, &whole).unwrap();
     Connection::open(&catalogue).unwrap().execute_batch("DROP TABLE shares").unwrap();
     refused(dir.path()).await;
-    let (code, _, said) =
+    let (code, _, output) =
         grapevine(&["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()]);
-    assert!(code == 2 && said.lines().count() == 1 && said.contains("it has no table shares"), "{code}: {said}");
-    assert!(content(dir.path(), "kept").exists());
+    assert!(code == 2 && output.lines().count() == 1 && output.contains("it has no table shares"), "{code}: {output}");
+    assert!(blob_path(dir.path(), "kept").exists());
     fs::write(&catalogue, whole).unwrap();
     open(dir.path(), StoreConfig::default()).await.unwrap();
 }
@@ -197,7 +197,7 @@ async fn confirmed_rows_are_deleted_from_the_outbox() {
 fn serve(dir: &Path) -> (Process, String) {
     let dir = dir.to_str().unwrap();
     let server = Process::start(&["serve", "--port", "0", "--peers", "2", "--peer-port", "0", "--data-dir", dir]);
-    let line = server.says(server::log_lines::Line::Ready(None));
+    let line = server.wait_for_log(server::log_lines::Line::Ready(None));
     let url = line.split_once("open ").unwrap().1.split_once("/ui/").unwrap().0.to_owned();
     (server, url)
 }
@@ -213,10 +213,10 @@ async fn graceful_shutdown_checkpoints_all_databases() {
     let client = reqwest::Client::new();
     for n in 0..30 {
         let form = crate::support::app::form("uploaded", &n.to_string(), n.to_string());
-        let answer = client.post(format!("{url}/files")).header("x-user-id", "alice").multipart(form).send().await;
-        assert_eq!(answer.unwrap().status(), 201);
+        let response = client.post(format!("{url}/files")).header("x-user-id", "alice").multipart(form).send().await;
+        assert_eq!(response.unwrap().status(), 201);
     }
-    server.says_times("event applied", 60, crate::support::process::PATIENCE);
+    server.wait_for_log_count("event applied", 60, crate::support::process::TIMEOUT);
     assert!(server.terminate().success());
     for database in databases(dir.path()) {
         assert!(database.exists());
@@ -229,7 +229,7 @@ async fn graceful_shutdown_checkpoints_all_databases() {
     let ready: Value = client.get(format!("{url}/ready")).send().await.unwrap().json().await.unwrap();
     assert_eq!((&ready["ready"], &ready["conditions"][0]["name"]), (&true.into(), &"damaged_peer_state".into()));
     assert!(dir.path().join("peers/2/peer.sqlite.damaged-1").exists());
-    server.says_times("event applied", 30, crate::support::process::PATIENCE);
+    server.wait_for_log_count("event applied", 30, crate::support::process::TIMEOUT);
     let files: Value =
         client.get(format!("{url}/files")).header("x-user-id", "alice").send().await.unwrap().json().await.unwrap();
     assert_eq!(files.as_array().unwrap().len(), 30);
@@ -239,8 +239,8 @@ async fn graceful_shutdown_checkpoints_all_databases() {
 #[tokio::test]
 async fn corrupt_blob_is_never_served_and_reupload_repairs_it() {
     let app = App::start().await;
-    let harm = |bytes: &[u8]| {
-        let path = content(&app.dir, bytes);
+    let corrupt = |bytes: &[u8]| {
+        let path = blob_path(&app.dir, bytes);
         let mut harmed = fs::read(&path).unwrap();
         let middle = harmed.len() / 2;
         harmed[middle..middle + 7].copy_from_slice(b"overwri");
@@ -248,8 +248,8 @@ async fn corrupt_blob_is_never_served_and_reupload_repairs_it() {
     };
     let small = app.upload("alice", "a", "a small content").await;
     let path = format!("/files/{}", small.id);
-    harm(b"a small content");
-    let part = app.by("alice", Method::GET, &path).header("range", "bytes=0-1").send().await.unwrap();
+    corrupt(b"a small content");
+    let part = app.request_as("alice", Method::GET, &path).header("range", "bytes=0-1").send().await.unwrap();
     assert_problem(part, 500, "bad-content").await;
     assert_problem(app.get("alice", &path).await, 500, "bad-content").await;
     assert_eq!(conditions(&app).await, (true, vec!["bad_contents".to_owned()]));
@@ -262,32 +262,36 @@ async fn corrupt_blob_is_never_served_and_reupload_repairs_it() {
     let large = app.upload("alice", "a", bytes.clone()).await;
     let path = format!("/files/{}", large.id);
     assert_eq!(app.get("alice", &path).await.bytes().await.unwrap(), bytes);
-    harm(&bytes);
-    let mut answer = app.get("alice", &path).await;
-    assert_eq!(answer.status(), 200);
-    let mut came = Vec::new();
+    corrupt(&bytes);
+    let mut response = app.get("alice", &path).await;
+    assert_eq!(response.status(), 200);
+    let mut received = Vec::new();
     let ended = loop {
-        match answer.chunk().await {
-            Ok(Some(more)) => came.extend(more),
+        match response.chunk().await {
+            Ok(Some(more)) => received.extend(more),
             ended => break ended,
         }
     };
     // The received prefix is correct, so the client can resume.
-    assert!(ended.is_err() && bytes.starts_with(&came) && came.len() < LARGE / 2, "received {} bytes", came.len());
+    assert!(
+        ended.is_err() && bytes.starts_with(&received) && received.len() < LARGE / 2,
+        "received {} bytes",
+        received.len()
+    );
     assert_problem(app.get("alice", &path).await, 500, "bad-content").await;
-    let part = app.by("alice", Method::GET, &path).header("range", "bytes=0-9").send().await.unwrap();
+    let part = app.request_as("alice", Method::GET, &path).header("range", "bytes=0-9").send().await.unwrap();
     assert_problem(part, 500, "bad-content").await;
     assert_eq!(conditions(&app).await.1, ["bad_contents"]);
     // Range requests detect corruption too.
     let other = [&bytes[..], b"."].concat();
     let parted = format!("/files/{}", app.upload("alice", "a", other.clone()).await.id);
-    harm(&other);
-    let part = |range: &str| app.by("alice", Method::GET, &parted).header("range", range.to_owned()).send();
+    corrupt(&other);
+    let part = |range: &str| app.request_as("alice", Method::GET, &parted).header("range", range.to_owned()).send();
     assert_eq!(part("bytes=1000-1002").await.unwrap().bytes().await.unwrap(), bytes[1000..1003]);
     assert_problem(part(&format!("bytes={}-", LARGE / 2)).await.unwrap(), 500, "bad-content").await;
     app.upload("alice", "a", other).await;
     // Deleting the file clears the condition.
-    let delete = app.by("alice", Method::DELETE, &path).header("if-match", "*").send().await.unwrap();
+    let delete = app.request_as("alice", Method::DELETE, &path).header("if-match", "*").send().await.unwrap();
     assert_eq!(delete.status(), 204);
     assert_eq!(conditions(&app).await.1, Vec::<String>::new());
 }
@@ -296,9 +300,9 @@ async fn corrupt_blob_is_never_served_and_reupload_repairs_it() {
 async fn missing_or_truncated_blob_returns_500() {
     let app = App::start().await;
     let (short, missing) = (app.upload("alice", "a", "0123456789").await, app.upload("alice", "a", "abcdef").await);
-    fs::write(content(&app.dir, "0123456789"), "0123").unwrap();
-    fs::remove_file(content(&app.dir, "abcdef")).unwrap();
-    let part = app.by("alice", Method::GET, &format!("/files/{}", short.id)).header("range", "bytes=0-1");
+    fs::write(blob_path(&app.dir, "0123456789"), "0123").unwrap();
+    fs::remove_file(blob_path(&app.dir, "abcdef")).unwrap();
+    let part = app.request_as("alice", Method::GET, &format!("/files/{}", short.id)).header("range", "bytes=0-1");
     assert_problem(part.send().await.unwrap(), 500, "bad-content").await;
     assert_problem(app.get("alice", &format!("/files/{}", missing.id)).await, 500, "bad-content").await;
     assert_eq!(conditions(&app).await.1, ["bad_contents"]);
@@ -312,13 +316,13 @@ async fn missing_or_truncated_blob_returns_500() {
 #[tokio::test]
 async fn missing_blobs_are_reported_at_startup() {
     let dir = data_with(&["kept", "missing", "cut"]).await;
-    fs::remove_file(content(dir.path(), "missing")).unwrap();
-    fs::write(content(dir.path(), "cut"), "c").unwrap();
+    fs::remove_file(blob_path(dir.path(), "missing")).unwrap();
+    fs::write(blob_path(dir.path(), "cut"), "c").unwrap();
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     eventually("the condition is raised", async || conditions(&app).await.1 == ["bad_contents"]).await;
-    let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
+    let ready: Value = app.request(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
     eventually("both blobs are counted", async || {
-        let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
+        let ready: Value = app.request(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
         ready["conditions"][0]["detail"].as_str().unwrap().starts_with("2 contents")
     })
     .await;
@@ -329,57 +333,57 @@ async fn missing_blobs_are_reported_at_startup() {
 async fn fsck_reports_and_repairs_faults() {
     let dir = data_with(&["whole", "damaged", "missing", "mislaid"]).await;
     let fsck = |more: &[&str]| {
-        let (code, said, _) = grapevine(&[&["fsck", "--data-dir", dir.path().to_str().unwrap()], more].concat());
-        (code, said.lines().map(str::to_owned).collect::<Vec<_>>())
+        let (code, output, _) = grapevine(&[&["fsck", "--data-dir", dir.path().to_str().unwrap()], more].concat());
+        (code, output.lines().map(str::to_owned).collect::<Vec<_>>())
     };
     let entries = || fs::read_dir(dir.path()).unwrap().count();
     let before = entries();
     assert_eq!(fsck(&[]), (0, vec!["4 contents were read; 0 faults, 0 of them mended".to_owned()]));
     assert_eq!(entries() - before, 1, "fsck must create only the lock file");
-    fs::write(content(dir.path(), "damaged"), "DAMAGED").unwrap();
-    fs::remove_file(content(dir.path(), "missing")).unwrap();
+    fs::write(blob_path(dir.path(), "damaged"), "DAMAGED").unwrap();
+    fs::remove_file(blob_path(dir.path(), "missing")).unwrap();
     fs::create_dir_all(dir.path().join("contents/lost")).unwrap();
-    fs::rename(content(dir.path(), "mislaid"), lost(dir.path(), "mislaid")).unwrap();
-    fs::write(content(dir.path(), "unknown"), "unknown").unwrap();
+    fs::rename(blob_path(dir.path(), "mislaid"), quarantine_path(dir.path(), "mislaid")).unwrap();
+    fs::write(blob_path(dir.path(), "unknown"), "unknown").unwrap();
     fs::write(dir.path().join("contents/tmp/.tmpAbc"), "half").unwrap();
     fs::create_dir_all(dir.path().join("peers/1")).unwrap();
     fs::write(dir.path().join("peers/1/peer.sqlite"), vec![7; 20_000]).unwrap();
-    let has = |said: &[String], path: &Path, text: &str| {
+    let has = |output: &[String], path: &Path, text: &str| {
         let path = path.to_str().unwrap();
-        assert!(said.iter().any(|line| line.starts_with(path) && line.contains(text)), "{path} {text}: {said:#?}");
+        assert!(output.iter().any(|line| line.starts_with(path) && line.contains(text)), "{path} {text}: {output:#?}");
     };
     for _ in 0..2 {
-        let (code, said) = fsck(&[]);
-        assert_eq!((code, said.last().unwrap().as_str()), (1, "5 contents were read; 5 faults, 0 of them mended"));
-        has(&said, &content(dir.path(), "damaged"), "its bytes don't match its hash");
-        has(&said, &content(dir.path(), "missing"), "it isn't on the disk");
-        has(&said, &content(dir.path(), "mislaid"), "it is whole in");
-        has(&said, &content(dir.path(), "unknown"), "no file has it");
-        has(&said, &dir.path().join("contents/tmp/.tmpAbc"), "interrupted");
-        has(&said, &dir.path().join("peers/1/peer.sqlite"), "not a database");
+        let (code, output) = fsck(&[]);
+        assert_eq!((code, output.last().unwrap().as_str()), (1, "5 contents were read; 5 faults, 0 of them mended"));
+        has(&output, &blob_path(dir.path(), "damaged"), "its bytes don't match its hash");
+        has(&output, &blob_path(dir.path(), "missing"), "it isn't on the disk");
+        has(&output, &blob_path(dir.path(), "mislaid"), "it is whole in");
+        has(&output, &blob_path(dir.path(), "unknown"), "no file has it");
+        has(&output, &dir.path().join("contents/tmp/.tmpAbc"), "interrupted");
+        has(&output, &dir.path().join("peers/1/peer.sqlite"), "not a database");
     }
-    let (code, said) = fsck(&["--repair"]);
+    let (code, output) = fsck(&["--repair"]);
     // The corrupt, missing and unreferenced blobs still count as faults.
-    assert_eq!(code, 1, "{said:#?}");
-    assert_eq!(fs::read_to_string(content(dir.path(), "mislaid")).unwrap(), "mislaid");
-    assert_eq!(fs::read_to_string(lost(dir.path(), "unknown")).unwrap(), "unknown");
+    assert_eq!(code, 1, "{output:#?}");
+    assert_eq!(fs::read_to_string(blob_path(dir.path(), "mislaid")).unwrap(), "mislaid");
+    assert_eq!(fs::read_to_string(quarantine_path(dir.path(), "unknown")).unwrap(), "unknown");
     let damaged = blake3::hash(b"damaged").to_hex().to_string();
     assert_eq!(fs::read_to_string(dir.path().join("contents/damaged").join(damaged)).unwrap(), "DAMAGED");
     assert!(dir.path().join("peers/1/peer.sqlite.damaged-1").exists());
     assert!(!dir.path().join("contents/tmp/.tmpAbc").exists());
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
-    let (code, _, said) = grapevine(&["fsck", "--data-dir", "/nowhere"]);
-    assert!(code == 2 && said.contains("no data directory"), "{code}: {said}");
+    let (code, _, output) = grapevine(&["fsck", "--data-dir", "/nowhere"]);
+    assert!(code == 2 && output.contains("no data directory"), "{code}: {output}");
     app.upload("alice", "a", "damaged").await;
     app.upload("alice", "a", "missing").await;
     stop(app).await;
-    fs::remove_file(lost(dir.path(), "unknown")).unwrap();
+    fs::remove_file(quarantine_path(dir.path(), "unknown")).unwrap();
     assert_eq!(fsck(&[]).0, 0);
     // Without a catalogue, blobs are verified against the hashes in their names.
     fs::remove_file(dir.path().join("grapevine.db")).unwrap();
-    let (code, said) = fsck(&[]);
-    has(&said, &dir.path().join("grapevine.db"), "there is none");
-    assert_eq!((code, said.last().unwrap().as_str()), (1, "4 contents were read; 1 fault, 0 of them mended"));
+    let (code, output) = fsck(&[]);
+    has(&output, &dir.path().join("grapevine.db"), "there is none");
+    assert_eq!((code, output.last().unwrap().as_str()), (1, "4 contents were read; 1 fault, 0 of them mended"));
 }
 
 #[tokio::test]
@@ -388,15 +392,15 @@ async fn republish_queues_latest_versions_again() {
     let store = &app.state.store;
     let (kept, gone) = (app.upload("alice", "a", "one").await, app.upload("alice", "b", "two").await);
     assert_eq!(app.put("alice", &kept.id, "*", "three").send().await.unwrap().status(), 200);
-    let delete = app.by("alice", Method::DELETE, &format!("/files/{}", gone.id)).header("if-match", "*");
+    let delete = app.request_as("alice", Method::DELETE, &format!("/files/{}", gone.id)).header("if-match", "*");
     assert_eq!(delete.send().await.unwrap().status(), 204);
     let first = store.outbox_pending(0, 10).await.unwrap();
     store.outbox_sent(first.iter().map(|row| row.message_id).collect()).await.unwrap();
     let mut changes = store.outbox_changes();
     changes.mark_unchanged();
     let url = format!("http://{}", app.address);
-    let (code, said, wrong) = tokio::task::spawn_blocking(move || grapevine(&["republish", &url])).await.unwrap();
-    assert_eq!((code, said.as_str()), (0, "2 versions are being published again\n"), "{wrong}");
+    let (code, output, stderr) = tokio::task::spawn_blocking(move || grapevine(&["republish", &url])).await.unwrap();
+    assert_eq!((code, output.as_str()), (0, "2 versions are being published again\n"), "{stderr}");
     assert!(changes.has_changed().unwrap());
     let again = store.outbox_pending(0, 10).await.unwrap();
     let events = |kind| again.iter().find(|row| row.event.event == kind).unwrap();
@@ -404,7 +408,7 @@ async fn republish_queues_latest_versions_again() {
         assert_eq!(events(kind).event, was.event);
         assert_ne!(events(kind).message_id, was.message_id, "the bridge would drop a repeated message ID");
     }
-    let post = |query: &str| app.call(Method::POST, &format!("/republish?{query}")).send();
+    let post = |query: &str| app.request(Method::POST, &format!("/republish?{query}")).send();
     let later = post("since=2100-01-01T00:00:00Z").await.unwrap();
     assert_eq!((later.status().as_u16(), later.text().await.unwrap()), (202, "{\"versions\":0}".to_owned()));
     assert_problem(post("since=yesterday").await.unwrap(), 422, "invalid").await;

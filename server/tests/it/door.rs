@@ -8,21 +8,21 @@ use server::open_files;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::support::app::{App, PATIENCE, UPLOAD_MAX, eventually, form};
+use crate::support::app::{App, TIMEOUT, UPLOAD_MAX, eventually, form};
 use crate::support::ports::free_ports;
 use crate::support::process::Process;
-use crate::support::raw::{Answer, Raw};
+use crate::support::raw::{RawClient, RawResponse};
 
-const SOON: Duration = Duration::from_millis(200);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
 
 fn head(app: &App, line: &str) -> String {
     format!("{line} HTTP/1.1\r\nhost: {}\r\nx-user-id: alice\r\n", app.address)
 }
 
-async fn health(app: &App) -> Answer {
-    let mut client = Raw::connect(app.address).await;
+async fn health(app: &App) -> RawResponse {
+    let mut client = RawClient::connect(app.address).await;
     client.write(format!("{}\r\n", head(app, "GET /health"))).await;
-    client.answer().await
+    client.response().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,7 +37,7 @@ async fn health_responds_with_two_thousand_open_sockets() {
             .await;
     let mut sockets = Vec::new();
     for n in 0..SOCKETS {
-        let mut socket = Raw::connect(app.address).await;
+        let mut socket = RawClient::connect(app.address).await;
         // Half of the sockets send a partial request head.
         if n % 2 == 0 {
             socket.write("GET / HTTP/1.1\r\nhost:").await;
@@ -47,11 +47,11 @@ async fn health_responds_with_two_thousand_open_sockets() {
     assert_eq!(health(&app).await.status, 200);
     // The oldest connections were evicted.
     for socket in sockets.iter_mut().take(SOCKETS - 500) {
-        socket.closed(PATIENCE).await;
+        socket.wait_for_close(TIMEOUT).await;
     }
     let newest = sockets.last_mut().unwrap();
     newest.write(format!("{}\r\n", head(&app, "GET /health"))).await;
-    assert_eq!(newest.answer().await.status, 200, "the newest connection must be served");
+    assert_eq!(newest.response().await.status, 200, "the newest connection must be served");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,7 +66,7 @@ async fn health_responds_when_all_connections_are_busy() {
     );
     let mut uploads = Vec::new();
     for _ in 0..4 {
-        let mut client = Raw::connect(app.address).await;
+        let mut client = RawClient::connect(app.address).await;
         client.write(&upload).await;
         uploads.push(client);
     }
@@ -74,9 +74,9 @@ async fn health_responds_when_all_connections_are_busy() {
     for _ in 0..40 {
         assert_eq!(health(&app).await.status, 200);
     }
-    let mut other = Raw::connect(app.address).await;
+    let mut other = RawClient::connect(app.address).await;
     other.write(format!("{}\r\n", head(&app, "GET /files"))).await;
-    let refused = other.answer().await;
+    let refused = other.response().await;
     assert_eq!((refused.status, refused.problem().as_str()), (503, "crowded"));
     assert_eq!(refused.header("retry-after"), Some("1"));
     for upload in &mut uploads {
@@ -88,39 +88,39 @@ async fn health_responds_when_all_connections_are_busy() {
 
 #[tokio::test]
 async fn incomplete_heads_and_idle_connections_time_out() {
-    let limits = Limits { head_time: SOON, idle_time: SOON * 4, ..Limits::default() };
+    let limits = Limits { head_time: SHORT_TIMEOUT, idle_time: SHORT_TIMEOUT * 4, ..Limits::default() };
     let app = App::start_limited(UPLOAD_MAX, limits).await;
-    let mut silent = Raw::connect(app.address).await;
-    let mut half = Raw::connect(app.address).await;
+    let mut silent = RawClient::connect(app.address).await;
+    let mut half = RawClient::connect(app.address).await;
     half.write("GET /health HT").await;
-    assert!(silent.closed(PATIENCE).await.is_empty() && half.closed(PATIENCE).await.is_empty());
-    let mut dripping = Raw::connect(app.address).await;
+    assert!(silent.wait_for_close(TIMEOUT).await.is_empty() && half.wait_for_close(TIMEOUT).await.is_empty());
+    let mut dripping = RawClient::connect(app.address).await;
     let drip = async {
         // Writes fail once the server closes the connection.
         while dripping.0.write_all(b"x").await.is_ok() {
-            tokio::time::sleep(SOON / 10).await;
+            tokio::time::sleep(SHORT_TIMEOUT / 10).await;
         }
     };
-    timeout(PATIENCE, drip).await.expect("a trickled request head never timed out");
-    let mut kept = Raw::connect(app.address).await;
+    timeout(TIMEOUT, drip).await.expect("a trickled request head never timed out");
+    let mut kept = RawClient::connect(app.address).await;
     for _ in 0..2 {
         kept.write(format!("{}\r\n", head(&app, "GET /health"))).await;
-        assert_eq!(kept.answer().await.status, 200);
+        assert_eq!(kept.response().await.status, 200);
     }
-    assert!(kept.closed(PATIENCE).await.is_empty());
+    assert!(kept.wait_for_close(TIMEOUT).await.is_empty());
 }
 
 #[tokio::test]
 async fn oversized_or_malformed_heads_get_a_problem_response() {
     let app = App::start().await;
     let status = async |more: String| {
-        let mut client = Raw::connect(app.address).await;
+        let mut client = RawClient::connect(app.address).await;
         client.write(format!("{}{more}\r\n", head(&app, "GET /health"))).await;
-        let answer = client.answer().await;
-        if answer.status != 200 {
-            assert_eq!(answer.problem(), "rejected");
+        let response = client.response().await;
+        if response.status != 200 {
+            assert_eq!(response.problem(), "rejected");
         }
-        answer.status
+        response.status
     };
     assert_eq!(status(String::new()).await, 200);
     // `head` already adds two headers.
@@ -134,7 +134,8 @@ async fn oversized_or_malformed_heads_get_a_problem_response() {
 
 #[tokio::test]
 async fn slow_request_bodies_time_out() {
-    let limits = Limits { body_time: SOON, stall_time: SOON, bytes_per_s: 1_000_000, ..Limits::default() };
+    let limits =
+        Limits { body_time: SHORT_TIMEOUT, stall_time: SHORT_TIMEOUT, bytes_per_s: 1_000_000, ..Limits::default() };
     let app = App::start_limited(UPLOAD_MAX, limits).await;
     let file = app.upload("alice", "a", "x").await;
     let share = format!("{}content-type: application/json\r\n", head(&app, &format!("POST /shares/{}", file.id)));
@@ -143,17 +144,17 @@ async fn slow_request_bodies_time_out() {
         (share, "{\"target_user_id\":"),
         (upload, "--b\r\ncontent-disposition: form-data; name=file; filename=a\r\n\r\nx"),
     ] {
-        let client = Raw::connect(app.address).await;
+        let client = RawClient::connect(app.address).await;
         let (mut read, mut write) = client.0.into_split();
         let drip = app.state.tasks.spawn(async move {
             write.write_all(format!("{head}content-length: 30000\r\n\r\n{body}").as_bytes()).await.unwrap();
             while write.write_all(b" ").await.is_ok() {
-                tokio::time::sleep(SOON / 20).await;
+                tokio::time::sleep(SHORT_TIMEOUT / 20).await;
             }
         });
-        let mut answer = [0; 12];
-        timeout(PATIENCE, read.read_exact(&mut answer)).await.expect("a trickled body never timed out").unwrap();
-        assert_eq!(&answer, b"HTTP/1.1 408");
+        let mut response = [0; 12];
+        timeout(TIMEOUT, read.read_exact(&mut response)).await.expect("a trickled body never timed out").unwrap();
+        assert_eq!(&response, b"HTTP/1.1 408");
         drip.abort();
     }
     assert_eq!(app.contents().1, 0);
@@ -161,14 +162,14 @@ async fn slow_request_bodies_time_out() {
 
 #[tokio::test]
 async fn stalled_download_is_closed() {
-    let limits = Limits { stall_time: SOON, ..Limits::default() };
+    let limits = Limits { stall_time: SHORT_TIMEOUT, ..Limits::default() };
     let app = App::start_limited(64 << 20, limits).await;
     // Larger than the socket buffers of both ends.
     let file = app.upload("alice", "a", vec![7; 32 << 20]).await;
-    let mut reader = Raw::connect(app.address).await;
+    let mut reader = RawClient::connect(app.address).await;
     reader.write(format!("{}\r\n", head(&app, &format!("GET /files/{}", file.id)))).await;
-    tokio::time::sleep(SOON * 5).await;
-    let got = reader.closed(PATIENCE).await;
+    tokio::time::sleep(SHORT_TIMEOUT * 5).await;
+    let got = reader.wait_for_close(TIMEOUT).await;
     assert!(got.starts_with(b"HTTP/1.1 200") && got.len() < 32 << 20, "received {} bytes", got.len());
     let whole = app.get("alice", &format!("/files/{}", file.id)).await.bytes().await.unwrap();
     assert_eq!(whole.len(), 32 << 20, "an active download must complete");
@@ -178,12 +179,12 @@ async fn stalled_download_is_closed() {
 async fn small_response_arrives_in_one_read() {
     let app = App::start().await;
     let file = app.upload("alice", "a", vec![b'x'; 2_000]).await;
-    let mut client = Raw::connect(app.address).await;
+    let mut client = RawClient::connect(app.address).await;
     for path in [format!("/files/{}", file.id), format!("/files/{}/meta", file.id)] {
         for _ in 0..20 {
             client.write(format!("{}\r\n", head(&app, &format!("GET {path}")))).await;
             let mut piece = vec![0; 16 * 1024];
-            let length = timeout(PATIENCE, client.0.read(&mut piece)).await.unwrap().unwrap();
+            let length = timeout(TIMEOUT, client.0.read(&mut piece)).await.unwrap().unwrap();
             let text = String::from_utf8_lossy(&piece[..length]);
             let (head, body) = text.split_once("\r\n\r\n").unwrap();
             let announced = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
@@ -199,45 +200,45 @@ async fn early_error_reaches_a_client_that_is_still_sending() {
     let file = "--b\r\ncontent-disposition: form-data; name=file; filename=a\r\n\r\n";
     let post = head(&app, "POST /files");
     let length = 40 * UPLOAD_MAX;
-    let nobody = post.replace("x-user-id: alice\r\n", "");
+    let anonymous = post.replace("x-user-id: alice\r\n", "");
     for (head, status, problem) in [
         (format!("{post}{multipart}content-length: {length}\r\n\r\n{file}"), 413, "too-large"),
         (format!("{post}{multipart}transfer-encoding: chunked\r\n\r\n{length:x}\r\n{file}"), 413, "too-large"),
-        (format!("{nobody}{multipart}content-length: {length}\r\n\r\n{file}"), 401, "missing-user"),
+        (format!("{anonymous}{multipart}content-length: {length}\r\n\r\n{file}"), 401, "missing-user"),
         (
             format!("{post}{multipart}origin: http://evil.example\r\ncontent-length: {length}\r\n\r\n"),
             403,
             "foreign-caller",
         ),
-        (format!("{}content-length: {length}\r\n\r\n", head_of(&app, "POST /lab/runs")), 413, "too-large"),
+        (format!("{}content-length: {length}\r\n\r\n", anonymous_head(&app, "POST /lab/runs")), 413, "too-large"),
     ] {
-        let mut client = Raw::connect(app.address).await;
+        let mut client = RawClient::connect(app.address).await;
         client.write(&head).await;
         // Like a simple client, keep writing before reading the response.
         let piece = vec![b'x'; 1 << 20];
         for _ in 0..38 {
             client.write(&piece).await;
         }
-        let answer = client.answer().await;
-        assert_eq!((answer.status, answer.problem().as_str()), (status, problem), "{head}");
+        let response = client.response().await;
+        assert_eq!((response.status, response.problem().as_str()), (status, problem), "{head}");
     }
-    app.assert_no_trace().await;
+    app.assert_store_empty().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lingering_connections_count_towards_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let [port] = free_ports();
-    let (port_word, data) = (port.to_string(), dir.path().to_str().unwrap());
-    let words = ["serve", "--port", &port_word, "--peers", "0", "--data-dir", data];
-    let server = Process::start(&[&words[..], &["--max-connections-per-address", "8"]].concat());
-    server.says("Grapevine is ready");
+    let (port_arg, data) = (port.to_string(), dir.path().to_str().unwrap());
+    let args = ["serve", "--port", &port_arg, "--peers", "0", "--data-dir", data];
+    let server = Process::start(&[&args[..], &["--max-connections-per-address", "8"]].concat());
+    server.wait_for_log("Grapevine is ready");
     let before = server.sockets();
     let mut open = Vec::new();
     for _ in 0..100 {
-        let mut client = Raw::connect(([127, 0, 0, 1], port).into()).await;
+        let mut client = RawClient::connect(([127, 0, 0, 1], port).into()).await;
         client.write("GET /health HTTP/1.0\r\n\r\n").await;
-        assert_eq!(client.answer().await.status, 200);
+        assert_eq!(client.response().await.status, 200);
         open.push(client);
         // Allow for connections that are still closing on a slow machine.
         let more = server.sockets() - before;
@@ -245,7 +246,7 @@ async fn lingering_connections_count_towards_the_limit() {
     }
 }
 
-fn head_of(app: &App, line: &str) -> String {
+fn anonymous_head(app: &App, line: &str) -> String {
     format!("{line} HTTP/1.1\r\nhost: {}\r\n", app.address)
 }
 
@@ -253,9 +254,9 @@ fn head_of(app: &App, line: &str) -> String {
 async fn health_accepts_http_1_0_without_host() {
     let app = App::start().await;
     let ask = async |path: &str| {
-        let mut client = Raw::connect(app.address).await;
+        let mut client = RawClient::connect(app.address).await;
         client.write(format!("GET {path} HTTP/1.0\r\n\r\n")).await;
-        client.answer().await.status
+        client.response().await.status
     };
     assert_eq!([ask("/health").await, ask("/ready").await, ask("/peers").await], [200, 200, 403]);
 }
@@ -283,15 +284,15 @@ async fn request_needs_exactly_one_host_and_user() {
         (origin("origin: http://evil.example\r\n"), 400, "bad-request"),
         (format!("GET /ws HTTP/1.1\r\n{host}"), 426, "not-a-websocket"),
     ] {
-        let mut client = Raw::connect(app.address).await;
+        let mut client = RawClient::connect(app.address).await;
         client.write(format!("{head}\r\n")).await;
-        let answer = client.answer().await;
-        assert_eq!(answer.status, status, "{head}");
+        let response = client.response().await;
+        assert_eq!(response.status, status, "{head}");
         if status != 200 {
-            assert_eq!(answer.problem(), problem, "{head}");
+            assert_eq!(response.problem(), problem, "{head}");
         }
-        assert_eq!(answer.header("www-authenticate").is_some(), status == 401, "{head}");
-        assert_eq!(answer.header("connection") == Some("upgrade"), status == 426, "{head}");
+        assert_eq!(response.header("www-authenticate").is_some(), status == 401, "{head}");
+        assert_eq!(response.header("connection") == Some("upgrade"), status == 426, "{head}");
     }
 }
 
@@ -305,20 +306,20 @@ async fn server_works_with_a_low_open_file_limit() {
         dir.path().display()
     );
     let server = Process::shell(&command);
-    server.says_all(&["few open files: the process may have 256 files open", "Grapevine is ready"]);
+    server.wait_for_logs(&["few open files: the process may have 256 files open", "Grapevine is ready"]);
     let address = ([127, 0, 0, 1], port).into();
     let mut halves = Vec::new();
     for _ in 0..250 {
-        let mut half = Raw::connect(address).await;
+        let mut half = RawClient::connect(address).await;
         half.write(format!("GET /health HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\n")).await;
         halves.push(half);
     }
     for _ in 0..10 {
-        let mut client = Raw::connect(address).await;
+        let mut client = RawClient::connect(address).await;
         client.write(format!("GET /ready HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\n\r\n")).await;
-        let answer = client.answer().await;
-        assert_eq!(answer.status, 200);
-        assert!(String::from_utf8_lossy(&answer.body).contains("few_open_files"));
+        let response = client.response().await;
+        assert_eq!(response.status, 200);
+        assert!(String::from_utf8_lossy(&response.body).contains("few_open_files"));
     }
     let client = reqwest::Client::new();
     let upload = client.post(format!("http://127.0.0.1:{port}/files")).header("x-user-id", "alice");
@@ -329,9 +330,9 @@ async fn server_works_with_a_low_open_file_limit() {
 async fn shutdown_right_after_startup_is_graceful() {
     for _ in 0..8 {
         let dir = tempfile::tempdir().unwrap();
-        let words = ["serve", "--port", "0", "--peer-port", "0", "--peers", "3", "--data-dir"];
-        let server = Process::start(&[&words[..], &[dir.path().to_str().unwrap()]].concat());
-        server.says("");
+        let args = ["serve", "--port", "0", "--peer-port", "0", "--peers", "3", "--data-dir"];
+        let server = Process::start(&[&args[..], &[dir.path().to_str().unwrap()]].concat());
+        server.wait_for_log("");
         assert!(server.terminate().success());
     }
 }
@@ -342,12 +343,12 @@ async fn restart_with_linked_peers_logs_no_warnings() {
     let [port, first, second, third] = free_ports();
     let peer_port = [first, second, third].into_iter().min().unwrap();
     let (port, peer_port) = (port.to_string(), peer_port.to_string());
-    let words = ["serve", "--port", &port, "--peer-port", &peer_port, "--peers", "3", "--data-dir"];
+    let args = ["serve", "--port", &port, "--peer-port", &peer_port, "--peers", "3", "--data-dir"];
     for _ in 0..10 {
-        let server = Process::start(&[&words[..], &[dir.path().to_str().unwrap()]].concat());
-        server.says_all(&["[Bridge] forwarding to", "Grapevine is ready"]);
-        let (status, said) = server.stop();
-        let warnings: Vec<String> = said.into_iter().filter(|line| line.contains("WARN")).collect();
+        let server = Process::start(&[&args[..], &[dir.path().to_str().unwrap()]].concat());
+        server.wait_for_logs(&["[Bridge] forwarding to", "Grapevine is ready"]);
+        let (status, output) = server.stop();
+        let warnings: Vec<String> = output.into_iter().filter(|line| line.contains("WARN")).collect();
         assert!(status.success());
         assert!(warnings.iter().all(|line| line.contains("trying the next port")), "{warnings:?}");
     }
@@ -359,8 +360,8 @@ async fn shutdown_while_opening_catalogue_is_graceful() {
     let catalogue = rusqlite::Connection::open(dir.path().join("grapevine.db")).unwrap();
     // This lock blocks the server while it opens the catalogue.
     catalogue.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; CREATE TABLE t (x)").unwrap();
-    let words = ["serve", "--port", "0", "--peer-port", "0", "--data-dir", dir.path().to_str().unwrap()];
-    let server = Process::start(&words);
+    let args = ["serve", "--port", "0", "--peer-port", "0", "--data-dir", dir.path().to_str().unwrap()];
+    let server = Process::start(&args);
     eventually("the data directory is locked", async || dir.path().join("lock").exists()).await;
     assert!(server.terminate().success());
 }
@@ -368,12 +369,12 @@ async fn shutdown_while_opening_catalogue_is_graceful() {
 #[tokio::test(flavor = "multi_thread")]
 async fn server_ignores_sighup() {
     let dir = tempfile::tempdir().unwrap();
-    let words = ["serve", "--port", "0", "--peer-port", "0", "--peers", "1", "--data-dir"];
-    let server = Process::start(&[&words[..], &[dir.path().to_str().unwrap()]].concat());
-    let ready = server.says("Grapevine is ready: open ");
+    let args = ["serve", "--port", "0", "--peer-port", "0", "--peers", "1", "--data-dir"];
+    let server = Process::start(&[&args[..], &[dir.path().to_str().unwrap()]].concat());
+    let ready = server.wait_for_log("Grapevine is ready: open ");
     server.signal(Signal::HUP);
     let url = ready.split("open ").nth(1).unwrap().replace("/ui/", "/health");
     assert_eq!(reqwest::get(url.trim()).await.unwrap().status(), 200);
     server.signal(Signal::INT);
-    assert!(server.ends().success());
+    assert!(server.wait().success());
 }

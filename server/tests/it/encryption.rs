@@ -16,7 +16,7 @@ use server::broker::amqp::Amqp;
 use server::broker::{Broker as _, Message, Outcome, Publisher as _, explain};
 use server::republish;
 use server::shutdown::Tasks;
-use server::site::Site;
+use server::site::Endpoint;
 use server::tls::Trust;
 use server::watch;
 use tempfile::TempDir;
@@ -29,24 +29,24 @@ use crate::support::app::{App, eventually};
 use crate::support::ports::free_ports;
 use crate::support::process::Process;
 use crate::support::rabbit::Rabbit;
-use crate::support::recorder::Recorder;
+use crate::support::recorder::RecordingProxy;
 
 /// Hang timeout for one step, generous enough for a busy machine.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Strings that must not appear on the wire.
 const SECRETS: [&str; 6] = ["guest", "PLAIN", "AMQP", "confidential", "GET /ws", "POST /republish"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn amqps_traffic_is_encrypted() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     let rabbit = Rabbit::start_encrypted(&ours.cert(), &ours.key()).await;
     let tasks = Tasks::default();
-    let recorder = Recorder::before(rabbit.encrypted_port(), &tasks).await;
-    let broker = |authority: &Authority, port| broker(authority, "amqps", port);
-    publishes_a_secret(&broker(&ours, recorder.port())).await;
-    assert!(recorder.heard("localhost"), "the proxy recorded no handshake");
+    let recorder = RecordingProxy::start(rabbit.encrypted_port(), &tasks).await;
+    let broker = |authority: &TestCa, port| broker(authority, "amqps", port);
+    publish_secret(&broker(&ours, recorder.port())).await;
+    assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
     for secret in SECRETS {
-        assert!(!recorder.heard(secret), "{secret} was sent in plaintext");
+        assert!(!recorder.contains(secret), "{secret} was sent in plaintext");
     }
 
     let stranger = broker(&theirs, recorder.port()).publisher().await.unwrap_err();
@@ -54,44 +54,44 @@ async fn amqps_traffic_is_encrypted() {
     assert!(reason.contains("no encrypted connection with localhost: ") && reason.contains("--ca-file"), "{reason}");
     let nobody = Amqp::new(&url("amqps", recorder.port()), "secret").unwrap().publisher().await.unwrap_err();
     assert!(explain(&nobody).contains("no authority"), "{nobody}");
-    let in_the_clear = Recorder::before(rabbit.port(), &tasks).await;
+    let in_the_clear = RecordingProxy::start(rabbit.port(), &tasks).await;
     let plain = explain(&broker(&ours, in_the_clear.port()).publisher().await.unwrap_err());
     assert!(plain.contains("no encrypted connection with localhost: "), "{plain}");
-    assert!(!in_the_clear.heard("guest"), "the client fell back to plaintext");
-    publishes_a_secret(&Amqp::new(&url("amqp", in_the_clear.port()), "secret").unwrap()).await;
-    assert!(SECRETS[..4].iter().all(|secret| in_the_clear.heard(secret)), "the control run must expose the secrets");
-    tasks.shut_down(LIMIT).await;
+    assert!(!in_the_clear.contains("guest"), "the client fell back to plaintext");
+    publish_secret(&Amqp::new(&url("amqp", in_the_clear.port()), "secret").unwrap()).await;
+    assert!(SECRETS[..4].iter().all(|secret| in_the_clear.contains(secret)), "the control run must expose the secrets");
+    tasks.shut_down(TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn https_traffic_is_encrypted() {
-    let (app, authority, tasks) = (App::start().await, Authority::new(), Tasks::default());
-    let front = authority.listens_before(app.address, &tasks).await;
-    let recorder = Recorder::before(front, &tasks).await;
-    let (url, printed) = (format!("https://localhost:{}", recorder.port()), Printed::default());
+    let (app, authority, tasks) = (App::start().await, TestCa::new(), Tasks::default());
+    let front = authority.start_tls_proxy(app.address, &tasks).await;
+    let recorder = RecordingProxy::start(front, &tasks).await;
+    let (url, printed) = (format!("https://localhost:{}", recorder.port()), CapturedOutput::default());
     let (mut out, trust, token) = (printed.clone(), authority.trust(), tasks.token().clone());
     tasks.spawn(async move { watch::run(&url.parse().unwrap(), Some(trust), false, &mut out, &token).await });
     eventually("the overview is printed", async || printed.text().contains("0 local peers run")).await;
     let (mut out, again) =
-        (printed.clone(), Recorder::before(authority.listens_before(app.address, &tasks).await, &tasks).await);
+        (printed.clone(), RecordingProxy::start(authority.start_tls_proxy(app.address, &tasks).await, &tasks).await);
     let url = format!("https://localhost:{}", again.port());
     republish::run(&url.parse().unwrap(), Some(&authority.trust()), None, &mut out).await.unwrap();
     assert!(printed.text().contains("0 versions are being published again"));
     for recorder in [recorder, again] {
-        assert!(recorder.heard("localhost"), "the proxy recorded no handshake");
-        assert!(SECRETS.iter().all(|secret| !recorder.heard(secret)));
+        assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
+        assert!(SECRETS.iter().all(|secret| !recorder.contains(secret)));
     }
-    tasks.shut_down(LIMIT).await;
+    tasks.shut_down(TIMEOUT).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_tls_handshake_times_out() {
     let (listener, began) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap(), Instant::now());
-    let site: Site = format!("https://localhost:{}", listener.local_addr().unwrap().port()).parse().unwrap();
+    let site: Endpoint = format!("https://localhost:{}", listener.local_addr().unwrap().port()).parse().unwrap();
     let reason =
-        republish::run(&site, Some(&Authority::new().trust()), None, &mut Printed::default()).await.unwrap_err();
+        republish::run(&site, Some(&TestCa::new().trust()), None, &mut CapturedOutput::default()).await.unwrap_err();
     assert!(explain(&reason).contains("no answer within"), "{reason:?}");
-    assert!(began.elapsed() < LIMIT, "took {:?} of virtual time", began.elapsed());
+    assert!(began.elapsed() < TIMEOUT, "took {:?} of virtual time", began.elapsed());
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn invalid_tls_configuration_fails_at_startup() {
     let (empty, missing) = (dir.path().join("empty.pem"), "/nonexistent/ca.pem".to_owned());
     std::fs::write(&empty, "").unwrap();
     let empty = empty.display().to_string();
-    for (words, reason) in [
+    for (args, reason) in [
         (vec!["serve", "--amqp-url", "https://localhost/", "--data-dir", &data], "--amqp-url"),
         (vec!["serve", "--amqp-url", "amqps://localhost/", "--ca-file", &missing, "--data-dir", &data], "ca.pem"),
         (vec!["bridge", "--peer", "localhost:1", "--amqp-url", "amqps://localhost/", "--ca-file", &empty], "empty.pem"),
@@ -109,57 +109,57 @@ fn invalid_tls_configuration_fails_at_startup() {
         (vec!["watch", "https://localhost:1", "--ca-file", &missing], "ca.pem"),
         (vec!["watch", "ftp://localhost"], "ftp"),
     ] {
-        let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(&words).output().unwrap();
-        let said = String::from_utf8(done.stderr).unwrap();
-        assert_eq!(done.status.code(), Some(2), "{words:?}: {said}");
-        assert!(said.contains(reason), "{words:?}: {said}");
+        let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(&args).output().unwrap();
+        let output = String::from_utf8(done.stderr).unwrap();
+        assert_eq!(done.status.code(), Some(2), "{args:?}: {output}");
+        assert!(output.contains(reason), "{args:?}: {output}");
     }
     assert!(!Path::new(&data).exists(), "the data directory was created");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn https_certificate_is_reloaded_without_restart() {
-    let (first, second, dir, [port]) = (Authority::new(), Authority::new(), tempfile::tempdir().unwrap(), free_ports());
+    let (first, second, dir, [port]) = (TestCa::new(), TestCa::new(), tempfile::tempdir().unwrap(), free_ports());
     let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name));
-    let present = |authority: &Authority| {
+    let present = |authority: &TestCa| {
         std::fs::copy(authority.key(), &key).unwrap();
         std::fs::copy(authority.cert(), &cert).unwrap();
     };
     present(&first);
-    let (data, port_word) = (dir.path().join("data"), port.to_string());
-    let words = ["serve", "--port", &port_word, "--peers", "0", "--peer-port", "0", "--data-dir"];
+    let (data, port_arg) = (dir.path().join("data"), port.to_string());
+    let args = ["serve", "--port", &port_arg, "--peers", "0", "--peer-port", "0", "--data-dir"];
     let files = [data.to_str().unwrap(), "--tls-cert", cert.to_str().unwrap(), "--tls-key", key.to_str().unwrap()];
-    let server = Process::start(&[&words[..], &files].concat());
-    server.says(format!("open https://127.0.0.1:{port}/ui/"));
-    let asks = async |scheme: &str, authority: &Authority| {
-        let site: Site = format!("{scheme}://localhost:{port}").parse().unwrap();
-        timeout(LIMIT, republish::run(&site, Some(&authority.trust()), None, &mut io::sink()))
+    let server = Process::start(&[&args[..], &files].concat());
+    server.wait_for_log(format!("open https://127.0.0.1:{port}/ui/"));
+    let send_request = async |scheme: &str, authority: &TestCa| {
+        let site: Endpoint = format!("{scheme}://localhost:{port}").parse().unwrap();
+        timeout(TIMEOUT, republish::run(&site, Some(&authority.trust()), None, &mut io::sink()))
             .await
             .expect("no response")
     };
-    asks("https", &first).await.unwrap();
-    assert!(asks("https", &second).await.is_err() && asks("http", &first).await.is_err());
+    send_request("https", &first).await.unwrap();
+    assert!(send_request("https", &second).await.is_err() && send_request("http", &first).await.is_err());
     present(&second);
-    asks("https", &second).await.unwrap();
+    send_request("https", &second).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn self_signed_certificate_is_persistent_and_can_be_trusted() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let (port_word, data) = (port.to_string(), dir.path().to_str().unwrap());
-    let words =
-        ["serve", "--tls-self-signed", "--port", &port_word, "--peers", "0", "--peer-port", "0", "--data-dir", data];
+    let (port_arg, data) = (port.to_string(), dir.path().to_str().unwrap());
+    let args =
+        ["serve", "--tls-self-signed", "--port", &port_arg, "--peers", "0", "--peer-port", "0", "--data-dir", data];
     let mut made = None;
     for _ in 0..2 {
-        let server = Process::start(&words);
-        server.says(format!("open https://127.0.0.1:{port}/ui/"));
+        let server = Process::start(&args);
+        server.wait_for_log(format!("open https://127.0.0.1:{port}/ui/"));
         let certificate = dir.path().join("tls.crt");
         let curl = |more: &[&str]| {
             let url = format!("https://localhost:{port}/health");
             std::process::Command::new("curl").args(["-sS", "--max-time", "30"]).args(more).arg(url).output().unwrap()
         };
-        let told = curl(&["--cacert", certificate.to_str().unwrap()]);
-        assert!(told.status.success(), "{}", String::from_utf8_lossy(&told.stderr));
+        let trusted = curl(&["--cacert", certificate.to_str().unwrap()]);
+        assert!(trusted.status.success(), "{}", String::from_utf8_lossy(&trusted.stderr));
         assert!(!curl(&[]).status.success(), "curl accepted the certificate without --cacert");
         let now = std::fs::read(certificate).unwrap();
         assert_eq!(*made.get_or_insert_with(|| now.clone()), now);
@@ -171,25 +171,25 @@ fn url(scheme: &str, port: u16) -> String {
     format!("{scheme}://guest:guest@localhost:{port}/%2f")
 }
 
-fn broker(authority: &Authority, scheme: &str, port: u16) -> Amqp {
+fn broker(authority: &TestCa, scheme: &str, port: u16) -> Amqp {
     Amqp::new(&url(scheme, port), "secret").unwrap().with_trust(authority.trust())
 }
 
-async fn publishes_a_secret(broker: &Amqp) {
+async fn publish_secret(broker: &Amqp) {
     let mut publisher = broker.publisher().await.unwrap();
     let body = br#"{"event":"file.uploaded","file_id":"f","name":"confidential"}"#.to_vec();
     let message = Message { id: Uuid::new_v4(), routing_key: "file.uploaded".to_owned(), body };
     publisher.send(vec![message]).await.unwrap();
-    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("no publisher confirm").unwrap();
+    let outcomes = timeout(TIMEOUT, publisher.settled()).await.expect("no publisher confirm").unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
 }
 
 /// A test CA and a `localhost` certificate signed by it.
-struct Authority {
+struct TestCa {
     dir: TempDir,
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut params = CertificateParams::default();
@@ -218,7 +218,7 @@ impl Authority {
     }
 
     /// Starts a TLS-terminating proxy for `server` and returns its port.
-    async fn listens_before(&self, server: SocketAddr, tasks: &Tasks) -> u16 {
+    async fn start_tls_proxy(&self, server: SocketAddr, tasks: &Tasks) -> u16 {
         let certificates = CertificateDer::pem_file_iter(self.cert()).unwrap().map(Result::unwrap).collect();
         let key = PrivateKeyDer::from_pem_file(self.key()).unwrap();
         let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -246,17 +246,17 @@ impl Authority {
 
 /// A writer that captures output. Clones share the buffer.
 #[derive(Clone, Default)]
-pub(crate) struct Printed {
+pub(crate) struct CapturedOutput {
     bytes: Arc<Mutex<Vec<u8>>>,
 }
 
-impl Printed {
+impl CapturedOutput {
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes.lock().unwrap()).into_owned()
     }
 }
 
-impl Write for Printed {
+impl Write for CapturedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())

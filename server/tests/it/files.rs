@@ -2,7 +2,7 @@
 
 use reqwest::{Method, Response};
 use serde_json::Value;
-use server::contents::error::ContentsError;
+use server::contents::error::BlobError;
 use server::store::Store;
 use server::store::error::StoreError;
 use shared::wire::queue::ChangeKind;
@@ -11,19 +11,19 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::support::app::{App, assert_problem, eventually, form};
 
-fn header<'a>(answer: &'a Response, name: &str) -> &'a str {
-    answer.headers().get(name).map_or("", |value| value.to_str().unwrap())
+fn header<'a>(response: &'a Response, name: &str) -> &'a str {
+    response.headers().get(name).map_or("", |value| value.to_str().unwrap())
 }
 
 #[tokio::test]
 async fn upload_returns_stored_metadata() {
     let app = App::start().await;
-    let upload = app.by("alice", Method::POST, "/files").multipart(form("uploaded", "ä.txt", "hello"));
-    let answer = upload.send().await.unwrap();
-    assert_eq!(answer.status(), 201);
-    assert_eq!(header(&answer, "etag"), "\"1\"");
-    let location = header(&answer, "location").to_owned();
-    let file: FileOut = answer.json().await.unwrap();
+    let upload = app.request_as("alice", Method::POST, "/files").multipart(form("uploaded", "ä.txt", "hello"));
+    let response = upload.send().await.unwrap();
+    assert_eq!(response.status(), 201);
+    assert_eq!(header(&response, "etag"), "\"1\"");
+    let location = header(&response, "location").to_owned();
+    let file: FileOut = response.json().await.unwrap();
     assert_eq!(location, format!("/files/{}", file.id));
     assert_eq!(
         (file.filename.as_str(), file.owner_id.as_str(), file.version, file.size_bytes),
@@ -41,13 +41,13 @@ async fn upload_returns_stored_metadata() {
 async fn upload_accepts_file_field_and_ignores_text_fields() {
     let app = App::start().await;
     let form = form("file", "a.txt", "hello").text("later", "x");
-    let answer = app.by("alice", Method::POST, "/files").multipart(form).send().await.unwrap();
-    assert_eq!(answer.status(), 201);
+    let response = app.request_as("alice", Method::POST, "/files").multipart(form).send().await.unwrap();
+    assert_eq!(response.status(), 201);
     let form = reqwest::multipart::Form::new()
         .text("note", "x")
         .part("uploaded", reqwest::multipart::Part::bytes(&b"bytes"[..]).file_name("b"));
-    let answer = app.by("alice", Method::POST, "/files").multipart(form).send().await.unwrap();
-    assert_eq!(answer.json::<FileOut>().await.unwrap().content_type, "application/octet-stream");
+    let response = app.request_as("alice", Method::POST, "/files").multipart(form).send().await.unwrap();
+    assert_eq!(response.json::<FileOut>().await.unwrap().content_type, "application/octet-stream");
 }
 
 #[tokio::test]
@@ -55,20 +55,20 @@ async fn download_returns_content_and_headers() {
     let app = App::start().await;
     let file = app.upload("alice", "a \"b\".txt", "0123456789").await;
     let path = format!("/files/{}", file.id);
-    let answer = app.get("alice", &path).await;
-    assert_eq!(answer.status(), 200);
-    assert_eq!(header(&answer, "etag"), "\"1\"");
-    assert_eq!(header(&answer, "content-type"), "text/plain");
-    assert_eq!(header(&answer, "content-length"), "10");
-    assert_eq!(header(&answer, "accept-ranges"), "bytes");
-    assert_eq!(header(&answer, "x-content-type-options"), "nosniff");
+    let response = app.get("alice", &path).await;
+    assert_eq!(response.status(), 200);
+    assert_eq!(header(&response, "etag"), "\"1\"");
+    assert_eq!(header(&response, "content-type"), "text/plain");
+    assert_eq!(header(&response, "content-length"), "10");
+    assert_eq!(header(&response, "accept-ranges"), "bytes");
+    assert_eq!(header(&response, "x-content-type-options"), "nosniff");
     // `printf 0123456789 | openssl dgst -sha256 -binary | base64`
-    assert_eq!(header(&answer, "repr-digest"), "sha-256=:hNiYd/DUBB77a/kaFvAkjy/Vc+avBcGflr7bn4gveII=:");
+    assert_eq!(header(&response, "repr-digest"), "sha-256=:hNiYd/DUBB77a/kaFvAkjy/Vc+avBcGflr7bn4gveII=:");
     let disposition = "attachment; filename=\"a _b_.txt\"; filename*=UTF-8''a%20%22b%22.txt";
-    assert_eq!(header(&answer, "content-disposition"), disposition);
-    assert!(header(&answer, "last-modified").ends_with(" GMT"));
-    assert_eq!(answer.text().await.unwrap(), "0123456789");
-    let head = app.by("alice", Method::HEAD, &path).send().await.unwrap();
+    assert_eq!(header(&response, "content-disposition"), disposition);
+    assert!(header(&response, "last-modified").ends_with(" GMT"));
+    assert_eq!(response.text().await.unwrap(), "0123456789");
+    let head = app.request_as("alice", Method::HEAD, &path).send().await.unwrap();
     assert_eq!((head.status().as_u16(), header(&head, "content-length")), (200, "10"));
 }
 
@@ -78,11 +78,11 @@ async fn html_is_served_as_opaque_bytes() {
     let page = reqwest::multipart::Part::bytes(&b"<script>"[..]).file_name("x.html").mime_str("text/html").unwrap();
     let form = reqwest::multipart::Form::new().part("uploaded", page);
     let file: FileOut =
-        app.by("alice", Method::POST, "/files").multipart(form).send().await.unwrap().json().await.unwrap();
+        app.request_as("alice", Method::POST, "/files").multipart(form).send().await.unwrap().json().await.unwrap();
     assert_eq!(file.content_type, "text/html");
-    let answer = app.get("alice", &format!("/files/{}", file.id)).await;
-    assert_eq!(header(&answer, "content-type"), "application/octet-stream");
-    assert!(header(&answer, "content-security-policy").contains("sandbox"));
+    let response = app.get("alice", &format!("/files/{}", file.id)).await;
+    assert_eq!(header(&response, "content-type"), "application/octet-stream");
+    assert!(header(&response, "content-security-policy").contains("sandbox"));
 }
 
 #[tokio::test]
@@ -91,8 +91,9 @@ async fn download_supports_ranges_and_etags() {
     let file = app.upload("alice", "a", "0123456789").await;
     let path = format!("/files/{}", file.id);
     let with = async |headers: &[(&str, &str)]| {
-        let get =
-            headers.iter().fold(app.by("alice", Method::GET, &path), |get, (name, value)| get.header(*name, *value));
+        let get = headers
+            .iter()
+            .fold(app.request_as("alice", Method::GET, &path), |get, (name, value)| get.header(*name, *value));
         get.send().await.unwrap()
     };
     let part = with(&[("range", "bytes=2-4")]).await;
@@ -121,9 +122,9 @@ async fn empty_file_round_trips() {
 async fn versions_are_kept_until_the_file_is_deleted() {
     let app = App::start().await;
     let file = app.upload("alice", "a", "one").await;
-    let answer = app.put("alice", &file.id, "\"1\"", "two").send().await.unwrap();
-    assert_eq!((answer.status().as_u16(), header(&answer, "etag")), (200, "\"2\""));
-    let second: FileOut = answer.json().await.unwrap();
+    let response = app.put("alice", &file.id, "\"1\"", "two").send().await.unwrap();
+    assert_eq!((response.status().as_u16(), header(&response, "etag")), (200, "\"2\""));
+    let second: FileOut = response.json().await.unwrap();
     assert_eq!((second.version, second.filename.as_str(), &second.created_at), (2, "new.txt", &file.created_at));
     let path = format!("/files/{}", file.id);
     assert_eq!(app.get("alice", &path).await.text().await.unwrap(), "two");
@@ -135,7 +136,7 @@ async fn versions_are_kept_until_the_file_is_deleted() {
     assert_eq!(history.iter().map(|file| file.version).collect::<Vec<_>>(), [2, 1]);
     let meta = app.get("alice", &format!("{path}/meta")).await;
     assert!(header(&meta, "etag").starts_with("W/"), "the ETag must be weak because it includes replication progress");
-    let delete = app.by("alice", Method::DELETE, &path).header("if-match", "\"2\"").send().await.unwrap();
+    let delete = app.request_as("alice", Method::DELETE, &path).header("if-match", "\"2\"").send().await.unwrap();
     assert_eq!(delete.status(), 204);
     for gone in [path.clone(), format!("{path}?version=1"), format!("{path}/meta"), format!("{path}/history")] {
         assert_problem(app.get("alice", &gone).await, 404, "not-found").await;
@@ -154,7 +155,7 @@ async fn blob_is_kept_while_another_file_uses_it() {
     let (first, second) = (app.upload("alice", "a", "same").await, app.upload("bob", "b", "same").await);
     assert_eq!(app.contents(), (vec![first.content_hash.clone()], 0));
     let delete =
-        |user, id: String| app.by(user, Method::DELETE, &format!("/files/{id}")).header("if-match", "*").send();
+        |user, id: String| app.request_as(user, Method::DELETE, &format!("/files/{id}")).header("if-match", "*").send();
     assert_eq!(delete("alice", first.id).await.unwrap().status(), 204);
     assert_eq!(app.get("bob", &format!("/files/{}", second.id)).await.text().await.unwrap(), "same");
     assert_eq!(delete("bob", second.id).await.unwrap().status(), 204);
@@ -171,10 +172,10 @@ async fn list_is_paginated_newest_first() {
     let mut seen = Vec::new();
     let mut path = "/files?limit=2".to_owned();
     loop {
-        let answer = app.get("alice", &path).await;
-        let next = header(&answer, "link").strip_prefix('<').and_then(|link| link.split_once('>'));
+        let response = app.get("alice", &path).await;
+        let next = header(&response, "link").strip_prefix('<').and_then(|link| link.split_once('>'));
         let next = next.map(|(next, _)| next.to_owned());
-        let page: Vec<FileOut> = answer.json().await.unwrap();
+        let page: Vec<FileOut> = response.json().await.unwrap();
         assert!(page.len() <= 2);
         seen.extend(page.into_iter().map(|file| file.id));
         match next {
@@ -191,9 +192,9 @@ async fn list_is_paginated_newest_first() {
 #[tokio::test]
 async fn bad_input_gets_specific_errors_and_stores_nothing() {
     let app = App::start().await;
-    let post = || app.by("alice", Method::POST, "/files");
-    let nobody = app.call(Method::POST, "/files").multipart(form("uploaded", "a", "x")).send().await.unwrap();
-    assert_problem(nobody, 401, "missing-user").await;
+    let post = || app.request_as("alice", Method::POST, "/files");
+    let anonymous = app.request(Method::POST, "/files").multipart(form("uploaded", "a", "x")).send().await.unwrap();
+    assert_problem(anonymous, 401, "missing-user").await;
     assert_problem(app.get(" ", "/files").await, 401, "missing-user").await;
     assert_problem(app.get(&"x".repeat(129), "/files").await, 422, "invalid").await;
     assert_problem(post().multipart(form("other", "a", "x")).send().await.unwrap(), 422, "invalid").await;
@@ -211,10 +212,10 @@ async fn bad_input_gets_specific_errors_and_stores_nothing() {
     let unknown = "/files/00000000-0000-7000-8000-000000000000";
     assert_problem(app.get("alice", unknown).await, 404, "not-found").await;
     assert_problem(app.get("alice", "/nowhere").await, 404, "no-such-page").await;
-    let patch = app.by("alice", Method::PATCH, "/files").send().await.unwrap();
+    let patch = app.request_as("alice", Method::PATCH, "/files").send().await.unwrap();
     assert_eq!(header(&patch, "allow"), "POST,GET,HEAD");
     assert_problem(patch, 405, "method-not-allowed").await;
-    app.assert_no_trace().await;
+    app.assert_store_empty().await;
 }
 
 #[tokio::test]
@@ -230,7 +231,7 @@ async fn aborted_upload_leaves_nothing_behind() {
     socket.write_all(&vec![b'x'; 600_000]).await.unwrap();
     eventually("the upload starts", async || app.contents().1 == 1).await;
     drop(socket);
-    app.assert_no_trace().await;
+    app.assert_store_empty().await;
 }
 
 #[tokio::test]
@@ -276,14 +277,14 @@ async fn outbox_tracks_pending_sent_and_dead_rows() {
 #[tokio::test]
 async fn health_and_ready_reflect_store_state() {
     let app = App::start().await;
-    let health: Value = app.call(Method::GET, "/health").send().await.unwrap().json().await.unwrap();
+    let health: Value = app.request(Method::GET, "/health").send().await.unwrap().json().await.unwrap();
     assert_eq!(health["status"], "ok");
-    let ready = app.call(Method::GET, "/ready").send().await.unwrap();
+    let ready = app.request(Method::GET, "/ready").send().await.unwrap();
     assert_eq!(ready.status(), 200);
     assert_eq!(ready.json::<Value>().await.unwrap()["store"]["state"], "up");
     std::fs::remove_dir_all(app.dir.join("contents")).unwrap();
-    let ready = app.call(Method::GET, "/ready").send().await.unwrap();
+    let ready = app.request(Method::GET, "/ready").send().await.unwrap();
     assert_eq!(ready.status(), 503);
     assert_eq!(ready.json::<Value>().await.unwrap()["store"]["state"], "down");
-    assert!(matches!(app.state.store.check().await, Err(StoreError::Contents(ContentsError::Io { .. }))));
+    assert!(matches!(app.state.store.check().await, Err(StoreError::Contents(BlobError::Io { .. }))));
 }

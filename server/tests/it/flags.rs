@@ -91,7 +91,7 @@ impl Flag {
         self.arg.get_long().unwrap_or(self.arg.get_id().as_str())
     }
 
-    fn whole_name(&self) -> String {
+    fn full_name(&self) -> String {
         format!("{} --{}", self.command.join(" "), self.name())
     }
 
@@ -114,11 +114,11 @@ impl Flag {
             return "true".to_owned();
         }
         let sample = other.map(str::to_owned).or_else(more).or_else(known);
-        sample.unwrap_or_else(|| panic!("{}: give it a value in SAMPLES", self.whole_name()))
+        sample.unwrap_or_else(|| panic!("{}: give it a value in SAMPLES", self.full_name()))
     }
 
     /// Returns the arguments that set this flag to `value`.
-    fn words(&self, value: &str) -> Vec<String> {
+    fn to_args(&self, value: &str) -> Vec<String> {
         match self.arg.get_long() {
             Some(name) if self.is_switch() => vec![format!("--{name}")],
             Some(name) => vec![format!("--{name}={value}")],
@@ -126,9 +126,9 @@ impl Flag {
         }
     }
 
-    fn read(&self, words: &[String], variable: Option<&str>) -> Result<String, ConfigError> {
+    fn read(&self, args: &[String], variable: Option<&str>) -> Result<String, ConfigError> {
         let all = ["grapevine".to_owned()].into_iter().chain(self.command.clone()).chain(self.others.clone());
-        let all = all.chain(words.iter().cloned()).map(OsString::from);
+        let all = all.chain(args.iter().cloned()).map(OsString::from);
         let value = |name: &str| variable.filter(|_| name == self.variable()).map(OsString::from);
         let cli = config::read(all, value)?.cli;
         Ok(format!("{:?} {:?}", cli.log_format, cli.command))
@@ -153,12 +153,12 @@ fn flags() -> Vec<Flag> {
     flags
 }
 
-fn collect(command: &clap::Command, words: &[String], flags: &mut Vec<Flag>) {
-    for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
-        let words: Vec<String> = words.iter().cloned().chain([below.get_name().to_owned()]).collect();
+fn collect(command: &clap::Command, args: &[String], flags: &mut Vec<Flag>) {
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        let args: Vec<String> = args.iter().cloned().chain([subcommand.get_name().to_owned()]).collect();
         let own = || {
-            below.get_arguments().cloned().map(|arg| Flag {
-                command: words.clone(),
+            subcommand.get_arguments().cloned().map(|arg| Flag {
+                command: args.clone(),
                 others: vec![],
                 arg,
                 global: false,
@@ -167,12 +167,12 @@ fn collect(command: &clap::Command, words: &[String], flags: &mut Vec<Flag>) {
         let required: Vec<Flag> = own().filter(|flag| flag.arg.is_required_set()).collect();
         flags.extend(own().map(|mut flag| {
             let needed = required.iter().filter(|other| other.name() != flag.name());
-            flag.others = needed.flat_map(|other| other.words(&other.sample())).collect();
+            flag.others = needed.flat_map(|other| other.to_args(&other.sample())).collect();
             let companions = COMPANIONS.iter().find(|(name, _)| *name == flag.name());
-            flag.others.extend(companions.iter().flat_map(|(_, words)| words.map(str::to_owned)));
+            flag.others.extend(companions.iter().flat_map(|(_, args)| args.map(str::to_owned)));
             flag
         }));
-        collect(below, &words, flags);
+        collect(subcommand, &args, flags);
     }
 }
 
@@ -180,10 +180,10 @@ fn collect(command: &clap::Command, words: &[String], flags: &mut Vec<Flag>) {
 fn peer_rejects_a_server_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("grapevine.db"), "").unwrap();
-    let words = ["peer", "--port", "0", "--data-dir", dir.path().to_str().unwrap()];
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words).output().unwrap();
-    let said = String::from_utf8(done.stderr).unwrap();
-    assert!(done.status.code() == Some(2) && said.contains("is the folder of a server"), "{said}");
+    let args = ["peer", "--port", "0", "--data-dir", dir.path().to_str().unwrap()];
+    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).output().unwrap();
+    let output = String::from_utf8(done.stderr).unwrap();
+    assert!(done.status.code() == Some(2) && output.contains("is the folder of a server"), "{output}");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn every_flag_has_help_and_a_matching_variable() {
     let flags = flags();
     assert!(flags.len() > 50, "too few flags found");
     for flag in flags {
-        let name = flag.whole_name();
+        let name = flag.full_name();
         assert!(flag.arg.get_help().is_some_and(|help| !help.to_string().trim().is_empty()), "{name} has no help");
         let spelled = flag.name().to_uppercase().replace('-', "_");
         let names = [format!("GRAPEVINE_{spelled}"), format!("GRAPEVINE_{}_{spelled}", flag.command[0].to_uppercase())];
@@ -202,23 +202,23 @@ fn every_flag_has_help_and_a_matching_variable() {
 #[test]
 fn every_flag_can_be_set_by_variable_and_file() {
     for flag in flags().iter().filter(|flag| flag.name() != NOT_IN_A_FILE) {
-        let (name, sample) = (flag.whole_name(), flag.sample());
-        let given = flag.read(&flag.words(&sample), None).unwrap_or_else(|error| panic!("{name} {sample}: {error}"));
-        let unless = flag.read(&[], None).ok();
-        assert_ne!(Some(&given), unless.as_ref(), "{name} has no effect");
+        let (name, sample) = (flag.full_name(), flag.sample());
+        let given = flag.read(&flag.to_args(&sample), None).unwrap_or_else(|error| panic!("{name} {sample}: {error}"));
+        let unset = flag.read(&[], None).ok();
+        assert_ne!(Some(&given), unset.as_ref(), "{name} has no effect");
         let by_variable = flag.read(&[], Some(&sample)).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(by_variable, given, "{name} by its variable");
         let by_file = flag.read_with_file(&sample).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(by_file, given, "{name} in the file");
-        assert_eq!(flag.read(&[], Some("")).ok(), unless, "{name}: an empty variable must count as unset");
+        assert_eq!(flag.read(&[], Some("")).ok(), unset, "{name}: an empty variable must count as unset");
     }
 }
 
 #[test]
 fn switches_accept_common_boolean_spellings() {
     for flag in flags().iter().filter(|flag| flag.is_switch()) {
-        let name = flag.whole_name();
-        let (on, off) = (flag.read(&flag.words(""), None).unwrap(), flag.read(&[], None).unwrap());
+        let name = flag.full_name();
+        let (on, off) = (flag.read(&flag.to_args(""), None).unwrap(), flag.read(&[], None).unwrap());
         for yes in YES {
             assert_eq!(flag.read(&[], Some(yes)).unwrap(), on, "{name}: {yes}");
             assert_eq!(flag.read_with_file(yes).unwrap(), on, "{name}: {yes}");
@@ -236,29 +236,29 @@ fn switches_accept_common_boolean_spellings() {
 fn numeric_flags_reject_invalid_values() {
     for flag in flags().iter().filter(|flag| flag.sample().parse::<u64>().is_ok()) {
         for wrong in ["-1", "many", "", "99999999999999999999999999"] {
-            let refusal = flag.read(&flag.words(wrong), None).unwrap_err().to_string();
-            assert!(!refusal.contains('\n') && refusal.contains(flag.name()), "{}: {refusal}", flag.whole_name());
+            let refusal = flag.read(&flag.to_args(wrong), None).unwrap_err().to_string();
+            assert!(!refusal.contains('\n') && refusal.contains(flag.name()), "{}: {refusal}", flag.full_name());
         }
     }
 }
 
 /// Runs `grapevine` and returns its one-line error. Asserts that it exits with status 2 and creates no files.
-fn refusal(words: &[&str]) -> String {
+fn usage_error(args: &[&str]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
-    let done = command.args(words).env_clear().current_dir(dir.path()).output().unwrap();
-    let said = String::from_utf8(done.stderr).unwrap();
-    assert_eq!(done.status.code(), Some(2), "{words:?}: {said}");
-    assert_eq!((said.lines().count(), done.stdout.len()), (1, 0), "{words:?}: {said}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{words:?} created files");
-    said
+    let done = command.args(args).env_clear().current_dir(dir.path()).output().unwrap();
+    let output = String::from_utf8(done.stderr).unwrap();
+    assert_eq!(done.status.code(), Some(2), "{args:?}: {output}");
+    assert_eq!((output.lines().count(), done.stdout.len()), (1, 0), "{args:?}: {output}");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{args:?} created files");
+    output
 }
 
 #[test]
 fn invalid_flags_fail_with_one_line_before_startup() {
     let long = "x".repeat(256);
     let cluster = &long[..65];
-    for (words, named) in [
+    for (args, named) in [
         ("serve --peers 60", "--max-peers 32"),
         ("serve --peers 4097 --max-peers 4097", "4096"),
         ("serve --amqp-url http://me:secret@broker", "--amqp-url"),
@@ -292,9 +292,9 @@ fn invalid_flags_fail_with_one_line_before_startup() {
         ("server", "serve"),
         ("serve --config nowhere.toml", "nowhere.toml"),
     ] {
-        let said = refusal(&words.split(' ').collect::<Vec<_>>());
-        assert!(said.starts_with("grapevine: error: "), "{words}: {said}");
-        assert!(said.contains(named) && !said.contains("secret"), "{words}: {said}");
+        let output = usage_error(&args.split(' ').collect::<Vec<_>>());
+        assert!(output.starts_with("grapevine: error: "), "{args}: {output}");
+        assert!(output.contains(named) && !output.contains("secret"), "{args}: {output}");
     }
 }
 
@@ -303,10 +303,10 @@ fn port_in_use_fails_before_startup() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
     let port = address.port().to_string();
-    for words in [["serve", "--port", &port], ["peer", "--port", &port]] {
-        let said = refusal(&words);
-        assert!(said.contains(&format!("can't listen on {address}")), "{said}");
-        assert!(said.contains("--port names another port"), "{said}");
+    for args in [["serve", "--port", &port], ["peer", "--port", &port]] {
+        let output = usage_error(&args);
+        assert!(output.contains(&format!("can't listen on {address}")), "{output}");
+        assert!(output.contains("--port names another port"), "{output}");
     }
 }
 
@@ -315,9 +315,9 @@ fn watch_without_server_fails_with_one_line() {
     let [port] = free_ports();
     let url = format!("http://127.0.0.1:{port}");
     let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(["watch", &url]).output().unwrap();
-    let said = String::from_utf8(done.stderr).unwrap();
-    assert_eq!(done.status.code(), Some(1), "{said}");
-    assert!(said.contains("Connection refused") && said.lines().count() == 1, "{said}");
+    let output = String::from_utf8(done.stderr).unwrap();
+    assert_eq!(done.status.code(), Some(1), "{output}");
+    assert!(output.contains("Connection refused") && output.lines().count() == 1, "{output}");
 }
 
 #[test]

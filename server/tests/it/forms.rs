@@ -5,7 +5,7 @@ use serde_json::Value;
 use shared::wire::rest::FileOut;
 
 use crate::support::app::{App, assert_problem, form};
-use crate::support::raw::{Answer, Raw};
+use crate::support::raw::{RawClient, RawResponse};
 
 const FIELD: &str = "content-disposition: form-data; name=file; filename=a.txt\r\n\r\n";
 
@@ -18,15 +18,15 @@ fn post_head(app: &App, length: usize) -> String {
 }
 
 /// Posts a raw body whose `Content-Length` is overstated by `missing` bytes.
-async fn post(app: &App, body: &[u8], missing: usize) -> Answer {
+async fn post(app: &App, body: &[u8], missing: usize) -> RawResponse {
     use tokio::io::AsyncWriteExt as _;
-    let mut client = Raw::connect(app.address).await;
+    let mut client = RawClient::connect(app.address).await;
     client.write(post_head(app, body.len() + missing)).await;
     client.write(body).await;
     if missing > 0 {
         client.0.shutdown().await.unwrap();
     }
-    client.answer().await
+    client.response().await
 }
 
 #[tokio::test]
@@ -46,13 +46,13 @@ async fn malformed_multipart_body_creates_no_file() {
         (format!("--b\r\n{FIELD}hello\r\n--b--\r\n--b\r\n{FIELD}two\r\n--b--\r\n"), 0, "after its last boundary"),
         (format!("--b\r\n{FIELD}hello\r\n--b--\r\nan epilogue"), 0, "after its last boundary"),
     ] {
-        let answer = post(&app, body.as_bytes(), missing).await;
-        assert_eq!((answer.status, answer.problem().as_str()), (400, "broken-body"), "{body:.100}");
-        let problem: Value = serde_json::from_slice(&answer.body).unwrap();
+        let response = post(&app, body.as_bytes(), missing).await;
+        assert_eq!((response.status, response.problem().as_str()), (400, "broken-body"), "{body:.100}");
+        let problem: Value = serde_json::from_slice(&response.body).unwrap();
         let detail = problem["detail"].as_str().unwrap();
         assert!(detail.contains(reason), "{detail}");
     }
-    app.assert_no_trace().await;
+    app.assert_store_empty().await;
     // A preamble and trailing whitespace are ignored.
     let whole = format!("a preamble\r\n--b\r\n{FIELD}hello\r\n--b--\r\n \r\n");
     assert_eq!(post(&app, whole.as_bytes(), 0).await.status, 201);
@@ -67,10 +67,10 @@ async fn second_file_part_is_rejected() {
         format!("--b\r\n{FIELD}one\r\n--b\r\n{other}two\r\n--b--\r\n"),
         format!("--b\r\n{other}two\r\n--b\r\n{FIELD}one\r\n--b--\r\n"),
     ] {
-        let answer = post(&app, body.as_bytes(), 0).await;
-        assert_eq!((answer.status, answer.problem().as_str()), (422, "invalid"));
+        let response = post(&app, body.as_bytes(), 0).await;
+        assert_eq!((response.status, response.problem().as_str()), (422, "invalid"));
     }
-    app.assert_no_trace().await;
+    app.assert_store_empty().await;
 }
 
 #[tokio::test]
@@ -84,9 +84,9 @@ async fn file_name_encodings_are_decoded() {
     ] {
         let head =
             [b"--b\r\ncontent-disposition: form-data; name=\"file\"; ", name, b"\r\n\r\nx\r\n--b--\r\n"].concat();
-        let answer = post(&app, &head, 0).await;
-        assert_eq!(answer.status, 201, "{}", name.escape_ascii());
-        assert_eq!(serde_json::from_slice::<FileOut>(&answer.body).unwrap().filename, expected);
+        let response = post(&app, &head, 0).await;
+        assert_eq!(response.status, 201, "{}", name.escape_ascii());
+        assert_eq!(serde_json::from_slice::<FileOut>(&response.body).unwrap().filename, expected);
     }
 }
 
@@ -94,10 +94,11 @@ async fn file_name_encodings_are_decoded() {
 async fn file_names_with_control_characters_are_rejected() {
     let app = App::start().await;
     for name in ["invoice\u{202e}gnp.exe", "a\tb"] {
-        let answer = app.by("alice", Method::POST, "/files").multipart(form("file", name, "x")).send().await.unwrap();
-        assert_problem(answer, 422, "invalid").await;
+        let response =
+            app.request_as("alice", Method::POST, "/files").multipart(form("file", name, "x")).send().await.unwrap();
+        assert_problem(response, 422, "invalid").await;
     }
-    app.assert_no_trace().await;
+    app.assert_store_empty().await;
 }
 
 #[tokio::test]
@@ -105,12 +106,12 @@ async fn compressed_upload_is_rejected() {
     let app = App::start().await;
     let post = |coding| {
         let form = form("file", "a", "x");
-        app.by("alice", Method::POST, "/files").header("content-encoding", coding).multipart(form).send()
+        app.request_as("alice", Method::POST, "/files").header("content-encoding", coding).multipart(form).send()
     };
     let refused = post("gzip").await.unwrap();
     assert_eq!(refused.headers()["accept-encoding"], "identity");
     assert_problem(refused, 415, "encoded-body").await;
-    app.assert_no_trace().await;
+    app.assert_store_empty().await;
     assert_eq!(post("identity").await.unwrap().status(), 201);
 }
 
@@ -120,7 +121,7 @@ async fn every_error_is_a_problem_response() {
     const JSON: &str = "application/json";
     let app = App::start().await;
     let send = async |method: Method, path: &str, body: Option<(&str, String)>| {
-        let call = app.by("alice", method, path);
+        let call = app.request_as("alice", method, path);
         let call = match body {
             Some((content_type, body)) => call.header("content-type", content_type).body(body),
             None => call,
@@ -152,11 +153,11 @@ async fn every_error_is_a_problem_response() {
         (Method::POST, "/ui/", None, 405),
         (Method::GET, "/ws", None, 426),
     ] {
-        let answer = send(method.clone(), path, body).await;
-        assert_eq!(answer.status().as_u16(), status, "{method} {path}");
-        assert_eq!(answer.headers()["content-type"], "application/problem+json", "{method} {path}");
-        assert_eq!(answer.headers()["cache-control"], "no-store", "{method} {path}");
-        let problem: Value = answer.json().await.unwrap();
+        let response = send(method.clone(), path, body).await;
+        assert_eq!(response.status().as_u16(), status, "{method} {path}");
+        assert_eq!(response.headers()["content-type"], "application/problem+json", "{method} {path}");
+        assert_eq!(response.headers()["cache-control"], "no-store", "{method} {path}");
+        let problem: Value = response.json().await.unwrap();
         assert!(problem["detail"].as_str().is_some_and(|detail| !detail.is_empty()), "{method} {path}: {problem}");
     }
 }
@@ -172,13 +173,13 @@ async fn json_bodies_reject_unknown_fields_and_arrays() {
         (format!("/peers/{id}/actions"), serde_json::json!({ "action": "kill", "x": 1 })),
         ("/lab/runs".to_owned(), serde_json::json!({ "producers": 1, "x": 1 })),
     ] {
-        let answer = app.by("alice", Method::POST, &path).json(&body).send().await.unwrap();
-        assert_problem(answer, 422, "invalid").await;
+        let response = app.request_as("alice", Method::POST, &path).json(&body).send().await.unwrap();
+        assert_problem(response, 422, "invalid").await;
     }
 }
 
 async fn upload(app: &App, user: &str, key: &str, bytes: &str) -> Response {
-    let post = app.by(user, Method::POST, "/files").header("idempotency-key", key);
+    let post = app.request_as(user, Method::POST, "/files").header("idempotency-key", key);
     post.multipart(form("file", "a.txt", bytes)).send().await.unwrap()
 }
 
@@ -191,8 +192,8 @@ async fn idempotent_retry_creates_no_second_file() {
     let first: FileOut = first.json().await.unwrap();
     let again = upload(&app, "alice", "\"k-1\"", "hello").await;
     assert_eq!((again.status().as_u16(), &again.headers()["location"]), (201, &location));
-    let said = ["etag", "idempotency-replayed"].map(|name| again.headers()[name].to_str().unwrap().to_owned());
-    assert_eq!(said, ["\"1\"", "true"]);
+    let values = ["etag", "idempotency-replayed"].map(|name| again.headers()[name].to_str().unwrap().to_owned());
+    assert_eq!(values, ["\"1\"", "true"]);
     assert_eq!(again.json::<FileOut>().await.unwrap(), first);
     assert_problem(upload(&app, "alice", "\"k-1\"", "other").await, 422, "key-reused").await;
     // Keys are scoped per user.
@@ -203,7 +204,7 @@ async fn idempotent_retry_creates_no_second_file() {
     assert_eq!(app.put("alice", &first.id, "*", "new").send().await.unwrap().status(), 200);
     let late: FileOut = upload(&app, "alice", "k-1", "hello").await.json().await.unwrap();
     assert_eq!((late.id, late.content_hash), (first.id.clone(), first.content_hash));
-    let delete = app.by("alice", Method::DELETE, &format!("/files/{}", first.id)).header("if-match", "*");
+    let delete = app.request_as("alice", Method::DELETE, &format!("/files/{}", first.id)).header("if-match", "*");
     assert_eq!(delete.send().await.unwrap().status(), 204);
     assert_problem(upload(&app, "alice", "k-1", "hello").await, 410, "key-spent").await;
     assert_problem(upload(&app, "alice", "\"\"", "x").await, 400, "bad-request").await;
@@ -214,7 +215,7 @@ async fn idempotency_key_is_exclusive_and_survives_restart() {
     let dir = tempfile::tempdir().unwrap();
     let app = App::start_in(dir.path(), 1000).await;
     let first: FileOut = upload(&app, "alice", "k", "hello").await.json().await.unwrap();
-    let mut slow = Raw::connect(app.address).await;
+    let mut slow = RawClient::connect(app.address).await;
     let body = format!("--b\r\n{FIELD}hello\r\n--b--\r\n");
     let head = post_head(&app, body.len()).replace("\r\n\r\n", "\r\nidempotency-key: \"slow\"\r\n\r\n");
     let (begin, rest) = body.split_at(70);
@@ -224,7 +225,7 @@ async fn idempotency_key_is_exclusive_and_survives_restart() {
     })
     .await;
     slow.write(rest).await;
-    assert_eq!(slow.answer().await.status, 201);
+    assert_eq!(slow.response().await.status, 201);
     drop(app);
     let app = App::start_in(dir.path(), 1000).await;
     let again: FileOut = upload(&app, "alice", "k", "hello").await.json().await.unwrap();
@@ -235,12 +236,12 @@ async fn idempotency_key_is_exclusive_and_survives_restart() {
 #[tokio::test]
 async fn upload_response_matches_snapshot() {
     let app = App::start().await;
-    let answer =
-        app.by("alice", Method::POST, "/files").multipart(form("file", "a.txt", "hello")).send().await.unwrap();
-    let mut heads: Vec<&str> = answer.headers().keys().map(reqwest::header::HeaderName::as_str).collect();
+    let response =
+        app.request_as("alice", Method::POST, "/files").multipart(form("file", "a.txt", "hello")).send().await.unwrap();
+    let mut heads: Vec<&str> = response.headers().keys().map(reqwest::header::HeaderName::as_str).collect();
     heads.sort_unstable();
     let heads = heads.join(" ");
-    let mut file: Value = answer.json().await.unwrap();
+    let mut file: Value = response.json().await.unwrap();
     for (member, length) in [("id", 36), ("created_at", 24), ("updated_at", 24)] {
         let value = file[member].take();
         assert_eq!(value.as_str().unwrap().len(), length, "{member}: {value}");

@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::content::Peer;
 use crate::pipeline::Server;
 use crate::support::app::{App, assert_problem, eventually, form};
-use crate::support::disk::{Full, small_disk};
-use crate::support::process::{PATIENCE, Process};
+use crate::support::disk::{DiskFiller, small_disk};
+use crate::support::process::{Process, TIMEOUT};
 
 const MIB: u64 = 1 << 20;
 const RESERVE: StoreConfig =
@@ -28,11 +28,15 @@ fn on_small_disk<F: Future<Output = ()>>(mib: u32, run: impl FnOnce(std::path::P
 }
 
 async fn post(app: &App, bytes: usize) -> reqwest::Response {
-    app.by("alice", Method::POST, "/files").multipart(form("uploaded", "a", vec![1; bytes])).send().await.unwrap()
+    app.request_as("alice", Method::POST, "/files")
+        .multipart(form("uploaded", "a", vec![1; bytes]))
+        .send()
+        .await
+        .unwrap()
 }
 
 async fn ready(app: &App) -> (u16, Vec<String>) {
-    let ready = app.call(Method::GET, "/ready").send().await.unwrap();
+    let ready = app.request(Method::GET, "/ready").send().await.unwrap();
     let status = ready.status().as_u16();
     let ready: Value = ready.json().await.unwrap();
     let names = ready["conditions"].as_array().unwrap().iter();
@@ -43,12 +47,17 @@ async fn is_full(app: &App) -> bool {
     ready(app).await == (503, vec!["disk_full".to_owned()])
 }
 
-async fn has_room(app: &App) -> bool {
+async fn is_ready(app: &App) -> bool {
     ready(app).await == (200, vec![])
 }
 
 async fn delete(app: &App, id: &str) -> StatusCode {
-    app.by("alice", Method::DELETE, &format!("/files/{id}")).header("if-match", "*").send().await.unwrap().status()
+    app.request_as("alice", Method::DELETE, &format!("/files/{id}"))
+        .header("if-match", "*")
+        .send()
+        .await
+        .unwrap()
+        .status()
 }
 
 async fn text(app: &App, id: &str) -> String {
@@ -56,7 +65,7 @@ async fn text(app: &App, id: &str) -> String {
 }
 
 /// Sends only the head of an upload and returns the response.
-async fn answer_to_head(app: &App, announced: u64) -> String {
+async fn response_to_head(app: &App, announced: u64) -> String {
     let mut socket = tokio::net::TcpStream::connect(app.address).await.unwrap();
     let head = format!(
         "POST /files HTTP/1.1\r\nhost: {}\r\nx-user-id: alice\r\ncontent-type: multipart/form-data; boundary=b\r\n\
@@ -64,9 +73,9 @@ async fn answer_to_head(app: &App, announced: u64) -> String {
         app.address
     );
     socket.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = vec![0; 1024];
-    let read = tokio::time::timeout(LIMIT, socket.read(&mut answer)).await.unwrap().unwrap();
-    String::from_utf8_lossy(&answer[..read]).into_owned()
+    let mut response = vec![0; 1024];
+    let read = tokio::time::timeout(LIMIT, socket.read(&mut response)).await.unwrap().unwrap();
+    String::from_utf8_lossy(&response[..read]).into_owned()
 }
 
 #[test]
@@ -75,15 +84,15 @@ fn full_disk_rejects_only_uploads() {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         let (kept, second) = (app.upload("alice", "a", "kept").await, app.upload("alice", "b", "second").await);
         // An upload that cannot fit is rejected before its body is sent.
-        let answer = answer_to_head(&app, 100 * MIB).await.to_lowercase();
-        assert!(answer.starts_with("http/1.1 507 ") && answer.contains("retry-after: "), "{answer}");
-        assert!(has_room(&app).await);
-        let full = Full::fill(&dir);
+        let response = response_to_head(&app, 100 * MIB).await.to_lowercase();
+        assert!(response.starts_with("http/1.1 507 ") && response.contains("retry-after: "), "{response}");
+        assert!(is_ready(&app).await);
+        let full = DiskFiller::fill(&dir);
         eventually("disk_full is raised", async || is_full(&app).await).await;
         for _ in 0..20 {
-            let answer = post(&app, 1).await;
-            assert!(answer.headers().contains_key("retry-after"));
-            assert_problem(answer, 507, "disk-full").await;
+            let response = post(&app, 1).await;
+            assert!(response.headers().contains_key("retry-after"));
+            assert_problem(response, 507, "disk-full").await;
         }
         assert_eq!(text(&app, &kept.id).await, "kept");
         assert_eq!(app.share("alice", &kept.id, "bob").await.status(), 201);
@@ -97,7 +106,7 @@ fn full_disk_rejects_only_uploads() {
         assert_problem(post(&app, 1).await, 507, "disk-full").await;
         assert_eq!(delete(&app, &kept.id).await, 204);
         drop(full);
-        eventually("disk_full clears", async || has_room(&app).await).await;
+        eventually("disk_full clears", async || is_ready(&app).await).await;
         assert_eq!(post(&app, 1000).await.status(), 201);
         assert_eq!(std::fs::metadata(dir.join("reserve")).unwrap().len(), 2 * MIB);
     });
@@ -112,19 +121,19 @@ fn upload_that_fills_disk_fails_and_keeps_reserve() {
         let body = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
         let part = reqwest::multipart::Part::stream(body).file_name("large");
         let form = reqwest::multipart::Form::new().part("uploaded", part);
-        let upload = app.by("alice", Method::POST, "/files").multipart(form).send();
+        let upload = app.request_as("alice", Method::POST, "/files").multipart(form).send();
         // Each `/ready` request checks free space, which otherwise happens once per second.
         let looking = async {
             loop {
                 ready(&app).await;
             }
         };
-        let answer = tokio::select! { answer = upload => answer.unwrap(), () = looking => unreachable!() };
-        assert_eq!(answer.headers()["connection"], "close", "the unread body would be parsed as the next request");
-        assert_problem(answer, 507, "disk-full").await;
-        app.assert_no_trace().await;
+        let response = tokio::select! { response = upload => response.unwrap(), () = looking => unreachable!() };
+        assert_eq!(response.headers()["connection"], "close", "the unread body would be parsed as the next request");
+        assert_problem(response, 507, "disk-full").await;
+        app.assert_store_empty().await;
         assert_eq!(std::fs::metadata(dir.join("reserve")).unwrap().len(), 2 * MIB);
-        eventually("disk_full clears", async || has_room(&app).await).await;
+        eventually("disk_full clears", async || is_ready(&app).await).await;
         assert_eq!(post(&app, 1000).await.status(), 201);
     });
 }
@@ -143,14 +152,14 @@ fn declared_content_length_reserves_no_space() {
                 8 * MIB
             );
             socket.write_all(head.as_bytes()).await.unwrap();
-            let mut answer = vec![0; 1024];
-            let read = tokio::time::timeout(LIMIT, socket.read(&mut answer)).await.unwrap().unwrap();
-            let answer = String::from_utf8_lossy(&answer[..read]).into_owned();
-            assert!(answer.starts_with("HTTP/1.1 100 "), "{answer}");
+            let mut response = vec![0; 1024];
+            let read = tokio::time::timeout(LIMIT, socket.read(&mut response)).await.unwrap().unwrap();
+            let response = String::from_utf8_lossy(&response[..read]).into_owned();
+            assert!(response.starts_with("HTTP/1.1 100 "), "{response}");
             slow.push(socket);
         }
         assert_eq!(post(&app, 1_000_000).await.status(), 201);
-        assert!(has_room(&app).await);
+        assert!(is_ready(&app).await);
     });
 }
 
@@ -158,14 +167,14 @@ fn declared_content_length_reserves_no_space() {
 fn exhausted_reserve_returns_507_and_is_reported() {
     on_small_disk(16, async |dir| {
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
-        let _full = Full::fill(&dir);
+        let _full = DiskFiller::fill(&dir);
         eventually("the reserve is released", async || !dir.join("reserve").exists()).await;
         let more = dir.join("more");
         std::fs::create_dir(&more).unwrap();
-        let _fuller = Full::fill(&more);
-        assert_problem(app.call(Method::POST, "/peers").send().await.unwrap(), 507, "disk-full").await;
+        let _fuller = DiskFiller::fill(&more);
+        assert_problem(app.request(Method::POST, "/peers").send().await.unwrap(), 507, "disk-full").await;
         eventually("the exhausted reserve is reported", async || {
-            let ready: Value = app.call(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
+            let ready: Value = app.request(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
             ready["conditions"][0]["detail"]
                 .as_str()
                 .is_some_and(|detail| detail.contains("the reserve is used up, too"))
@@ -181,13 +190,13 @@ fn store_opens_and_serves_without_free_space() {
         let kept = app.upload("alice", "a", "kept").await;
         app.state.store.close(LIMIT).await;
         drop(app);
-        let full = Full::fill(&dir);
+        let full = DiskFiller::fill(&dir);
         let app = App::start_with(&dir, 1 << 30, RESERVE).await;
         assert_eq!(text(&app, &kept.id).await, "kept");
         assert!(is_full(&app).await);
         assert_problem(post(&app, 1).await, 507, "disk-full").await;
         drop(full);
-        eventually("disk_full clears", async || has_room(&app).await).await;
+        eventually("disk_full clears", async || is_ready(&app).await).await;
         assert_eq!(delete(&app, &kept.id).await, 204);
         assert_eq!(post(&app, 1000).await.status(), 201);
     });
@@ -197,25 +206,24 @@ fn store_opens_and_serves_without_free_space() {
 fn server_process_starts_on_a_full_disk() {
     on_small_disk(16, async |dir| {
         let data = dir.join("data").display().to_string();
-        let words =
-            ["serve", "--port", "0", "--peer-port", "0", "--data-dir", &data, "--disk-reserve-bytes", "2000000"];
+        let args = ["serve", "--port", "0", "--peer-port", "0", "--data-dir", &data, "--disk-reserve-bytes", "2000000"];
         let start = |peers: &str| {
-            let server = Process::start(&[&words[..], &["--peers", peers]].concat());
-            let line = server.says(server::log_lines::Line::Ready(None));
+            let server = Process::start(&[&args[..], &["--peers", peers]].concat());
+            let line = server.wait_for_log(server::log_lines::Line::Ready(None));
             let url = line.split_once("open ").unwrap().1.split_once("/ui/").unwrap().0.to_owned();
             (server, url)
         };
         let (server, url) = start("2");
         let upload = reqwest::Client::new().post(format!("{url}/files")).header("x-user-id", "alice");
-        let answer = upload.multipart(form("uploaded", "a", "kept")).send().await.unwrap();
-        let path = answer.headers()["location"].to_str().unwrap().to_owned();
-        server.says_times("event applied", 2, PATIENCE);
+        let response = upload.multipart(form("uploaded", "a", "kept")).send().await.unwrap();
+        let path = response.headers()["location"].to_str().unwrap().to_owned();
+        server.wait_for_log_count("event applied", 2, TIMEOUT);
         // Worst case: no reserve, WALs left by a crash, and one new peer.
         server.kill();
         std::fs::remove_file(dir.join("data/reserve")).unwrap();
-        let _full = Full::fill(&dir);
+        let _full = DiskFiller::fill(&dir);
         let (server, url) = start("3");
-        server.says("disk full: ");
+        server.wait_for_log("disk full: ");
         let download = reqwest::Client::new().get(format!("{url}{path}")).header("x-user-id", "alice");
         assert_eq!(download.send().await.unwrap().text().await.unwrap(), "kept");
         let (status, log) = server.stop();
@@ -228,14 +236,14 @@ fn server_process_starts_on_a_full_disk() {
 #[test]
 fn peers_start_once_space_is_freed() {
     on_small_disk(16, async |dir| {
-        let mut server = Server::at(tempfile::tempdir_in(&dir).unwrap(), 2, &["--disk-reserve-bytes", "0"]);
+        let mut server = Server::start_in(tempfile::tempdir_in(&dir).unwrap(), 2, &["--disk-reserve-bytes", "0"]);
         server.kill();
         std::fs::remove_dir_all(server.dir().join("peers")).unwrap();
-        let full = Full::fill(&dir);
+        let full = DiskFiller::fill(&dir);
         server.restart();
-        server.process().says("until that is over: 2 local peers, and the server's own");
+        server.process().wait_for_log("until that is over: 2 local peers, and the server's own");
         drop(full);
-        server.process().says("no more peers not started");
+        server.process().wait_for_log("no more peers not started");
         let file = server.upload("a".to_owned(), b"grapevine".to_vec()).await.unwrap();
         let is_held =
             async || server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await.peers_holding == Some(2);
@@ -252,10 +260,10 @@ fn large_blob_is_fetched_once_space_is_freed() {
         let peer = Peer::at(tempfile::tempdir_in(&dir).unwrap(), &[server.peer_port().await], &["--keep-free", "6MiB"]);
         let (large, small) = (vec![2; 8 << 20], vec![3; 1 << 20]);
         let waiting = server.upload("large".to_owned(), large.clone()).await.unwrap();
-        peer.process().says("there is no room");
+        peer.process().wait_for_log("there is no room");
         let file = server.upload("small".to_owned(), small.clone()).await.unwrap();
-        peer.holds(&file, &small);
+        peer.wait_for_file(&file, &small);
         std::fs::remove_file(ballast).unwrap();
-        peer.holds(&waiting, &large);
+        peer.wait_for_file(&waiting, &large);
     });
 }

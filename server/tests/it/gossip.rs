@@ -10,7 +10,7 @@ use std::time::Duration;
 use server::dial::{HostPort, Resolver};
 use server::hub::Hub;
 use server::peer::observer::Observers;
-use server::peer::teller::Teller;
+use server::peer::teller::EventPublisher;
 use server::peer::{self, PeerConfig, PeerHandle};
 use server::shutdown::Tasks;
 use server::wall;
@@ -21,16 +21,16 @@ use shared::wire::overview::Overview;
 use shared::wire::peer::{Fingerprint, MAJOR, Partner, PeerMessage};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::stranger::{Stranger, hello};
+use crate::support::stranger::{PeerClient, hello};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Cluster {
+struct Overlay {
     hub: Hub,
     tasks: Tasks,
 }
 
-impl Cluster {
+impl Overlay {
     fn new() -> Self {
         Self { hub: Hub::new(1000, false), tasks: Tasks::default() }
     }
@@ -46,18 +46,18 @@ impl Cluster {
     }
 
     fn observers(&self) -> Observers {
-        Observers::default().and(Arc::new(Teller::new(self.hub.clone())))
+        Observers::default().and(Arc::new(EventPublisher::new(self.hub.clone())))
     }
 
     /// Waits until the overview satisfies `holds`.
-    async fn until(&self, what: &str, holds: impl Fn(&Overview) -> bool) {
+    async fn wait_until(&self, what: &str, holds: impl Fn(&Overview) -> bool) {
         let mut reader = self.hub.subscribe();
         let waiting = async {
             while !self.hub.read(&holds) {
                 reader.next_frame().await;
             }
         };
-        let waited = tokio::time::timeout(PATIENCE, waiting).await;
+        let waited = tokio::time::timeout(TIMEOUT, waiting).await;
         assert!(
             waited.is_ok(),
             "timed out waiting for \"{what}\": {:#?}",
@@ -67,7 +67,7 @@ impl Cluster {
 
     async fn known_by(&self, count: u32, file: &FileId, version: u64) {
         let what = format!("{file} v{version} known by {count}");
-        self.until(&what, |overview| overview.reached(file, Version(version)) == Some(count)).await;
+        self.wait_until(&what, |overview| overview.reached(file, Version(version)) == Some(count)).await;
     }
 }
 
@@ -75,15 +75,15 @@ fn injecting(file: &str, version: u64) -> PeerConfig {
     PeerConfig { inject: vec![(file.parse().unwrap(), Version(version))], ..PeerConfig::default() }
 }
 
-fn keeping(dir: &Path) -> PeerConfig {
+fn with_data_dir(dir: &Path) -> PeerConfig {
     PeerConfig { data_dir: Some(dir.to_owned()), ..PeerConfig::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_peer_closes_its_database() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Overlay::new(), tempfile::tempdir().unwrap());
     let inject = (0..300).map(|n| (format!("track_{n}").parse().unwrap(), Version(1))).collect();
-    let peer = cluster.peer(None, PeerConfig { inject, ..keeping(dir.path()) }).await;
+    let peer = cluster.peer(None, PeerConfig { inject, ..with_data_dir(dir.path()) }).await;
     cluster.known_by(1, &"track_299".parse().unwrap(), 1).await;
     peer.kill().await;
     let log = dir.path().join("peer.sqlite-wal").metadata();
@@ -92,26 +92,26 @@ async fn killed_peer_closes_its_database() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_coordinator_overlay_outlives_its_first_peer() {
-    let cluster = Cluster::new();
+    let cluster = Overlay::new();
     let first = cluster.peer(None, injecting("track_a", 1)).await;
     let second = cluster.peer(Some(&first), PeerConfig::default()).await;
     let third = cluster.peer(Some(&second), PeerConfig::default()).await;
     cluster.known_by(3, &"track_a".parse().unwrap(), 1).await;
     let (third_id, first_id) = (third.id(), first.id());
-    cluster.until("third linked with first", |o| o.peers[&third_id].neighbours.contains(&first_id)).await;
+    cluster.wait_until("third linked with first", |o| o.peers[&third_id].neighbours.contains(&first_id)).await;
     first.kill().await;
     let fourth = cluster.peer(Some(&third), injecting("track_b", 1)).await;
     cluster.known_by(3, &"track_b".parse().unwrap(), 1).await;
     for peer in [second, third, fourth] {
         peer.leave().await;
     }
-    cluster.until("all peers stopped", |overview| overview.running() == 0).await;
+    cluster.wait_until("all peers stopped", |overview| overview.running() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_peer_is_rediscovered_and_catches_up() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
-    let returning = cluster.peer(None, keeping(dir.path())).await;
+    let (cluster, dir) = (Overlay::new(), tempfile::tempdir().unwrap());
+    let returning = cluster.peer(None, with_data_dir(dir.path())).await;
     let other = cluster.peer(Some(&returning), injecting("before", 1)).await;
     cluster.known_by(2, &"before".parse().unwrap(), 1).await;
     let (id, addr) = (returning.id(), returning.addr());
@@ -119,7 +119,7 @@ async fn restarted_peer_is_rediscovered_and_catches_up() {
     let _more = cluster.peer(Some(&other), injecting("meanwhile", 1)).await;
     cluster.known_by(2, &"meanwhile".parse().unwrap(), 1).await;
     let listener = TcpListener::bind(addr).await.unwrap();
-    let returned = cluster.peer_on(listener, None, keeping(dir.path())).await;
+    let returned = cluster.peer_on(listener, None, with_data_dir(dir.path())).await;
     assert_eq!(returned.id(), id, "a peer keeps its id");
     cluster.known_by(3, &"meanwhile".parse().unwrap(), 1).await;
     cluster.known_by(3, &"before".parse().unwrap(), 1).await;
@@ -127,31 +127,31 @@ async fn restarted_peer_is_rediscovered_and_catches_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_closes_only_the_offending_link() {
-    let cluster = Cluster::new();
+    let cluster = Overlay::new();
     let peer = cluster.peer(None, PeerConfig::default()).await;
-    let mut other_major = Stranger::connect(peer.addr()).await;
-    other_major.say(&hello(MAJOR + 1, "grapevine")).await;
-    assert!(other_major.hears_goodbye().await.contains("protocol version"));
-    let mut other_cluster = Stranger::connect(peer.addr()).await;
-    other_cluster.say(&hello(MAJOR, "elsewhere")).await;
-    assert!(other_cluster.hears_goodbye().await.contains("cluster"));
-    let mut rude = Stranger::connect(peer.addr()).await;
-    rude.say(&PeerMessage::Ping { nonce: 1, catalogue: Fingerprint::default(), partner: Partner::You }).await;
-    assert!(rude.hears_goodbye().await.contains("before hello"));
-    let mut oversized = Stranger::connect(peer.addr()).await;
+    let mut other_major = PeerClient::connect(peer.addr()).await;
+    other_major.send(&hello(MAJOR + 1, "grapevine")).await;
+    assert!(other_major.goodbye_reason().await.contains("protocol version"));
+    let mut other_cluster = PeerClient::connect(peer.addr()).await;
+    other_cluster.send(&hello(MAJOR, "elsewhere")).await;
+    assert!(other_cluster.goodbye_reason().await.contains("cluster"));
+    let mut rude = PeerClient::connect(peer.addr()).await;
+    rude.send(&PeerMessage::Ping { nonce: 1, catalogue: Fingerprint::default(), partner: Partner::You }).await;
+    assert!(rude.goodbye_reason().await.contains("before hello"));
+    let mut oversized = PeerClient::connect(peer.addr()).await;
     oversized.write(&[0xff; 64]).await;
-    assert_eq!(oversized.hear(|message| matches!(message, PeerMessage::Goodbye { .. })).await, None);
-    let mut good = Stranger::connect(peer.addr()).await;
-    good.say(&hello(MAJOR, "grapevine")).await;
+    assert_eq!(oversized.receive_until(|message| matches!(message, PeerMessage::Goodbye { .. })).await, None);
+    let mut good = PeerClient::connect(peer.addr()).await;
+    good.send(&hello(MAJOR, "grapevine")).await;
     let (nonce, catalogue) = (42, Fingerprint::default());
-    good.say(&PeerMessage::Ping { nonce, catalogue, partner: Partner::You }).await;
-    let is_pong = |message: &PeerMessage| matches!(message, PeerMessage::Pong { nonce: 42, catalogue: told, .. } if *told == catalogue);
-    assert!(good.hear(is_pong).await.is_some());
+    good.send(&PeerMessage::Ping { nonce, catalogue, partner: Partner::You }).await;
+    let is_pong = |message: &PeerMessage| matches!(message, PeerMessage::Pong { nonce: 42, catalogue: fingerprint, .. } if *fingerprint == catalogue);
+    assert!(good.receive_until(is_pong).await.is_some());
 }
 
 #[tokio::test]
 async fn contact_names_are_resolved_again() {
-    let cluster = Cluster::new();
+    let cluster = Overlay::new();
     let listen = async |host: u8, port: u16| TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), port)).await.unwrap();
     let listener = listen(1, 0).await;
     let port = listener.local_addr().unwrap().port();
@@ -166,24 +166,24 @@ async fn contact_names_are_resolved_again() {
     let config = PeerConfig { contacts, resolver: Resolver::Fixed(Arc::new(find)), ..PeerConfig::default() };
     let second = peer::spawn(listen(1, 0).await, config, cluster.observers(), &cluster.tasks).await.unwrap();
     let neighbours = |peer| move |overview: &Overview| overview.links().iter().any(|(a, b)| *a == peer || *b == peer);
-    cluster.until("joined through the name", neighbours(first.id())).await;
+    cluster.wait_until("joined through the name", neighbours(first.id())).await;
     // The first peer has no data directory, so its replacement gets a new identity.
     let lost = first.id();
     first.kill().await;
     host.store(2, Ordering::Relaxed);
     let third = cluster.peer_on(listen(2, port).await, None, PeerConfig::default()).await;
-    cluster.until("joined at the name's new address", neighbours(third.id())).await;
+    cluster.wait_until("joined at the name's new address", neighbours(third.id())).await;
     assert!(lost != third.id() && cluster.hub.read(neighbours(second.id())));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_peer_appears_in_the_overview() {
-    let (here, there) = (Cluster::new(), Cluster::new());
+    let (here, there) = (Overlay::new(), Overlay::new());
     let ours = here.peer(None, PeerConfig::default()).await;
     let inject = vec![("f".parse().unwrap(), Version(1))];
     let theirs = there.peer(Some(&ours), PeerConfig { inject, ..PeerConfig::default() }).await;
     let (id, addr) = (theirs.id(), theirs.addr());
-    here.until("remote peer listed with its file count", |overview| {
+    here.wait_until("remote peer listed with its file count", |overview| {
         overview.peers.get(&id).is_some_and(|view| {
             (view.state, view.addr, view.files) == (PeerState::Remote, addr, Some(1))
                 && view.neighbours.contains(&ours.id())
@@ -191,12 +191,12 @@ async fn remote_peer_appears_in_the_overview() {
     })
     .await;
     theirs.leave().await;
-    here.until("remote peer removed", |overview| !overview.peers.contains_key(&id)).await;
+    here.wait_until("remote peer removed", |overview| !overview.peers.contains_key(&id)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicate_identity_is_reported_and_newer_peer_stands_by() {
-    let (older, younger) = (Cluster::new(), Cluster::new());
+    let (older, younger) = (Overlay::new(), Overlay::new());
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [one, other] =
         dirs.each_ref().map(|dir| PeerConfig { data_dir: Some(dir.path().to_owned()), ..PeerConfig::default() });
@@ -214,19 +214,21 @@ async fn duplicate_identity_is_reported_and_newer_peer_stands_by() {
     }
     let second = younger.peer(Some(&first), other).await;
     assert_eq!([first.id(), second.id()], [id; 2]);
-    let is_told = |overview: &Overview| overview.conditions.contains_key(&Condition::SameIdentity);
+    let is_raised = |overview: &Overview| overview.conditions.contains_key(&Condition::SameIdentity);
     let state = |overview: &Overview| (overview.peers[&id].state, overview.running());
-    younger.until("standing by", |overview| is_told(overview) && state(overview) == (PeerState::StandsBy, 0)).await;
+    younger
+        .wait_until("standing by", |overview| is_raised(overview) && state(overview) == (PeerState::StandsBy, 0))
+        .await;
     older
-        .until("duplicate reported by the older peer", |overview| {
-            is_told(overview) && state(overview) == (PeerState::Up, 1)
+        .wait_until("duplicate reported by the older peer", |overview| {
+            is_raised(overview) && state(overview) == (PeerState::Up, 1)
         })
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_do_not_block_joins() {
-    let cluster = Cluster::new();
+    let cluster = Overlay::new();
     let peer = cluster.peer(None, PeerConfig::default()).await;
     let mut crowd = Vec::new();
     for _ in 0..200 {
@@ -234,6 +236,6 @@ async fn idle_connections_do_not_block_joins() {
     }
     let other = cluster.peer(Some(&peer), PeerConfig::default()).await;
     let (id, other_id) = (peer.id(), other.id());
-    cluster.until("linked", |overview| overview.peers[&id].neighbours.contains(&other_id)).await;
+    cluster.wait_until("linked", |overview| overview.peers[&id].neighbours.contains(&other_id)).await;
     drop(crowd);
 }

@@ -13,10 +13,10 @@ use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Exchange
 use server::bridge;
 use server::broker::amqp::inspector::Depths;
 use server::broker::amqp::publisher::AmqpPublisher;
-use server::broker::amqp::{Amqp, FORMER_UNROUTED};
+use server::broker::amqp::{Amqp, LEGACY_UNROUTED};
 use server::broker::{Broker as _, BrokerError, Deliveries as _, Message, Outcome, Publisher as _, explain};
 use server::hub::Hub;
-use server::lookout::{self, LookoutConfig};
+use server::lookout::{self, QueueMonitorConfig};
 use server::shutdown::Tasks;
 use server::store::{NewContent, Store, StoreConfig};
 use shared::ids::{FileId, PeerId, Version};
@@ -28,162 +28,164 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
-use crate::bridge::{Entry, config, file};
+use crate::bridge::{MockEntryPeer, config, upload_event};
 use crate::pipeline::Server;
 use crate::support::app::eventually;
 use crate::support::process::applied;
 use crate::support::rabbit::{Access, Rabbit, SharedRabbit};
 
 /// Hang timeout for one step, generous enough for a busy machine.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stuck_subscriber_queue_does_not_block_publishing() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("beside_stuck"));
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("beside_stuck"));
     drop(broker.publisher().await.unwrap());
-    hand.declares_a_quorum_queue_for_copies("stuck").await;
+    admin.subscribe_quorum_queue("stuck").await;
     // Simulate a lost quorum: the queue confirms nothing.
     rabbit.ctl(&["eval", "ok = ra:stop_server(quorum_queues, {'%2F_stuck', node()})."]).await;
     let mut publisher = broker.publisher().await.unwrap();
     for _ in 0..3 {
         publisher.send(vec![message()]).await.unwrap();
-        let outcomes = timeout(LIMIT, publisher.settled()).await.expect("no publisher confirm").unwrap();
+        let outcomes = timeout(TIMEOUT, publisher.settled()).await.expect("no publisher confirm").unwrap();
         assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
     }
-    assert_eq!(hand.depth("beside_stuck").await, 3);
+    assert_eq!(admin.depth("beside_stuck").await, 3);
     // Unbind the stuck queue so that it does not affect other tests.
-    hand.deletes_exchange("grapevine.files").await;
+    admin.delete_exchange("grapevine.files").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn legacy_exchange_is_replaced_and_unrouted_messages_are_reported() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let hand = Hand::on(&rabbit).await;
-    hand.deletes_exchange("grapevine.files").await;
-    hand.declares_as_an_earlier_version().await;
-    hand.publishes("grapevine.files", "file.uploaded").await;
+    let admin = AdminClient::on(&rabbit).await;
+    admin.delete_exchange("grapevine.files").await;
+    admin.declare_legacy_topology().await;
+    admin.publish("grapevine.files", "file.uploaded").await;
     let broker = rabbit.broker_on("upgraded");
-    publishes_one(&broker).await;
+    publish_one(&broker).await;
     assert_eq!(broker.waiting().await.unwrap(), 1);
-    let lookout = Lookout::on(broker.clone()).await;
-    lookout.raises(Condition::UnroutedMessages, &["1 messages", "grapevine republish", "delete_queue"]).await;
-    hand.deletes(FORMER_UNROUTED).await;
-    lookout.clears(Condition::UnroutedMessages).await;
-    lookout.stop().await;
-    hand.deletes("upgraded").await;
+    let monitor = MonitorFixture::on(broker.clone()).await;
+    monitor
+        .wait_for_condition(Condition::UnroutedMessages, &["1 messages", "grapevine republish", "delete_queue"])
+        .await;
+    admin.delete_queue(LEGACY_UNROUTED).await;
+    monitor.wait_until_cleared(Condition::UnroutedMessages).await;
+    monitor.stop().await;
+    admin.delete_queue("upgraded").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn legacy_exchange_in_use_is_kept() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let hand = Hand::on(&rabbit).await;
-    hand.deletes_exchange("grapevine.files").await;
-    hand.declares_as_an_earlier_version().await;
-    hand.declares_a_queue_for_copies("others").await;
+    let admin = AdminClient::on(&rabbit).await;
+    admin.delete_exchange("grapevine.files").await;
+    admin.declare_legacy_topology().await;
+    admin.subscribe_classic_queue("others").await;
     let broker = rabbit.broker_on("beside");
-    publishes_one_with_a_copy(&broker, &hand, "others").await;
-    assert_eq!(hand.depth(FORMER_UNROUTED).await, 0, "a message was unrouted");
-    eventually("the message arrives twice (the bridge deduplicates by ID)", async || hand.depth("beside").await == 2)
+    publish_with_copy(&broker, &admin, "others").await;
+    assert_eq!(admin.depth(LEGACY_UNROUTED).await, 0, "a message was unrouted");
+    eventually("the message arrives twice (the bridge deduplicates by ID)", async || admin.depth("beside").await == 2)
         .await;
-    for queue in ["others", "beside", FORMER_UNROUTED] {
-        hand.deletes(queue).await;
+    for queue in ["others", "beside", LEGACY_UNROUTED] {
+        admin.delete_queue(queue).await;
     }
-    hand.deletes_exchange("grapevine.files").await;
+    admin.delete_exchange("grapevine.files").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publish_to_deleted_queue_is_not_confirmed() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("deleted"));
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("deleted"));
     let mut publisher = broker.publisher().await.unwrap();
-    hand.deletes("deleted").await;
+    admin.delete_queue("deleted").await;
     let sent = message();
     publisher.send(vec![sent.clone()]).await.unwrap();
     let outcomes = publisher.settled().await.unwrap();
     assert!(matches!(&outcomes[..], [(id, Outcome::NotTaken(_))] if *id == sent.id), "{outcomes:?}");
     // A new publisher redeclares the queue, which is how the relay recovers.
-    publishes_one(&broker).await;
-    assert_eq!(hand.depth("deleted").await, 1);
+    publish_one(&broker).await;
+    assert_eq!(admin.depth("deleted").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivery_to_subscriber_queue_alone_is_not_confirmed() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("alone"));
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("alone"));
     let mut publisher = broker.publisher().await.unwrap();
-    hand.declares_a_queue_for_copies("listener").await;
-    hand.deletes("alone").await;
+    admin.subscribe_classic_queue("listener").await;
+    admin.delete_queue("alone").await;
     publisher.send(vec![message()]).await.unwrap();
     let outcomes = publisher.settled().await.unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::NotTaken(_))]), "{outcomes:?}");
-    sends_a_copy(&mut publisher, &hand, "listener").await;
-    hand.deletes("listener").await;
+    wait_for_copy(&mut publisher, &admin, "listener").await;
+    admin.delete_queue("listener").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_queue_cancels_subscription() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("read"));
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("read"));
     let mut deliveries = broker.subscribe().await.unwrap();
-    hand.deletes("read").await;
-    let ended = timeout(LIMIT, deliveries.next()).await.expect("the subscription was not cancelled");
+    admin.delete_queue("read").await;
+    let ended = timeout(TIMEOUT, deliveries.next()).await.expect("the subscription was not cancelled");
     assert!(matches!(ended, Err(BrokerError::Cancelled)), "{ended:?}");
     drop(broker.subscribe().await.unwrap());
-    assert_eq!(hand.depth("read").await, 0, "the queue must be redeclared");
+    assert_eq!(admin.depth("read").await, 0, "the queue must be redeclared");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prefetched_message_is_forwarded_after_queue_deletion() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("held"));
-    let (entry, tasks, hub) = (Entry::listen().await, Tasks::default(), Hub::new(10, true));
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("held"));
+    let (entry, tasks, hub) = (MockEntryPeer::listen().await, Tasks::default(), Hub::new(10, true));
     let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
     tasks.spawn(bridge::run(broker.clone(), receiver, Some(hub.clone()), config(), tasks.token().clone()));
     let mut publisher = broker.publisher().await.unwrap();
-    publisher.send(vec![Message { body: file("held"), ..message() }]).await.unwrap();
+    publisher.send(vec![Message { body: upload_event("held"), ..message() }]).await.unwrap();
     publisher.settled().await.unwrap();
     let mut link = entry.accept().await;
-    let (request, id) = link.submitted().await;
-    hand.deletes("held").await;
-    let is_told = |hub: &Hub| {
+    let (request, id) = link.next_submission().await;
+    admin.delete_queue("held").await;
+    let is_reported = |hub: &Hub| {
         let down = |event: &Event| matches!(event, Event::Bridge { state: PartState::Down { .. } });
         hub.read(|overview| overview.log.iter().any(|entry| down(&entry.event)))
     };
-    eventually("the bridge reports the broker as down", async || is_told(&hub)).await;
+    eventually("the bridge reports the broker as down", async || is_reported(&hub)).await;
     link.send(&PeerMessage::Accepted { request }).await;
     let forwarded = |event: &Event| matches!(event, Event::FileForwarded { file, .. } if file.as_str() == id);
     let is_forwarded = || hub.read(|overview| overview.log.iter().any(|entry| forwarded(&entry.event)));
     eventually("the message is forwarded", async || is_forwarded()).await;
     eventually("the queue is redeclared", async || broker.waiting().await.is_ok()).await;
-    publishes_one(&broker).await;
-    link.submitted().await;
-    tasks.shut_down(LIMIT).await;
+    publish_one(&broker).await;
+    link.next_submission().await;
+    tasks.shut_down(TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_message_from_deleted_queue_is_reported() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("lost"));
-    let (entry, tasks, hub) = (Entry::listen().await, Tasks::default(), Hub::new(10, true));
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("lost"));
+    let (entry, tasks, hub) = (MockEntryPeer::listen().await, Tasks::default(), Hub::new(10, true));
     let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
     tasks.spawn(bridge::run(broker.clone(), receiver, Some(hub.clone()), config(), tasks.token().clone()));
     let mut publisher = broker.publisher().await.unwrap();
-    let sent = Message { body: file("lost"), ..message() };
+    let sent = Message { body: upload_event("lost"), ..message() };
     publisher.send(vec![sent.clone()]).await.unwrap();
     publisher.settled().await.unwrap();
     let mut link = entry.accept().await;
-    let (request, _) = link.submitted().await;
-    hand.deletes("lost").await;
-    let is_told =
+    let (request, _) = link.next_submission().await;
+    admin.delete_queue("lost").await;
+    let is_reported =
         |wanted: &dyn Fn(&Event) -> bool| hub.read(|overview| overview.log.iter().any(|entry| wanted(&entry.event)));
     let down = |event: &Event| matches!(event, Event::Bridge { state: PartState::Down { .. } });
-    eventually("the bridge reports the broker as down", async || is_told(&down)).await;
+    eventually("the bridge reports the broker as down", async || is_reported(&down)).await;
     link.send(&PeerMessage::Refused { request, reason: "no".to_owned() }).await;
     let dead =
         |event: &Event| matches!(event, Event::DeadLettered { message_id, .. } if *message_id == sent.id.to_string());
-    eventually("the dead letter is reported", async || is_told(&dead)).await;
-    tasks.shut_down(LIMIT).await;
+    eventually("the dead letter is reported", async || is_reported(&dead)).await;
+    tasks.shut_down(TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -191,37 +193,37 @@ async fn expired_message_is_dead_lettered_and_can_be_requeued() {
     let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
     let broker = rabbit.broker_on("expiring");
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "ttl", "^expiring$", r#"{"message-ttl":1}"#]).await;
-    publishes_one(&broker).await;
-    let lookout = Lookout::on(broker.clone()).await;
-    lookout.finds(|depths| depths.dead_letters == 1).await;
-    lookout.raises(Condition::DeadLetters, &["grapevine.dead", "POST /requeue"]).await;
+    publish_one(&broker).await;
+    let monitor = MonitorFixture::on(broker.clone()).await;
+    monitor.wait_for_depths(|depths| depths.dead_letters == 1).await;
+    monitor.wait_for_condition(Condition::DeadLetters, &["grapevine.dead", "POST /requeue"]).await;
     rabbit.ctl(&["clear_policy", "ttl"]).await;
     assert_eq!(broker.requeue().await.unwrap(), 1);
-    lookout.finds(|depths| depths.dead_letters == 0 && depths.bridge.messages > 0).await;
-    lookout.clears(Condition::DeadLetters).await;
-    lookout.stop().await;
+    monitor.wait_for_depths(|depths| depths.dead_letters == 0 && depths.bridge.messages > 0).await;
+    monitor.wait_until_cleared(Condition::DeadLetters).await;
+    monitor.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requeue_handles_deleted_and_full_source_queues() {
     let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
-    let (hand, own) = (Hand::on(&rabbit).await, rabbit.broker_on("own"));
+    let (admin, own) = (AdminClient::on(&rabbit).await, rabbit.broker_on("own"));
     let rejects_one = async |broker: &Amqp| {
-        publishes_one(broker).await;
+        publish_one(broker).await;
         let mut deliveries = broker.subscribe().await.unwrap();
-        let poison = timeout(LIMIT, deliveries.next()).await.unwrap().unwrap();
+        let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
         deliveries.reject(poison.tag, "poison").await.unwrap();
         eventually("the message is dead-lettered", async || broker.dead_letters().await.unwrap() == 1).await;
     };
     rejects_one(&rabbit.broker_on("gone")).await;
-    hand.deletes("gone").await;
+    admin.delete_queue("gone").await;
     assert_eq!(own.requeue().await.unwrap(), 1);
     assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (1, 0));
 
     let crammed = rabbit.broker_on("crammed");
     rejects_one(&crammed).await;
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "crammed", "^crammed$", r#"{"max-length":1}"#]).await;
-    fills(&mut crammed.publisher().await.unwrap()).await;
+    fill_queue(&mut crammed.publisher().await.unwrap()).await;
     let refused = explain(&own.requeue().await.unwrap_err());
     assert!(refused.contains("1 stay dead letters"), "{refused}");
     assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (1, 1));
@@ -232,14 +234,14 @@ async fn requeue_handles_deleted_and_full_source_queues() {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_queue_rejects_messages() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("full"));
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("full"));
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "length", "^full$", r#"{"max-length":1}"#]).await;
-    let taken = fills(&mut broker.publisher().await.unwrap()).await;
-    assert_eq!(hand.depth("full").await, taken, "every confirmed message must be queued");
+    let taken = fill_queue(&mut broker.publisher().await.unwrap()).await;
+    assert_eq!(admin.depth("full").await, taken, "every confirmed message must be queued");
 }
 
 /// Publishes until the queue is full and returns the number of confirmed messages.
-async fn fills(publisher: &mut AmqpPublisher) -> u32 {
+async fn fill_queue(publisher: &mut AmqpPublisher) -> u32 {
     for taken in 0..100 {
         publisher.send(vec![message()]).await.unwrap();
         match &publisher.settled().await.unwrap()[..] {
@@ -254,19 +256,19 @@ async fn fills(publisher: &mut AmqpPublisher) -> u32 {
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letter_survives_missing_dead_letter_queue() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("poisoned"));
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("poisoned"));
     // RabbitMQ's default retry interval is 3 minutes.
     let sooner = "application:set_env(rabbit, dead_letter_worker_publisher_confirm_timeout, 500).";
     rabbit.ctl(&["eval", sooner]).await;
-    publishes_one(&broker).await;
+    publish_one(&broker).await;
     let mut deliveries = broker.subscribe().await.unwrap();
-    hand.deletes("grapevine.dead").await;
-    let poison = timeout(LIMIT, deliveries.next()).await.unwrap().unwrap();
+    admin.delete_queue("grapevine.dead").await;
+    let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
     deliveries.reject(poison.tag, "poison").await.unwrap();
     // The monitor redeclares the dead-letter queue when it connects.
-    let lookout = Lookout::on(broker).await;
-    lookout.finds(|depths| depths.dead_letters == 1).await;
-    lookout.stop().await;
+    let monitor = MonitorFixture::on(broker).await;
+    monitor.wait_for_depths(|depths| depths.dead_letters == 1).await;
+    monitor.stop().await;
     // Restore the default: fast retries could duplicate the dead letters of other tests.
     rabbit.ctl(&["eval", &sooner.replace("500", "180000")]).await;
 }
@@ -274,9 +276,9 @@ async fn dead_letter_survives_missing_dead_letter_queue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn incompatible_queue_error_names_the_remedy() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let hand = Hand::on(&rabbit).await;
+    let admin = AdminClient::on(&rabbit).await;
     let options = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
-    hand.channel.queue_declare("foreign".into(), options, FieldTable::default()).await.unwrap();
+    admin.channel.queue_declare("foreign".into(), options, FieldTable::default()).await.unwrap();
     for _ in 0..2 {
         let error = rabbit.broker_on("foreign").publisher().await.unwrap_err();
         assert!(matches!(error, BrokerError::Taken { .. }), "{error}");
@@ -288,23 +290,23 @@ async fn incompatible_queue_error_names_the_remedy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn purge_is_reported() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (hand, broker) = (Hand::on(&rabbit).await, rabbit.broker_on("purged"));
-    publishes_one(&broker).await;
-    let lookout = Lookout::on(broker.clone()).await;
-    lookout.hub.emit(Event::FilePublished { file: "f".parse().unwrap(), version: Version::FIRST, owner: None });
-    lookout.hub.emit(Event::Bridge { state: PartState::Up });
-    lookout.raises(Condition::QueueUnread, &["purged"]).await;
-    lookout.finds(|depths| depths.bridge.messages == 1).await;
-    assert!(!lookout.has(Condition::ChangesVanished), "the change is still queued");
-    hand.channel.queue_purge("purged".into(), QueuePurgeOptions::default()).await.unwrap();
-    lookout.raises(Condition::ChangesVanished, &["1 changes", "grapevine republish"]).await;
+    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("purged"));
+    publish_one(&broker).await;
+    let monitor = MonitorFixture::on(broker.clone()).await;
+    monitor.hub.emit(Event::FilePublished { file: "f".parse().unwrap(), version: Version::FIRST, owner: None });
+    monitor.hub.emit(Event::Bridge { state: PartState::Up });
+    monitor.wait_for_condition(Condition::QueueUnread, &["purged"]).await;
+    monitor.wait_for_depths(|depths| depths.bridge.messages == 1).await;
+    assert!(!monitor.has(Condition::ChangesVanished), "the change is still queued");
+    admin.channel.queue_purge("purged".into(), QueuePurgeOptions::default()).await.unwrap();
+    monitor.wait_for_condition(Condition::ChangesVanished, &["1 changes", "grapevine republish"]).await;
     let deliveries = broker.subscribe().await.unwrap();
-    lookout.clears(Condition::QueueUnread).await;
+    monitor.wait_until_cleared(Condition::QueueUnread).await;
     drop(deliveries);
     let entry = ([127, 0, 0, 1], 9001).into();
-    lookout.hub.emit(Event::FileForwarded { file: "f".parse().unwrap(), version: Version::FIRST, entry, owner: None });
-    lookout.clears(Condition::ChangesVanished).await;
-    lookout.stop().await;
+    monitor.hub.emit(Event::FileForwarded { file: "f".parse().unwrap(), version: Version::FIRST, entry, owner: None });
+    monitor.wait_until_cleared(Condition::ChangesVanished).await;
+    monitor.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -314,16 +316,16 @@ async fn purge_before_restart_is_reported() {
     drop(broker.publisher().await.unwrap());
     let (dir, hub) = (tempfile::tempdir().unwrap(), Hub::new(10, true));
     let store = Store::open(dir.path(), StoreConfig::default(), hub).await.unwrap();
-    let gone = stores_one(&store).await;
+    let gone = store_file(&store).await;
     let sent = store.outbox_pending(0, 10).await.unwrap();
     store.outbox_sent(sent.iter().map(|row| row.message_id).collect()).await.unwrap();
     // This change is still in the outbox, so it is not missing.
-    stores_one(&store).await;
-    let lookout = Lookout::with(broker, store, dir);
-    lookout.hub.emit(Event::Bridge { state: PartState::Up });
-    lookout.raises(Condition::ChangesVanished, &["1 changes", "purged", "grapevine republish"]).await;
+    store_file(&store).await;
+    let monitor = MonitorFixture::with(broker, store, dir);
+    monitor.hub.emit(Event::Bridge { state: PartState::Up });
+    monitor.wait_for_condition(Condition::ChangesVanished, &["1 changes", "purged", "grapevine republish"]).await;
     let peer = PeerId([1; 32]);
-    lookout.hub.emit(Event::UpdateApplied {
+    monitor.hub.emit(Event::UpdateApplied {
         peer,
         file: gone,
         version: Version::FIRST,
@@ -331,8 +333,8 @@ async fn purge_before_restart_is_reported() {
         files: 1,
         owner: None,
     });
-    lookout.clears(Condition::ChangesVanished).await;
-    lookout.stop().await;
+    monitor.wait_until_cleared(Condition::ChangesVanished).await;
+    monitor.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -340,18 +342,18 @@ async fn competing_consumer_is_reported_only_when_changes_go_missing() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let broker = rabbit.broker_on("taken");
     let mut readers = [broker.subscribe().await.unwrap(), broker.subscribe().await.unwrap()];
-    let lookout = Lookout::on(broker.clone()).await;
-    lookout.hub.emit(Event::Bridge { state: PartState::Up });
-    publishes_one(&broker).await;
+    let monitor = MonitorFixture::on(broker.clone()).await;
+    monitor.hub.emit(Event::Bridge { state: PartState::Up });
+    publish_one(&broker).await;
     let [one, other] = &mut readers;
-    let taken = timeout(LIMIT, async {
+    let taken = timeout(TIMEOUT, async {
         tokio::select! { taken = one.next() => taken, taken = other.next() => taken }
     });
     taken.await.expect("neither consumer received the message").unwrap();
     // Both consumers could be external bridges that forward to this server's peers.
     let peer = PeerId([1; 32]);
-    lookout.hub.emit(Event::FilePublished { file: "came".parse().unwrap(), version: Version::FIRST, owner: None });
-    lookout.hub.emit(Event::UpdateApplied {
+    monitor.hub.emit(Event::FilePublished { file: "came".parse().unwrap(), version: Version::FIRST, owner: None });
+    monitor.hub.emit(Event::UpdateApplied {
         peer,
         file: "came".parse().unwrap(),
         version: Version::FIRST,
@@ -359,15 +361,15 @@ async fn competing_consumer_is_reported_only_when_changes_go_missing() {
         files: 1,
         owner: None,
     });
-    lookout.finds(|depths| depths.bridge.messages == 0 && depths.bridge.consumers == 2).await;
-    assert!(!lookout.has(Condition::QueueShared) && !lookout.has(Condition::ChangesVanished));
-    lookout.alone_from.send_replace(Some(Instant::now()));
-    lookout.finds(|_| true).await;
-    assert!(!lookout.has(Condition::QueueShared), "nothing is missing");
-    lookout.hub.emit(Event::FilePublished { file: "gone".parse().unwrap(), version: Version::FIRST, owner: None });
-    lookout.raises(Condition::QueueShared, &["1 changes", "taken", "--queue", "grapevine republish"]).await;
-    assert!(!lookout.has(Condition::ChangesVanished), "QueueShared already explains the loss");
-    lookout.hub.emit(Event::UpdateApplied {
+    monitor.wait_for_depths(|depths| depths.bridge.messages == 0 && depths.bridge.consumers == 2).await;
+    assert!(!monitor.has(Condition::QueueShared) && !monitor.has(Condition::ChangesVanished));
+    monitor.alone_from.send_replace(Some(Instant::now()));
+    monitor.wait_for_depths(|_| true).await;
+    assert!(!monitor.has(Condition::QueueShared), "nothing is missing");
+    monitor.hub.emit(Event::FilePublished { file: "gone".parse().unwrap(), version: Version::FIRST, owner: None });
+    monitor.wait_for_condition(Condition::QueueShared, &["1 changes", "taken", "--queue", "grapevine republish"]).await;
+    assert!(!monitor.has(Condition::ChangesVanished), "QueueShared already explains the loss");
+    monitor.hub.emit(Event::UpdateApplied {
         peer,
         file: "gone".parse().unwrap(),
         version: Version::FIRST,
@@ -375,18 +377,18 @@ async fn competing_consumer_is_reported_only_when_changes_go_missing() {
         files: 1,
         owner: None,
     });
-    lookout.clears(Condition::QueueShared).await;
-    lookout.stop().await;
+    monitor.wait_until_cleared(Condition::QueueShared).await;
+    monitor.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let url = rabbit.url();
-    let words = ["--amqp-url", &url, "--queue", "shared"];
-    let (server, other) = (Server::start(1, &words), Server::start(1, &words));
+    let parts = ["--amqp-url", &url, "--queue", "shared"];
+    let (server, other) = (Server::start(1, &parts), Server::start(1, &parts));
     for server in [&server, &other] {
-        server.process().says("1 more read RabbitMQ's queue shared");
+        server.process().wait_for_log("1 more read RabbitMQ's queue shared");
     }
     // Each bridge receives some of the events. The origin address in them lets the overlays find each other.
     let mut files = Vec::new();
@@ -394,29 +396,29 @@ async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
         files.push(server.upload(format!("file {n}"), vec![n]).await.unwrap());
     }
     for (server, file) in [&server, &other].iter().flat_map(|server| files.iter().map(move |file| (server, file))) {
-        server.process().says(applied(&file.id));
+        server.process().wait_for_log(applied(&file.id));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn previous_queue_is_reported_until_deleted() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let hand = Hand::on(&rabbit).await;
-    let lookout = Lookout::on(rabbit.broker_on("one")).await;
-    lookout.finds(|_| true).await;
-    let (store, dir) = lookout.stop().await;
-    let lookout = Lookout::with(rabbit.broker_on("two"), store, dir);
-    lookout.raises(Condition::FormerQueue, &["one (0 messages)", "`rabbitmqctl delete_queue one`"]).await;
-    hand.deletes("one").await;
-    lookout.clears(Condition::FormerQueue).await;
-    lookout.stop().await;
+    let admin = AdminClient::on(&rabbit).await;
+    let monitor = MonitorFixture::on(rabbit.broker_on("one")).await;
+    monitor.wait_for_depths(|_| true).await;
+    let (store, dir) = monitor.stop().await;
+    let monitor = MonitorFixture::with(rabbit.broker_on("two"), store, dir);
+    monitor.wait_for_condition(Condition::FormerQueue, &["one (0 messages)", "`rabbitmqctl delete_queue one`"]).await;
+    admin.delete_queue("one").await;
+    monitor.wait_until_cleared(Condition::FormerQueue).await;
+    monitor.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broker_alarm_is_reported_while_active() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
     let broker = rabbit.broker_on("alarmed");
-    let lookout = Lookout::on(broker.clone()).await;
+    let monitor = MonitorFixture::on(broker.clone()).await;
     let mut publisher = broker.publisher().await.unwrap();
     rabbit.ctl(&["set_vm_memory_high_watermark", "0"]).await;
     publisher.send(vec![message()]).await.unwrap();
@@ -425,22 +427,22 @@ async fn broker_alarm_is_reported_while_active() {
         assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
     };
     let watching = async {
-        lookout.raises(Condition::BrokerAlarm, &["low on memory"]).await;
+        monitor.wait_for_condition(Condition::BrokerAlarm, &["low on memory"]).await;
         rabbit.ctl(&["set_vm_memory_high_watermark", "0.4"]).await;
-        lookout.clears(Condition::BrokerAlarm).await;
+        monitor.wait_until_cleared(Condition::BrokerAlarm).await;
     };
-    timeout(2 * LIMIT, async { tokio::join!(settling, watching) })
+    timeout(2 * TIMEOUT, async { tokio::join!(settling, watching) })
         .await
         .expect("publishing did not resume after the alarm");
-    lookout.stop().await;
+    monitor.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unresponsive_broker_makes_ready_report_null_depths() {
     let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let hand = Hand::on(&rabbit).await;
-    hand.publishes("", "grapevine.dead").await;
-    eventually("the dead letter is queued", async || hand.depth("grapevine.dead").await == 1).await;
+    let admin = AdminClient::on(&rabbit).await;
+    admin.publish("", "grapevine.dead").await;
+    eventually("the dead letter is queued", async || admin.depth("grapevine.dead").await == 1).await;
     let server = Server::start(0, &["--no-bridge", "--amqp-url", &rabbit.url(), "--queue", "ready"]);
     let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
     assert_eq!(file.peers_reached, None);
@@ -464,7 +466,7 @@ fn message() -> Message {
     Message { id: Uuid::new_v4(), routing_key: "file.uploaded".to_owned(), body }
 }
 
-async fn stores_one(store: &Store) -> FileId {
+async fn store_file(store: &Store) -> FileId {
     let mut content = store.receive(10).await.unwrap();
     content.write(b"content".as_slice().into()).await.unwrap();
     let (name, content_type) = ("a".to_owned(), "text/plain".to_owned());
@@ -473,47 +475,47 @@ async fn stores_one(store: &Store) -> FileId {
 }
 
 /// Publishes one message and asserts that it is confirmed.
-async fn publishes_one(broker: &Amqp) {
+async fn publish_one(broker: &Amqp) {
     let mut publisher = broker.publisher().await.unwrap();
     publisher.send(vec![message()]).await.unwrap();
-    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("no publisher confirm").unwrap();
+    let outcomes = timeout(TIMEOUT, publisher.settled()).await.expect("no publisher confirm").unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
 }
 
-/// Like [`publishes_one`], then waits for the copy in `queue`.
-async fn publishes_one_with_a_copy(broker: &Amqp, hand: &Hand, queue: &str) {
+/// Like [`publish_one`], then waits for the copy in `queue`.
+async fn publish_with_copy(broker: &Amqp, admin: &AdminClient, queue: &str) {
     let mut publisher = broker.publisher().await.unwrap();
     publisher.send(vec![message()]).await.unwrap();
-    let outcomes = timeout(LIMIT, publisher.settled()).await.expect("no publisher confirm").unwrap();
+    let outcomes = timeout(TIMEOUT, publisher.settled()).await.expect("no publisher confirm").unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
-    sends_a_copy(&mut publisher, hand, queue).await;
+    wait_for_copy(&mut publisher, admin, queue).await;
 }
 
-async fn sends_a_copy(publisher: &mut AmqpPublisher, hand: &Hand, queue: &str) {
+async fn wait_for_copy(publisher: &mut AmqpPublisher, admin: &AdminClient, queue: &str) {
     tokio::select! {
         settled = publisher.settled() => panic!("unexpected outcome with no message in flight: {settled:?}"),
-        () = eventually("the subscriber queue receives a copy", async || hand.depth(queue).await == 1) => {}
+        () = eventually("the subscriber queue receives a copy", async || admin.depth(queue).await == 1) => {}
     }
 }
 
 /// A direct AMQP connection for changing the broker's state from outside Grapevine.
-struct Hand {
+struct AdminClient {
     _connection: Connection,
     channel: Channel,
 }
 
-impl Hand {
+impl AdminClient {
     async fn on(rabbit: &Rabbit) -> Self {
         let connection = Connection::connect(&rabbit.url(), ConnectionProperties::default()).await.unwrap();
         let channel = connection.create_channel().await.unwrap();
         Self { _connection: connection, channel }
     }
 
-    async fn deletes(&self, queue: &str) {
+    async fn delete_queue(&self, queue: &str) {
         self.channel.queue_delete(queue.into(), QueueDeleteOptions::default()).await.unwrap();
     }
 
-    async fn deletes_exchange(&self, exchange: &str) {
+    async fn delete_exchange(&self, exchange: &str) {
         self.channel.exchange_delete(exchange.into(), lapin::options::ExchangeDeleteOptions::default()).await.unwrap();
     }
 
@@ -522,18 +524,18 @@ impl Hand {
         self.channel.queue_declare(queue.into(), options, FieldTable::default()).await.unwrap().message_count()
     }
 
-    async fn publishes(&self, exchange: &str, key: &str) {
+    async fn publish(&self, exchange: &str, key: &str) {
         let (options, properties) = (BasicPublishOptions::default(), BasicProperties::default());
         let sent = self.channel.basic_publish(exchange.into(), key.into(), options, b"{}", properties).await.unwrap();
         sent.await.unwrap();
     }
 
     /// Declares the legacy topology with its alternate exchange, except for the bridge's queue.
-    async fn declares_as_an_earlier_version(&self) {
+    async fn declare_legacy_topology(&self) {
         let durable = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
         let mut alternate = FieldTable::default();
-        alternate.insert("alternate-exchange".into(), AMQPValue::LongString(FORMER_UNROUTED.into()));
-        let (unrouted, none): (ShortString, _) = (FORMER_UNROUTED.into(), FieldTable::default());
+        alternate.insert("alternate-exchange".into(), AMQPValue::LongString(LEGACY_UNROUTED.into()));
+        let (unrouted, none): (ShortString, _) = (LEGACY_UNROUTED.into(), FieldTable::default());
         self.channel.exchange_declare(unrouted.clone(), ExchangeKind::Fanout, durable, none.clone()).await.unwrap();
         self.channel.exchange_declare("grapevine.files".into(), ExchangeKind::Topic, durable, alternate).await.unwrap();
         let mut quorum = FieldTable::default();
@@ -544,17 +546,17 @@ impl Hand {
     }
 
     /// Declares a third-party queue that subscribes to all file events.
-    async fn declares_a_queue_for_copies(&self, queue: &str) {
-        self.declares_for_copies(queue, FieldTable::default()).await;
+    async fn subscribe_classic_queue(&self, queue: &str) {
+        self.subscribe_queue(queue, FieldTable::default()).await;
     }
 
-    async fn declares_a_quorum_queue_for_copies(&self, queue: &str) {
+    async fn subscribe_quorum_queue(&self, queue: &str) {
         let mut quorum = FieldTable::default();
         quorum.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-        self.declares_for_copies(queue, quorum).await;
+        self.subscribe_queue(queue, quorum).await;
     }
 
-    async fn declares_for_copies(&self, queue: &str, arguments: FieldTable) {
+    async fn subscribe_queue(&self, queue: &str, arguments: FieldTable) {
         let none = FieldTable::default();
         self.channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments).await.unwrap();
         let (exchange, key): (ShortString, ShortString) = ("grapevine.files".into(), "file.#".into());
@@ -563,7 +565,7 @@ impl Hand {
 }
 
 /// A queue monitor with short intervals and its own store.
-struct Lookout {
+struct MonitorFixture {
     hub: Hub,
     depths: watch::Receiver<Option<Depths>>,
     alone_from: watch::Sender<Option<Instant>>,
@@ -572,7 +574,7 @@ struct Lookout {
     dir: tempfile::TempDir,
 }
 
-impl Lookout {
+impl MonitorFixture {
     async fn on(broker: Amqp) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), StoreConfig::default(), Hub::new(10, true)).await.unwrap();
@@ -582,7 +584,7 @@ impl Lookout {
     fn with(broker: Amqp, store: Store, dir: tempfile::TempDir) -> Self {
         let (hub, tasks) = (Hub::new(10, true), Tasks::default());
         let (found, depths) = watch::channel(None);
-        let config = LookoutConfig {
+        let config = QueueMonitorConfig {
             look_every: Duration::from_millis(50),
             search_every: Duration::from_millis(50),
             unread_after: Duration::from_millis(50),
@@ -590,7 +592,13 @@ impl Lookout {
             taken_after: Duration::from_millis(50),
         };
         let (alone_from, from) = watch::channel(None);
-        let parts = lookout::Parts { broker, store: store.clone(), hub: hub.clone(), depths: found, alone_from: from };
+        let parts = lookout::QueueMonitorDeps {
+            broker,
+            store: store.clone(),
+            hub: hub.clone(),
+            depths: found,
+            alone_from: from,
+        };
         tasks.spawn(lookout::run(parts, config, tasks.token().clone()));
         Self { hub, depths, alone_from, tasks, store, dir }
     }
@@ -603,22 +611,22 @@ impl Lookout {
         self.detail(condition).is_some()
     }
 
-    async fn raises(&self, condition: Condition, words: &[&str]) {
+    async fn wait_for_condition(&self, condition: Condition, parts: &[&str]) {
         eventually(&format!("{condition} is raised"), async || self.has(condition)).await;
         let detail = self.detail(condition).unwrap();
-        assert!(words.iter().all(|word| detail.contains(word)), "{detail}");
+        assert!(parts.iter().all(|word| detail.contains(word)), "{detail}");
     }
 
-    async fn clears(&self, condition: Condition) {
+    async fn wait_until_cleared(&self, condition: Condition) {
         eventually(&format!("{condition} clears"), async || !self.has(condition)).await;
     }
 
-    async fn finds(&self, wanted: impl Fn(&Depths) -> bool) {
+    async fn wait_for_depths(&self, wanted: impl Fn(&Depths) -> bool) {
         eventually("the queue depths match", async || self.depths.borrow().is_some_and(|depths| wanted(&depths))).await;
     }
 
     async fn stop(self) -> (Store, tempfile::TempDir) {
-        self.tasks.shut_down(LIMIT).await;
+        self.tasks.shut_down(TIMEOUT).await;
         (self.store, self.dir)
     }
 }

@@ -13,11 +13,11 @@ impl Machine {
         let mut holder = Command::new("unshare");
         holder.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep 600"]);
         let mut child = holder.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
-        let mut said = String::new();
+        let mut line = String::new();
         let mut output = std::io::BufReader::new(child.stdout.take()?);
-        std::io::BufRead::read_line(&mut output, &mut said).ok()?;
+        std::io::BufRead::read_line(&mut output, &mut line).ok()?;
         let machine = Self(child);
-        (said == "up\n").then_some(machine)
+        (line == "up\n").then_some(machine)
     }
 
     fn pid(&self) -> String {
@@ -31,16 +31,16 @@ impl Machine {
         command
     }
 
-    fn ip(&self, words: &str) {
-        let done = self.enter("ip").args(words.split(' ')).status().unwrap();
-        assert!(done.success(), "ip {words}");
+    fn ip(&self, args: &str) {
+        let done = self.enter("ip").args(args.split(' ')).status().unwrap();
+        assert!(done.success(), "ip {args}");
     }
 
-    fn start(&self, words: &[&str]) -> Process {
+    fn start(&self, args: &[&str]) -> Process {
         let mut command = self.enter("env");
         // Links between peers of one process are logged only at debug level.
         command.args(["RUST_LOG=info,server::peer=debug", env!("CARGO_BIN_EXE_grapevine")]);
-        Process::start_by(command, words)
+        Process::start_via(command, args)
     }
 }
 
@@ -61,8 +61,8 @@ fn two_machines(test: &str) -> Option<[Machine; 2]> {
     let machines = [machines.0, machines.1];
     for cable in 0..2 {
         let [one, other] = [machines[0].pid(), machines[1].pid()];
-        let words = format!("link add cable{cable} netns {one} type veth peer name cable{cable} netns {other}");
-        assert!(Command::new("ip").args(words.split(' ')).status().unwrap().success(), "ip {words}");
+        let args = format!("link add cable{cable} netns {one} type veth peer name cable{cable} netns {other}");
+        assert!(Command::new("ip").args(args.split(' ')).status().unwrap().success(), "ip {args}");
         for (host, machine) in (1..).zip(&machines) {
             machine.ip(&format!("address add 10.77.{cable}.{host}/24 dev cable{cable}"));
             machine.ip(&format!("address add fd77:{cable}::{host}/64 dev cable{cable} nodad"));
@@ -74,30 +74,30 @@ fn two_machines(test: &str) -> Option<[Machine; 2]> {
 
 /// Checks propagation between a server on one machine and peers on the other, all bound to the wildcard address. The
 /// first peer joins through the server, and the second through the first over loopback.
-fn news_goes_round(machines: &[Machine; 2], everywhere: &str, loopback: &str, server: &str) {
+fn check_propagation(machines: &[Machine; 2], wildcard: &str, loopback: &str, server: &str) {
     let (data, allow) = (tempfile::tempdir().unwrap(), "--allow-unauthenticated");
     let path = data.path().to_str().unwrap();
-    let words = ["serve", "--host", everywhere, allow, "--port", "8000", "--peer-port", "9001", "--data-dir", path];
-    let here = machines[0].start(&words);
-    here.says("Grapevine is ready");
-    here.says_times("[P2P] connected", 8, crate::support::process::PATIENCE);
+    let args = ["serve", "--host", wildcard, allow, "--port", "8000", "--peer-port", "9001", "--data-dir", path];
+    let here = machines[0].start(&args);
+    here.wait_for_log("Grapevine is ready");
+    here.wait_for_log_count("[P2P] connected", 8, crate::support::process::TIMEOUT);
     let peer = |port: &str, contact: &str, file: &str| {
-        machines[1].start(&["peer", "--host", everywhere, allow, "--port", port, "--peer", contact, "--inject", file])
+        machines[1].start(&["peer", "--host", wildcard, allow, "--port", port, "--peer", contact, "--inject", file])
     };
     let first = peer("9001", &format!("{server}:9001"), "first:1");
-    first.says(format!("[P2P] connected {server}:9001"));
+    first.wait_for_log(format!("[P2P] connected {server}:9001"));
     let second = peer("9002", &format!("{loopback}:9001"), "second:1");
     for file in ["first", "second"] {
-        here.says_times(format!("[P2P] event applied {file} -> v1"), 5, crate::support::process::PATIENCE);
+        here.wait_for_log_count(format!("[P2P] event applied {file} -> v1"), 5, crate::support::process::TIMEOUT);
     }
     // The second peer can only have learned this address through gossip.
-    second.says(format!("[P2P] connected {server}:"));
+    second.wait_for_log(format!("[P2P] connected {server}:"));
     assert_eq!(second.count(format!("[P2P] connected {loopback}:9003")), 0, "a remote peer was dialled over loopback");
     // Propagation continues without the peer that first connected the machines.
     first.kill();
     let third = peer("9003", &format!("{loopback}:9002"), "third:1");
-    here.says_times("[P2P] event applied third -> v1", 5, crate::support::process::PATIENCE);
-    third.says("[P2P] event applied first -> v1");
+    here.wait_for_log_count("[P2P] event applied third -> v1", 5, crate::support::process::TIMEOUT);
+    third.wait_for_log("[P2P] event applied first -> v1");
 }
 
 #[test]
@@ -105,6 +105,6 @@ fn wildcard_peers_connect_across_machines() {
     let Some(machines) = two_machines("wildcard_peers_connect_across_machines") else {
         return;
     };
-    news_goes_round(&machines, "0.0.0.0", "127.0.0.1", "10.77.0.1");
-    news_goes_round(&machines, "::", "[::1]", "[fd77:1::1]");
+    check_propagation(&machines, "0.0.0.0", "127.0.0.1", "10.77.0.1");
+    check_propagation(&machines, "::", "[::1]", "[fd77:1::1]");
 }

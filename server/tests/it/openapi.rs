@@ -10,7 +10,7 @@ use crate::support::app::App;
 #[tokio::test]
 async fn operations_match_snapshot() {
     let app = App::start().await;
-    let api: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
+    let api: Value = app.request(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     assert!(api["openapi"].as_str().unwrap().starts_with("3.1"));
     let calls: BTreeMap<&String, Vec<String>> = api["paths"]
         .as_object()
@@ -30,7 +30,7 @@ async fn operations_match_snapshot() {
 #[tokio::test]
 async fn references_resolve_and_errors_have_schemas() {
     let app = App::start().await;
-    let api: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
+    let api: Value = app.request(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     let calls = api["paths"].as_object().unwrap().values().flat_map(|item| item.as_object().unwrap().values());
     for response in calls.clone().flat_map(|call| call["responses"].as_object().unwrap()) {
         let (status, response) = response;
@@ -52,12 +52,12 @@ async fn references_resolve_and_errors_have_schemas() {
 #[tokio::test]
 async fn every_documented_operation_is_routed() {
     let app = App::start().await;
-    let api: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
+    let api: Value = app.request(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     for (path, item) in api["paths"].as_object().unwrap() {
         let path = path.replace("{id}", "x").replace("{user}", "y");
         for method in item.as_object().unwrap().keys() {
             let method: Method = method.to_uppercase().parse().unwrap();
-            let text = app.call(method.clone(), &path).send().await.unwrap().text().await.unwrap();
+            let text = app.request(method.clone(), &path).send().await.unwrap().text().await.unwrap();
             assert!(!text.contains("no-such-page") && !text.contains("method-not-allowed"), "{method} {path}: {text}");
         }
     }
@@ -66,13 +66,13 @@ async fn every_documented_operation_is_routed() {
 #[tokio::test]
 async fn html_pages_are_self_contained() {
     let app = App::start().await;
-    let root = app.call(Method::GET, "/").send().await.unwrap();
+    let root = app.request(Method::GET, "/").send().await.unwrap();
     assert_eq!((root.status().as_u16(), root.headers()["location"].to_str().unwrap()), (307, "/ui/"));
     for page in ["/ui/", "/docs/"] {
-        let answer = app.call(Method::GET, page).send().await.unwrap();
-        assert_eq!(answer.status(), 200, "{page}");
-        assert!(answer.headers()["content-type"].to_str().unwrap().starts_with("text/html"), "{page}");
-        let text = answer.text().await.unwrap();
+        let reply = app.request(Method::GET, page).send().await.unwrap();
+        assert_eq!(reply.status(), 200, "{page}");
+        assert!(reply.headers()["content-type"].to_str().unwrap().starts_with("text/html"), "{page}");
+        let text = reply.text().await.unwrap();
         assert!(!text.contains("src=\"http") && !text.contains("href=\"http"), "{page} loads an external resource");
     }
 }

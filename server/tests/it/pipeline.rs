@@ -16,20 +16,20 @@ use shared::wire::rest::{FileOut, PeerOut, ReadyOut, TopologyOut};
 
 use crate::support::app::eventually;
 use crate::support::ports::free_ports;
-use crate::support::process::{PATIENCE, Process, applied, forwarded};
+use crate::support::process::{Process, TIMEOUT, applied, forwarded};
 use crate::support::rabbit::Rabbit;
 
 /// How many files are uploaded around a crash.
 const UPLOADS: usize = 200;
 /// Number of concurrent uploads.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 /// The server's origin peer, which applies updates like any local peer.
-const OWN: usize = 1;
+const ORIGIN_PEERS: usize = 1;
 
 /// A restartable `grapevine serve` process with its own data directory.
 pub(crate) struct Server {
     process: Option<Process>,
-    words: Vec<String>,
+    args: Vec<String>,
     pub(crate) url: String,
     client: reqwest::Client,
     dir: tempfile::TempDir,
@@ -38,28 +38,28 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a server with `peers` local peers and extra flags.
     pub(crate) fn start(peers: u32, more: &[&str]) -> Self {
-        Self::at(tempfile::tempdir().unwrap(), peers, more)
+        Self::start_in(tempfile::tempdir().unwrap(), peers, more)
     }
 
     /// Like [`Self::start`], with `dir` as the data directory.
-    pub(crate) fn at(dir: tempfile::TempDir, peers: u32, more: &[&str]) -> Self {
+    pub(crate) fn start_in(dir: tempfile::TempDir, peers: u32, more: &[&str]) -> Self {
         let [port] = free_ports();
-        let mut words: Vec<String> = ["serve", "--port", &port.to_string(), "--peers", &peers.to_string()]
+        let mut args: Vec<String> = ["serve", "--port", &port.to_string(), "--peers", &peers.to_string()]
             .into_iter()
             .chain(["--peer-port", "0", "--data-dir", dir.path().to_str().unwrap()])
             .map(str::to_owned)
             .collect();
-        words.extend(more.iter().map(|word| (*word).to_owned()));
-        let client = reqwest::Client::builder().timeout(PATIENCE).build().unwrap();
-        let mut server = Self { process: None, words, url: format!("http://127.0.0.1:{port}"), client, dir };
+        args.extend(more.iter().map(|word| (*word).to_owned()));
+        let client = reqwest::Client::builder().timeout(TIMEOUT).build().unwrap();
+        let mut server = Self { process: None, args, url: format!("http://127.0.0.1:{port}"), client, dir };
         server.restart();
         server
     }
 
     pub(crate) fn restart(&mut self) {
-        let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        let process = Process::start(&words);
-        process.says(Line::Ready(None));
+        let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
+        let process = Process::start(&args);
+        process.wait_for_log(Line::Ready(None));
         self.process = Some(process);
     }
 
@@ -69,9 +69,9 @@ impl Server {
 
     /// Shuts the server down gracefully and returns its log.
     pub(crate) fn stop(&mut self) -> Vec<String> {
-        let (status, said) = self.process.take().unwrap().stop();
+        let (status, output) = self.process.take().unwrap().stop();
         assert!(status.success());
-        said
+        output
     }
 
     pub(crate) fn process(&self) -> &Process {
@@ -117,7 +117,7 @@ impl Server {
     }
 
     pub(crate) async fn get<T: serde::de::DeserializeOwned>(&self, path: &str) -> T {
-        self.call(path).await.json().await.unwrap()
+        self.get_response(path).await.json().await.unwrap()
     }
 
     pub(crate) async fn post(&self, path: &str) -> reqwest::Response {
@@ -129,7 +129,7 @@ impl Server {
         request.json(&serde_json::json!({ "action": action })).send().await.unwrap().error_for_status().unwrap();
     }
 
-    pub(crate) async fn call(&self, path: &str) -> reqwest::Response {
+    pub(crate) async fn get_response(&self, path: &str) -> reqwest::Response {
         self.client.get(format!("{}{path}", self.url)).header("X-User-Id", "alice").send().await.unwrap()
     }
 
@@ -146,7 +146,7 @@ impl Server {
     }
 
     /// Returns the detail of the `CatalogueBehind` condition, if raised.
-    pub(crate) async fn is_behind(&self) -> Option<String> {
+    pub(crate) async fn catalogue_behind(&self) -> Option<String> {
         let ready: ReadyOut = self.get("/ready").await;
         let raised = ready.conditions.into_iter().find(|raised| raised.name == Condition::CatalogueBehind);
         raised.map(|raised| raised.detail)
@@ -157,7 +157,7 @@ impl Server {
         let mut acknowledged = BTreeMap::new();
         let mut meanwhile = Some(meanwhile);
         let names: Vec<usize> = (0..UPLOADS).collect();
-        for group in names.chunks(AT_ONCE) {
+        for group in names.chunks(CONCURRENCY) {
             let uploads = group.iter().map(|n| {
                 let content = format!("content of file {n} ").repeat(n + 1).into_bytes();
                 let upload = self.upload(format!("file-{n}"), content.clone());
@@ -176,7 +176,7 @@ impl Server {
     }
 
     /// Waits until each of these files is known by `peers` local peers.
-    async fn reached_by(&self, peers: u32, ids: &BTreeMap<String, Vec<u8>>) {
+    async fn wait_for_propagation(&self, peers: u32, ids: &BTreeMap<String, Vec<u8>>) {
         let reached = async {
             let mut missing: Vec<&String> = ids.keys().collect();
             while !missing.is_empty() {
@@ -191,7 +191,7 @@ impl Server {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        let reached = tokio::time::timeout(PATIENCE * 2, reached).await;
+        let reached = tokio::time::timeout(TIMEOUT * 2, reached).await;
         let ready: ReadyOut = self.get("/ready").await;
         assert!(reached.is_ok(), "not every acknowledged file reached {peers} peers; {ready:?}");
     }
@@ -212,9 +212,9 @@ async fn peers_resync_after_losing_their_state() {
 async fn upload_reaches_every_peer_with_legacy_log_lines() {
     let server = Server::start(5, &[]);
     let file = server.upload("README.md".to_owned(), b"hello".to_vec()).await.unwrap();
-    server.process().says(forwarded(&file.id));
-    server.reached_by(5, &[(file.id.clone(), Vec::new())].into()).await;
-    assert_eq!(server.process().count(applied(&file.id)), 5 + OWN);
+    server.process().wait_for_log(forwarded(&file.id));
+    server.wait_for_propagation(5, &[(file.id.clone(), Vec::new())].into()).await;
+    assert_eq!(server.process().count(applied(&file.id)), 5 + ORIGIN_PEERS);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,7 +223,7 @@ async fn nothing_acknowledged_is_lost_in_a_server_crash() {
     let acknowledged = server
         .upload_many(async |server: &mut Server| {
             // Kill the server with uploads in flight.
-            let group: Vec<_> = (0..AT_ONCE).map(|n| server.upload(format!("cut-{n}"), vec![7; 200_000])).collect();
+            let group: Vec<_> = (0..CONCURRENCY).map(|n| server.upload(format!("cut-{n}"), vec![7; 200_000])).collect();
             let uploads = futures_util::future::join_all(group);
             drop(tokio::time::timeout(Duration::from_millis(20), uploads).await);
             server.kill();
@@ -234,7 +234,7 @@ async fn nothing_acknowledged_is_lost_in_a_server_crash() {
     for (id, content) in &acknowledged {
         assert_eq!(server.download(id).await, *content);
     }
-    server.reached_by(5, &acknowledged).await;
+    server.wait_for_propagation(5, &acknowledged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,7 +246,7 @@ async fn nothing_acknowledged_is_lost_in_a_rabbitmq_crash() {
     let ready: ReadyOut = server.get("/ready").await;
     assert!(ready.ready && ready.outbox >= Some(1), "{ready:?}");
     rabbit.restart().await;
-    server.reached_by(5, &[(early.id.clone(), Vec::new())].into()).await;
+    server.wait_for_propagation(5, &[(early.id.clone(), Vec::new())].into()).await;
 
     let acknowledged = server
         .upload_many(async |_: &mut Server| {
@@ -255,10 +255,10 @@ async fn nothing_acknowledged_is_lost_in_a_rabbitmq_crash() {
         })
         .await;
     assert_eq!(acknowledged.len(), UPLOADS, "uploads must succeed during the broker outage");
-    server.reached_by(5, &acknowledged).await;
+    server.wait_for_propagation(5, &acknowledged).await;
     for id in acknowledged.keys() {
         let times = server.process().count(applied(id));
-        assert_eq!(times, 5 + OWN, "each peer must apply {id} exactly once");
+        assert_eq!(times, 5 + ORIGIN_PEERS, "each peer must apply {id} exactly once");
     }
 }
 
@@ -271,65 +271,65 @@ async fn separate_bridge_and_peer_processes_survive_crashes() {
     let [entry, other] = [&one, &two].map(|port| at(port).to_string());
     let first = || Process::start(&["peer", "--port", &one, "--inject", "track_a:1"]);
     let first_peer = first();
-    first_peer.says(Line::Listening(at(&one)));
+    first_peer.wait_for_log(Line::Listening(at(&one)));
     let second_peer = Process::start(&["peer", "--port", &two, "--peer", &entry]);
-    second_peer.says(Line::Connected(at(&one)));
-    first_peer.says(Line::Learned(at(&two)));
+    second_peer.wait_for_log(Line::Connected(at(&one)));
+    first_peer.wait_for_log(Line::Learned(at(&two)));
     let third_peer = Process::start(&["peer", "--port", &three, "--peer", &other]);
-    third_peer.says_all(&[Line::Learned(at(&one)).to_string(), applied("track_a")]);
+    third_peer.wait_for_logs(&[Line::Learned(at(&one)).to_string(), applied("track_a")]);
 
     let bridge = Process::start(&["bridge", "--peer", &entry, "--amqp-url", &url]);
     let server = Server::start(0, &["--no-bridge", "--amqp-url", &url]);
     let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
-    bridge.says(forwarded(&file.id));
+    bridge.wait_for_log(forwarded(&file.id));
     for peer in [&first_peer, &second_peer, &third_peer] {
-        peer.says(applied(&file.id));
+        peer.wait_for_log(applied(&file.id));
     }
     bridge.kill();
 
     let bridge = Process::start(&["bridge", "--peer", &entry, "--peer", &other, "--amqp-url", &url]);
-    bridge.says(Line::Forwarding(at(&one)));
+    bridge.wait_for_log(Line::Forwarding(at(&one)));
     first_peer.freeze();
     let file = server.upload("frozen".to_owned(), b"three".to_vec()).await.unwrap();
-    bridge.says(forwarded(&file.id));
+    bridge.wait_for_log(forwarded(&file.id));
     assert_eq!(bridge.count("[Bridge] forward failed"), 0, "the bridge waited for the frozen peer to time out");
-    second_peer.says(applied(&file.id));
+    second_peer.wait_for_log(applied(&file.id));
     first_peer.thaw();
     first_peer.kill();
     let file = server.upload("again".to_owned(), b"two".to_vec()).await.unwrap();
-    bridge.says(forwarded(&file.id));
-    second_peer.says(applied(&file.id));
-    third_peer.says(applied(&file.id));
+    bridge.wait_for_log(forwarded(&file.id));
+    second_peer.wait_for_log(applied(&file.id));
+    third_peer.wait_for_log(applied(&file.id));
 
     let first_again = first();
-    first_again.says(applied(&file.id));
+    first_again.wait_for_log(applied(&file.id));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
     let mut server = Server::start(2, &[]);
     let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
-    server.reached_by(2, &[(file.id.clone(), Vec::new())].into()).await;
+    server.wait_for_propagation(2, &[(file.id.clone(), Vec::new())].into()).await;
     let (catalogue, copy) = (server.dir.path().join("grapevine.db"), server.dir.path().join("copy"));
     server.stop();
     std::fs::copy(&catalogue, &copy).unwrap();
     server.restart();
     assert_eq!(server.replace(&file.id, 1).await, 2);
-    server.reached_by(2, &[(file.id.clone(), Vec::new())].into()).await;
+    server.wait_for_propagation(2, &[(file.id.clone(), Vec::new())].into()).await;
     server.stop();
     std::fs::rename(&copy, &catalogue).unwrap();
     server.restart();
 
     let behind = format!("{} (v1 here, v2 there)", file.id);
     eventually("CatalogueBehind is raised", async || {
-        server.is_behind().await.is_some_and(|told| told.contains(&behind))
+        server.catalogue_behind().await.is_some_and(|detail| detail.contains(&behind))
     })
     .await;
     let meta = async || server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await;
     assert_eq!((meta().await.version, meta().await.peers_reached), (1, Some(0)), "no peer is at this version");
     assert_eq!(server.replace(&file.id, 1).await, 3);
-    server.reached_by(2, &[(file.id.clone(), Vec::new())].into()).await;
-    eventually("CatalogueBehind clears", async || server.is_behind().await.is_none()).await;
+    server.wait_for_propagation(2, &[(file.id.clone(), Vec::new())].into()).await;
+    eventually("CatalogueBehind clears", async || server.catalogue_behind().await.is_none()).await;
 
     // Another peer publishes a newer version of the same file.
     let peers: Vec<PeerOut> = server.get("/peers").await;
@@ -337,27 +337,27 @@ async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
     let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &injected]);
     let behind = format!("{} (v3 here, v9 there)", file.id);
     eventually("CatalogueBehind is raised", async || {
-        server.is_behind().await.is_some_and(|told| told.contains(&behind))
+        server.catalogue_behind().await.is_some_and(|detail| detail.contains(&behind))
     })
     .await;
     assert_eq!(meta().await.peers_reached, Some(0));
     let delete = server.client.delete(format!("{}/files/{}", server.url, file.id)).header("X-User-Id", "alice");
     assert_eq!(delete.header("if-match", "\"3\"").send().await.unwrap().status(), StatusCode::NO_CONTENT);
-    eventually("CatalogueBehind clears", async || server.is_behind().await.is_none()).await;
-    server.process().says(Line::Forwarded(&file.id.parse().unwrap(), Version(10)));
+    eventually("CatalogueBehind clears", async || server.catalogue_behind().await.is_none()).await;
+    server.process().wait_for_log(Line::Forwarded(&file.id.parse().unwrap(), Version(10)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn next_version_does_not_skip_beyond_the_version_step() {
     let server = Server::start(1, &[]);
     let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
-    server.reached_by(1, &[(file.id.clone(), Vec::new())].into()).await;
+    server.wait_for_propagation(1, &[(file.id.clone(), Vec::new())].into()).await;
     let peers: Vec<PeerOut> = server.get("/peers").await;
     let (entry, last) = (peers[0].addr.to_string(), VERSION_STEP);
     let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &format!("{}:{last}", file.id)]);
     let behind = format!("{} (v1 here, v{last} there)", file.id);
     eventually("CatalogueBehind is raised", async || {
-        server.is_behind().await.is_some_and(|told| told.contains(&behind))
+        server.catalogue_behind().await.is_some_and(|detail| detail.contains(&behind))
     })
     .await;
     assert_eq!(server.replace(&file.id, 1).await, 2);
@@ -374,22 +374,22 @@ async fn killed_local_peer_rejoins_and_catches_up() {
     let killed = act(peers[0].id.clone(), "kill").await.unwrap();
     assert!(killed.status().is_success(), "{}", killed.text().await.unwrap());
     let file = server.upload("meanwhile".to_owned(), b"x".to_vec()).await.unwrap();
-    server.reached_by(2, &[(file.id.clone(), Vec::new())].into()).await;
+    server.wait_for_propagation(2, &[(file.id.clone(), Vec::new())].into()).await;
     let back = act(peers[0].id.clone(), "rejoin").await.unwrap();
     assert!(back.status().is_success(), "{}", back.text().await.unwrap());
-    server.reached_by(3, &[(file.id, Vec::new())].into()).await;
+    server.wait_for_propagation(3, &[(file.id, Vec::new())].into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn startup_log_is_short_and_shutdown_has_no_warnings() {
     let mut server = Server::start(5, &[]);
     let file = server.upload("README.md".to_owned(), b"hello".to_vec()).await.unwrap();
-    server.reached_by(5, &[(file.id, Vec::new())].into()).await;
+    server.wait_for_propagation(5, &[(file.id, Vec::new())].into()).await;
     let (status, lines) = server.process.take().unwrap().stop();
     assert!(status.success(), "{status}");
-    let said = lines.join("\n");
+    let output = lines.join("\n");
     let ready = lines.iter().position(|line| line.contains(&Line::Ready(None).to_string())).unwrap();
     // Allows two lines per peer, plus the disk, bridge and broker.
-    assert!(ready <= 15, "{said}");
-    assert!(!lines.iter().any(|line| line.contains("WARN") || line.contains("ERROR")), "{said}");
+    assert!(ready <= 15, "{output}");
+    assert!(!lines.iter().any(|line| line.contains("WARN") || line.contains("ERROR")), "{output}");
 }

@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::support::ports::free_ports;
-use crate::support::process::{PATIENCE, Process, applied};
-use crate::support::stranger::Stranger;
+use crate::support::process::{Process, TIMEOUT, applied};
+use crate::support::stranger::PeerClient;
 
 const PEERS: usize = 6;
 /// Number of changes per batch.
@@ -21,12 +21,12 @@ const CHANGES: usize = 50;
 const LOST_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long a peer stays frozen while connections queue up.
-const STOP: Duration = Duration::from_secs(2);
+const FREEZE_TIME: Duration = Duration::from_secs(2);
 
 /// A restartable `grapevine peer` process with its own data directory.
 struct Peer {
     process: Option<Process>,
-    words: Vec<String>,
+    args: Vec<String>,
     addr: SocketAddr,
     dir: TempDir,
 }
@@ -36,21 +36,21 @@ impl Peer {
         let dir = tempfile::tempdir().unwrap();
         let [port] = free_ports();
         let addr = SocketAddr::from(([127, 0, 0, 1], port));
-        let mut words = vec!["peer".to_owned(), "--port".to_owned(), port.to_string()];
-        words.extend(["--data-dir".to_owned(), dir.path().to_str().unwrap().to_owned()]);
+        let mut args = vec!["peer".to_owned(), "--port".to_owned(), port.to_string()];
+        args.extend(["--data-dir".to_owned(), dir.path().to_str().unwrap().to_owned()]);
         if let Some(contact) = contact {
-            words.extend(["--peer".to_owned(), contact.addr.to_string()]);
+            args.extend(["--peer".to_owned(), contact.addr.to_string()]);
         }
-        words.extend(more.iter().map(|word| (*word).to_owned()));
-        let mut peer = Self { process: None, words, addr, dir };
+        args.extend(more.iter().map(|word| (*word).to_owned()));
+        let mut peer = Self { process: None, args, addr, dir };
         peer.restart();
         peer
     }
 
     fn restart(&mut self) {
-        let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        self.process = Some(Process::start(&words));
-        self.process().says(Line::Listening(self.addr));
+        let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
+        self.process = Some(Process::start(&args));
+        self.process().wait_for_log(Line::Listening(self.addr));
     }
 
     fn kill(&mut self) {
@@ -63,15 +63,15 @@ impl Peer {
 
     /// The short ID under which other peers log this one.
     fn name(&self) -> String {
-        let line = self.process().says(Line::Listening(self.addr));
+        let line = self.process().wait_for_log(Line::Listening(self.addr));
         let (_, name) = line.split_once("peer.id=").unwrap();
         name.split_whitespace().next().unwrap().to_owned()
     }
 
     /// Waits until the peer has logged all of `files` as applied.
-    fn applies(&self, files: &[String]) {
+    fn wait_for_updates(&self, files: &[String]) {
         let lines: Vec<String> = files.iter().map(|file| applied(file)).collect();
-        self.process().says_all(&lines);
+        self.process().wait_for_logs(&lines);
     }
 
     fn has_applied(&self, file: &str) -> bool {
@@ -79,10 +79,10 @@ impl Peer {
     }
 
     /// Submits changes and waits until the peer has persisted them.
-    async fn takes(&self, files: &[String]) {
-        let mut client = Stranger::client(self.addr).await;
-        client.submits(files).await;
-        client.is_accepted(files.len()).await;
+    async fn submit(&self, files: &[String]) {
+        let mut client = PeerClient::client(self.addr).await;
+        client.submit(files).await;
+        client.wait_for_accepted(files.len()).await;
     }
 }
 
@@ -91,7 +91,7 @@ fn overlay() -> Vec<Peer> {
     let first = Peer::start(None, &[]);
     let others: Vec<Peer> = (1..PEERS).map(|_| Peer::start(Some(&first), &[])).collect();
     for peer in &others {
-        peer.process().says(Line::Connected(first.addr));
+        peer.process().wait_for_log(Line::Connected(first.addr));
     }
     std::iter::once(first).chain(others).collect()
 }
@@ -102,12 +102,12 @@ fn files(about: &str) -> Vec<String> {
 }
 
 /// Waits until all peers have the same catalogue fingerprint.
-async fn agree(peers: &[Peer]) {
-    let end = Instant::now() + PATIENCE;
+async fn wait_for_convergence(peers: &[Peer]) {
+    let end = Instant::now() + TIMEOUT;
     loop {
         let mut catalogues = Vec::new();
         for peer in peers {
-            catalogues.push(Stranger::client(peer.addr).await.hears_the_catalogue().await);
+            catalogues.push(PeerClient::client(peer.addr).await.catalogue_fingerprint().await);
         }
         if catalogues.windows(2).all(|pair| pair[0] == pair[1]) {
             return;
@@ -122,36 +122,36 @@ async fn killed_peers_do_not_block_others_and_catch_up() {
     let mut peers = overlay();
     let (before, meanwhile, after) = (files("before"), files("meanwhile"), files("after"));
     let killed = [2, 4];
-    peers[0].takes(&before).await;
+    peers[0].submit(&before).await;
     for peer in &peers {
-        peer.applies(&before);
+        peer.wait_for_updates(&before);
     }
-    for place in killed {
+    for index in killed {
         // Accepting this marker also persists all earlier updates.
-        peers[place].takes(&[format!("mark-{place}")]).await;
+        peers[index].submit(&[format!("mark-{index}")]).await;
     }
-    let names = killed.map(|place| peers[place].name());
+    let names = killed.map(|index| peers[index].name());
 
-    let mut client = Stranger::client(peers[0].addr).await;
-    client.submits(&meanwhile).await;
-    for place in killed {
-        peers[place].kill();
+    let mut client = PeerClient::client(peers[0].addr).await;
+    client.submit(&meanwhile).await;
+    for index in killed {
+        peers[index].kill();
     }
-    client.is_accepted(CHANGES).await;
-    peers[0].takes(&after).await;
-    for place in [0, 1, 3, 5] {
-        peers[place].applies(&meanwhile);
-        peers[place].applies(&after);
+    client.wait_for_accepted(CHANGES).await;
+    peers[0].submit(&after).await;
+    for index in [0, 1, 3, 5] {
+        peers[index].wait_for_updates(&meanwhile);
+        peers[index].wait_for_updates(&after);
     }
 
-    for place in killed {
-        peers[place].restart();
-        peers[place].applies(&after);
+    for index in killed {
+        peers[index].restart();
+        peers[index].wait_for_updates(&after);
     }
-    agree(&peers).await;
-    assert_eq!(killed.map(|place| peers[place].name()), names, "peer IDs must survive a restart");
-    for place in killed {
-        let again = before.iter().find(|file| peers[place].has_applied(file));
+    wait_for_convergence(&peers).await;
+    assert_eq!(killed.map(|index| peers[index].name()), names, "peer IDs must survive a restart");
+    for index in killed {
+        let again = before.iter().find(|file| peers[index].has_applied(file));
         assert_eq!(again, None, "a persisted update was applied again");
     }
 }
@@ -161,74 +161,74 @@ async fn frozen_peer_does_not_block_others_and_catches_up() {
     let peers = overlay();
     let (frozen, others) = peers.split_last().unwrap();
     let (before, meanwhile) = (files("before"), files("meanwhile"));
-    others[0].takes(&before).await;
-    frozen.applies(&before);
+    others[0].submit(&before).await;
+    frozen.wait_for_updates(&before);
     let name = frozen.name();
 
     frozen.process().freeze();
     let stopped = Instant::now();
-    others[0].takes(&meanwhile).await;
+    others[0].submit(&meanwhile).await;
     for peer in others {
-        peer.applies(&meanwhile);
+        peer.wait_for_updates(&meanwhile);
     }
     let mut lost = 0;
     for peer in others {
         let links = peer.process().count(Line::Connected(frozen.addr));
         let left = LOST_WITHIN.saturating_sub(stopped.elapsed());
-        peer.process().says_times(Line::Lost(&name, frozen.addr, ""), links, left);
+        peer.process().wait_for_log_count(Line::Lost(&name, frozen.addr, ""), links, left);
         lost += links;
     }
     assert!(lost > 0, "the frozen peer had no neighbours");
     assert!(!frozen.has_applied(&meanwhile[0]));
 
     frozen.process().thaw();
-    frozen.applies(&meanwhile);
-    agree(&peers).await;
+    frozen.wait_for_updates(&meanwhile);
+    wait_for_convergence(&peers).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_peer_joins_after_the_first_peer_is_gone() {
     let mut peers = overlay();
     let (before, after) = (files("before"), files("after"));
-    peers[0].takes(&before).await;
+    peers[0].submit(&before).await;
     for peer in &peers {
-        peer.applies(&before);
+        peer.wait_for_updates(&before);
     }
     let mut first = peers.remove(0);
     first.kill();
     let newcomer = Peer::start(Some(&peers[2]), &["--inject", "hello-world:1"]);
-    newcomer.applies(&before);
+    newcomer.wait_for_updates(&before);
     for peer in &peers {
-        peer.applies(&["hello-world".to_owned()]);
+        peer.wait_for_updates(&["hello-world".to_owned()]);
     }
-    newcomer.takes(&after).await;
+    newcomer.submit(&after).await;
     peers.push(newcomer);
     for peer in &peers {
-        peer.applies(&after);
+        peer.wait_for_updates(&after);
     }
-    agree(&peers).await;
+    wait_for_convergence(&peers).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_input_is_logged_and_counted() {
     let peer = Peer::start(None, &[]);
-    let mut stranger = Stranger::connect(peer.addr).await;
+    let mut stranger = PeerClient::connect(peer.addr).await;
     stranger.write(&[0xff; 64]).await;
-    let line = peer.process().says(Line::Refused(stranger.addr(), "bad frame: "));
+    let line = peer.process().wait_for_log(Line::Refused(stranger.addr(), "bad frame: "));
     assert!(line.contains("offences=1"), "{line}");
-    let mut original = Stranger::connect(peer.addr).await;
-    original.write(b"{\"type\": \n").await;
-    let line = peer.process().says(Line::Refused(original.addr(), "bad line: "));
+    let mut legacy = PeerClient::connect(peer.addr).await;
+    legacy.write(b"{\"type\": \n").await;
+    let line = peer.process().wait_for_log(Line::Refused(legacy.addr(), "bad line: "));
     assert!(line.contains("offences=2"), "{line}");
-    let mut client = Stranger::client(peer.addr).await;
+    let mut client = PeerClient::client(peer.addr).await;
     client.write(&[0; 4]).await;
-    let line = peer.process().says(Line::Refused(client.addr(), "bad frame: an empty frame"));
+    let line = peer.process().wait_for_log(Line::Refused(client.addr(), "bad frame: an empty frame"));
     assert!(line.contains("offences=3"), "{line}");
-    peer.takes(&files("after")).await;
+    peer.submit(&files("after")).await;
 }
 
 /// Sends one event from 127.0.0.2 and disconnects, like the legacy bridge.
-async fn bring(to: SocketAddr, file: &str) {
+async fn send_legacy_event(to: SocketAddr, file: &str) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((Ipv4Addr::new(127, 0, 0, 2), 0).into()).unwrap();
     let mut stream = socket.connect(to).await.unwrap();
@@ -240,16 +240,16 @@ async fn bring(to: SocketAddr, file: &str) {
 async fn bursts_of_single_event_connections_lose_nothing() {
     let peer = Peer::start(None, &[]);
     for number in 0..500 {
-        bring(peer.addr, &format!("quick-{number}")).await;
+        send_legacy_event(peer.addr, &format!("quick-{number}")).await;
     }
-    peer.process().says_times("[P2P] event applied quick-", 500, PATIENCE);
+    peer.process().wait_for_log_count("[P2P] event applied quick-", 500, TIMEOUT);
     peer.process().freeze();
     for number in 0..300 {
-        bring(peer.addr, &format!("waiting-{number}")).await;
+        send_legacy_event(peer.addr, &format!("waiting-{number}")).await;
     }
-    tokio::time::sleep(STOP).await;
+    tokio::time::sleep(FREEZE_TIME).await;
     peer.process().thaw();
-    peer.process().says_times("[P2P] event applied waiting-", 300, PATIENCE);
+    peer.process().wait_for_log_count("[P2P] event applied waiting-", 300, TIMEOUT);
     assert_eq!(peer.process().count("refused"), 0);
 }
 
@@ -257,18 +257,18 @@ async fn bursts_of_single_event_connections_lose_nothing() {
 async fn legacy_lines_are_parsed_leniently_and_errors_are_logged() {
     let peer = Peer::start(None, &[]);
     let mut stream = TcpStream::connect(peer.addr).await.unwrap();
-    let said = concat!(
+    let lines = concat!(
         "  {\"type\": \"event\", \"file_id\": \"spaces\", \"version\": 1.0}\n",
         "{\"type\": \"event\", \"file_id\": \"\", \"version\": 1}\n\n",
         "{\"type\": \"state\", \"files\": {\"state\": \"1\"}}\n",
         "{\"type\": \"event\", \"file_id\": \"no-end\", \"version\": \"1\"}",
     );
-    stream.write_all(said.as_bytes()).await.unwrap();
+    stream.write_all(lines.as_bytes()).await.unwrap();
     drop(stream);
     for file in ["spaces", "state", "no-end"] {
-        peer.applies(&[file.to_owned()]);
+        peer.wait_for_updates(&[file.to_owned()]);
     }
-    let line = peer.process().says("[P2P] not understood: 127.0.0.1: no usable \"file_id\" in a line");
+    let line = peer.process().wait_for_log("[P2P] not understood: 127.0.0.1: no usable \"file_id\" in a line");
     assert!(line.contains("lines=1"), "{line}");
 }
 
@@ -277,7 +277,7 @@ async fn mixing_up_http_and_peer_ports_is_diagnosed() {
     let peer = Peer::start(None, &[]);
     let mut browser = TcpStream::connect(peer.addr).await.unwrap();
     browser.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
-    peer.process().says("bad frame: this is HTTP: is this the API's address?");
+    peer.process().wait_for_log("bad frame: this is HTTP: is this the API's address?");
 
     let api = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let lost = Peer::start(None, &["--peer", &api.local_addr().unwrap().to_string()]);
@@ -285,7 +285,7 @@ async fn mixing_up_http_and_peer_ports_is_diagnosed() {
     stream.read_u8().await.unwrap();
     stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
     let text = "[P2P] can't join through 127.0.0.1:";
-    let line = lost.process().says(text);
+    let line = lost.process().wait_for_log(text);
     assert!(line.contains("this is HTTP: is this the API's address?"), "{line}");
 }
 
@@ -301,10 +301,10 @@ async fn each_join_failure_is_logged_once_on_both_sides() {
         format!("[P2P] can't join through {nowhere}: Connection refused"),
         "[P2P] can't join through no.such.invalid:1: no.such.invalid can't be looked up".to_owned(),
     ];
-    lost.process().says_all(&reasons);
-    strict.process().says("cluster \"another\"; this peer is in \"grapevine\"");
+    lost.process().wait_for_logs(&reasons);
+    strict.process().wait_for_log("cluster \"another\"; this peer is in \"grapevine\"");
     // The condition is raised after ten seconds of failed attempts.
-    lost.process().says("peer without neighbours: peer ");
+    lost.process().wait_for_log("peer without neighbours: peer ");
     for reason in &reasons {
         assert_eq!(lost.process().count(reason), 1, "{reason}");
     }
@@ -314,15 +314,15 @@ async fn each_join_failure_is_logged_once_on_both_sides() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_include_advertised_and_lost_neighbour_addresses() {
     let [port] = free_ports();
-    let words = ["peer", "--host", "127.0.0.3", "--port", &port.to_string(), "--advertise", "127.0.0.1:9"];
-    let hidden = Process::start(&words);
-    hidden.says(format!("[P2P] listening 127.0.0.3:{port}, known as 127.0.0.1:9"));
+    let args = ["peer", "--host", "127.0.0.3", "--port", &port.to_string(), "--advertise", "127.0.0.1:9"];
+    let hidden = Process::start(&args);
+    hidden.wait_for_log(format!("[P2P] listening 127.0.0.3:{port}, known as 127.0.0.1:9"));
     let mut first = Peer::start(None, &[]);
     let second = Peer::start(Some(&first), &[]);
-    second.process().says(format!("[P2P] connected {}", first.addr));
+    second.process().wait_for_log(format!("[P2P] connected {}", first.addr));
     let name = first.name();
     first.kill();
-    second.process().says(format!("[P2P] lost neighbour {name} at {}: ", first.addr));
+    second.process().wait_for_log(format!("[P2P] lost neighbour {name} at {}: ", first.addr));
 }
 
 fn copy(from: &TempDir) -> TempDir {
@@ -336,26 +336,26 @@ fn copy(from: &TempDir) -> TempDir {
 async fn copied_data_directory_needs_a_new_identity() {
     let other = Peer::start(None, &[]);
     let mut first = Peer::start(Some(&other), &["--inject", "kept:1"]);
-    other.applies(&["kept".to_owned()]);
-    first.takes(&["mark".to_owned()]).await;
+    other.wait_for_updates(&["kept".to_owned()]);
+    first.submit(&["mark".to_owned()]).await;
     first.kill();
     let dir = copy(&first.dir);
     first.restart();
-    first.process().says("[P2P] connected");
+    first.process().wait_for_log("[P2P] connected");
     let [port] = free_ports();
     let (port, path, contact) = (port.to_string(), dir.path().to_str().unwrap(), other.addr.to_string());
-    let words = ["peer", "--port", &port, "--data-dir", path, "--peer", &contact];
-    let twin = Process::start(&words);
-    twin.says(
+    let args = ["peer", "--port", &port, "--data-dir", path, "--peer", &contact];
+    let duplicate = Process::start(&args);
+    duplicate.wait_for_log(
         "has the same identity: was its data directory copied? Stop one of them. Started once with --new-identity",
     );
-    first.process().says(format!("[P2P] the peer at 127.0.0.1:{port} has this one's identity"));
+    first.process().wait_for_log(format!("[P2P] the peer at 127.0.0.1:{port} has this one's identity"));
     assert_eq!(first.process().count("[P2P] lost neighbour"), 0, "the older peer must keep its links");
-    twin.kill();
-    let cured = Process::start(&[&words[..], &["--new-identity"]].concat());
-    cured.says("[P2P] connected");
-    let mut client = Stranger::client(SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()))).await;
-    assert_eq!(client.hears_the_catalogue().await.count, 2, "the catalogue must survive --new-identity");
+    duplicate.kill();
+    let cured = Process::start(&[&args[..], &["--new-identity"]].concat());
+    cured.wait_for_log("[P2P] connected");
+    let mut client = PeerClient::client(SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()))).await;
+    assert_eq!(client.catalogue_fingerprint().await.count, 2, "the catalogue must survive --new-identity");
     assert_eq!(cured.count("same identity"), 0);
 }
 
@@ -364,10 +364,10 @@ async fn peer_logs_its_counters_on_shutdown() {
     let other = Peer::start(None, &["--inject", "f:1", "--inject", "g:1"]);
     let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--peer", &other.addr.to_string()]);
-    peer.says(applied("f"));
-    peer.says(applied("g"));
-    let (_, said) = peer.stop();
-    let counted = said.iter().find(|line| line.contains("[P2P] counted ")).unwrap();
+    peer.wait_for_log(applied("f"));
+    peer.wait_for_log(applied("g"));
+    let (_, lines) = peer.stop();
+    let counted = lines.iter().find(|line| line.contains("[P2P] counted ")).unwrap();
     for part in ["applied 2, ", "received.news 2", "neighbour_up 1", "closed.leaving 1"] {
         assert!(counted.contains(part), "{counted}");
     }

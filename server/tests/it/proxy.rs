@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use crate::support::app::{App, PATIENCE, eventually, form};
+use crate::support::app::{App, TIMEOUT, eventually, form};
 use crate::support::browser::Browser;
 use crate::support::nginx::Nginx;
 use crate::support::ports::free_ports;
@@ -29,38 +29,40 @@ const PATH: &str = "/grapevine";
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A server behind two nginx sites: one forwards the base path and the other strips it.
-struct Front {
+struct ProxiedServer {
     client: Client,
-    passes: String,
-    cuts: String,
+    forwarding_site: String,
+    stripping_site: String,
     dir: TempDir,
     _nginx: Nginx,
     _server: Process,
 }
 
-impl Front {
+impl ProxiedServer {
     async fn start() -> Self {
-        let (dir, [port, passes, cuts]) = (tempfile::tempdir().unwrap(), free_ports());
+        let (dir, [port, forwarding_site, stripping_site]) = (tempfile::tempdir().unwrap(), free_ports());
         let data = dir.path().join("data").display().to_string();
-        let place = ["serve", "--port", &port.to_string(), "--peers", "1", "--peer-port", "0", "--data-dir", &data];
-        let server = Process::start(&[&place[..], &["--allowed-host", NAME, "--base-path", PATH]].concat());
-        server.says(Line::Ready(None));
-        let (map, site) = documented();
+        let base_args = ["serve", "--port", &port.to_string(), "--peers", "1", "--peer-port", "0", "--data-dir", &data];
+        let server = Process::start(&[&base_args[..], &["--allowed-host", NAME, "--base-path", PATH]].concat());
+        server.wait_for_log(Line::Ready(None));
+        let (map, site) = documented_config();
         let read_timeout = format!("proxy_read_timeout {}s;", READ_TIMEOUT.as_secs());
         let site = |listen: u16, end: &str| {
             site.replace("listen 8080;", &format!("listen 127.0.0.1:{listen};"))
                 .replace("http://127.0.0.1:8000;", &format!("http://127.0.0.1:{port}{end};"))
                 .replace("proxy_read_timeout 60s;", &read_timeout)
         };
-        let nginx = Nginx::start(&format!("{map}{}{}", site(passes, ""), site(cuts, "/")), cuts).await;
+        let nginx =
+            Nginx::start(&format!("{map}{}{}", site(forwarding_site, ""), site(stripping_site, "/")), stripping_site)
+                .await;
         let client = Client::builder()
             .redirect(reqwest::redirect::Policy::none())
             .resolve(NAME, SocketAddr::from(([127, 0, 0, 1], 0))) // the port comes from the URL
-            .timeout(PATIENCE)
+            .timeout(TIMEOUT)
             .build()
             .unwrap();
-        let [passes, cuts] = [passes, cuts].map(|port| format!("{NAME}:{port}"));
-        Self { client, passes, cuts, dir, _nginx: nginx, _server: server }
+        let [forwarding_site, stripping_site] = [forwarding_site, stripping_site].map(|port| format!("{NAME}:{port}"));
+        Self { client, forwarding_site, stripping_site, dir, _nginx: nginx, _server: server }
     }
 
     /// Builds a request as the dashboard served from `site` would.
@@ -81,7 +83,7 @@ impl Front {
 }
 
 /// Extracts the nginx `map` and `server` blocks from docs/PROXY.md.
-fn documented() -> (String, String) {
+fn documented_config() -> (String, String) {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/PROXY.md");
     let page = std::fs::read_to_string(page).unwrap();
     let (_, rest) = page.split_once("```nginx\n").unwrap();
@@ -90,14 +92,14 @@ fn documented() -> (String, String) {
     (map.to_owned(), format!("\nserver {{{server}"))
 }
 
-fn location(answer: &Response) -> &str {
-    answer.headers()["location"].to_str().unwrap()
+fn location(response: &Response) -> &str {
+    response.headers()["location"].to_str().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxy_may_strip_or_forward_the_base_path() {
-    let front = Front::start().await;
-    for site in [&front.passes, &front.cuts] {
+    let front = ProxiedServer::start().await;
+    for site in [&front.forwarding_site, &front.stripping_site] {
         assert_eq!(location(&front.get(site, PATH).await), "/grapevine/");
         assert_eq!(location(&front.get(site, "/grapevine/").await), "/grapevine/ui/");
         assert_eq!(front.get(site, "/grapevine/ui/").await.status(), 200);
@@ -112,7 +114,7 @@ async fn proxy_may_strip_or_forward_the_base_path() {
         let address = site.replace(NAME, "127.0.0.1");
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
         let (mut stream, _) = tokio_tungstenite::client_async(stream, socket).await.unwrap();
-        let snapshot = timeout(PATIENCE, stream.next()).await.unwrap().unwrap().unwrap();
+        let snapshot = timeout(TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap();
         assert!(snapshot.to_text().unwrap().contains("snapshot"));
     }
 }
@@ -120,13 +122,13 @@ async fn proxy_may_strip_or_forward_the_base_path() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_upload_is_streamed_through_the_proxy() {
     const PIECE: usize = 1 << 20;
-    let front = Front::start().await;
+    let front = ProxiedServer::start().await;
     let (pieces, mut feed) = mpsc::channel::<Vec<u8>>(1);
     let body = Body::wrap_stream(stream::poll_fn(move |context| {
         feed.poll_recv(context).map(|piece| piece.map(Ok::<_, std::io::Error>))
     }));
     let form = Form::new().part("uploaded", Part::stream(body).file_name("large"));
-    let upload = front.call(&front.passes, Method::POST, "/grapevine/files").multipart(form);
+    let upload = front.call(&front.forwarding_site, Method::POST, "/grapevine/files").multipart(form);
     let arriving = || front.arriving();
     let send = async move {
         // Exceed nginx's default body limit of 1 MiB.
@@ -138,59 +140,59 @@ async fn large_upload_is_streamed_through_the_proxy() {
         })
         .await;
     };
-    let (answer, ()) = tokio::join!(upload.send(), send);
-    let answer = answer.unwrap();
-    assert_eq!(answer.status(), 201);
-    assert_eq!(answer.json::<Value>().await.unwrap()["size_bytes"], 4 * PIECE);
+    let (response, ()) = tokio::join!(upload.send(), send);
+    let response = response.unwrap();
+    assert_eq!(response.status(), 201);
+    assert_eq!(response.json::<Value>().await.unwrap()["size_bytes"], 4 * PIECE);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_websocket_outlives_the_proxy_timeout() {
-    let front = Front::start().await;
-    let address = front.passes.replace(NAME, "127.0.0.1");
+    let front = ProxiedServer::start().await;
+    let address = front.forwarding_site.replace(NAME, "127.0.0.1");
     let (mut stream, _) = connect_async(format!("ws://{address}/grapevine/ws")).await.unwrap();
     let begun = Instant::now();
     while begun.elapsed() < READ_TIMEOUT * 2 {
-        let message = timeout(PATIENCE, stream.next()).await.unwrap();
+        let message = timeout(TIMEOUT, stream.next()).await.unwrap();
         assert!(matches!(message, Some(Ok(ref message)) if !message.is_close()), "the stream closed: {message:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_and_api_docs_work_under_a_base_path() {
-    let front = Front::start().await;
-    let site = front.cuts.replace(NAME, "127.0.0.1");
+    let front = ProxiedServer::start().await;
+    let site = front.stripping_site.replace(NAME, "127.0.0.1");
     let browser = Browser::open(&format!("http://{site}/grapevine/")).await;
-    browser.sees("connection", "Connected").await;
-    browser.counts("[data-testid='peer-row'][data-state='up']", 1).await;
+    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 1).await;
 
     let (sent, saved) = (front.dir.path().join("song.txt"), front.dir.path().join("saved"));
     std::fs::write(&sent, "heard it through the grapevine").unwrap();
-    browser.chooses("[data-testid='upload-input']", &sent).await;
-    browser.goes_to("files").await;
-    browser.sees("file-row", "song.txt").await;
-    browser.commands("Browser.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": saved})).await;
-    browser.clicks("[data-testid='file-row'] [popovertarget]").await;
-    browser.clicks("[data-testid='file-row'] button[aria-label^='Download']").await;
+    browser.select_file("[data-testid='upload-input']", &sent).await;
+    browser.open_view("files").await;
+    browser.wait_for_text("file-row", "song.txt").await;
+    browser.devtools("Browser.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": saved})).await;
+    browser.click("[data-testid='file-row'] [popovertarget]").await;
+    browser.click("[data-testid='file-row'] button[aria-label^='Download']").await;
     eventually("the file is downloaded", async || {
         std::fs::read_to_string(saved.join("song.txt")).is_ok_and(|text| text == "heard it through the grapevine")
     })
     .await;
 
-    browser.runs("setTimeout(() => location.assign('../docs/')); return true").await.unwrap();
-    browser.finds("#operations-files-files_upload").await;
-    browser.is_so(&format!("return document.querySelector('.servers select').value === '{PATH}'")).await;
+    browser.eval("setTimeout(() => location.assign('../docs/')); return true").await.unwrap();
+    browser.find("#operations-files-files_upload").await;
+    browser.wait_until(&format!("return document.querySelector('.servers select').value === '{PATH}'")).await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
 
 #[tokio::test]
 async fn generated_urls_include_the_base_path() {
     let app = App::start_under(PATH).await;
-    let by_alice = |method, path: &str| app.by("alice", method, path);
+    let by_alice = |method, path: &str| app.request_as("alice", method, path);
     for prefix in ["", PATH] {
         for (path, to) in [("/", "/grapevine/ui/"), ("/ui", "/grapevine/ui/"), ("/docs", "/grapevine/docs/")] {
-            let answer = by_alice(Method::GET, &format!("{prefix}{path}")).send().await.unwrap();
-            assert_eq!(location(&answer), to, "{prefix}{path}");
+            let response = by_alice(Method::GET, &format!("{prefix}{path}")).send().await.unwrap();
+            assert_eq!(location(&response), to, "{prefix}{path}");
         }
         let upload = by_alice(Method::POST, &format!("{prefix}/files")).multipart(form("uploaded", "a", "x"));
         assert!(location(&upload.send().await.unwrap()).starts_with("/grapevine/files/"));
@@ -216,22 +218,22 @@ async fn forwarded_headers_are_ignored() {
             .header("x-forwarded-proto", "https")
             .header("x-forwarded-prefix", "/elsewhere")
     };
-    let upload = app.by("alice", Method::POST, "/files").multipart(form("uploaded", "a", "x"));
+    let upload = app.request_as("alice", Method::POST, "/files").multipart(form("uploaded", "a", "x"));
     let upload = forwarded(upload).send().await.unwrap();
     assert!(location(&upload).starts_with("/files/"), "{}", location(&upload));
-    let foreign = app.by("alice", Method::POST, "/peers").header("origin", "https://evil.example");
+    let foreign = app.request_as("alice", Method::POST, "/peers").header("origin", "https://evil.example");
     assert_eq!(forwarded(foreign).send().await.unwrap().status(), 403);
 }
 
 #[test]
 fn base_path_that_shadows_a_route_is_rejected() {
     for path in ["/files", "/files/x", "/ui", "/docs/", "/lab", "/openapi.json"] {
-        assert!(server::http::path_like(&path.parse().unwrap()).is_some(), "{path}");
+        assert!(server::http::conflicting_route(&path.parse().unwrap()).is_some(), "{path}");
     }
-    assert_eq!(server::http::path_like(&"/grapevine/files".parse().unwrap()), None);
+    assert_eq!(server::http::conflicting_route(&"/grapevine/files".parse().unwrap()), None);
     let refused = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(["serve", "--base-path", "/files"]).output();
     let refused = refused.unwrap();
     assert_eq!(refused.status.code(), Some(2));
-    let said = String::from_utf8(refused.stderr).unwrap();
-    assert!(said.lines().count() == 1 && said.contains("can't be told from the server's own /files"), "{said}");
+    let output = String::from_utf8(refused.stderr).unwrap();
+    assert!(output.lines().count() == 1 && output.contains("can't be told from the server's own /files"), "{output}");
 }

@@ -101,8 +101,8 @@ impl Machine {
 
     /// Starts a long-running command and waits until it logs `ready`.
     fn start(&self, command: &str, ready: &str) -> Process {
-        let process = Process::start_by(self.bash(), &[&format!("exec {command}")]);
-        process.says(ready);
+        let process = Process::start_via(self.bash(), &[&format!("exec {command}")]);
+        process.wait_for_log(ready);
         process
     }
 
@@ -124,7 +124,7 @@ async fn quick_start_exports_an_upload() {
     machine.run(&test);
     let server = machine.serve(api, local);
     machine.run(&upload);
-    server.says(HOLDS);
+    server.wait_for_log(HOLDS);
     let _peer = machine.start(&export, HOLDS);
     machine.wait_for_file("machine-files/alice/README.md", &machine.read("README.md")).await;
 }
@@ -194,14 +194,14 @@ async fn rabbitmq_walkthrough_reaches_every_peer() {
 
     let _server = machine.start(&serve, READY);
     let peers: Vec<Process> = peers.lines().map(|command| machine.start(command, LISTENING)).collect();
-    peers[2].says(Line::Learned(loopback(first)));
+    peers[2].wait_for_log(Line::Learned(loopback(first)));
     let bridge = machine.start(&bridge, "[Bridge]");
     let response = machine.run(&upload);
     let file: FileOut = serde_json::from_str(response.lines().last().unwrap()).unwrap();
-    bridge.says(forwarded(&file.id));
+    bridge.wait_for_log(forwarded(&file.id));
     machine.run(&legacy);
     for peer in &peers {
-        peer.says_all(&[applied("track_a"), applied(&file.id), applied("track_b")]);
+        peer.wait_for_logs(&[applied("track_a"), applied(&file.id), applied("track_b")]);
     }
 }
 
@@ -212,7 +212,7 @@ async fn configuration_file_starts_a_server_and_a_peer() {
     fs::write(machine.path("grapevine.toml"), file).unwrap();
     let (serve, peer) = commands.split_once('\n').unwrap();
     let server = machine.start(&format!("{serve} --peer-port {local}"), READY);
-    assert!(server.says(READY).starts_with('{'), "expected JSON logs");
+    assert!(server.wait_for_log(READY).starts_with('{'), "expected JSON logs");
     let _peer = machine.start(peer, LISTENING);
     machine.run(&format!("curl -s localhost:{api}/files -H 'X-User-Id: alice' -F uploaded=@README.md"));
     machine.wait_for_file("files/alice/README.md", &machine.read("README.md")).await;
@@ -239,7 +239,7 @@ fn dashboard_examples_run() {
     machine.run(&simulate);
     let _server = machine.serve(0, local);
     let peer = machine.start(&peer, READY);
-    peer.says(Line::Connected(loopback(local)));
+    peer.wait_for_log(Line::Connected(loopback(local)));
     machine.run(&format!("curl -s http://127.0.0.1:{ui}/ui/"));
 }
 

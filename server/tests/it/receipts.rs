@@ -19,50 +19,53 @@ async fn receipts_verify_unless_tampered_or_from_another_cluster() {
     let (dir, [port]) = (member(&server, Role::Peer).await, free_ports());
     let file = upload(&server, "plan.txt", b"plan").await;
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
-    peer.says(Line::Holds(&file.id.parse().unwrap(), Version(1)));
-    let asked = async || server.get::<ReceiptsOut>(&format!("/files/{}/receipts", file.id)).await;
-    eventually("the origin, local and remote peers have signed", async || asked().await.receipts.len() == 3).await;
-    let told = asked().await;
-    assert_eq!((told.version, told.asked, told.silent), (1, 3, 0));
+    peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
+    let fetch = async || server.get::<ReceiptsOut>(&format!("/files/{}/receipts", file.id)).await;
+    eventually("the origin, local and remote peers have signed", async || fetch().await.receipts.len() == 3).await;
+    let issued = fetch().await;
+    assert_eq!((issued.version, issued.asked, issued.silent), (1, 3, 0));
 
     let (receipts, plan, other) =
         (dir.path().join("receipts.json"), dir.path().join("plan.txt"), dir.path().join("other.txt"));
     std::fs::write(&plan, "plan").unwrap();
     std::fs::write(&other, "plot").unwrap();
-    let verify = |told: &ReceiptsOut, file: &Path, data_dir: &Path| {
-        std::fs::write(&receipts, serde_json::to_vec(told).unwrap()).unwrap();
+    let verify = |issued: &ReceiptsOut, file: &Path, data_dir: &Path| {
+        std::fs::write(&receipts, serde_json::to_vec(issued).unwrap()).unwrap();
         let [receipts, file, data_dir] = [&receipts, file, data_dir].map(|path| path.to_str().unwrap());
         run(&["verify", receipts, "--file", file, "--data-dir", data_dir])
     };
-    let (code, said) = verify(&told, &plan, dir.path());
-    assert!(code == 0 && said.matches(" held 4 bytes with the BLAKE3 hash ").count() == 3, "{said}");
-    let (code, said) = verify(&told, &other, dir.path());
-    assert!(code == 1 && said.contains("which are other bytes") && said.contains("0 of 3 receipts are good"), "{said}");
+    let (code, output) = verify(&issued, &plan, dir.path());
+    assert!(code == 0 && output.matches(" held 4 bytes with the BLAKE3 hash ").count() == 3, "{output}");
+    let (code, output) = verify(&issued, &other, dir.path());
+    assert!(
+        code == 1 && output.contains("which are other bytes") && output.contains("0 of 3 receipts are good"),
+        "{output}"
+    );
 
     let (plan_is_none, dir_of) = (["verify", plan.to_str().unwrap(), "--data-dir", path(&dir)], path(&dir));
     assert_eq!([run(&plan_is_none).0, run(&["verify", "nowhere.json", "--data-dir", dir_of]).0], [2, 2]);
 
     // Alter the signature at the end of one receipt, and truncate another.
-    let mut changed = told.clone();
-    let (place, digit) = (changed.receipts[0].len() - 20, &mut changed.receipts[0]);
-    let another = if &digit[place..=place] == "A" { "B" } else { "A" };
-    digit.replace_range(place..=place, another);
+    let mut changed = issued.clone();
+    let (index, digit) = (changed.receipts[0].len() - 20, &mut changed.receipts[0]);
+    let another = if &digit[index..=index] == "A" { "B" } else { "A" };
+    digit.replace_range(index..=index, another);
     changed.receipts[1].truncate(100);
-    let (code, said) = verify(&changed, &plan, dir.path());
-    assert!(code == 1 && said.contains("its signature is wrong") && said.contains("not a whole one"), "{said}");
-    let (code, said) = verify(&told, &plan, first_member().dir());
-    assert!(code == 1 && said.matches("belongs to another cluster").count() == 3, "{said}");
+    let (code, output) = verify(&changed, &plan, dir.path());
+    assert!(code == 1 && output.contains("its signature is wrong") && output.contains("not a whole one"), "{output}");
+    let (code, output) = verify(&issued, &plan, first_member().dir());
+    assert!(code == 1 && output.matches("belongs to another cluster").count() == 3, "{output}");
 
     let machine = run(&["status", "--json", "--data-dir", path(&dir)]).1;
     let machine = serde_json::from_str::<shared::wire::joining::Status>(&machine).unwrap().machine.to_string();
     assert_eq!(run(&["revoke", &machine, "--data-dir", server.dir().to_str().unwrap()]).0, 0);
-    let (code, said) = verify(&told, &plan, server.dir());
-    assert!(code == 0 && said.matches("(revoked since)").count() == 1, "{said}");
+    let (code, output) = verify(&issued, &plan, server.dir());
+    assert!(code == 0 && output.matches("(revoked since)").count() == 1, "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_require_a_cluster() {
     let server = Server::start(1, &[]);
     let file = upload(&server, "plan.txt", b"plan").await;
-    assert_problem(server.call(&format!("/files/{}/receipts", file.id)).await, 409, "conflict").await;
+    assert_problem(server.get_response(&format!("/files/{}/receipts", file.id)).await, 409, "conflict").await;
 }

@@ -14,22 +14,22 @@ use crate::support::app::eventually;
 use crate::support::browser::Browser;
 
 async fn recover(server: &Server, query: &str) -> RecoverOut {
-    let answer = server.post(&format!("/recover{query}")).await;
-    assert_eq!(answer.status(), StatusCode::OK, "{}", answer.text().await.unwrap());
-    answer.json().await.unwrap()
+    let response = server.post(&format!("/recover{query}")).await;
+    assert_eq!(response.status(), StatusCode::OK, "{}", response.text().await.unwrap());
+    response.json().await.unwrap()
 }
 
 /// Waits until a peer other than the origin peer holds the whole file.
 async fn held_by_others(server: &Server, file: &FileOut) {
     eventually("another peer holds the file", async || {
-        let told: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
-        told.holders.iter().filter(|holder| holder.held_bytes == file.size_bytes).count() > 1
+        let reported: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
+        reported.holders.iter().filter(|holder| holder.held_bytes == file.size_bytes).count() > 1
     })
     .await;
 }
 
 async fn is_gone(server: &Server, file: &FileOut) -> bool {
-    server.call(&format!("/files/{}/meta", file.id)).await.status() == StatusCode::NOT_FOUND
+    server.get_response(&format!("/files/{}/meta", file.id)).await.status() == StatusCode::NOT_FOUND
 }
 
 fn remove_contents(dir: &Path) {
@@ -59,24 +59,24 @@ async fn stale_catalogue_recovers_files_from_peers() {
 
     let forgotten = format!("{} (none here, v1 there)", later.id);
     eventually("CatalogueBehind is raised", async || {
-        server.is_behind().await.is_some_and(|told| told.contains(&forgotten))
+        server.catalogue_behind().await.is_some_and(|reported| reported.contains(&forgotten))
     })
     .await;
     assert!(is_gone(&server, &later).await && !is_gone(&server, &deleted).await);
 
     let browser = Browser::open(&format!("{}/ui/#files", server.url)).await;
-    browser.clicks("[data-testid='/recover']").await;
-    browser.sees("notice", "is back").await;
-    browser.finds(&format!("[data-testid='file-row'][data-file-id='{}']", later.id)).await;
-    eventually("CatalogueBehind clears", async || server.is_behind().await.is_none()).await;
+    browser.click("[data-testid='/recover']").await;
+    browser.wait_for_text("notice", "is back").await;
+    browser.find(&format!("[data-testid='file-row'][data-file-id='{}']", later.id)).await;
+    eventually("CatalogueBehind clears", async || server.catalogue_behind().await.is_none()).await;
     eventually("the new file is recovered", async || {
-        let back = server.call(&format!("/files/{}", later.id)).await;
+        let back = server.get_response(&format!("/files/{}", later.id)).await;
         back.status() == StatusCode::OK && back.headers().contains_key("repr-digest")
     })
     .await;
     assert_eq!(server.download(&later.id).await, b"later");
     eventually("the replaced file is recovered", async || {
-        server.call(&format!("/files/{}", replaced.id)).await.status().is_success()
+        server.get_response(&format!("/files/{}", replaced.id)).await.status().is_success()
     })
     .await;
     assert_eq!(server.download(&replaced.id).await, b"newer");
@@ -91,7 +91,7 @@ async fn new_server_adopts_files_of_a_lost_server() {
     let mut lost = Server::start(0, &[]);
     let peer = Peer::at(tempfile::tempdir().unwrap(), &[lost.peer_port().await], &[]);
     let file = lost.upload("README.md".to_owned(), b"hello".to_vec()).await.unwrap();
-    peer.holds(&file, b"hello");
+    peer.wait_for_file(&file, b"hello");
     lost.kill();
 
     let server = Server::start(0, &["--peer", &format!("127.0.0.1:{}", peer.port)]);
@@ -102,8 +102,10 @@ async fn new_server_adopts_files_of_a_lost_server() {
     assert_eq!(*count, 1);
     let taken = recover(&server, &format!("?origin={former}")).await;
     assert_eq!(taken.files, 1);
-    eventually("the blob is fetched", async || server.call(&format!("/files/{}", file.id)).await.status().is_success())
-        .await;
+    eventually("the blob is fetched", async || {
+        server.get_response(&format!("/files/{}", file.id)).await.status().is_success()
+    })
+    .await;
     assert_eq!(server.download(&file.id).await, b"hello");
     let refused = server.post("/recover?origin=nobody").await;
     assert_eq!(refused.status(), StatusCode::UNPROCESSABLE_ENTITY);
@@ -127,7 +129,7 @@ async fn recovery_without_local_peers_keeps_the_last_available_blob() {
     server.put(&changed.id, 1, b"two".to_vec()).await;
     server.put(&changed.id, 2, b"three".to_vec()).await;
     server.delete(&deleted.id, 1).await;
-    peer.process().says(Line::Applied(&deleted.id.parse().unwrap(), Version(2)));
+    peer.process().wait_for_log(Line::Applied(&deleted.id.parse().unwrap(), Version(2)));
     server.stop();
     fs::rename(&copy, &catalogue).unwrap();
     fs::rename(&its_copy, &bytes).unwrap();
@@ -136,19 +138,19 @@ async fn recovery_without_local_peers_keeps_the_last_available_blob() {
     fs::remove_dir_all(server.dir().join("peers")).unwrap();
     server.restart();
 
-    let told = async |file: &FileOut, ahead: &str| {
+    let reported = async |file: &FileOut, ahead: &str| {
         let line = format!("{} ({ahead})", file.id);
         eventually("CatalogueBehind is raised", async || {
-            server.is_behind().await.is_some_and(|told| told.contains(&line))
+            server.catalogue_behind().await.is_some_and(|reported| reported.contains(&line))
         })
         .await;
     };
-    told(&precious, "v1 here, v2 there").await;
-    told(&deleted, "v1 here, v2 there").await;
-    told(&changed, "v1 here, v3 there").await;
+    reported(&precious, "v1 here, v2 there").await;
+    reported(&deleted, "v1 here, v2 there").await;
+    reported(&changed, "v1 here, v3 there").await;
     server.delete(&changed.id, 1).await;
-    server.process().says(Line::Forwarded(&changed.id.parse().unwrap(), Version(4)));
+    server.process().wait_for_log(Line::Forwarded(&changed.id.parse().unwrap(), Version(4)));
     assert_eq!(recover(&server, "").await.files, 2);
-    assert!(server.is_behind().await.is_none() && is_gone(&server, &deleted).await);
+    assert!(server.catalogue_behind().await.is_none() && is_gone(&server, &deleted).await);
     assert_eq!(fs::read(bytes).unwrap(), b"precious", "the only surviving version must be kept");
 }

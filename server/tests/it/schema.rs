@@ -17,7 +17,7 @@ use shared::wire::queue::ChangeKind;
 use tempfile::TempDir;
 
 /// Timeout for closing the store.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Description, schema version and `sqlite3 grapevine.db .dump` output of each fixture.
 const CATALOGUES: [(&str, u32, &str); 5] = [
@@ -57,7 +57,7 @@ async fn text(store: &Store, file: &FileRecord) -> String {
 }
 
 /// Lists all columns and indexes in a form that is independent of SQL formatting.
-fn shape(database: &Connection) -> Vec<String> {
+fn normalized_schema(database: &Connection) -> Vec<String> {
     let select = "SELECT t.name, c.name, c.type, c.\"notnull\", ifnull(c.dflt_value, ''), c.pk, '' FROM sqlite_schema t
                   JOIN pragma_table_info(t.name) c WHERE t.type = 'table' AND t.name NOT LIKE 'sqlite_stat%'
                   UNION ALL SELECT name, '', '', 0, '', 0, ifnull(sql, '') FROM sqlite_schema WHERE type = 'index'
@@ -91,14 +91,14 @@ async fn every_schema_version_migrates_without_loss() {
         assert_eq!(events.len(), waiting, "{name}");
         store.outbox_sent(events.iter().map(|row| row.message_id).collect()).await.unwrap();
         assert_eq!(store.outbox_counts().await.unwrap(), (0, 0), "{name}");
-        store.close(LIMIT).await;
+        store.close(TIMEOUT).await;
         // The migrated schema equals a fresh one, and the catalogue reopens.
         let new = tempfile::tempdir().unwrap();
-        open(new.path()).await.unwrap().close(LIMIT).await;
-        let [came_up, made] = [&dir, &new].map(|dir| Connection::open(dir.path().join("grapevine.db")).unwrap());
-        assert_eq!([version(&came_up).unwrap(), version(&made).unwrap()], [VERSION; 2], "{name}");
-        assert_eq!(shape(&came_up), shape(&made), "{name}");
-        drop(came_up);
+        open(new.path()).await.unwrap().close(TIMEOUT).await;
+        let [migrated, fresh] = [&dir, &new].map(|dir| Connection::open(dir.path().join("grapevine.db")).unwrap());
+        assert_eq!([version(&migrated).unwrap(), version(&fresh).unwrap()], [VERSION; 2], "{name}");
+        assert_eq!(normalized_schema(&migrated), normalized_schema(&fresh), "{name}");
+        drop(migrated);
         assert_eq!(open(dir.path()).await.unwrap().list(alice(), None, 10).await.unwrap(), files, "{name}");
     }
 }
@@ -117,10 +117,10 @@ async fn failed_migration_is_rolled_back() {
     let path = dir.path().join("grapevine.db");
     // This view collides with the last object that the migration creates.
     Connection::open(&path).unwrap().execute_batch("CREATE VIEW idempotency AS SELECT 1").unwrap();
-    let before = shape(&Connection::open(&path).unwrap());
+    let before = normalized_schema(&Connection::open(&path).unwrap());
     assert!(matches!(open(dir.path()).await, Err(StoreError::Db(_))));
     let database = Connection::open(&path).unwrap();
-    assert_eq!((shape(&database), version(&database).unwrap()), (before, 0));
+    assert_eq!((normalized_schema(&database), version(&database).unwrap()), (before, 0));
     database.execute_batch("DROP VIEW idempotency").unwrap();
     drop(database);
     assert_eq!(open(dir.path()).await.unwrap().list(alice(), None, 10).await.unwrap().len(), 2);
@@ -134,12 +134,12 @@ async fn newer_schema_is_rejected_unchanged() {
     let opened = open(dir.path()).await;
     assert!(matches!(opened, Err(StoreError::NewerCatalogue { found, .. }) if found == VERSION + 1), "{opened:?}");
     let data_dir = dir.path().to_str().unwrap();
-    for words in [&["serve", "--port", "0", "--peers", "0"][..], &["fsck"], &["fsck", "--repair"]] {
+    for args in [&["serve", "--port", "0", "--peers", "0"][..], &["fsck"], &["fsck", "--repair"]] {
         let done =
-            Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words).args(["--data-dir", data_dir]).output().unwrap();
-        let said = String::from_utf8(done.stderr).unwrap();
-        let is_one_line = said.lines().count() == 1 && said.contains("was written by a newer grapevine");
-        assert!(done.status.code() == Some(2) && is_one_line, "{words:?}: {said}");
+            Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).args(["--data-dir", data_dir]).output().unwrap();
+        let output = String::from_utf8(done.stderr).unwrap();
+        let is_one_line = output.lines().count() == 1 && output.contains("was written by a newer grapevine");
+        assert!(done.status.code() == Some(2) && is_one_line, "{args:?}: {output}");
     }
     assert!(dir.path().join("contents").join(blake3::hash(b"one").to_hex().as_str()).exists());
     let database = Connection::open(dir.path().join("grapevine.db")).unwrap();
@@ -154,8 +154,8 @@ fn fsck_reads_every_version_without_migrating() {
             .args(["fsck", "--data-dir", dir.path().to_str().unwrap()])
             .output()
             .unwrap();
-        let said = String::from_utf8(done.stdout).unwrap();
-        assert!(done.status.success() && said.starts_with("3 contents were read; 0 faults"), "{name}: {said}");
+        let output = String::from_utf8(done.stdout).unwrap();
+        assert!(done.status.success() && output.starts_with("3 contents were read; 0 faults"), "{name}: {output}");
         assert_eq!(version(&Connection::open(dir.path().join("grapevine.db")).unwrap()).unwrap(), from, "{name}");
     }
 }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use server::contents::error::ContentsError;
-use server::contents::incoming::Received;
-use server::contents::outgoing::Outgoing;
+use server::contents::error::BlobError;
+use server::contents::incoming::StagedBlob;
+use server::contents::outgoing::BlobReader;
 use server::store::error::StoreError;
 use server::store::metadata::FileRecord;
 use server::store::precondition::{Precondition, Versions};
@@ -18,45 +18,47 @@ use shared::wire::queue::ChangeKind;
 use shared::wire::rest::FileOrder;
 
 use crate::support::app::eventually;
-use crate::support::place::{Folder, KEPT_VERSIONS, Place, say, to_write_to, write_and_be_killed};
+use crate::support::place::{
+    Backend, DirectoryBackend, KEPT_VERSIONS, report_ack, run_and_kill_writer, writer_backend,
+};
 
 /// Upload size limit.
 const BYTES_MAX: u64 = 1 << 20;
 /// Number of concurrent writers.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// Timeout for closing the store.
-const LIMIT: std::time::Duration = std::time::Duration::from_secs(30);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_store_meets_the_contract() {
-    check_promises::<Folder>().await;
+    check_contract::<DirectoryBackend>().await;
 }
 
-async fn check_promises<P: Place>() {
-    if let Some(place) = to_write_to::<P>() {
-        return write_for_ever(&place.open().await).await;
+async fn check_contract<P: Backend>() {
+    if let Some(backend) = writer_backend::<P>() {
+        return write_for_ever(&backend.open().await).await;
     }
-    what_is_created_is_given_back(&P::new()).await;
-    a_new_version_is_the_latest_and_former_ones_stay(&P::new()).await;
-    files_are_found_by_name_in_each_order_a_page_at_a_time(&P::new()).await;
-    a_change_whose_condition_does_not_hold_changes_nothing(&P::new()).await;
-    of_several_changes_of_one_version_one_is_made(&P::new()).await;
-    a_deleted_file_is_gone_and_its_tombstone_is_told(&P::new()).await;
-    a_content_stays_for_as_long_as_a_file_has_it(&P::new()).await;
-    the_contents_of_kept_versions_are_there_and_no_others(&P::new()).await;
-    a_share_lets_see_and_no_more(&P::new()).await;
-    every_change_has_its_event_until_the_broker_has_it(&P::new()).await;
-    the_newest_versions_are_published_again(&P::new()).await;
-    an_upload_under_a_key_is_made_once(&P::new()).await;
-    an_upload_that_comes_to_nothing_leaves_nothing(&P::new()).await;
-    a_bad_content_is_never_given_and_the_same_bytes_mend_it(&P::new()).await;
-    a_content_that_a_crash_left_alone_harms_nothing(&P::new()).await;
-    what_was_answered_is_there_after_opening_again(&P::new()).await;
-    nothing_answered_is_lost_by_a_kill(&P::new()).await;
+    created_file_round_trips(&P::new()).await;
+    replace_keeps_history(&P::new()).await;
+    search_sorts_and_paginates(&P::new()).await;
+    failed_precondition_changes_nothing(&P::new()).await;
+    one_concurrent_replace_wins(&P::new()).await;
+    delete_publishes_a_tombstone(&P::new()).await;
+    referenced_blob_is_kept(&P::new()).await;
+    only_retained_versions_keep_blobs(&P::new()).await;
+    share_is_read_only(&P::new()).await;
+    outbox_keeps_events_until_confirmed(&P::new()).await;
+    republish_queues_latest_versions(&P::new()).await;
+    idempotency_key_deduplicates_uploads(&P::new()).await;
+    aborted_upload_is_cleaned_up(&P::new()).await;
+    bad_blob_fails_until_reuploaded(&P::new()).await;
+    orphaned_blob_is_harmless(&P::new()).await;
+    state_survives_reopening(&P::new()).await;
+    acknowledged_writes_survive_sigkill(&P::new()).await;
 }
 
-async fn what_is_created_is_given_back(place: &impl Place) {
-    let store = place.open().await;
+async fn created_file_round_trips(backend: &impl Backend) {
+    let store = backend.open().await;
     let bytes: Vec<u8> = (0..700_000_u32).flat_map(u32::to_le_bytes).take(700_000).collect();
     let file = create(&store, "alice", "a", &bytes).await;
     assert_eq!((file.version, file.size_bytes, file.owner.as_str()), (Version::FIRST, 700_000, "alice"));
@@ -73,8 +75,8 @@ async fn what_is_created_is_given_back(place: &impl Place) {
     assert!(store.list(user("bob"), None, 10).await.unwrap().is_empty());
 }
 
-async fn a_new_version_is_the_latest_and_former_ones_stay(place: &impl Place) {
-    let store = place.open().await;
+async fn replace_keeps_history(backend: &impl Backend) {
+    let store = backend.open().await;
     let first = create(&store, "alice", "a", b"one").await;
     let second = replace(&store, &first, Precondition::ANY, b"two").await.unwrap();
     let third = replace(&store, &first, Precondition::ANY, b"three").await.unwrap();
@@ -95,8 +97,8 @@ async fn a_new_version_is_the_latest_and_former_ones_stay(place: &impl Place) {
     assert_eq!(store.list(user("alice"), Some(newer.id), 9).await.unwrap()[0].id, first.id);
 }
 
-async fn files_are_found_by_name_in_each_order_a_page_at_a_time(place: &impl Place) {
-    let store = place.open().await;
+async fn search_sorts_and_paginates(backend: &impl Backend) {
+    let store = backend.open().await;
     for (name, size) in [("Notes.txt", 3), ("song.ogg", 9), ("old notes", 9), ("100%", 1)] {
         create(&store, "alice", name, &vec![0; size]).await;
     }
@@ -125,46 +127,46 @@ async fn files_are_found_by_name_in_each_order_a_page_at_a_time(place: &impl Pla
     assert_eq!(rest.iter().map(|file| file.size_bytes).collect::<Vec<_>>(), [5, 3, 1]);
 }
 
-async fn a_change_whose_condition_does_not_hold_changes_nothing(place: &impl Place) {
-    let store = place.open().await;
+async fn failed_precondition_changes_nothing(backend: &impl Backend) {
+    let store = backend.open().await;
     let first = create(&store, "alice", "a", b"one").await;
-    let second = replace(&store, &first, at(1), b"two").await.unwrap();
+    let second = replace(&store, &first, if_version(1), b"two").await.unwrap();
     let events = store.outbox_counts().await.unwrap();
     let not_second = Precondition { these: Versions::Any, others: Versions::OneOf(vec![Version(2)]) };
-    for condition in [at(1), at(3), not_second] {
+    for condition in [if_version(1), if_version(3), not_second] {
         let refused = replace(&store, &first, condition.clone(), b"three").await;
         assert!(matches!(refused, Err(StoreError::VersionMismatch { current: Version(2) })), "{refused:?}");
         let refused = store.delete(first.id.clone(), user("alice"), condition).await;
         assert!(matches!(refused, Err(StoreError::VersionMismatch { current: Version(2) })), "{refused:?}");
     }
-    let new = new(&store, "b", b"three").await;
+    let new = new_content(&store, "b", b"three").await;
     let others = store.replace(first.id.clone(), user("bob"), Precondition::ANY, new).await;
     assert!(matches!(others, Err(StoreError::NotFound)), "{others:?}");
     assert_eq!(store.file(first.id.clone(), user("alice"), None).await.unwrap(), second);
     assert_eq!(store.outbox_counts().await.unwrap(), events);
-    assert!(!place.holds(hash(b"three")) && place.on_their_way() == 0);
+    assert!(!backend.has_blob(hash(b"three")) && backend.incomplete_uploads() == 0);
 }
 
-async fn of_several_changes_of_one_version_one_is_made(place: &impl Place) {
-    let store = place.open().await;
+async fn one_concurrent_replace_wins(backend: &impl Backend) {
+    let store = backend.open().await;
     let first = create(&store, "alice", "a", b"one").await;
-    let change = async |n: usize| replace(&store, &first, at(1), format!("change {n}").as_bytes()).await;
+    let change = async |n: usize| replace(&store, &first, if_version(1), format!("change {n}").as_bytes()).await;
     let changes = join_all((0..8).map(change)).await;
     let (made, refused): (Vec<_>, Vec<_>) = changes.into_iter().partition(Result::is_ok);
     assert!(refused.iter().all(|other| matches!(other, Err(StoreError::VersionMismatch { current: Version(2) }))));
     let [Ok(made)] = &made[..] else { panic!("{made:?}") };
     assert_eq!(store.file(first.id, user("alice"), None).await.unwrap(), *made);
-    assert!(place.holds(made.content.unwrap()));
-    let kept = (0..8).filter(|n| place.holds(hash(format!("change {n}").as_bytes()))).count();
+    assert!(backend.has_blob(made.content.unwrap()));
+    let kept = (0..8).filter(|n| backend.has_blob(hash(format!("change {n}").as_bytes()))).count();
     assert_eq!((kept, store.outbox_counts().await.unwrap()), (1, (2, 0)));
 }
 
-async fn a_deleted_file_is_gone_and_its_tombstone_is_told(place: &impl Place) {
-    let store = place.open().await;
+async fn delete_publishes_a_tombstone(backend: &impl Backend) {
+    let store = backend.open().await;
     let first = create(&store, "alice", "a", b"one").await;
     replace(&store, &first, Precondition::ANY, b"two").await.unwrap();
     store.share(first.id.clone(), user("alice"), user("bob")).await.unwrap();
-    let tombstone = store.delete(first.id.clone(), user("alice"), at(2)).await.unwrap();
+    let tombstone = store.delete(first.id.clone(), user("alice"), if_version(2)).await.unwrap();
     assert_eq!((tombstone.version, tombstone.content, tombstone.size_bytes), (Version(3), None, 0));
     for who in ["alice", "bob"] {
         for version in [None, Some(Version(1)), Some(Version(3))] {
@@ -177,11 +179,11 @@ async fn a_deleted_file_is_gone_and_its_tombstone_is_told(place: &impl Place) {
     assert!(matches!(read(&store, &first).await, Err(StoreError::NotFound)));
     let last = pending(&store).await.pop().unwrap().event;
     assert_eq!((last.event, last.version, last.content_hash), (ChangeKind::Deleted, Version(3), None));
-    assert!(!place.holds(hash(b"one")) && !place.holds(hash(b"two")) && !place.holds(hash(b"x")));
+    assert!(!backend.has_blob(hash(b"one")) && !backend.has_blob(hash(b"two")) && !backend.has_blob(hash(b"x")));
 }
 
-async fn a_content_stays_for_as_long_as_a_file_has_it(place: &impl Place) {
-    let store = place.open().await;
+async fn referenced_blob_is_kept(backend: &impl Backend) {
+    let store = backend.open().await;
     let (mut one, other) = (create(&store, "alice", "a", b"same").await, create(&store, "bob", "b", b"same").await);
     store.delete(other.id, user("bob"), Precondition::ANY).await.unwrap();
     assert_eq!(read(&store, &one).await.unwrap(), b"same");
@@ -194,30 +196,35 @@ async fn a_content_stays_for_as_long_as_a_file_has_it(place: &impl Place) {
         one = again;
     }
     store.delete(one.id, user("alice"), Precondition::ANY).await.unwrap();
-    assert!(!place.holds(hash(b"same")));
+    assert!(!backend.has_blob(hash(b"same")));
 }
 
-async fn the_contents_of_kept_versions_are_there_and_no_others(place: &impl Place) {
+async fn only_retained_versions_keep_blobs(backend: &impl Backend) {
     for seed in 0..8 {
         println!("seed {seed}");
         let mut rng = Rng::from_seed(seed);
-        let store = place.open().await;
-        let workers = (0..AT_ONCE).map(|_| change_at_random(&store, seed, Rng::from_seed(rng.any())));
+        let store = backend.open().await;
+        let workers = (0..CONCURRENCY).map(|_| change_at_random(&store, seed, Rng::from_seed(rng.any())));
         let kept: BTreeSet<Vec<u8>> = join_all(workers).await.into_iter().flatten().collect();
         let check = || {
-            for bytes in alike(seed) {
-                assert_eq!(place.holds(hash(&bytes)), kept.contains(&bytes), "{}", String::from_utf8_lossy(&bytes));
+            for bytes in content_pool(seed) {
+                assert_eq!(
+                    backend.has_blob(hash(&bytes)),
+                    kept.contains(&bytes),
+                    "{}",
+                    String::from_utf8_lossy(&bytes)
+                );
             }
         };
         check();
-        store.close(LIMIT).await;
-        place.open().await.close(LIMIT).await;
+        store.close(TIMEOUT).await;
+        backend.open().await.close(TIMEOUT).await;
         check();
     }
 }
 
 /// A small pool of file contents, so that deletions often race with uploads of the same blob.
-fn alike(seed: u64) -> [Vec<u8>; 5] {
+fn content_pool(seed: u64) -> [Vec<u8>; 5] {
     std::array::from_fn(|n| format!("seed {seed}, content {n}").into_bytes())
 }
 
@@ -225,7 +232,7 @@ fn alike(seed: u64) -> [Vec<u8>; 5] {
 async fn change_at_random(store: &Store, seed: u64, mut rng: Rng) -> Vec<Vec<u8>> {
     let mut files: Vec<(FileRecord, Vec<Vec<u8>>)> = Vec::new();
     for _ in 0..60 {
-        let bytes = rng.pick(alike(seed)).unwrap();
+        let bytes = rng.pick(content_pool(seed)).unwrap();
         let which = rng.pick(0..files.len());
         match which.filter(|_| !rng.chance(1, 3)) {
             None => files.push((create(store, "alice", "a", &bytes).await, vec![bytes])),
@@ -244,8 +251,8 @@ async fn change_at_random(store: &Store, seed: u64, mut rng: Rng) -> Vec<Vec<u8>
     files.into_iter().flat_map(|(_, versions)| versions).collect()
 }
 
-async fn a_share_lets_see_and_no_more(place: &impl Place) {
-    let store = place.open().await;
+async fn share_is_read_only(backend: &impl Backend) {
+    let store = backend.open().await;
     let file = create(&store, "alice", "a", b"one").await;
     let share = async |by: &str, with: &str| store.share(file.id.clone(), user(by), user(with)).await;
     let first = share("alice", "bob").await.unwrap();
@@ -258,7 +265,7 @@ async fn a_share_lets_see_and_no_more(place: &impl Place) {
     assert!(matches!(share("carol", "carol").await, Err(StoreError::NotFound)));
     assert_eq!(store.file(file.id.clone(), user("bob"), None).await.unwrap(), file);
     assert_eq!(store.list(user("bob"), None, 10).await.unwrap(), std::slice::from_ref(&file));
-    let second = new(&store, "b", b"two").await;
+    let second = new_content(&store, "b", b"two").await;
     let replaced = store.replace(file.id.clone(), user("bob"), Precondition::ANY, second).await;
     assert!(matches!(replaced, Err(StoreError::NotOwner)), "{replaced:?}");
     let deleted = store.delete(file.id.clone(), user("bob"), Precondition::ANY).await;
@@ -275,8 +282,8 @@ async fn a_share_lets_see_and_no_more(place: &impl Place) {
     assert!(matches!(store.file(file.id.clone(), user("bob"), None).await, Err(StoreError::NotFound)));
 }
 
-async fn every_change_has_its_event_until_the_broker_has_it(place: &impl Place) {
-    let store = place.open().await;
+async fn outbox_keeps_events_until_confirmed(backend: &impl Backend) {
+    let store = backend.open().await;
     let mut changes = store.outbox_changes();
     let first = create(&store, "alice", "a", b"one").await;
     assert!(changes.has_changed().unwrap());
@@ -285,14 +292,15 @@ async fn every_change_has_its_event_until_the_broker_has_it(place: &impl Place) 
     replace(&store, &first, Precondition::ANY, b"two").await.unwrap();
     store.delete(first.id.clone(), user("alice"), Precondition::ANY).await.unwrap();
     let events = pending(&store).await;
-    let told: Vec<_> = events.iter().map(|row| (&row.event.file_id, row.event.version.0, row.event.event)).collect();
+    let published: Vec<_> =
+        events.iter().map(|row| (&row.event.file_id, row.event.version.0, row.event.event)).collect();
     let expected = [
         (&first.id, 1, ChangeKind::Uploaded),
         (&other.id, 1, ChangeKind::Uploaded),
         (&first.id, 2, ChangeKind::Updated),
         (&first.id, 3, ChangeKind::Deleted),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(published, expected);
     assert!(events.is_sorted_by(|one, next| one.seq < next.seq && one.event.ts < next.event.ts));
     assert!(events.iter().all(|row| row.event.origin == Some(store.node())));
     assert_eq!(events[0].event.content_hash, first.content);
@@ -315,8 +323,8 @@ async fn every_change_has_its_event_until_the_broker_has_it(place: &impl Place) 
     assert_eq!(store.use_queue("two".to_owned()).await.unwrap(), Vec::<String>::new());
 }
 
-async fn the_newest_versions_are_published_again(place: &impl Place) {
-    let store = place.open().await;
+async fn republish_queues_latest_versions(backend: &impl Backend) {
+    let store = backend.open().await;
     let (file, gone) = (create(&store, "alice", "a", b"one").await, create(&store, "alice", "b", b"two").await);
     replace(&store, &file, Precondition::ANY, b"three").await.unwrap();
     store.delete(gone.id, user("alice"), Precondition::ANY).await.unwrap();
@@ -330,10 +338,10 @@ async fn the_newest_versions_are_published_again(place: &impl Place) {
     assert!(again.iter().all(|row| before.iter().all(|former| former.message_id != row.message_id)));
 }
 
-async fn an_upload_under_a_key_is_made_once(place: &impl Place) {
-    let store = place.open().await;
+async fn idempotency_key_deduplicates_uploads(backend: &impl Backend) {
+    let store = backend.open().await;
     let upload = async |who: &str, key: &str, name: &str, bytes: &[u8]| {
-        store.create(user(who), new(&store, name, bytes).await, Some(key.to_owned())).await
+        store.create(user(who), new_content(&store, name, bytes).await, Some(key.to_owned())).await
     };
     let first = upload("alice", "k", "a", b"one").await.unwrap();
     let again = upload("alice", "k", "a", b"one").await.unwrap();
@@ -342,7 +350,7 @@ async fn an_upload_under_a_key_is_made_once(place: &impl Place) {
         let other = upload("alice", "k", name, bytes).await;
         assert!(matches!(other, Err(StoreError::KeyReused)), "{other:?}");
     }
-    assert!(!place.holds(hash(b"two")));
+    assert!(!backend.has_blob(hash(b"two")));
     let others = upload("bob", "k", "a", b"one").await.unwrap();
     assert!(!others.is_repeated && others.file.id != first.file.id);
     let at_once = join_all((0..8).map(async |_| upload("alice", "at once", "a", b"three").await.unwrap())).await;
@@ -355,66 +363,66 @@ async fn an_upload_under_a_key_is_made_once(place: &impl Place) {
     assert!(matches!(late, Err(StoreError::KeySpent)), "{late:?}");
 }
 
-async fn an_upload_that_comes_to_nothing_leaves_nothing(place: &impl Place) {
-    let store = place.open().await;
+async fn aborted_upload_is_cleaned_up(backend: &impl Backend) {
+    let store = backend.open().await;
     store.admit(4).await.unwrap();
     let mut broken_off = store.receive(BYTES_MAX).await.unwrap();
     broken_off.write(Bytes::from(vec![7; 500_000])).await.unwrap();
-    assert_eq!(place.on_their_way(), 1);
+    assert_eq!(backend.incomplete_uploads(), 1);
     drop(broken_off);
     drop(received(&store, b"nobody's").await);
     let mut large = store.receive(3).await.unwrap();
     let refused = large.write(Bytes::from_static(b"four")).await;
-    assert!(matches!(refused, Err(ContentsError::TooLarge { bytes_max: 3 })), "{refused:?}");
+    assert!(matches!(refused, Err(BlobError::TooLarge { bytes_max: 3 })), "{refused:?}");
     drop(large);
-    eventually("temporary files are removed", async || place.on_their_way() == 0).await;
-    assert!(!place.holds(hash(b"nobody's")));
+    eventually("temporary files are removed", async || backend.incomplete_uploads() == 0).await;
+    assert!(!backend.has_blob(hash(b"nobody's")));
     assert!(store.list(user("alice"), None, 10).await.unwrap().is_empty());
     assert_eq!(store.outbox_counts().await.unwrap(), (0, 0));
 }
 
-async fn a_bad_content_is_never_given_and_the_same_bytes_mend_it<P: Place>(place: &P) {
-    let store = place.open().await;
+async fn bad_blob_fails_until_reuploaded<P: Backend>(backend: &P) {
+    let store = backend.open().await;
     for (n, harm) in [P::lose, P::cut, P::damage].into_iter().enumerate() {
         let bytes = vec![u8::try_from(n).unwrap(); 300_000];
         let file = create(&store, "alice", "a", &bytes).await;
-        harm(place, hash(&bytes));
+        harm(backend, hash(&bytes));
         // The second read fails early because the blob is already marked bad.
         for _ in 0..2 {
             let given = read(&store, &file).await;
-            assert!(matches!(given, Err(StoreError::Contents(ContentsError::Bad(_)))), "{given:?}");
+            assert!(matches!(given, Err(StoreError::Contents(BlobError::Bad(_)))), "{given:?}");
         }
         let part = store.open_content(&file, 0..2).await;
-        assert!(matches!(part, Err(StoreError::Contents(ContentsError::Bad(_)))), "{part:?}");
+        assert!(matches!(part, Err(StoreError::Contents(BlobError::Bad(_)))), "{part:?}");
         create(&store, "bob", "b", &bytes).await;
         assert_eq!(read(&store, &file).await.unwrap(), bytes);
     }
 }
 
-async fn a_content_that_a_crash_left_alone_harms_nothing(place: &impl Place) {
-    place.open().await.close(LIMIT).await;
-    place.put(b"left alone");
-    let store = place.open().await;
+async fn orphaned_blob_is_harmless(backend: &impl Backend) {
+    backend.open().await.close(TIMEOUT).await;
+    backend.put(b"left alone");
+    let store = backend.open().await;
     assert!(store.list(user("alice"), None, 10).await.unwrap().is_empty());
     let file = create(&store, "alice", "a", b"left alone").await;
     assert_eq!(read(&store, &file).await.unwrap(), b"left alone");
-    store.close(LIMIT).await;
-    let store = place.open().await;
+    store.close(TIMEOUT).await;
+    let store = backend.open().await;
     assert_eq!(read(&store, &file).await.unwrap(), b"left alone");
     store.delete(file.id, user("alice"), Precondition::ANY).await.unwrap();
-    assert!(!place.holds(hash(b"left alone")));
+    assert!(!backend.has_blob(hash(b"left alone")));
 }
 
-async fn what_was_answered_is_there_after_opening_again(place: &impl Place) {
-    let store = place.open().await;
+async fn state_survives_reopening(backend: &impl Backend) {
+    let store = backend.open().await;
     let first = create(&store, "alice", "a", b"one").await;
     let second = replace(&store, &first, Precondition::ANY, b"two").await.unwrap();
-    let keyed = store.create(user("alice"), new(&store, "b", b"b").await, Some("k".to_owned())).await.unwrap();
+    let keyed = store.create(user("alice"), new_content(&store, "b", b"b").await, Some("k".to_owned())).await.unwrap();
     let share = store.share(first.id.clone(), user("alice"), user("bob")).await.unwrap();
     let (node, events) = (store.node(), pending(&store).await);
-    store.close(LIMIT).await;
+    store.close(TIMEOUT).await;
     assert!(store.list(user("alice"), None, 1).await.is_err(), "a closed store must reject requests");
-    let store = place.open().await;
+    let store = backend.open().await;
     assert_eq!((store.node(), pending(&store).await), (node, events.clone()));
     assert_eq!(store.file(first.id.clone(), user("bob"), None).await.unwrap(), second);
     assert_eq!(store.shares(first.id.clone(), user("alice")).await.unwrap(), [share]);
@@ -423,7 +431,7 @@ async fn what_was_answered_is_there_after_opening_again(place: &impl Place) {
     for (file, bytes) in [(&first, "one"), (&second, "two"), (&keyed.file, "b")] {
         assert_eq!(read(&store, file).await.unwrap(), bytes.as_bytes());
     }
-    let again = store.create(user("alice"), new(&store, "b", b"b").await, Some("k".to_owned())).await.unwrap();
+    let again = store.create(user("alice"), new_content(&store, "b", b"b").await, Some("k".to_owned())).await.unwrap();
     assert_eq!((again.is_repeated, again.file), (true, keyed.file));
     // Timestamps keep increasing after reopening.
     create(&store, "alice", "c", b"c").await;
@@ -433,18 +441,18 @@ async fn what_was_answered_is_there_after_opening_again(place: &impl Place) {
 /// Creates, replaces and deletes files concurrently, and reports each acknowledged change to the parent process.
 async fn write_for_ever(store: &Store) {
     let work = async |first: usize| {
-        for n in (first..).step_by(AT_ONCE) {
+        for n in (first..).step_by(CONCURRENCY) {
             let file = create(store, "alice", &n.to_string(), &bytes_of(n, 1)).await;
-            say(&format!("{} 1", file.id));
+            report_ack(&format!("{} 1", file.id));
             replace(store, &file, Precondition::ANY, &bytes_of(n, 2)).await.unwrap();
-            say(&format!("{} 2", file.id));
+            report_ack(&format!("{} 2", file.id));
             if n.is_multiple_of(3) {
                 store.delete(file.id.clone(), user("alice"), Precondition::ANY).await.unwrap();
-                say(&format!("{} 3", file.id));
+                report_ack(&format!("{} 3", file.id));
             }
         }
     };
-    join_all((0..AT_ONCE).map(work)).await;
+    join_all((0..CONCURRENCY).map(work)).await;
 }
 
 /// Alternates between single-block and multi-block content. Every fifth file duplicates the next one.
@@ -453,21 +461,21 @@ fn bytes_of(n: usize, version: usize) -> Vec<u8> {
     format!("{n} {version} ").repeat(if n.is_multiple_of(2) { 1 } else { 50_000 }).into_bytes()
 }
 
-async fn nothing_answered_is_lost_by_a_kill(place: &impl Place) {
-    let mut answered: BTreeMap<FileId, u64> = BTreeMap::new();
+async fn acknowledged_writes_survive_sigkill(backend: &impl Backend) {
+    let mut acknowledged: BTreeMap<FileId, u64> = BTreeMap::new();
     for count in [1, 20, 50] {
-        for done in write_and_be_killed(place, count) {
+        for done in run_and_kill_writer(backend, count) {
             let (id, version) = done.split_once(' ').unwrap();
-            answered.insert(id.parse().unwrap(), version.parse().unwrap());
+            acknowledged.insert(id.parse().unwrap(), version.parse().unwrap());
         }
-        let store = place.open().await;
+        let store = backend.open().await;
         let events = events_by_file(&store).await;
-        for (id, version) in &answered {
+        for (id, version) in &acknowledged {
             assert!(events.get(id).is_some_and(|(last, _)| last >= version), "{id} {version}: {events:?}");
         }
         let files = store.list(user("alice"), None, 10_000).await.unwrap();
-        let told = events.iter().filter(|(_, (_, kind))| *kind != ChangeKind::Deleted).count();
-        assert_eq!(files.len(), told, "files and outbox events must match one to one");
+        let published = events.iter().filter(|(_, (_, kind))| *kind != ChangeKind::Deleted).count();
+        assert_eq!(files.len(), published, "files and outbox events must match one to one");
         for file in files {
             let (latest, versions) = store.history(file.id.clone(), user("alice"), None, 10).await.unwrap();
             assert_eq!(events[&file.id].0, latest.0);
@@ -479,8 +487,8 @@ async fn nothing_answered_is_lost_by_a_kill(place: &impl Place) {
                 assert_eq!(hash(&given), version.content.unwrap());
             }
         }
-        assert_eq!(place.on_their_way(), 0);
-        store.close(LIMIT).await;
+        assert_eq!(backend.incomplete_uploads(), 0);
+        store.close(TIMEOUT).await;
     }
 }
 
@@ -503,11 +511,11 @@ fn hash(bytes: &[u8]) -> ContentHash {
 }
 
 /// A precondition that matches only `version`.
-fn at(version: u64) -> Precondition {
+fn if_version(version: u64) -> Precondition {
     Precondition { these: Versions::OneOf(vec![Version(version)]), ..Precondition::ANY }
 }
 
-async fn received(store: &Store, bytes: &[u8]) -> Received {
+async fn received(store: &Store, bytes: &[u8]) -> StagedBlob {
     let mut incoming = store.receive(BYTES_MAX).await.unwrap();
     for piece in bytes.chunks(100_000) {
         incoming.write(Bytes::copy_from_slice(piece)).await.unwrap();
@@ -515,13 +523,13 @@ async fn received(store: &Store, bytes: &[u8]) -> Received {
     incoming.finish().await.unwrap()
 }
 
-async fn new(store: &Store, name: &str, bytes: &[u8]) -> NewContent {
+async fn new_content(store: &Store, name: &str, bytes: &[u8]) -> NewContent {
     let received = received(store, bytes).await;
     NewContent { name: name.to_owned(), content_type: "text/plain".to_owned(), received }
 }
 
 async fn create(store: &Store, owner: &str, name: &str, bytes: &[u8]) -> FileRecord {
-    let created = store.create(user(owner), new(store, name, bytes).await, None).await.unwrap();
+    let created = store.create(user(owner), new_content(store, name, bytes).await, None).await.unwrap();
     assert!(!created.is_repeated);
     created.file
 }
@@ -532,7 +540,7 @@ async fn replace(
     condition: Precondition,
     bytes: &[u8],
 ) -> Result<FileRecord, StoreError> {
-    store.replace(file.id.clone(), file.owner.clone(), condition, new(store, "new", bytes).await).await
+    store.replace(file.id.clone(), file.owner.clone(), condition, new_content(store, "new", bytes).await).await
 }
 
 async fn read(store: &Store, file: &FileRecord) -> Result<Vec<u8>, StoreError> {
@@ -540,7 +548,7 @@ async fn read(store: &Store, file: &FileRecord) -> Result<Vec<u8>, StoreError> {
     collect(store, file, content).await
 }
 
-async fn collect(store: &Store, file: &FileRecord, content: Outgoing) -> Result<Vec<u8>, StoreError> {
+async fn collect(store: &Store, file: &FileRecord, content: BlobReader) -> Result<Vec<u8>, StoreError> {
     let (watching, asked) = (store.clone(), file.clone());
     let mut blocks = Box::pin(content.into_blocks(move |error| watching.report_content(&asked, error)));
     let mut bytes = Vec::new();

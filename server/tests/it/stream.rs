@@ -8,7 +8,7 @@ use server::shutdown::Tasks;
 use server::{gauge, watch};
 use shared::ids::PeerId;
 use shared::wire::event::{Entry, Event};
-use shared::wire::stream::{OutboxView, SILENCE, StreamFrame};
+use shared::wire::stream::{HEARTBEAT_TIMEOUT, OutboxView, StreamFrame};
 use tokio::io::{AsyncBufReadExt as _, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::time::timeout;
@@ -16,13 +16,13 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, accept_async, connect_async};
 
-use crate::support::app::{App, PATIENCE};
+use crate::support::app::{App, TIMEOUT};
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
 async fn message(socket: &mut Socket) -> Message {
     loop {
-        let message = timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap();
+        let message = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
         if !matches!(message, Message::Ping(_) | Message::Pong(_)) {
             return message;
         }
@@ -75,7 +75,7 @@ async fn stream_supports_resume_and_compression() {
     let snapshot: StreamFrame = serde_json::from_reader(flate2::read::DeflateDecoder::new(&bytes[..])).unwrap();
     assert!(matches!(snapshot, StreamFrame::Snapshot { overview, .. } if overview.log.len() > 100));
     let refused = connect_async(format!("ws://{}/ws?after=never", app.address)).await.unwrap_err();
-    assert!(matches!(refused, Error::Http(answer) if answer.status() == 422));
+    assert!(matches!(refused, Error::Http(response) if response.status() == 422));
 }
 
 #[tokio::test]
@@ -88,10 +88,10 @@ async fn events_can_be_filtered_and_paginated() {
     }
     app.state.hub.emit(Event::LinkUp { peer: other, neighbour: peer, addr: ([127, 0, 0, 1], 9).into() });
     let found = async |path: &str| {
-        let answer = reqwest::get(app.url(path)).await.unwrap();
-        let link = answer.headers().get("link").map(|link| link.to_str().unwrap().to_owned());
+        let response = reqwest::get(app.url(path)).await.unwrap();
+        let link = response.headers().get("link").map(|link| link.to_str().unwrap().to_owned());
         let next = link.and_then(|link| Some(link.strip_prefix('<')?.split_once('>')?.0.to_owned()));
-        (answer.json::<Vec<Entry>>().await.unwrap(), next)
+        (response.json::<Vec<Entry>>().await.unwrap(), next)
     };
     let (of_song, next) = found(&format!("/events?file={}", song.id)).await;
     assert!(of_song.iter().all(|entry| entry.event.file().is_some_and(|file| file.as_str() == song.id)));
@@ -117,7 +117,7 @@ async fn oversized_client_message_closes_the_stream() {
     frame(&mut socket).await;
     socket.send(Message::text("x".repeat(100_000))).await.unwrap();
     let dropped = async { while let Some(Ok(_)) = socket.next().await {} };
-    timeout(PATIENCE, dropped).await.unwrap();
+    timeout(TIMEOUT, dropped).await.unwrap();
 }
 
 #[tokio::test]
@@ -142,14 +142,14 @@ async fn heartbeats_report_outbox_depth() {
     app.state.tasks.spawn(gauge::run(store, hub, token));
     let (mut socket, _) = connect_async(format!("ws://{}/ws", app.address)).await.unwrap();
     app.upload("alice", "a", "x").await;
-    let mut told = async |waiting: u64| {
+    let mut reported = async |waiting: u64| {
         let wanted = Some(OutboxView { waiting, set_aside: 0 });
         while !matches!(any_frame(&mut socket).await, StreamFrame::Heartbeat { outbox, .. } if outbox == wanted) {}
     };
-    told(1).await;
+    reported(1).await;
     let rows = app.state.store.outbox_pending(0, 10).await.unwrap();
     app.state.store.outbox_sent(rows.into_iter().map(|row| row.message_id).collect()).await.unwrap();
-    told(0).await;
+    reported(0).await;
 }
 
 #[tokio::test]
@@ -161,17 +161,17 @@ async fn watch_reconnects_to_a_silent_server() {
     let watching = Tasks::default()
         .spawn(async move { watch::run(&site, None, false, &mut Cursor::new(Vec::new()), &watching).await });
     let connection = async || accept_async(listener.accept().await.unwrap().0).await.unwrap();
-    let first = timeout(PATIENCE, connection()).await.unwrap();
+    let first = timeout(TIMEOUT, connection()).await.unwrap();
     // The first connection stays open but silent, so `watch` must time out and reconnect.
-    let _second = timeout(SILENCE + PATIENCE, connection()).await.unwrap();
+    let _second = timeout(HEARTBEAT_TIMEOUT + TIMEOUT, connection()).await.unwrap();
     drop(first);
     token.cancel();
-    timeout(PATIENCE, watching).await.unwrap().unwrap().unwrap();
+    timeout(TIMEOUT, watching).await.unwrap().unwrap().unwrap();
 }
 
 /// Proxies one connection to the server and drops it when `done` completes.
 async fn relay(listener: &TcpListener, server: &str, done: impl Future) {
-    let (mut reader, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+    let (mut reader, _) = timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
     let mut server = TcpStream::connect(server).await.unwrap();
     tokio::select! {
         _ = copy_bidirectional(&mut reader, &mut server) => panic!("the connection closed early"),
@@ -183,15 +183,15 @@ async fn relay(listener: &TcpListener, server: &str, done: impl Future) {
 async fn watch_resumes_after_a_lost_connection() {
     let (app, listener) = (App::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let (server, site) = (app.address.to_string(), listener.local_addr().unwrap().to_string().parse().unwrap());
-    let (out, told) = std::os::unix::net::UnixStream::pair().unwrap();
-    told.set_nonblocking(true).unwrap();
-    let mut told = BufReader::new(UnixStream::from_std(told).unwrap()).lines();
+    let (out, reported) = std::os::unix::net::UnixStream::pair().unwrap();
+    reported.set_nonblocking(true).unwrap();
+    let mut reported = BufReader::new(UnixStream::from_std(reported).unwrap()).lines();
     let token = app.state.tasks.token().clone();
     app.state.tasks.spawn(async move { drop(watch::run(&site, None, true, &mut &out, &token).await) });
     let mut frames = Vec::new();
-    let mut says = async |text: &str| {
+    let mut wait_for_line = async |text: &str| {
         loop {
-            let line = timeout(PATIENCE, told.next_line()).await.unwrap().unwrap().unwrap();
+            let line = timeout(TIMEOUT, reported.next_line()).await.unwrap().unwrap().unwrap();
             frames.push(serde_json::from_str::<Value>(&line).unwrap());
             if line.contains(text) {
                 return;
@@ -199,12 +199,12 @@ async fn watch_resumes_after_a_lost_connection() {
         }
     };
     let first = async {
-        says("snapshot").await;
-        says(&app.upload("alice", "first", "x").await.id).await;
+        wait_for_line("snapshot").await;
+        wait_for_line(&app.upload("alice", "first", "x").await.id).await;
     };
     relay(&listener, &server, first).await;
     let second = app.upload("alice", "second", "x").await;
-    relay(&listener, &server, says(&second.id)).await;
+    relay(&listener, &server, wait_for_line(&second.id)).await;
     let snapshots = frames.iter().filter(|frame| frame["type"] == "snapshot").count();
     let numbers: Vec<_> = frames.iter().filter(|frame| frame["type"].is_null()).map(|frame| &frame["seq"]).collect();
     assert_eq!(snapshots, 1, "{frames:?}");

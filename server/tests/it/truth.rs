@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dashboard::film::Film as _;
-use dashboard::layout::scene::Told;
+use dashboard::film::Playback as _;
+use dashboard::layout::scene::PeerProgress;
 use dashboard::model::Model;
 use dashboard::picture;
 use dashboard::place::Ripple;
@@ -29,9 +29,9 @@ enum Mark {
     Peer(PeerId, PeerState),
     Link(PeerId, PeerId),
     /// A peer's download progress ring.
-    Told(PeerId, Told),
+    Progress(PeerId, PeerProgress),
     /// A hop of an update, from sender to receiver.
-    Carried(PeerId, PeerId),
+    Hop(PeerId, PeerId),
     /// The entry peer that received the update from the bridge.
     Entry(PeerId),
 }
@@ -44,25 +44,25 @@ fn marks(model: &Model) -> (Option<FileId>, Vec<Mark>) {
     let mut marks: Vec<Mark> = shown.peers.iter().map(|(peer, _, state, _)| Mark::Peer(*peer, *state)).collect();
     marks.extend(shown.links.iter().map(|(a, b)| Mark::Link(*a, *b)));
     if let Some(wave) = shown.wave {
-        marks.extend(wave.told.entries().iter().map(|(peer, told)| Mark::Told(*peer, *told)));
-        marks.extend(wave.links.iter().map(|(from, to)| Mark::Carried(*from, *to)));
+        marks.extend(wave.told.entries().iter().map(|(peer, value)| Mark::Progress(*peer, *value)));
+        marks.extend(wave.links.iter().map(|(from, to)| Mark::Hop(*from, *to)));
         marks.extend(wave.entry.map(Mark::Entry));
     }
     (file, marks)
 }
 
 /// Whether `events` justify `mark`. Deliberately independent of the dashboard's model.
-fn is_told(mark: Mark, file: Option<&FileId>, events: &[Entry]) -> bool {
+fn is_backed_by_events(mark: Mark, file: Option<&FileId>, events: &[Entry]) -> bool {
     let last = |is_it: &dyn Fn(&Event) -> bool| events.iter().rev().find(|entry| is_it(&entry.event));
     match mark {
-        Mark::Peer(who, state) => {
-            let life = last(&|event| {
-                matches!(event, Event::PeerStarted { peer, .. } | Event::PeerStopped { peer, .. } | Event::OriginStarted { peer, .. } if *peer == who)
+        Mark::Peer(id, state) => {
+            let lifecycle = last(&|event| {
+                matches!(event, Event::PeerStarted { peer, .. } | Event::PeerStopped { peer, .. } | Event::OriginStarted { peer, .. } if *peer == id)
             });
-            match life.map(|entry| &entry.event) {
+            match lifecycle.map(|entry| &entry.event) {
                 Some(Event::PeerStarted { .. }) => state == PeerState::Up,
                 Some(Event::OriginStarted { .. }) => state == PeerState::Origin,
-                Some(Event::PeerStopped { state: told, .. }) => state == *told,
+                Some(Event::PeerStopped { state: value, .. }) => state == *value,
                 _ => false,
             }
         }
@@ -72,25 +72,25 @@ fn is_told(mark: Mark, file: Option<&FileId>, events: &[Entry]) -> bool {
             });
             known.is_some_and(|entry| matches!(entry.event, Event::LinkUp { .. }))
         }),
-        Mark::Told(who, told) => {
+        Mark::Progress(id, value) => {
             let of_file = |event: &Event| event.file() == file;
             let stored = last(&|event| of_file(event) && matches!(event, Event::FileStored { .. }));
-            let is_origin = events.iter().any(|entry| matches!(entry.event, Event::OriginStarted { peer, .. } if peer == who));
-            let learned = last(&|event| of_file(event) && matches!(event, Event::UpdateApplied { peer, .. } if *peer == who));
+            let is_origin = events.iter().any(|entry| matches!(entry.event, Event::OriginStarted { peer, .. } if peer == id));
+            let learned = last(&|event| of_file(event) && matches!(event, Event::UpdateApplied { peer, .. } if *peer == id));
             let after_ms = learned.zip(stored).map(|(learned, stored)| learned.at_ms.saturating_sub(stored.at_ms));
-            let holds = last(&|event| of_file(event) && matches!(event, Event::ContentHeld { peer, .. } if *peer == who));
-            is_origin || told.after == after_ms && (told.held_percent == 100) == holds.is_some()
+            let holds = last(&|event| of_file(event) && matches!(event, Event::ContentHeld { peer, .. } if *peer == id));
+            is_origin || value.after == after_ms && (value.held_percent == 100) == holds.is_some()
         }
-        Mark::Entry(who) => {
+        Mark::Entry(id) => {
             let listens = |at: SocketAddr| {
                 last(&|event| {
-                    matches!(event, Event::PeerStarted { peer, addr, .. } | Event::OriginStarted { peer, addr } if (*peer, *addr) == (who, at))
+                    matches!(event, Event::PeerStarted { peer, addr, .. } | Event::OriginStarted { peer, addr } if (*peer, *addr) == (id, at))
                 })
             };
             let is_it = |event: &Event| matches!(event, Event::FileForwarded { entry, .. } if listens(*entry).is_some());
             events.iter().any(|entry| entry.event.file() == file && is_it(&entry.event))
         }
-        Mark::Carried(sender, receiver) => events.iter().any(|entry| {
+        Mark::Hop(sender, receiver) => events.iter().any(|entry| {
             entry.event.file() == file
                 && matches!(entry.event, Event::UpdateReceived { peer, from, fresh: true, .. } if (peer, from) == (receiver, sender))
         }),
@@ -102,7 +102,7 @@ async fn every_graph_element_is_backed_by_an_event() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let arguments = ["serve", "--port", &port.to_string(), "--peer-port", "0", "--peers", "9", "--data-dir"];
     let server = Process::start(&[&arguments[..], &[dir.path().to_str().unwrap()]].concat());
-    server.says(Line::Ready(None));
+    server.wait_for_log(Line::Ready(None));
     let call = |method, path: &str| {
         Client::new().request(method, format!("http://127.0.0.1:{port}{path}")).header("x-user-id", "alice")
     };
@@ -131,8 +131,8 @@ async fn every_graph_element_is_backed_by_an_event() {
     let mut replay = Replay::read(&text).unwrap();
     let seed = getrandom::u64().unwrap();
     println!("seed {seed}");
-    let (mut rng, mut looked_at) = (Rng::from_seed(seed), 0);
-    while looked_at < 2000 {
+    let (mut rng, mut checked) = (Rng::from_seed(seed), 0);
+    while checked < 2000 {
         replay.rewind();
         let mut model = Model::default();
         replay.advance(rng.duration(Duration::ZERO, replay.end()), &|| true);
@@ -141,10 +141,10 @@ async fn every_graph_element_is_backed_by_an_event() {
         let (file, marks) = marks(&model);
         for mark in rng.sample(marks, 100) {
             assert!(
-                is_told(mark, file.as_ref(), &entries[..past]),
+                is_backed_by_events(mark, file.as_ref(), &entries[..past]),
                 "{mark:?} of {file:?} after entry {past}, seed {seed}"
             );
-            looked_at += 1;
+            checked += 1;
         }
     }
 }

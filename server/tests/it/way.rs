@@ -10,11 +10,11 @@ async fn file_is_found_by_exact_name_among_partial_matches() {
     for number in 0..120 {
         app.upload("alice", &format!("old plan 1&2 {number}"), "x").await;
     }
-    let way = |file: &str| grapevine(&["way", file, &app.url(""), "--user", "alice"]);
+    let trace = |file: &str| grapevine(&["way", file, &app.url(""), "--user", "alice"]);
     for file in ["plan 1&2", &meant.id] {
-        let (code, told, wrong) = way(file);
-        assert!(code == 0 && told.starts_with("plan 1&2 v1: "), "{told}{wrong}");
+        let (code, stdout, stderr) = trace(file);
+        assert!(code == 0 && stdout.starts_with("plan 1&2 v1: "), "{stdout}{stderr}");
     }
-    let (code, _, wrong) = way("1&2");
-    assert!(code == 1 && wrong.contains("Not found"), "{wrong}");
+    let (code, _, stderr) = trace("1&2");
+    assert!(code == 1 && stderr.contains("Not found"), "{stderr}");
 }

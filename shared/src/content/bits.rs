@@ -7,12 +7,12 @@ const WORD: u32 = u64::BITS;
 
 /// A growable bitset with a cached element count.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Bits {
+pub struct BitSet {
     words: Vec<u64>,
     count: u32,
 }
 
-impl Bits {
+impl BitSet {
     /// Returns the set `0..end`.
     pub fn below(end: u32) -> Self {
         let mut all = Self::default();
@@ -28,18 +28,18 @@ impl Bits {
         self.word(number / WORD) & bit(number) != 0
     }
 
-    /// Returns the 64-bit word at index `place`, or 0 if out of range.
-    pub fn word(&self, place: u32) -> u64 {
-        self.words.get(index(place)).copied().unwrap_or(0)
+    /// Returns the 64-bit word at index `word_index`, or 0 if out of range.
+    pub fn word(&self, word_index: u32) -> u64 {
+        self.words.get(index(word_index)).copied().unwrap_or(0)
     }
 
     /// Inserts `number` and returns whether it was absent.
     pub fn insert(&mut self, number: u32) -> bool {
-        let place = index(number / WORD);
-        if place >= self.words.len() {
-            self.words.resize(place + 1, 0);
+        let word_index = index(number / WORD);
+        if word_index >= self.words.len() {
+            self.words.resize(word_index + 1, 0);
         }
-        let Some(word) = self.words.get_mut(place).filter(|word| **word & bit(number) == 0) else { return false };
+        let Some(word) = self.words.get_mut(word_index).filter(|word| **word & bit(number) == 0) else { return false };
         *word |= bit(number);
         self.count += 1;
         true
@@ -61,8 +61,8 @@ impl Bits {
         if run.count > 0 && words > self.words.len() {
             self.words.resize(words, 0);
         }
-        for (place, mask) in words_of(run) {
-            if let Some(word) = self.words.get_mut(index(place)) {
+        for (word_index, mask) in word_masks(run) {
+            if let Some(word) = self.words.get_mut(index(word_index)) {
                 self.count += (mask & !*word).count_ones();
                 *word |= mask;
             }
@@ -84,8 +84,8 @@ impl Bits {
         let words = u32::try_from(self.words.len()).unwrap_or(u32::MAX);
         let mut from = 0;
         std::iter::from_fn(move || {
-            let first = next(words, from, |place| self.word(place))?;
-            let end = next(words, first, |place| !self.word(place)).unwrap_or(words * WORD);
+            let first = next(words, from, |word_index| self.word(word_index))?;
+            let end = next(words, first, |word_index| !self.word(word_index)).unwrap_or(words * WORD);
             from = end;
             Some(Run { first, count: end - first })
         })
@@ -93,26 +93,26 @@ impl Bits {
 }
 
 /// Returns the `(word index, bit mask)` pairs that cover `run`.
-pub fn words_of(run: Run) -> impl Iterator<Item = (u32, u64)> {
+pub fn word_masks(run: Run) -> impl Iterator<Item = (u32, u64)> {
     let (first, end) = (run.first, run.end());
-    (first / WORD..end.div_ceil(WORD)).map(move |place| {
-        let from = u64::MAX << first.saturating_sub(place * WORD).min(WORD - 1);
-        let until = u64::MAX >> (place * WORD + WORD).saturating_sub(end).min(WORD - 1);
-        (place, from & until)
+    (first / WORD..end.div_ceil(WORD)).map(move |word_index| {
+        let from = u64::MAX << first.saturating_sub(word_index * WORD).min(WORD - 1);
+        let until = u64::MAX >> (word_index * WORD + WORD).saturating_sub(end).min(WORD - 1);
+        (word_index, from & until)
     })
 }
 
 /// Finds the first set bit at or after `start`, wrapping around, in the bitset `word(0)..word(words)`.
-pub fn next_around(words: u32, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
+pub fn next_set_wrapping(words: u32, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
     next(words, start, &word).or_else(|| next(words.min(start.div_ceil(WORD)), 0, &word))
 }
 
 fn next(words: u32, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
     let first = start / WORD;
-    (first..words).find_map(|place| {
-        let from = if place == first { u64::MAX << (start % WORD) } else { u64::MAX };
-        let bits = word(place) & from;
-        (bits != 0).then(|| place * WORD + bits.trailing_zeros())
+    (first..words).find_map(|word_index| {
+        let from = if word_index == first { u64::MAX << (start % WORD) } else { u64::MAX };
+        let bits = word(word_index) & from;
+        (bits != 0).then(|| word_index * WORD + bits.trailing_zeros())
     })
 }
 
@@ -120,9 +120,13 @@ fn bit(number: u32) -> u64 {
     1 << (number % WORD)
 }
 
-fn index(place: u32) -> usize {
-    usize::try_from(place).unwrap_or(usize::MAX)
+fn index(word_index: u32) -> usize {
+    usize::try_from(word_index).unwrap_or(usize::MAX)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{BitSet as Bits, next_set_wrapping as next_around, word_masks as words_of};
 
 #[cfg(test)]
 mod tests {
@@ -136,7 +140,7 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_btree_set(steps in vec((any::<bool>(), 0_u32..300), 0..200), end in 0_u32..300) {
-            let (mut bits, mut set) = (Bits::default(), BTreeSet::new());
+            let (mut bits, mut set) = (BitSet::default(), BTreeSet::new());
             for (adds, number) in steps {
                 if adds {
                     prop_assert_eq!(bits.insert(number), set.insert(number));
@@ -150,13 +154,13 @@ mod tests {
             prop_assert!((0..400).all(|number| bits.contains(number) == set.contains(&number)));
             let listed: Vec<u32> = bits.runs().flat_map(|run| run.first..run.end()).collect();
             prop_assert!(listed.iter().eq(set.iter()));
-            let mut again = Bits::default();
+            let mut again = BitSet::default();
             prop_assert_eq!(bits.runs().map(|run| again.insert_run(run)).sum::<u32>(), bits.count());
         }
 
         #[test]
         fn insert_run_matches_single_inserts(runs in vec((0_u32..300, 0_u32..200), 0..9)) {
-            let (mut at_once, mut one_by_one) = (Bits::default(), Bits::default());
+            let (mut at_once, mut one_by_one) = (BitSet::default(), BitSet::default());
             for (first, count) in runs {
                 let new = (first..first + count).filter(|number| one_by_one.insert(*number)).count();
                 prop_assert_eq!(usize::try_from(at_once.insert_run(Run { first, count })).unwrap(), new);
@@ -167,18 +171,18 @@ mod tests {
 
         #[test]
         fn search_wraps_around(set in btree_set(0_u32..256, 0..20), start in 0_u32..256) {
-            let mut bits = Bits::default();
+            let mut bits = BitSet::default();
             for number in &set {
                 bits.insert(*number);
             }
             let expected = set.range(start..).next().or_else(|| set.first()).copied();
-            prop_assert_eq!(next_around(4, start, |place| bits.word(place)), expected);
+            prop_assert_eq!(next_set_wrapping(4, start, |place| bits.word(place)), expected);
         }
     }
 
     #[test]
     fn below_yields_one_run() {
-        assert_eq!(Bits::below(130).runs().collect::<Vec<_>>(), [Run { first: 0, count: 130 }]);
-        assert_eq!(Bits::below(0).runs().next(), None);
+        assert_eq!(BitSet::below(130).runs().collect::<Vec<_>>(), [Run { first: 0, count: 130 }]);
+        assert_eq!(BitSet::below(0).runs().next(), None);
     }
 }

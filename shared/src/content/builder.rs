@@ -21,7 +21,7 @@ pub struct ManifestBuilder {
 
 /// The result of [`ManifestBuilder::finish`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Made {
+pub struct BuiltManifest {
     /// Hash of the encoded root, which identifies the manifest.
     pub name: ManifestHash,
     /// The encoded root.
@@ -39,7 +39,7 @@ impl ManifestBuilder {
         self.chunks.push(chunk);
         self.size_bytes += u64::from(chunk.len_bytes);
         let count = self.chunks.len();
-        let is_full = count >= MAX_PAGE_CHUNKS || (count >= MIN_PAGE_CHUNKS && may_end_behind(&chunk));
+        let is_full = count >= MAX_PAGE_CHUNKS || (count >= MIN_PAGE_CHUNKS && is_page_boundary(&chunk));
         if is_full { self.end_page().map(Some) } else { Ok(None) }
     }
 
@@ -47,10 +47,10 @@ impl ManifestBuilder {
     ///
     /// # Errors
     /// Fails if the blob has too many chunks.
-    pub fn finish(mut self, content: ContentHash) -> Result<Made, ManifestError> {
+    pub fn finish(mut self, content: ContentHash) -> Result<BuiltManifest, ManifestError> {
         let last_page = if self.chunks.is_empty() { None } else { Some(self.end_page()?) };
         let root = Root { size_bytes: self.size_bytes, content, pages: self.pages }.encode()?;
-        Ok(Made { name: Root::name(&root), root, last_page })
+        Ok(BuiltManifest { name: Root::name(&root), root, last_page })
     }
 
     fn end_page(&mut self) -> Result<Vec<u8>, ManifestError> {
@@ -61,10 +61,14 @@ impl ManifestBuilder {
     }
 }
 
-fn may_end_behind(chunk: &Chunk) -> bool {
+fn is_page_boundary(chunk: &Chunk) -> bool {
     let [a, b, ..] = chunk.hash.0;
     u16::from_be_bytes([a, b]).leading_zeros() >= PAGE_END_BITS
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::BuiltManifest as Made;
 
 #[cfg(test)]
 mod tests {
@@ -75,18 +79,18 @@ mod tests {
         Chunk { hash: ChunkHash(*blake3::hash(&number.to_be_bytes()).as_bytes()), len_bytes: 1000 }
     }
 
-    fn build(chunks: impl Iterator<Item = Chunk>) -> (Vec<Vec<u8>>, Made) {
+    fn build(chunks: impl Iterator<Item = Chunk>) -> (Vec<Vec<u8>>, BuiltManifest) {
         let mut builder = ManifestBuilder::default();
         let mut pages: Vec<_> = chunks.filter_map(|chunk| builder.push(chunk).unwrap()).collect();
-        let made = builder.finish(ContentHash([9; 32])).unwrap();
-        pages.extend(made.last_page.clone());
-        (pages, made)
+        let built = builder.finish(ContentHash([9; 32])).unwrap();
+        pages.extend(built.last_page.clone());
+        (pages, built)
     }
 
     #[test]
     fn lists_chunks_in_order() {
-        let (pages, made) = build((0..5000).map(chunk));
-        let root = Root::verify(made.name, &made.root).unwrap();
+        let (pages, built) = build((0..5000).map(chunk));
+        let root = Root::verify(built.name, &built.root).unwrap();
         assert_eq!((root.size_bytes, root.content), (5_000_000, ContentHash([9; 32])));
         let listed = root.pages.iter().zip(&pages).flat_map(|(page, bytes)| page.verify(bytes).unwrap());
         assert!(listed.eq((0..5000).map(chunk)));
@@ -104,8 +108,8 @@ mod tests {
     #[test]
     fn page_without_boundary_ends_at_max_size() {
         let same = Chunk { hash: ChunkHash([0xff; 32]), len_bytes: 1 };
-        let (pages, made) = build(std::iter::repeat_n(same, MAX_PAGE_CHUNKS + 1));
-        assert_eq!((pages.len(), Root::verify(made.name, &made.root).unwrap().size_bytes), (2, 1821));
+        let (pages, built) = build(std::iter::repeat_n(same, MAX_PAGE_CHUNKS + 1));
+        assert_eq!((pages.len(), Root::verify(built.name, &built.root).unwrap().size_bytes), (2, 1821));
     }
 
     #[test]

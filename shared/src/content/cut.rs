@@ -24,9 +24,9 @@ const NORMALIZATION: u32 = 2;
 
 /// Finds the chunk boundaries of a byte stream.
 #[derive(Debug)]
-pub struct Cutter {
-    tables: Box<Tables>,
-    rule: Rule,
+pub struct Chunker {
+    tables: Box<GearTables>,
+    rule: ChunkParams,
     /// Start offset of the current chunk.
     offset: u64,
     /// Bytes consumed in the current chunk.
@@ -37,7 +37,7 @@ pub struct Cutter {
 
 /// The byte range of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cut {
+pub struct ChunkSpan {
     pub offset: u64,
     /// Always nonzero.
     pub len_bytes: u32,
@@ -45,7 +45,7 @@ pub struct Cut {
 
 /// Size limits and boundary masks for one chunk.
 #[derive(Debug, Clone, Copy)]
-struct Rule {
+struct ChunkParams {
     shortest: u32,
     average: u32,
     longest: u32,
@@ -57,37 +57,37 @@ struct Rule {
 
 /// Gear hash tables for the two bytes of a pair. `first` is `second` shifted left by one bit.
 #[derive(Debug)]
-struct Tables {
+struct GearTables {
     second: [u64; 256],
     first: [u64; 256],
 }
 
-impl Default for Cutter {
+impl Default for Chunker {
     fn default() -> Self {
         Self::at(0)
     }
 }
 
-impl Cutter {
+impl Chunker {
     /// Resumes chunking at `offset`, which must be a chunk boundary.
     pub fn at(offset: u64) -> Self {
-        Self { tables: Box::new(Tables::new()), rule: Rule::at(offset), offset, len_bytes: 0, hash: 0 }
+        Self { tables: Box::new(GearTables::new()), rule: ChunkParams::at(offset), offset, len_bytes: 0, hash: 0 }
     }
 
     /// Consumes bytes up to the next boundary. Returns the number consumed and the completed chunk, if any. The caller
     /// must push unconsumed bytes again.
-    pub fn push(&mut self, bytes: &[u8]) -> (usize, Option<Cut>) {
+    pub fn push(&mut self, bytes: &[u8]) -> (usize, Option<ChunkSpan>) {
         let mut rest = bytes;
-        while let Some((mask, room)) = self.rule.stretch(self.len_bytes) {
-            let (now, behind) = rest.split_at_checked(room).unwrap_or((rest, &[]));
-            let found = mask.and_then(|mask| self.tables.find(&mut self.hash, now, mask));
-            let taken = found.unwrap_or(now.len());
+        while let Some((mask, limit)) = self.rule.mask_at(self.len_bytes) {
+            let (head, tail) = rest.split_at_checked(limit).unwrap_or((rest, &[]));
+            let found = mask.and_then(|mask| self.tables.find(&mut self.hash, head, mask));
+            let taken = found.unwrap_or(head.len());
             self.len_bytes += u32::try_from(taken).unwrap_or(u32::MAX);
             if found.is_some() {
                 return (bytes.len() - rest.len() + taken, Some(self.cut()));
             }
-            rest = behind;
-            if rest.is_empty() && now.len() < room {
+            rest = tail;
+            if rest.is_empty() && head.len() < limit {
                 return (bytes.len(), None);
             }
         }
@@ -95,14 +95,14 @@ impl Cutter {
     }
 
     /// Ends the stream and returns the final chunk, if any bytes are pending.
-    pub fn finish(mut self) -> Option<Cut> {
+    pub fn finish(mut self) -> Option<ChunkSpan> {
         (self.len_bytes > 0).then(|| self.cut())
     }
 
-    fn cut(&mut self) -> Cut {
-        let cut = Cut { offset: self.offset, len_bytes: self.len_bytes };
+    fn cut(&mut self) -> ChunkSpan {
+        let cut = ChunkSpan { offset: self.offset, len_bytes: self.len_bytes };
         self.offset += u64::from(self.len_bytes);
-        (self.len_bytes, self.hash, self.rule) = (0, 0, Rule::at(self.offset));
+        (self.len_bytes, self.hash, self.rule) = (0, 0, ChunkParams::at(self.offset));
         cut
     }
 }
@@ -113,7 +113,7 @@ pub fn average_bytes(offset: u64) -> u32 {
     AVERAGE_BYTES << doublings.min(MAX_DOUBLINGS)
 }
 
-impl Rule {
+impl ChunkParams {
     fn at(offset: u64) -> Self {
         let average = average_bytes(offset);
         let bits = average.ilog2();
@@ -124,7 +124,7 @@ impl Rule {
 
     /// Returns the mask, if any, that applies after `len_bytes` bytes of a chunk, and for how many more bytes it
     /// applies. Returns `None` at the maximum size.
-    fn stretch(&self, len_bytes: u32) -> Option<(Option<u64>, usize)> {
+    fn mask_at(&self, len_bytes: u32) -> Option<(Option<u64>, usize)> {
         let (mask, end) = match len_bytes {
             len if len < self.shortest => (None, self.shortest),
             len if len < self.average => (Some(self.strict), self.average),
@@ -135,7 +135,7 @@ impl Rule {
     }
 }
 
-impl Tables {
+impl GearTables {
     fn new() -> Self {
         let (second, first) = get_gear_with_seed(SEED);
         let mut tables = Self { second: [0; 256], first: [0; 256] };
@@ -148,26 +148,30 @@ impl Tables {
     /// paper), so for the first byte both hash and mask are shifted by one extra bit.
     fn find(&self, hash: &mut u64, bytes: &[u8], mask: u64) -> Option<usize> {
         let (pairs, last) = bytes.as_chunks::<2>();
-        for (place, [first, second]) in pairs.iter().enumerate() {
-            *hash = (*hash << 2).wrapping_add(of_byte(&self.first, *first));
+        for (index, [first, second]) in pairs.iter().enumerate() {
+            *hash = (*hash << 2).wrapping_add(gear(&self.first, *first));
             if *hash & (mask << 1) == 0 {
-                return Some(place * 2);
+                return Some(index * 2);
             }
-            *hash = hash.wrapping_add(of_byte(&self.second, *second));
+            *hash = hash.wrapping_add(gear(&self.second, *second));
             if *hash & mask == 0 {
-                return Some(place * 2 + 1);
+                return Some(index * 2 + 1);
             }
         }
         let [last] = last else { return None };
-        *hash = (*hash << 1).wrapping_add(of_byte(&self.second, *last));
+        *hash = (*hash << 1).wrapping_add(gear(&self.second, *last));
         (*hash & mask == 0).then_some(pairs.len() * 2)
     }
 }
 
 #[expect(clippy::indexing_slicing, reason = "a u8 always indexes a 256-entry table")]
-fn of_byte(table: &[u64; 256], byte: u8) -> u64 {
+fn gear(table: &[u64; 256], byte: u8) -> u64 {
     table[usize::from(byte)]
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{ChunkSpan as Cut, Chunker as Cutter};
 
 #[cfg(test)]
 mod tests {
@@ -188,16 +192,16 @@ mod tests {
     }
 
     /// Feeds `bytes` in slices whose sizes cycle through `pieces`, and returns the chunk lengths.
-    fn cut_in_pieces(mut cutter: Cutter, mut bytes: &[u8], pieces: &[usize]) -> Vec<u32> {
-        let (mut cuts, mut offset) = (Vec::new(), cutter.offset);
+    fn chunk_lengths(mut chunker: Chunker, mut bytes: &[u8], pieces: &[usize]) -> Vec<u32> {
+        let (mut cuts, mut offset) = (Vec::new(), chunker.offset);
         for piece in pieces.iter().cycle() {
-            let (mut now, rest) = bytes.split_at((*piece).min(bytes.len()));
+            let (mut head, rest) = bytes.split_at((*piece).min(bytes.len()));
             loop {
-                let (taken, cut) = cutter.push(now);
-                now = &now[taken..];
+                let (taken, cut) = chunker.push(head);
+                head = &head[taken..];
                 cuts.extend(cut);
                 if cut.is_none() {
-                    assert!(now.is_empty());
+                    assert!(head.is_empty());
                     break;
                 }
             }
@@ -206,7 +210,7 @@ mod tests {
                 break;
             }
         }
-        cuts.extend(cutter.finish());
+        cuts.extend(chunker.finish());
         for cut in &cuts {
             assert_eq!(cut.offset, offset);
             offset += u64::from(cut.len_bytes);
@@ -215,7 +219,7 @@ mod tests {
     }
 
     fn cut(bytes: &[u8]) -> Vec<u32> {
-        cut_in_pieces(Cutter::default(), bytes, &[1 << 20])
+        chunk_lengths(Chunker::default(), bytes, &[1 << 20])
     }
 
     proptest! {
@@ -224,10 +228,10 @@ mod tests {
         #[test]
         fn boundaries_do_not_depend_on_read_size(seed: u64, len in 0_usize..1_000_000, pieces in vec(1_usize..200_000, 1..5)) {
             let bytes = noise(seed, len);
-            let lens = cut_in_pieces(Cutter::default(), &bytes, &pieces);
+            let lens = chunk_lengths(Chunker::default(), &bytes, &pieces);
             prop_assert_eq!(&lens, &cut(&bytes));
             prop_assert_eq!(lens.iter().map(|len| *len as usize).sum::<usize>(), len);
-            let rule = Rule::at(0);
+            let rule = ChunkParams::at(0);
             if let Some((last, others)) = lens.split_last() {
                 prop_assert!((1..=rule.longest).contains(last));
                 prop_assert!(others.iter().all(|len| (rule.shortest..=rule.longest).contains(len)));
@@ -244,7 +248,7 @@ mod tests {
             let level = Normalization::Level2;
             let theirs = FastCDC::with_level_and_seed(&bytes, shortest, average, longest, level, SEED);
             let theirs: Vec<_> = theirs.map(|chunk| u32::try_from(chunk.length).unwrap()).collect();
-            assert_eq!(cut_in_pieces(Cutter::at(offset), &bytes, &[4096, 1, 77_777]), theirs);
+            assert_eq!(chunk_lengths(Chunker::at(offset), &bytes, &[4096, 1, 77_777]), theirs);
         }
     }
 
@@ -254,7 +258,7 @@ mod tests {
         let lens =
             [79018, 66412, 96678, 76328, 83360, 32924, 118_667, 84904, 66825, 66379, 26589, 77188, 118_754, 54550];
         assert_eq!(near, lens);
-        let far = cut_in_pieces(Cutter::at(64 * GIB), &noise(4711, 8 << 20), &[1 << 20]);
+        let far = chunk_lengths(Chunker::at(64 * GIB), &noise(4711, 8 << 20), &[1 << 20]);
         assert_eq!(far, [1_051_277, 1_121_234, 1_638_575, 1_199_161, 1_698_829, 1_567_256, 112_276]);
     }
 
@@ -276,7 +280,7 @@ mod tests {
     fn chunk_size_grows_with_offset() {
         let averages = [0, GIB - 1, GIB, 2 * GIB - 1, 2 * GIB, 4 * GIB, 8 * GIB, 64 * GIB, u64::MAX];
         assert_eq!(averages.map(|offset| average_bytes(offset) >> 10), [64, 64, 128, 128, 256, 512, 1024, 1024, 1024]);
-        assert_eq!(cut_in_pieces(Cutter::at(GIB - 1), &vec![0; 1 << 20], &[999]), [262_144, 524_288, 262_144]);
+        assert_eq!(chunk_lengths(Chunker::at(GIB - 1), &vec![0; 1 << 20], &[999]), [262_144, 524_288, 262_144]);
     }
 
     #[test]

@@ -28,9 +28,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::content::fetch::asking::Request;
-use crate::content::fetch::queue::Waiting;
+use crate::content::fetch::queue::TransferQueue;
 use crate::content::fetch::source::Source;
-use crate::content::fetch::sources::Liar;
+use crate::content::fetch::sources::Ban;
 use crate::content::fetch::transfer::Transfer;
 use crate::content::io::{Input, Output, RequestId, SourceId};
 use crate::content::manifest::Manifest;
@@ -61,18 +61,18 @@ pub struct Fetcher {
     /// Transfers in progress.
     active: BTreeSet<ManifestHash>,
     /// Transfers waiting for a slot or for disk space.
-    waiting: Waiting,
+    waiting: TransferQueue,
     requests: BTreeMap<RequestId, Request>,
     last_request: u32,
     /// Peers that have sent corrupt data.
-    liars: BTreeMap<PeerId, Liar>,
+    bans: BTreeMap<PeerId, Ban>,
     /// Open connections to banned peers, unused until the ban expires.
-    avoided: BTreeMap<SourceId, PeerId>,
-    room_bytes: u64,
+    banned_sources: BTreeMap<SourceId, PeerId>,
+    free_bytes: u64,
     /// Total bytes requested across all transfers.
-    asked_bytes: u64,
+    requested_bytes: u64,
     /// When to retry scheduling for sources with spare capacity.
-    look_at: Option<Instant>,
+    reschedule_at: Option<Instant>,
     outputs: VecDeque<Output>,
 }
 
@@ -86,14 +86,14 @@ impl Fetcher {
             sources: BTreeMap::new(),
             transfers: BTreeMap::new(),
             active: BTreeSet::new(),
-            waiting: Waiting::default(),
+            waiting: TransferQueue::default(),
             requests: BTreeMap::new(),
             last_request: 0,
-            liars: BTreeMap::new(),
-            avoided: BTreeMap::new(),
-            room_bytes: u64::MAX,
-            asked_bytes: 0,
-            look_at: None,
+            bans: BTreeMap::new(),
+            banned_sources: BTreeMap::new(),
+            free_bytes: u64::MAX,
+            requested_bytes: 0,
+            reschedule_at: None,
             outputs: VecDeque::new(),
         }
     }
@@ -108,21 +108,21 @@ impl Fetcher {
                 self.want(manifest, Transfer::new(content, size_bytes, is_near, self.now));
             }
             Input::Forget { manifest } => self.forget(manifest),
-            Input::Present { manifest, runs } => self.present(manifest, &runs),
-            Input::Checked { manifest, is_right } => self.checked(manifest, is_right),
-            Input::Lost { manifest, runs } => self.lost(manifest, &runs),
-            Input::Room { bytes } => self.room(bytes),
+            Input::Present { manifest, runs } => self.on_present(manifest, &runs),
+            Input::Checked { manifest, is_right } => self.on_checked(manifest, is_right),
+            Input::Lost { manifest, runs } => self.on_lost(manifest, &runs),
+            Input::Room { bytes } => self.set_free_space(bytes),
             Input::SourceUp { source, peer } => self.source_up(source, peer),
             Input::SourceDown { source } => self.drop_source(source),
-            Input::Have { source, manifest, held } => self.told(source, manifest, &held),
-            Input::Gone { source, manifest } => self.gone(source, manifest),
-            Input::Root { source, request, bytes } => self.root(source, request, &bytes),
-            Input::Page { source, request, number, bytes } => self.page(source, request, number, &bytes),
-            Input::Bytes { source, request, count } => self.bytes(source, request, count),
-            Input::Chunk { source, request, chunk, is_right } => self.chunk(source, request, chunk, is_right),
-            Input::Refused { source, request, why } => self.refused(source, request, why),
+            Input::Have { source, manifest, held } => self.on_have(source, manifest, &held),
+            Input::Gone { source, manifest } => self.on_gone(source, manifest),
+            Input::Root { source, request, bytes } => self.on_root(source, request, &bytes),
+            Input::Page { source, request, number, bytes } => self.on_page(source, request, number, &bytes),
+            Input::Bytes { source, request, count } => self.on_bytes(source, request, count),
+            Input::Chunk { source, request, chunk, is_right } => self.on_chunk(source, request, chunk, is_right),
+            Input::Refused { source, request, why } => self.on_refused(source, request, why),
         }
-        self.meet_deadlines();
+        self.run_timers();
     }
 
     /// Returns the next action for the driver to perform.
@@ -132,15 +132,15 @@ impl Fetcher {
 
     /// Returns when the driver must next send [`Input::Wake`], if a timer is pending.
     pub fn next_wake(&self) -> Option<Instant> {
-        let sources = self.sources.values().flat_map(|source| [source.is_silent_at(), source.rests_until(self.now)]);
+        let sources = self.sources.values().flat_map(|source| [source.deadline(), source.backoff_until(self.now)]);
         let active = self.active.iter().filter_map(|name| self.transfers.get(name));
         let seeks = active.flat_map(|transfer| {
-            [transfer.seek.map(|(at, _)| at), transfer.hopes_until().filter(|_| transfer.open == 0)]
+            [transfer.seek.map(|(at, _)| at), transfer.wait_deadline().filter(|_| transfer.open == 0)]
         });
-        let resting = self.waiting.next_rested();
+        let resting = self.waiting.next_retry();
         sources
             .chain(seeks)
-            .chain([self.look_at, resting, self.next_forgiven()])
+            .chain([self.reschedule_at, resting, self.next_ban_expiry()])
             .flatten()
             .filter(|at| *at > self.now)
             .min()
@@ -158,7 +158,7 @@ impl Fetcher {
 
     /// Returns the number of bytes a transfer is still missing.
     pub fn rest_bytes(&self, name: ManifestHash) -> Option<u64> {
-        self.transfers.get(&name).map(|transfer| transfer.rest_bytes)
+        self.transfers.get(&name).map(|transfer| transfer.missing_bytes)
     }
 
     /// Returns the runs of chunks that a transfer has stored locally.

@@ -84,7 +84,7 @@ pub enum Output {
     /// Cancel a request and discard any further responses to it.
     Cancel { source: SourceId, request: RequestId },
     /// Close a connection. The fetcher has already removed the source.
-    Leave { source: SourceId, peer: PeerId, fault: Fault },
+    Leave { source: SourceId, peer: PeerId, fault: SourceFault },
     /// Find the manifest's chunks that exist locally, and respond with [`Input::Present`].
     Look { manifest: ManifestHash },
     /// Verify the assembled blob against its content hash, and respond with [`Input::Checked`].
@@ -108,18 +108,18 @@ pub enum State {
     NoRoom,
     Fetching,
     /// No known peer has the missing data. The fetcher retries indefinitely.
-    NoSource(Lack),
+    NoSource(NoSourceReason),
     /// All chunks have arrived and the blob is being verified.
     Checking,
     /// The blob is complete and verified. The fetcher has removed the transfer.
     Done,
     /// The download cannot succeed from any source. The fetcher has removed the transfer.
-    Failed(Failure),
+    Failed(FetchFailure),
 }
 
 /// The reason a transfer has no source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Lack {
+pub enum NoSourceReason {
     #[error("no peer offers the file")]
     Nobody,
     #[error("no connected peer has the missing chunks")]
@@ -131,7 +131,7 @@ pub enum Lack {
 
 /// The reason a transfer failed permanently.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum FetchFailure {
     /// The manifest is malformed or exceeds a limit.
     #[error("the file's manifest is invalid")]
     BadManifest(#[source] ManifestError),
@@ -143,7 +143,7 @@ pub enum Failure {
 
 /// The reason a source is disconnected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum SourceFault {
     /// Data failed hash verification. The peer is banned temporarily, for longer after each offence.
     #[error("the peer sent corrupt data")]
     Lied,
@@ -152,3 +152,7 @@ pub enum Fault {
     #[error("the peer did not respond in time")]
     Silent,
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{FetchFailure as Failure, NoSourceReason as Lack, SourceFault as Fault};

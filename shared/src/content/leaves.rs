@@ -11,7 +11,7 @@ use crate::wire::content::{LEAF_BYTES, Run, SUM_BYTES};
 
 /// Returns the concatenated checksums of each leaf in `bytes`.
 pub fn sums(bytes: &[u8]) -> Vec<u8> {
-    bytes.chunks(LEAF_BYTES).flat_map(sum).collect()
+    bytes.chunks(LEAF_BYTES).flat_map(checksum).collect()
 }
 
 /// Returns the leaves of `bytes` whose checksums differ from `sums`, in order.
@@ -20,7 +20,7 @@ pub fn changed(bytes: &[u8], sums: &[u8]) -> Vec<Run> {
     let mut changed: Vec<Run> = Vec::new();
     for (number, (leaf, known)) in (0..).zip(bytes.chunks(LEAF_BYTES).zip(known)) {
         match changed.last_mut() {
-            _ if known == Some(&sum(leaf)) => {}
+            _ if known == Some(&checksum(leaf)) => {}
             Some(run) if run.end() == number => run.count += 1,
             _ => changed.push(Run { first: number, count: 1 }),
         }
@@ -31,34 +31,34 @@ pub fn changed(bytes: &[u8], sums: &[u8]) -> Vec<Run> {
 /// Returns the total size of `leaves` within a chunk of `chunk_bytes`.
 pub fn len_bytes(leaves: &[Run], chunk_bytes: u32) -> u32 {
     let chunk_bytes = usize::try_from(chunk_bytes).unwrap_or(usize::MAX);
-    let bytes = leaves.iter().map(|run| place(*run, chunk_bytes).len()).sum::<usize>();
+    let bytes = leaves.iter().map(|run| byte_range(*run, chunk_bytes).len()).sum::<usize>();
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
 /// Extracts and concatenates the given leaves.
 pub fn take(bytes: &[u8], leaves: &[Run]) -> Vec<u8> {
-    leaves.iter().flat_map(|run| bytes.get(place(*run, bytes.len())).unwrap_or_default()).copied().collect()
+    leaves.iter().flat_map(|run| bytes.get(byte_range(*run, bytes.len())).unwrap_or_default()).copied().collect()
 }
 
 /// Overwrites the given leaves with `new`, the output of [`take`].
 pub fn put(bytes: &mut [u8], leaves: &[Run], mut new: &[u8]) {
     for run in leaves {
-        let place = place(*run, bytes.len());
-        if let Some((leaf, behind)) = new.split_at_checked(place.len())
+        let place = byte_range(*run, bytes.len());
+        if let Some((leaf, tail)) = new.split_at_checked(place.len())
             && let Some(bytes) = bytes.get_mut(place)
         {
             bytes.copy_from_slice(leaf);
-            new = behind;
+            new = tail;
         }
     }
 }
 
-fn sum(leaf: &[u8]) -> [u8; SUM_BYTES] {
+fn checksum(leaf: &[u8]) -> [u8; SUM_BYTES] {
     let hash = blake3::hash(leaf);
     hash.as_bytes().first_chunk().copied().unwrap_or_default()
 }
 
-fn place(leaves: Run, chunk_bytes: usize) -> Range<usize> {
+fn byte_range(leaves: Run, chunk_bytes: usize) -> Range<usize> {
     let at = |leaf| usize::try_from(leaf).unwrap_or(usize::MAX).saturating_mul(LEAF_BYTES).min(chunk_bytes);
     at(leaves.first)..at(leaves.end())
 }

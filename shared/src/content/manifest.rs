@@ -16,7 +16,7 @@ pub struct Manifest {
 /// A manifest page, which may not be loaded yet.
 #[derive(Debug, Clone)]
 struct Page {
-    says: PageRef,
+    reference: PageRef,
     /// Index of the page's first chunk, which starts at byte `offset`.
     first: u32,
     offset: u64,
@@ -26,7 +26,7 @@ struct Page {
 
 /// A chunk's hash and byte range within its blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct ChunkLocation {
     pub hash: ChunkHash,
     pub offset: u64,
     pub len_bytes: u32,
@@ -38,7 +38,7 @@ impl Manifest {
     /// # Errors
     /// Fails if the root does not match `name`, is malformed or exceeds a limit.
     pub fn open(name: ManifestHash, root: &[u8]) -> Result<Self, ManifestError> {
-        Ok(Self::of_root(name, Root::verify(name, root)?))
+        Ok(Self::from_root(name, Root::verify(name, root)?))
     }
 
     /// Derives the manifest of an empty or single-chunk blob from its hash and size, which saves fetching it. Returns
@@ -51,17 +51,17 @@ impl Manifest {
         if Root::name(&root.encode().ok()?) != name {
             return None;
         }
-        let mut manifest = Self::of_root(name, root);
+        let mut manifest = Self::from_root(name, root);
         bytes.iter().try_for_each(|bytes| manifest.take_page(0, bytes)).ok()?;
         Some(manifest)
     }
 
-    fn of_root(name: ManifestHash, root: Root) -> Self {
+    fn from_root(name: ManifestHash, root: Root) -> Self {
         let (mut first, mut offset) = (0, 0);
-        let page = |says: PageRef| {
-            let page = Page { says, first, offset, chunks: None };
-            first += says.chunks;
-            offset += says.size_bytes;
+        let page = |reference: PageRef| {
+            let page = Page { reference, first, offset, chunks: None };
+            first += reference.chunks;
+            offset += reference.size_bytes;
             page
         };
         let pages: Vec<_> = root.pages.into_iter().map(page).collect();
@@ -79,10 +79,10 @@ impl Manifest {
         let (root, mut rest) = split(bytes)?;
         let mut manifest = Self::open(name, root).ok()?;
         for number in 0..manifest.pages() {
-            let len = manifest.page(number)?.says.len_bytes();
-            let (page, behind) = rest.split_at_checked(len)?;
+            let len = manifest.page(number)?.reference.len_bytes();
+            let (page, after) = rest.split_at_checked(len)?;
             manifest.take_page(number, page).ok()?;
-            rest = behind;
+            rest = after;
         }
         rest.is_empty().then_some(manifest)
     }
@@ -100,7 +100,7 @@ impl Manifest {
 
     /// Encodes the manifest root.
     pub fn root(&self) -> Option<Vec<u8>> {
-        let pages = self.pages.iter().map(|page| page.says).collect();
+        let pages = self.pages.iter().map(|page| page.reference).collect();
         Root { size_bytes: self.size_bytes, content: self.content, pages }.encode().ok()
     }
 
@@ -137,7 +137,7 @@ impl Manifest {
 
     /// Returns the chunk count.
     pub fn chunks(&self) -> u32 {
-        self.pages.last().map_or(0, |page| page.first + page.says.chunks)
+        self.pages.last().map_or(0, |page| page.first + page.reference.chunks)
     }
 
     /// Returns whether all pages are loaded.
@@ -157,7 +157,7 @@ impl Manifest {
     pub fn take_page(&mut self, number: u32, bytes: &[u8]) -> Result<(), ManifestError> {
         let place = usize::try_from(number).unwrap_or(usize::MAX);
         let page = self.pages.get_mut(place).ok_or(ManifestError::WrongName("manifest page"))?;
-        let chunks = page.says.verify(bytes)?;
+        let chunks = page.reference.verify(bytes)?;
         let mut end = page.offset;
         let ends = chunks.into_iter().map(|chunk| {
             end += u64::from(chunk.len_bytes);
@@ -170,21 +170,21 @@ impl Manifest {
     }
 
     /// Looks up a chunk. Returns `None` if it is out of range or its page is not loaded.
-    pub fn chunk(&self, number: u32) -> Option<Place> {
-        let behind = self.pages.partition_point(|page| page.first <= number);
-        let page = self.pages.get(behind.checked_sub(1)?)?;
+    pub fn chunk(&self, number: u32) -> Option<ChunkLocation> {
+        let after = self.pages.partition_point(|page| page.first <= number);
+        let page = self.pages.get(after.checked_sub(1)?)?;
         let within = usize::try_from(number - page.first).ok()?;
         let chunks = page.chunks.as_ref()?;
         let (hash, end) = *chunks.get(within)?;
         let offset = within.checked_sub(1).and_then(|before| chunks.get(before)).map_or(page.offset, |(_, end)| *end);
-        Some(Place { hash, offset, len_bytes: u32::try_from(end - offset).ok()? })
+        Some(ChunkLocation { hash, offset, len_bytes: u32::try_from(end - offset).ok()? })
     }
 
     /// Returns the index of the chunk containing `offset`, or the chunk count if `offset` is past the end. The page
     /// must be loaded.
     pub fn chunk_at(&self, offset: u64) -> u32 {
-        let behind = self.pages.partition_point(|page| page.offset <= offset);
-        let Some(page) = behind.checked_sub(1).and_then(|number| self.pages.get(number)) else { return 0 };
+        let after = self.pages.partition_point(|page| page.offset <= offset);
+        let Some(page) = after.checked_sub(1).and_then(|number| self.pages.get(number)) else { return 0 };
         let within = page.chunks.as_deref().unwrap_or_default().partition_point(|(_, end)| *end <= offset);
         page.first + u32::try_from(within).unwrap_or(u32::MAX)
     }
@@ -204,6 +204,10 @@ fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::ChunkLocation as Place;
 
 #[cfg(test)]
 mod tests {
@@ -238,7 +242,7 @@ mod tests {
         let mut offset = 0;
         for number in 0..4000 {
             let (Chunk { hash, len_bytes }, place) = (chunk(number), manifest.chunk(number));
-            assert_eq!(place, Some(Place { hash, offset, len_bytes }));
+            assert_eq!(place, Some(ChunkLocation { hash, offset, len_bytes }));
             let last = offset + u64::from(len_bytes) - 1;
             assert_eq!((manifest.chunk_at(offset), manifest.chunk_at(last)), (number, number));
             offset = last + 1;

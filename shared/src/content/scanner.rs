@@ -1,14 +1,14 @@
 //! Builds a manifest from a byte stream by chunking and hashing it.
 
 use crate::content::builder::ManifestBuilder;
-use crate::content::cut::{Cut, Cutter};
+use crate::content::cut::{ChunkSpan, Chunker};
 use crate::ids::{ChunkHash, ContentHash, ManifestHash};
 use crate::wire::manifest::{Chunk, ManifestError};
 
 /// Computes a blob's manifest without buffering its data.
 #[derive(Debug, Default)]
 pub struct Scanner {
-    cutter: Cutter,
+    chunker: Chunker,
     /// Hashes the current chunk.
     hasher: Box<blake3::Hasher>,
     builder: ManifestBuilder,
@@ -31,12 +31,12 @@ impl Scanner {
     /// Fails if a completed page exceeds a manifest limit.
     pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), ManifestError> {
         while !bytes.is_empty() {
-            let (taken, cut) = self.cutter.push(bytes);
-            let (now, behind) = bytes.split_at_checked(taken).unwrap_or((bytes, &[]));
-            self.hasher.update(now);
-            bytes = behind;
-            if let Some(cut) = cut {
-                self.end_chunk(cut)?;
+            let (taken, span) = self.chunker.push(bytes);
+            let (head, tail) = bytes.split_at_checked(taken).unwrap_or((bytes, &[]));
+            self.hasher.update(head);
+            bytes = tail;
+            if let Some(span) = span {
+                self.end_chunk(span)?;
             }
         }
         Ok(())
@@ -47,19 +47,19 @@ impl Scanner {
     /// # Errors
     /// Fails if the blob has too many chunks.
     pub fn finish(mut self, content: ContentHash) -> Result<Scanned, ManifestError> {
-        if let Some(cut) = std::mem::take(&mut self.cutter).finish() {
-            self.end_chunk(cut)?;
+        if let Some(span) = std::mem::take(&mut self.chunker).finish() {
+            self.end_chunk(span)?;
         }
-        let made = self.builder.finish(content)?;
-        let root_bytes = u32::try_from(made.root.len()).unwrap_or(u32::MAX).to_be_bytes();
-        let bytes = [&root_bytes[..], &made.root, &self.pages, &made.last_page.unwrap_or_default()].concat();
-        Ok(Scanned { name: made.name, bytes })
+        let built = self.builder.finish(content)?;
+        let root_bytes = u32::try_from(built.root.len()).unwrap_or(u32::MAX).to_be_bytes();
+        let bytes = [&root_bytes[..], &built.root, &self.pages, &built.last_page.unwrap_or_default()].concat();
+        Ok(Scanned { name: built.name, bytes })
     }
 
-    fn end_chunk(&mut self, cut: Cut) -> Result<(), ManifestError> {
+    fn end_chunk(&mut self, span: ChunkSpan) -> Result<(), ManifestError> {
         let hash = ChunkHash(*self.hasher.finalize().as_bytes());
         self.hasher.reset();
-        self.pages.extend(self.builder.push(Chunk { hash, len_bytes: cut.len_bytes })?.unwrap_or_default());
+        self.pages.extend(self.builder.push(Chunk { hash, len_bytes: span.len_bytes })?.unwrap_or_default());
         Ok(())
     }
 }

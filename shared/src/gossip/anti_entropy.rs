@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::gossip::anti_entropy::fetch::{Fetch, Fetched, Page};
+use crate::gossip::anti_entropy::fetch::{Fetch, FetchOutcome, Page};
 use crate::gossip::catalogue::Catalogue;
 use crate::gossip::census::Census;
 use crate::gossip::deadlines::Deadline;
@@ -20,13 +20,13 @@ pub mod fetch;
 #[derive(Debug)]
 pub struct AntiEntropy {
     /// How long a fingerprint mismatch must stay unchanged before it triggers reconciliation.
-    patience: Duration,
+    grace_period: Duration,
     /// Minimum interval between reconciliations on one link.
-    pause: Duration,
+    min_interval: Duration,
     fetch: Fetch,
     /// Earliest and latest pending deadlines for reconciling with all neighbours, set when this node fetches recent
     /// updates that they may lack.
-    all_at: Option<(Instant, Instant)>,
+    reconcile_all_at: Option<(Instant, Instant)>,
 }
 
 /// The two replicated sets that neighbours reconcile.
@@ -37,16 +37,16 @@ pub struct Sets<'a> {
 }
 
 impl AntiEntropy {
-    /// Creates an idle scheduler. A fingerprint mismatch must last for `patience` to trigger reconciliation, which runs
-    /// at most once per `pause` on each link.
-    pub fn new(patience: Duration, pause: Duration) -> Self {
-        Self { patience, pause, fetch: Fetch::default(), all_at: None }
+    /// Creates an idle scheduler. A fingerprint mismatch must last for `grace_period` to trigger reconciliation, which runs
+    /// at most once per `min_interval` on each link.
+    pub fn new(grace_period: Duration, min_interval: Duration) -> Self {
+        Self { grace_period, min_interval, fetch: Fetch::default(), reconcile_all_at: None }
     }
 
     /// Starts catalogue reconciliation on `link`, or schedules it if the previous one was too recent.
     pub fn compare_with(&self, link: LinkId, catalogue: &Catalogue, rt: &mut Runtime) {
         let Some(comparison) = rt.links.get_mut(link).map(|link| &mut link.comparison) else { return };
-        if let Some(later) = comparison.begin(rt.now, self.pause) {
+        if let Some(later) = comparison.begin(rt.now, self.min_interval) {
             return rt.deadlines.hasten(Deadline::Links, later);
         }
         let opening = reconcile::initial_claim(catalogue);
@@ -59,23 +59,24 @@ impl AntiEntropy {
     /// In that case, reconciles with all neighbours once the broadcast is overdue.
     pub fn young_news_came(&mut self, link: LinkId, rt: &mut Runtime) {
         // Doubled because the tree takes a while to start using a new link.
-        if rt.links.get(link).is_some_and(|link| rt.now - link.opened < 2 * self.patience) {
-            let last = rt.now + self.patience + self.pause;
-            let (first, _) = *self.all_at.insert((self.all_at.map_or(last, |(first, _)| first), last));
+        if rt.links.get(link).is_some_and(|link| rt.now - link.opened < 2 * self.grace_period) {
+            let last = rt.now + self.grace_period + self.min_interval;
+            let (first, _) =
+                *self.reconcile_all_at.insert((self.reconcile_all_at.map_or(last, |(first, _)| first), last));
             rt.deadlines.hasten(Deadline::Links, first);
         }
     }
 
     /// Starts due reconciliations and abandons the current fetch if it has timed out.
     pub fn tick(&mut self, sets: Sets<'_>, rt: &mut Runtime) {
-        if let Some((first, last)) = self.all_at.filter(|(first, _)| *first <= rt.now) {
-            self.all_at = (first < last).then_some((last, last));
+        if let Some((first, last)) = self.reconcile_all_at.filter(|(first, _)| *first <= rt.now) {
+            self.reconcile_all_at = (first < last).then_some((last, last));
             let neighbours: Vec<LinkId> = rt.links.neighbours().map(|neighbour| neighbour.link).collect();
             for link in neighbours {
                 self.compare_with(link, sets.catalogue, rt);
             }
         }
-        if let Some((first, _)) = self.all_at {
+        if let Some((first, _)) = self.reconcile_all_at {
             rt.deadlines.hasten(Deadline::Links, first);
         }
         let planned: Vec<LinkId> =
@@ -97,7 +98,7 @@ impl AntiEntropy {
         if !matches!(link.role, Role::Neighbour { .. }) {
             return link.comparison.is_settled();
         }
-        if link.comparison.differs(catalogue.total(), theirs, rt.now, self.patience) {
+        if link.comparison.differs(catalogue.total(), theirs, rt.now, self.grace_period) {
             self.compare_with(id, catalogue, rt);
         }
     }
@@ -115,7 +116,7 @@ impl AntiEntropy {
         // Only neighbours serve requests.
         if rt.links.get(link).is_some_and(|link| matches!(link.role, Role::Neighbour { .. })) {
             self.fetch.request(link, set, answer.wanted, rt.now);
-            self.ask_for_wishes(rt);
+            self.send_requests(rt);
         }
     }
 
@@ -124,7 +125,7 @@ impl AntiEntropy {
         if let Some(fetched) = self.fetch.came(link, page, rt.now) {
             self.after_fetch(&fetched, sets, rt);
         }
-        self.ask_for_wishes(rt);
+        self.send_requests(rt);
     }
 
     /// Stops fetching from a link that has closed or timed out.
@@ -134,7 +135,7 @@ impl AntiEntropy {
         }
     }
 
-    fn ask_for_wishes(&mut self, rt: &mut Runtime) {
+    fn send_requests(&mut self, rt: &mut Runtime) {
         while let Some((link, set, wanted)) = self.fetch.poll_request() {
             rt.send(vec![link], PeerMessage::Request(set, vec![wanted]));
         }
@@ -142,12 +143,12 @@ impl AntiEntropy {
 
     /// Reconciles with the neighbours that were queued during a fetch and, if the fetch brought new entries, with all
     /// others. Missing entries thus spread in rounds, each costing only as much as the remaining difference.
-    fn after_fetch(&self, fetched: &Fetched, sets: Sets<'_>, rt: &mut Runtime) {
-        let Fetched { link, news, waiting } = fetched;
+    fn after_fetch(&self, fetched: &FetchOutcome, sets: Sets<'_>, rt: &mut Runtime) {
+        let FetchOutcome { link, news, waiting } = fetched;
         for (waiting, set) in waiting {
             match set {
                 Set::Catalogue => self.compare_with(*waiting, sets.catalogue, rt),
-                Set::Census => compare_records_with(*waiting, sets.census, rt),
+                Set::Census => reconcile_census(*waiting, sets.census, rt),
             }
         }
         if *news {
@@ -161,7 +162,7 @@ impl AntiEntropy {
 }
 
 /// Starts census reconciliation on `link`, if the census is enabled.
-pub fn compare_records_with(link: LinkId, census: &Census, rt: &mut Runtime) {
+pub fn reconcile_census(link: LinkId, census: &Census, rt: &mut Runtime) {
     if census.is_on() {
         let opening = reconcile::initial_claim(census.records());
         rt.send(vec![link], PeerMessage::Reconcile(Set::Census, vec![opening]));
@@ -169,7 +170,7 @@ pub fn compare_records_with(link: LinkId, census: &Census, rt: &mut Runtime) {
 }
 
 /// Handles `Request` by sending one page of entries per requested range or key list.
-pub fn wanted(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt: &mut Runtime) {
+pub fn on_request(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt: &mut Runtime) {
     for wanted in wanted {
         let message = match set {
             Set::Catalogue => {
@@ -185,6 +186,10 @@ pub fn wanted(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt: &mu
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{on_request as wanted, reconcile_census as compare_records_with};
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -195,15 +200,15 @@ mod tests {
     use crate::stamp::Stamp;
     use crate::wire::update::FileUpdate;
 
-    const PATIENCE: Duration = Duration::from_secs(2);
-    const PAUSE: Duration = Duration::from_millis(250);
+    const GRACE_PERIOD: Duration = Duration::from_secs(2);
+    const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
     fn catalogue(files: &[&str]) -> Catalogue {
         let file = |file: &&str| FileUpdate::injected(file.parse().unwrap(), Version(1), Stamp(1), PeerId([7; 32]));
         files.iter().map(|name| Arc::new(file(name))).collect()
     }
 
-    fn compared(rt: &mut Runtime) -> Vec<u64> {
+    fn reconciled_links(rt: &mut Runtime) -> Vec<u64> {
         let is_opening = |message: &PeerMessage| matches!(message, PeerMessage::Reconcile(Set::Catalogue, _));
         rt.sent().into_iter().filter(|(_, message)| is_opening(message)).map(|(to, _)| to.0).collect()
     }
@@ -211,58 +216,59 @@ mod tests {
     #[test]
     fn reconciliation_is_rate_limited_per_link() {
         let (mut rt, census) = (Runtime::with_neighbours(1), Census::new(CensusRate::default()));
-        let (mut anti_entropy, catalogue) = (AntiEntropy::new(PATIENCE, PAUSE), catalogue(&["a"]));
+        let (mut anti_entropy, catalogue) = (AntiEntropy::new(GRACE_PERIOD, MIN_INTERVAL), catalogue(&["a"]));
         for _ in 0..3 {
             anti_entropy.compare_with(LinkId(1), &catalogue, &mut rt);
         }
-        assert_eq!(compared(&mut rt), [1]);
-        rt.pass(PAUSE);
+        assert_eq!(reconciled_links(&mut rt), [1]);
+        rt.pass(MIN_INTERVAL);
         assert!(rt.deadlines.is_due(Deadline::Links, rt.now));
         for _ in 0..3 {
             anti_entropy.tick(Sets { catalogue: &catalogue, census: &census }, &mut rt);
         }
-        assert_eq!(compared(&mut rt), [1]);
+        assert_eq!(reconciled_links(&mut rt), [1]);
     }
 
     #[test]
     fn fetch_triggers_reconciliation_with_other_neighbours() {
         let (mut rt, census) = (Runtime::with_neighbours(3), Census::new(CensusRate::default()));
-        let (mut anti_entropy, mine, theirs) = (AntiEntropy::new(PATIENCE, PAUSE), catalogue(&[]), catalogue(&["a"]));
+        let (mut anti_entropy, mine, theirs) =
+            (AntiEntropy::new(GRACE_PERIOD, MIN_INTERVAL), catalogue(&[]), catalogue(&["a"]));
         let sets = Sets { catalogue: &mine, census: &census };
         let claims = [reconcile::initial_claim(&theirs)];
         anti_entropy.claimed(LinkId(2), Set::Catalogue, &claims, sets, &mut rt);
         assert!(matches!(rt.sent().as_slice(), [(LinkId(2), PeerMessage::Request(Set::Catalogue, _))]));
         let sets = Sets { catalogue: &theirs, census: &census };
         anti_entropy.came(LinkId(2), Page { set: Set::Catalogue, rest: None, news: true }, sets, &mut rt);
-        assert_eq!(compared(&mut rt), [1, 3]);
+        assert_eq!(reconciled_links(&mut rt), [1, 3]);
     }
 
     #[test]
     fn further_updates_do_not_postpone_scheduled_reconciliation() {
         let (mut rt, census) = (Runtime::with_neighbours(2), Census::new(CensusRate::default()));
-        let (mut anti_entropy, catalogue) = (AntiEntropy::new(PATIENCE, PAUSE), catalogue(&["a"]));
+        let (mut anti_entropy, catalogue) = (AntiEntropy::new(GRACE_PERIOD, MIN_INTERVAL), catalogue(&["a"]));
         let sets = Sets { catalogue: &catalogue, census: &census };
         anti_entropy.young_news_came(LinkId(1), &mut rt);
-        rt.pass(PATIENCE);
+        rt.pass(GRACE_PERIOD);
         anti_entropy.young_news_came(LinkId(2), &mut rt);
         anti_entropy.tick(sets, &mut rt);
-        assert!(compared(&mut rt).is_empty(), "the broadcast may still arrive");
-        for wait in [PAUSE, PATIENCE] {
+        assert!(reconciled_links(&mut rt).is_empty(), "the broadcast may still arrive");
+        for wait in [MIN_INTERVAL, GRACE_PERIOD] {
             rt.pass(wait);
             anti_entropy.tick(sets, &mut rt);
-            assert_eq!(compared(&mut rt), [1, 2]);
+            assert_eq!(reconciled_links(&mut rt), [1, 2]);
         }
         anti_entropy.young_news_came(LinkId(1), &mut rt);
-        rt.pass(PATIENCE + PAUSE);
+        rt.pass(GRACE_PERIOD + MIN_INTERVAL);
         anti_entropy.tick(sets, &mut rt);
-        assert!(compared(&mut rt).is_empty(), "the link is older than the update");
+        assert!(reconciled_links(&mut rt).is_empty(), "the link is older than the update");
     }
 
     #[test]
     fn nothing_is_fetched_from_a_client() {
         let (mut rt, census) = (Runtime::with_neighbours(1), Census::new(CensusRate::default()));
         rt.links.identify(LinkId(1), Role::Client);
-        let (mut anti_entropy, mine) = (AntiEntropy::new(PATIENCE, PAUSE), catalogue(&[]));
+        let (mut anti_entropy, mine) = (AntiEntropy::new(GRACE_PERIOD, MIN_INTERVAL), catalogue(&[]));
         let claims = [reconcile::initial_claim(&catalogue(&["a"]))];
         let sets = Sets { catalogue: &mine, census: &census };
         anti_entropy.claimed(LinkId(1), Set::Catalogue, &claims, sets, &mut rt);
@@ -272,21 +278,21 @@ mod tests {
     #[test]
     fn stable_mismatch_triggers_reconciliation() {
         let (mut rt, catalogue) = (Runtime::with_neighbours(1), catalogue(&["a"]));
-        let anti_entropy = AntiEntropy::new(PATIENCE, PAUSE);
+        let anti_entropy = AntiEntropy::new(GRACE_PERIOD, MIN_INTERVAL);
         let theirs = Fingerprint::default();
         anti_entropy.compare_sums(LinkId(1), theirs, &catalogue, &mut rt);
-        assert!(compared(&mut rt).is_empty());
-        rt.pass(PATIENCE);
+        assert!(reconciled_links(&mut rt).is_empty());
+        rt.pass(GRACE_PERIOD);
         anti_entropy.compare_sums(LinkId(1), theirs, &catalogue, &mut rt);
-        assert_eq!(compared(&mut rt), [1]);
+        assert_eq!(reconciled_links(&mut rt), [1]);
     }
 
     #[test]
     fn requests_are_answered_with_pages() {
         let (mut rt, census, catalogue) =
             (Runtime::with_neighbours(1), Census::new(CensusRate::default()), catalogue(&["a", "b"]));
-        let all = [Wanted::Range(crate::gossip::ledger::EVERYTHING, crate::wire::peer::Key(0))];
-        wanted(LinkId(1), Set::Catalogue, &all, Sets { catalogue: &catalogue, census: &census }, &mut rt);
+        let all = [Wanted::Range(crate::gossip::ledger::FULL_RANGE, crate::wire::peer::Key(0))];
+        on_request(LinkId(1), Set::Catalogue, &all, Sets { catalogue: &catalogue, census: &census }, &mut rt);
         let sent = rt.sent();
         let [(LinkId(1), PeerMessage::State { entries, rest: None })] = sent.as_slice() else { panic!("{sent:?}") };
         assert_eq!(entries.len(), 2);

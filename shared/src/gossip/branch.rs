@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::gossip::config::{Batch, Broadcast};
-use crate::gossip::liveness::local_health::PUNCTUAL;
+use crate::gossip::liveness::local_health::LAG_TOLERANCE;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::broadcast::{Announced, IdRange, MessageId, Source};
@@ -18,10 +18,10 @@ use crate::wire::peer::MAX_RANGES;
 
 /// Round-trip timeout of a link before its first measurement. Lower than RFC 6298's initial 1 s, because a premature
 /// graft only costs a retransmission.
-pub const FIRST_WAIT: Duration = Duration::from_millis(100);
+pub const INITIAL_RTO: Duration = Duration::from_millis(100);
 /// Upper bound on a link's round-trip timeout, equal to RFC 6298's initial RTO. An estimate inflated by a burst of
 /// joins is not corrected while the link is idle.
-pub const LONGEST_ANSWER: Duration = Duration::from_secs(1);
+pub const MAX_RTO: Duration = Duration::from_secs(1);
 
 /// Plumtree state of the link to one neighbour.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub struct Branch {
     /// When the neighbour last sent `Prune`, or was last asked to accept eager push again.
     pruned_at: Option<Instant>,
     /// When missing broadcasts were last requested from the neighbour.
-    asked: Option<Instant>,
+    last_graft: Option<Instant>,
     /// When a duplicate on this link last triggered a search for a link to prune.
     last_prune_check: Option<Instant>,
     /// Broadcasts to include in the next `IHave` announcement (lazy push).
@@ -49,7 +49,7 @@ pub struct Branch {
     /// When the next announcement is due.
     lazy_push_at: Option<Instant>,
     /// Announcements since the tree or active view last changed. Used as the backoff exponent.
-    settled: u32,
+    backoff_step: u32,
     /// Round-trip timeout of the link.
     wait: Duration,
 }
@@ -72,14 +72,14 @@ impl Branch {
             becoming_parent: false,
             withheld: None,
             pruned_at: None,
-            asked: None,
+            last_graft: None,
             last_prune_check: None,
             lazy_queue: BTreeMap::new(),
             lazy_count: 0,
             last_lazy_push: None,
             lazy_push_at: None,
-            settled: 0,
-            wait: FIRST_WAIT,
+            backoff_step: 0,
+            wait: INITIAL_RTO,
         }
     }
 
@@ -98,9 +98,9 @@ impl Branch {
         self.wait
     }
 
-    /// Updates the round-trip timeout, capped at [`LONGEST_ANSWER`].
+    /// Updates the round-trip timeout, capped at [`MAX_RTO`].
     pub fn measured(&mut self, wait: Duration) {
-        self.wait = wait.min(LONGEST_ANSWER);
+        self.wait = wait.min(MAX_RTO);
     }
 
     /// Makes the link eager in both directions.
@@ -122,13 +122,13 @@ impl Branch {
     /// Records that this node sent `Prune` to the neighbour.
     pub fn give_up(&mut self) {
         (self.inbound_eager, self.becoming_parent) = (false, false);
-        self.settled = 0;
+        self.backoff_step = 0;
     }
 
     /// Handles the neighbour's `Prune` by switching to lazy push.
     pub fn pruned(&mut self, now: Instant) {
         (self.outbound_eager, self.pruned_at) = (false, Some(now));
-        self.settled = 0;
+        self.backoff_step = 0;
     }
 
     /// Handles the neighbour's `Graft` by switching to eager push. `misses` is true if the graft requests broadcasts.
@@ -138,22 +138,22 @@ impl Branch {
         // Broadcasts queued before the graft will not be pushed, so announce them now.
         self.lazy_push_at = self.lazy_push_at.map(|at| at.min(now));
         if misses {
-            self.settled = 0;
+            self.backoff_step = 0;
         }
-        let answers = !misses && !self.inbound_eager;
-        self.inbound_eager |= answers;
-        answers
+        let reciprocate = !misses && !self.inbound_eager;
+        self.inbound_eager |= reciprocate;
+        reciprocate
     }
 
     /// Records that this node sent a `Graft` for missing broadcasts, which also makes the neighbour a parent.
     pub fn ask(&mut self, now: Instant) {
-        (self.inbound_eager, self.settled, self.asked) = (true, 0, Some(now));
+        (self.inbound_eager, self.backoff_step, self.last_graft) = (true, 0, Some(now));
     }
 
     /// Returns whether to send another `Graft` because the link has been eager only inbound for more than a round trip.
     /// A tree shared by all sources needs both directions.
     pub fn ask_for_both_ways(&mut self, now: Instant) -> bool {
-        let one_way = self.inbound_eager && !self.outbound_eager && self.is_past(self.pruned_at, now);
+        let one_way = self.inbound_eager && !self.outbound_eager && self.rto_elapsed(self.pruned_at, now);
         if one_way {
             self.pruned_at = Some(now);
         }
@@ -163,7 +163,7 @@ impl Branch {
     /// Returns whether a duplicate should trigger a search for a link to prune, which happens at most once per round
     /// trip.
     pub fn prune_check_due(&mut self, now: Instant) -> bool {
-        let due = self.is_past(self.last_prune_check, now);
+        let due = self.rto_elapsed(self.last_prune_check, now);
         if due {
             self.last_prune_check = Some(now);
         }
@@ -171,8 +171,8 @@ impl Branch {
     }
 
     /// Whether messages that were in flight at `then` should have arrived by `now`.
-    fn is_past(&self, then: Option<Instant>, now: Instant) -> bool {
-        then.is_none_or(|then| now - then > self.wait.max(PUNCTUAL))
+    fn rto_elapsed(&self, then: Option<Instant>, now: Instant) -> bool {
+        then.is_none_or(|then| now - then > self.wait.max(LAG_TOLERANCE))
     }
 
     /// Suspends pushes and announcements until [`Branch::drained`].
@@ -210,7 +210,7 @@ impl Branch {
         }
         let planned = self.lazy_push_at.unwrap_or_else(|| {
             let first = config.lazy_push.first.max(self.wait);
-            now + Backoff { first, ..config.lazy_push }.delay(self.settled, rng)
+            now + Backoff { first, ..config.lazy_push }.delay(self.backoff_step, rng)
         });
         self.lazy_count = self.lazy_count.saturating_add(1);
         let Batch { count, pause } = config.lazy_push_batch;
@@ -234,14 +234,14 @@ impl Branch {
             }
         }
         self.lazy_push_at = (!self.lazy_queue.is_empty()).then_some(now);
-        self.settled = self.settled.saturating_add(1);
+        self.backoff_step = self.backoff_step.saturating_add(1);
         (self.last_lazy_push, self.lazy_count) = (Some(now), 0);
         Some(all)
     }
 
     /// Resets the announcement backoff, because gaps are likely after a topology change.
     pub fn unsettle(&mut self) {
-        self.settled = 0;
+        self.backoff_step = 0;
     }
 
     /// Cancels a queued announcement if the neighbour already has its broadcasts. Delivery is ordered, so having `seq`
@@ -271,9 +271,13 @@ impl Branch {
         }
         // A parent only announces broadcasts from before it was grafted, and will not push those. Just after a graft,
         // however, the response may still be in flight.
-        (self.inbound_eager && self.is_past(self.asked, now)).then_some(self.wait)
+        (self.inbound_eager && self.rto_elapsed(self.last_graft, now)).then_some(self.wait)
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{INITIAL_RTO as FIRST_WAIT, MAX_RTO as LONGEST_ANSWER};
 
 #[cfg(test)]
 mod tests {

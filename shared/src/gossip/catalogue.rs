@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use crate::gossip::ledger::{Entry, Ledger, key_of};
+use crate::gossip::ledger::{Entry, FingerprintTree, key_of};
 use crate::ids::FileId;
 use crate::wire::peer::Key;
 use crate::wire::update::FileUpdate;
 
 /// The latest known version of every file, including tombstones. The higher [`FileUpdate::rank`] wins a merge.
-pub type Catalogue = Ledger<Arc<FileUpdate>>;
+pub type Catalogue = FingerprintTree<Arc<FileUpdate>>;
 
 /// Initial size of the hash input buffer, enough for most updates.
-const USUAL_BYTES: usize = 288;
+const HASH_BUFFER_BYTES: usize = 288;
 
 impl Entry for FileUpdate {
     fn key(&self) -> Key {
@@ -22,7 +22,7 @@ impl Entry for FileUpdate {
     /// Hashes every field that [`FileUpdate::rank`] compares.
     fn hash(&self) -> u64 {
         // Hashing one buffer is much faster than feeding the hasher field by field.
-        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        let mut bytes = Vec::with_capacity(HASH_BUFFER_BYTES);
         for number in [self.version.0, self.stamp.0, self.size_bytes] {
             bytes.extend_from_slice(&number.to_be_bytes());
         }
@@ -43,7 +43,7 @@ impl Entry for FileUpdate {
     }
 }
 
-impl Ledger<Arc<FileUpdate>> {
+impl FingerprintTree<Arc<FileUpdate>> {
     /// Returns the latest known update of `file`.
     pub fn of_file(&self, file: &FileId) -> Option<&Arc<FileUpdate>> {
         self.get(key_of(file.as_str().as_bytes()))
@@ -51,8 +51,8 @@ impl Ledger<Arc<FileUpdate>> {
 
     /// Counts the files that are not deleted. O(n).
     pub fn files(&self) -> u32 {
-        let there = self.iter().filter(|update| !update.deleted);
-        u32::try_from(there.count()).unwrap_or(u32::MAX)
+        let live = self.iter().filter(|update| !update.deleted);
+        u32::try_from(live.count()).unwrap_or(u32::MAX)
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::gossip::config::CensusRate;
-use crate::gossip::ledger::{Entry, Ledger, key_of};
+use crate::gossip::ledger::{Entry, FingerprintTree, key_of};
 use crate::ids::PeerId;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -19,7 +19,7 @@ use crate::wire::census::Record;
 use crate::wire::peer::Key;
 
 /// Multiplier of the publish interval when only a record's counters have changed.
-const COUNTERS_WAIT: u32 = 100;
+const COUNTERS_INTERVAL_FACTOR: u32 = 100;
 
 impl Entry for Record {
     fn key(&self) -> Key {
@@ -41,18 +41,18 @@ impl Entry for Record {
 }
 
 /// Returns the first 8 bytes of a peer ID, as used in the neighbour lists of census records.
-pub fn short_name(peer: PeerId) -> u64 {
+pub fn short_id(peer: PeerId) -> u64 {
     peer.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// A census record and its arrival time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct CensusEntry {
     pub record: Arc<Record>,
-    came: Instant,
+    received_at: Instant,
 }
 
-impl Entry for Known {
+impl Entry for CensusEntry {
     fn key(&self) -> Key {
         self.record.key()
     }
@@ -70,11 +70,11 @@ impl Entry for Known {
 #[derive(Debug)]
 pub struct Census {
     config: CensusRate,
-    records: Ledger<Known>,
+    records: FingerprintTree<CensusEntry>,
     /// When this peer last published its record.
-    sent: Option<Instant>,
+    last_published: Option<Instant>,
     /// The first active view change since the last published record.
-    changed: Option<Changed>,
+    changed: Option<PendingChange>,
     serial: u64,
     /// The count of applied updates in the last published record.
     last_published_applied: Option<u64>,
@@ -82,15 +82,22 @@ pub struct Census {
 
 /// An active view change that has not been published yet.
 #[derive(Debug, Clone, Copy)]
-struct Changed {
+struct PendingChange {
     at: Instant,
     /// Random delay before publishing, in thousandths of the publish interval.
-    part: u32,
+    delay_permille: u32,
 }
 
 impl Census {
     pub fn new(config: CensusRate) -> Self {
-        Self { config, records: Ledger::default(), sent: None, changed: None, serial: 0, last_published_applied: None }
+        Self {
+            config,
+            records: FingerprintTree::default(),
+            last_published: None,
+            changed: None,
+            serial: 0,
+            last_published_applied: None,
+        }
     }
 
     /// Whether the census is enabled.
@@ -98,14 +105,14 @@ impl Census {
         self.config.peers > 0
     }
 
-    pub fn records(&self) -> &Ledger<Known> {
+    pub fn records(&self) -> &FingerprintTree<CensusEntry> {
         &self.records
     }
 
     /// Merges a record and returns whether it was new. A full census ignores unknown peers.
     pub fn merge(&mut self, record: Arc<Record>, now: Instant) -> bool {
-        let room = self.records.len() < self.config.peers || self.records.get(record.key()).is_some();
-        room && self.records.merge(Known { record, came: now })
+        let has_capacity = self.records.len() < self.config.peers || self.records.get(record.key()).is_some();
+        has_capacity && self.records.merge(CensusEntry { record, received_at: now })
     }
 
     /// Returns the record of `peer`.
@@ -116,23 +123,28 @@ impl Census {
     /// Schedules publication of this peer's record after an active view change.
     pub fn neighbours_changed(&mut self, now: Instant, rng: &mut Rng) {
         if self.is_on() && self.changed.is_none() {
-            let part = u32::try_from(rng.below(500)).unwrap_or(0) + 500;
-            self.changed = Some(Changed { at: now, part });
+            let delay_permille = u32::try_from(rng.below(500)).unwrap_or(0) + 500;
+            self.changed = Some(PendingChange { at: now, delay_permille });
         }
     }
 
     /// Returns when to publish this peer's next record, given its current count of `applied` updates. The deadline
     /// moves later as more peers join.
     pub fn next_due(&self, applied: u64) -> Option<Instant> {
-        let has_counted = self.last_published_applied != Some(applied);
-        let pause = self.pause();
-        let neighbours = self.changed.map(|Changed { at, part }| at + pause.saturating_mul(part) / 1000);
-        let counters = self.sent.filter(|_| has_counted).map(|sent| sent + pause.saturating_mul(COUNTERS_WAIT));
+        let counters_changed = self.last_published_applied != Some(applied);
+        let interval = self.publish_interval();
+        let neighbours = self
+            .changed
+            .map(|PendingChange { at, delay_permille }| at + interval.saturating_mul(delay_permille) / 1000);
+        let counters = self
+            .last_published
+            .filter(|_| counters_changed)
+            .map(|sent| sent + interval.saturating_mul(COUNTERS_INTERVAL_FACTOR));
         [neighbours, counters].into_iter().flatten().min()
     }
 
     /// Returns the publish interval, which grows with the number of known peers.
-    fn pause(&self) -> Duration {
+    fn publish_interval(&self) -> Duration {
         let CensusRate { shortest, per_peer, per_peer_max, .. } = self.config;
         let peers = u32::try_from(self.records.len()).unwrap_or(u32::MAX);
         shortest + per_peer.saturating_mul(peers).min(per_peer_max).saturating_mul(peers)
@@ -140,7 +152,7 @@ impl Census {
 
     /// Marks this peer's record as published and returns the serial number to put in it.
     pub fn next_serial(&mut self, applied: u64, now: Instant) -> u64 {
-        (self.sent, self.changed, self.last_published_applied) = (Some(now), None, Some(applied));
+        (self.last_published, self.changed, self.last_published_applied) = (Some(now), None, Some(applied));
         self.serial += 1;
         self.serial
     }
@@ -148,9 +160,9 @@ impl Census {
     /// Returns the peers reachable from `from` through the neighbour lists in the records.
     pub fn overlay_of(&self, from: PeerId) -> BTreeSet<PeerId> {
         let present = self.records.iter().map(|known| &known.record).filter(|record| !record.left);
-        let by_name: BTreeMap<u64, &Arc<Record>> = present.map(|record| (short_name(record.peer), record)).collect();
-        let mut reached: BTreeSet<u64> = [short_name(from)].into();
-        let mut todo = vec![short_name(from)];
+        let by_name: BTreeMap<u64, &Arc<Record>> = present.map(|record| (short_id(record.peer), record)).collect();
+        let mut reached: BTreeSet<u64> = [short_id(from)].into();
+        let mut todo = vec![short_id(from)];
         while let Some(name) = todo.pop() {
             let neighbours = by_name.get(&name).map(|record| &*record.active).unwrap_or_default();
             todo.extend(neighbours.iter().filter(|other| reached.insert(**other)));
@@ -161,9 +173,9 @@ impl Census {
     /// Removes the stale records of peers that are unreachable from `me`, and returns those peers. Records are kept for
     /// at least two publish intervals, because neighbour lists can lag by one.
     pub fn expire(&mut self, me: PeerId, now: Instant) -> Vec<PeerId> {
-        let keep = self.config.keep.max(self.pause() * 2);
+        let keep = self.config.keep.max(self.publish_interval() * 2);
         let mut old: Vec<PeerId> =
-            self.records.iter().filter(|known| now - known.came > keep).map(|known| known.record.peer).collect();
+            self.records.iter().filter(|known| now - known.received_at > keep).map(|known| known.record.peer).collect();
         if !old.is_empty() {
             let reached = self.overlay_of(me);
             old.retain(|peer| !reached.contains(peer));
@@ -174,3 +186,7 @@ impl Census {
         old
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{CensusEntry as Known, short_id as short_name};

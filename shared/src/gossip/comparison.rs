@@ -7,15 +7,15 @@ use crate::wire::peer::Fingerprint;
 
 /// A fingerprint mismatch that lasts this long triggers reconciliation even if the fingerprints keep changing, as they
 /// do under constant updates. A heuristic.
-const LASTING: Duration = Duration::from_secs(30);
+const MAX_MISMATCH_AGE: Duration = Duration::from_secs(30);
 
 /// Reconciliation schedule of one link.
 #[derive(Debug, Clone, Default)]
-pub struct Comparison {
+pub struct ReconcileSchedule {
     /// When this node last started a reconciliation.
     last: Option<Instant>,
     /// Whether a rate-limited reconciliation is waiting to start.
-    again: bool,
+    deferred: bool,
     /// The latest local and remote fingerprints, if they differed.
     difference: Option<Difference>,
 }
@@ -29,12 +29,12 @@ struct Difference {
     since: Instant,
 }
 
-impl Comparison {
-    /// Records the start of a reconciliation and returns `None`. If the previous one started less than `pause` ago,
+impl ReconcileSchedule {
+    /// Records the start of a reconciliation and returns `None`. If the previous one started less than `min_interval` ago,
     /// defers this one and returns its start time.
-    pub fn begin(&mut self, now: Instant, pause: Duration) -> Option<Instant> {
-        let later = self.last.map(|last| last + pause).filter(|later| now < *later);
-        self.again = later.is_some();
+    pub fn begin(&mut self, now: Instant, min_interval: Duration) -> Option<Instant> {
+        let later = self.last.map(|last| last + min_interval).filter(|later| now < *later);
+        self.deferred = later.is_some();
         if later.is_none() {
             self.last = Some(now);
         }
@@ -43,7 +43,7 @@ impl Comparison {
 
     /// Whether a deferred reconciliation is waiting to start.
     pub fn is_planned(&self) -> bool {
-        self.again
+        self.deferred
     }
 
     /// Clears the recorded fingerprint mismatch.
@@ -52,16 +52,16 @@ impl Comparison {
     }
 
     /// Records both catalogue fingerprints and returns whether to reconcile. Broadcasts in flight cause brief
-    /// mismatches, so a mismatch must be stable and `patience` old, or have lasted 30 seconds.
-    pub fn differs(&mut self, mine: Fingerprint, theirs: Fingerprint, now: Instant, patience: Duration) -> bool {
+    /// mismatches, so a mismatch must be stable and `grace_period` old, or have lasted 30 seconds.
+    pub fn differs(&mut self, mine: Fingerprint, theirs: Fingerprint, now: Instant, grace_period: Duration) -> bool {
         if mine == theirs {
             self.difference = None;
             return false;
         }
         let Difference { since, .. } = *self.difference.get_or_insert(Difference { mine, theirs, since: now });
-        let former = self.difference.replace(Difference { mine, theirs, since });
-        let unchanged = former.is_some_and(|former| former.mine == mine && former.theirs == theirs);
-        let lasts = (unchanged && now - since >= patience) || now - since >= LASTING;
+        let previous = self.difference.replace(Difference { mine, theirs, since });
+        let unchanged = previous.is_some_and(|previous| previous.mine == mine && previous.theirs == theirs);
+        let lasts = (unchanged && now - since >= grace_period) || now - since >= MAX_MISMATCH_AGE;
         if lasts {
             self.difference = None;
         }
@@ -69,11 +69,15 @@ impl Comparison {
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::ReconcileSchedule as Comparison;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
     fn at(seconds: u64) -> Instant {
         Instant::START + Duration::from_secs(seconds)
@@ -85,31 +89,31 @@ mod tests {
 
     #[test]
     fn rapid_requests_are_coalesced() {
-        let (mut comparison, pause) = (Comparison::default(), Duration::from_secs(1));
-        assert_eq!(comparison.begin(at(0), pause), None);
-        assert_eq!(comparison.begin(at(0), pause), Some(at(1)));
-        assert_eq!(comparison.begin(at(0), pause), Some(at(1)));
+        let (mut comparison, min_interval) = (ReconcileSchedule::default(), Duration::from_secs(1));
+        assert_eq!(comparison.begin(at(0), min_interval), None);
+        assert_eq!(comparison.begin(at(0), min_interval), Some(at(1)));
+        assert_eq!(comparison.begin(at(0), min_interval), Some(at(1)));
         assert!(comparison.is_planned());
-        assert_eq!(comparison.begin(at(1), pause), None);
+        assert_eq!(comparison.begin(at(1), min_interval), None);
         assert!(!comparison.is_planned());
     }
 
     #[test]
     fn changing_mismatch_triggers_only_after_max_age() {
-        let mut comparison = Comparison::default();
+        let mut comparison = ReconcileSchedule::default();
         for second in 0..30 {
-            assert!(!comparison.differs(sum(0), sum(second + 1), at(second), PATIENCE), "{second}");
+            assert!(!comparison.differs(sum(0), sum(second + 1), at(second), GRACE_PERIOD), "{second}");
         }
-        assert!(comparison.differs(sum(0), sum(99), at(30), PATIENCE));
+        assert!(comparison.differs(sum(0), sum(99), at(30), GRACE_PERIOD));
     }
 
     #[test]
     fn stable_mismatch_triggers_unless_resolved() {
-        let mut comparison = Comparison::default();
-        assert!(!comparison.differs(sum(0), sum(1), at(0), PATIENCE));
-        assert!(!comparison.differs(sum(1), sum(1), at(1), PATIENCE));
-        assert!(!comparison.differs(sum(0), sum(1), at(2), PATIENCE));
-        assert!(comparison.differs(sum(0), sum(1), at(4), PATIENCE));
-        assert!(!comparison.differs(sum(0), sum(1), at(5), PATIENCE), "the grace period restarts");
+        let mut comparison = ReconcileSchedule::default();
+        assert!(!comparison.differs(sum(0), sum(1), at(0), GRACE_PERIOD));
+        assert!(!comparison.differs(sum(1), sum(1), at(1), GRACE_PERIOD));
+        assert!(!comparison.differs(sum(0), sum(1), at(2), GRACE_PERIOD));
+        assert!(comparison.differs(sum(0), sum(1), at(4), GRACE_PERIOD));
+        assert!(!comparison.differs(sum(0), sum(1), at(5), GRACE_PERIOD), "the grace period restarts");
     }
 }

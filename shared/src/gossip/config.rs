@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::ids::ClusterName;
-use crate::stamp::MOST_AHEAD;
+use crate::stamp::MAX_CLOCK_SKEW;
 
 /// Default limit on how far an update may advance a file's version. No real file changes this often, and a malicious
 /// peer needs 2^31 messages to exhaust the version space.
@@ -63,7 +63,7 @@ pub struct Views {
     /// Bounds on the interval between probes of unreachable peers. The interval is 1/32 of the time since the last
     /// failure, so a partition heals within a few percent of its duration. Without failures, the passive view is probed
     /// at the longest interval, which merges overlays that were never connected.
-    pub probe_every: Pause,
+    pub probe_every: IntervalBounds,
 }
 
 /// Parameters of the passive view exchange (`HyParView`, section 4.4).
@@ -85,7 +85,7 @@ pub struct Shuffle {
 
 /// Lower and upper bounds on an interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pause {
+pub struct IntervalBounds {
     pub shortest: Duration,
     pub longest: Duration,
 }
@@ -226,7 +226,7 @@ impl Default for Views {
             redial_name: Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(30) },
             seek: Backoff { first: Duration::from_millis(250), longest: Duration::from_mins(1) },
             reserve: 256,
-            probe_every: Pause { shortest: Duration::from_secs(1), longest: Duration::from_mins(2) },
+            probe_every: IntervalBounds { shortest: Duration::from_secs(1), longest: Duration::from_mins(2) },
         }
     }
 }
@@ -278,9 +278,13 @@ impl Default for Limits {
             links_per_ip: 32,
             messages_per_second: 200_000,
             burst: 100_000,
-            future: MOST_AHEAD,
+            future: MAX_CLOCK_SKEW,
             version_step: VERSION_STEP,
             files: 10_000_000,
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::IntervalBounds as Pause;

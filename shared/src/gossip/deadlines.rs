@@ -32,7 +32,7 @@ pub enum Deadline {
 
 impl Deadline {
     /// Whether this timer still wakes a node that is leaving the overlay.
-    fn concerns_who_leaves(self) -> bool {
+    fn wakes_leaving_node(self) -> bool {
         match self {
             Self::Links | Self::Return | Self::Shuffle | Self::Record | Self::Tree => true,
             Self::Seek | Self::Probe | Self::Alone | Self::Clocks | Self::Twin | Self::Originals => false,
@@ -44,15 +44,15 @@ impl Deadline {
 #[derive(Debug, Default)]
 pub struct Deadlines {
     links: Option<Instant>,
-    back: Option<Instant>,
+    rejoin: Option<Instant>,
     seek: Option<Instant>,
     probe: Option<Instant>,
     shuffle: Option<Instant>,
     alone: Option<Instant>,
     clocks: Option<Instant>,
-    twin: Option<Instant>,
+    duplicate_identity: Option<Instant>,
     record: Option<Instant>,
-    originals: Option<Instant>,
+    legacy_peers: Option<Instant>,
     tree: Option<Instant>,
 }
 
@@ -86,49 +86,50 @@ impl Deadlines {
         self.all().iter().any(|(other, at)| *other == deadline && at.is_some_and(|at| at <= now))
     }
 
-    /// Returns the first expired timer that follows `former` in declaration order.
-    pub fn due_after(&self, former: Option<Deadline>, now: Instant) -> Option<Deadline> {
-        let behind = |deadline: Deadline| former.is_none_or(|former| deadline > former);
-        let due = |(deadline, at): &(Deadline, Option<Instant>)| at.is_some_and(|at| at <= now) && behind(*deadline);
+    /// Returns the first expired timer that follows `previous` in declaration order.
+    pub fn due_after(&self, previous: Option<Deadline>, now: Instant) -> Option<Deadline> {
+        let follows = |deadline: Deadline| previous.is_none_or(|previous| deadline > previous);
+        let due = |(deadline, at): &(Deadline, Option<Instant>)| at.is_some_and(|at| at <= now) && follows(*deadline);
         self.all().into_iter().find(due).map(|(deadline, _)| deadline)
     }
 
     /// Returns the earliest expiry time. If `leaving`, ignores the timers that a leaving node does not need.
     pub fn next(&self, leaving: bool) -> Option<Instant> {
-        let concerned = |deadline: Deadline| !leaving || deadline.concerns_who_leaves();
-        self.all().into_iter().filter(|(deadline, _)| concerned(*deadline)).filter_map(|(_, at)| at).min()
+        let applies = |deadline: Deadline| !leaving || deadline.wakes_leaving_node();
+        self.all().into_iter().filter(|(deadline, _)| applies(*deadline)).filter_map(|(_, at)| at).min()
     }
 
     fn slot(&mut self, deadline: Deadline) -> &mut Option<Instant> {
         match deadline {
             Deadline::Links => &mut self.links,
-            Deadline::Return => &mut self.back,
+            Deadline::Return => &mut self.rejoin,
             Deadline::Seek => &mut self.seek,
             Deadline::Probe => &mut self.probe,
             Deadline::Shuffle => &mut self.shuffle,
             Deadline::Alone => &mut self.alone,
             Deadline::Clocks => &mut self.clocks,
-            Deadline::Twin => &mut self.twin,
+            Deadline::Twin => &mut self.duplicate_identity,
             Deadline::Record => &mut self.record,
-            Deadline::Originals => &mut self.originals,
+            Deadline::Originals => &mut self.legacy_peers,
             Deadline::Tree => &mut self.tree,
         }
     }
 
     /// Returns all timers in declaration order.
     fn all(&self) -> [(Deadline, Option<Instant>); 11] {
-        let Self { links, back, seek, probe, shuffle, alone, clocks, twin, record, originals, tree } = *self;
+        let Self { links, rejoin, seek, probe, shuffle, alone, clocks, duplicate_identity, record, legacy_peers, tree } =
+            *self;
         [
             (Deadline::Links, links),
-            (Deadline::Return, back),
+            (Deadline::Return, rejoin),
             (Deadline::Seek, seek),
             (Deadline::Probe, probe),
             (Deadline::Shuffle, shuffle),
             (Deadline::Alone, alone),
             (Deadline::Clocks, clocks),
-            (Deadline::Twin, twin),
+            (Deadline::Twin, duplicate_identity),
             (Deadline::Record, record),
-            (Deadline::Originals, originals),
+            (Deadline::Originals, legacy_peers),
             (Deadline::Tree, tree),
         ]
     }
@@ -148,11 +149,11 @@ mod tests {
         for (deadline, ms) in [(Deadline::Tree, 1), (Deadline::Seek, 2), (Deadline::Links, 3), (Deadline::Probe, 9)] {
             deadlines.set(deadline, at(ms));
         }
-        let mut met = Vec::new();
-        while let Some(deadline) = deadlines.due_after(met.last().copied(), at(3)) {
-            met.push(deadline);
+        let mut fired = Vec::new();
+        while let Some(deadline) = deadlines.due_after(fired.last().copied(), at(3)) {
+            fired.push(deadline);
         }
-        assert_eq!(met, [Deadline::Links, Deadline::Seek, Deadline::Tree]);
+        assert_eq!(fired, [Deadline::Links, Deadline::Seek, Deadline::Tree]);
         assert!(deadlines.is_due(Deadline::Probe, at(9)) && !deadlines.is_due(Deadline::Shuffle, at(9)));
     }
 

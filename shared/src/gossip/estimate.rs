@@ -6,14 +6,14 @@ use crate::time::Instant;
 
 /// Round-trip time estimator (RFC 6298, section 2).
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Estimate {
+pub struct RttEstimator {
     /// Smoothed round-trip time and its variation, or `None` before the first sample.
-    known: Option<(Duration, Duration)>,
+    smoothed: Option<(Duration, Duration)>,
 }
 
-impl Estimate {
+impl RttEstimator {
     pub fn sample(&mut self, sample: Duration) {
-        self.known = Some(match self.known {
+        self.smoothed = Some(match self.smoothed {
             None => (sample, sample / 2),
             Some((smooth, variation)) => (smooth * 7 / 8 + sample / 8, variation * 3 / 4 + smooth.abs_diff(sample) / 4),
         });
@@ -21,23 +21,23 @@ impl Estimate {
 
     /// Returns the smoothed round-trip time, or `None` before the first sample.
     pub fn usual(&self) -> Option<Duration> {
-        self.known.map(|(smooth, _)| smooth)
+        self.smoothed.map(|(smooth, _)| smooth)
     }
 
     /// Returns the retransmission timeout (RTO), or `None` before the first sample.
     pub fn longest(&self) -> Option<Duration> {
-        self.known.map(|(smooth, variation)| smooth + variation * 4)
+        self.smoothed.map(|(smooth, variation)| smooth + variation * 4)
     }
 }
 
 /// A running maximum that halves every second, for tracking transient delays.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Lately {
+pub struct DecayingMax {
     largest: Duration,
     since: Instant,
 }
 
-impl Lately {
+impl DecayingMax {
     pub fn sample(&mut self, sample: Duration, now: Instant) {
         *self = Self { largest: self.largest(now).max(sample), since: now };
     }
@@ -48,3 +48,7 @@ impl Lately {
         self.largest / 2_u32.checked_pow(seconds).unwrap_or(u32::MAX)
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{DecayingMax as Lately, RttEstimator as Estimate};

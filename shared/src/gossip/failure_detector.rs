@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::gossip::config::Liveness;
-use crate::gossip::estimate::Estimate;
+use crate::gossip::estimate::RttEstimator;
 use crate::time::Instant;
 
 /// Tracks whether the remote end of one link is alive.
@@ -13,14 +13,14 @@ pub struct FailureDetector {
     heard: Instant,
     /// When this node first sent a message after last receiving one.
     unanswered: Option<Instant>,
-    asked: Option<Instant>,
+    ping_sent: Option<Instant>,
     nonce: u32,
     suspected: bool,
-    round_trip: Estimate,
+    round_trip: RttEstimator,
 }
 
-/// Returns how long a neighbour stays suspected before its link is closed, given the probe timeout `wait`.
-pub fn suspicion(wait: Duration, config: &Liveness) -> Duration {
+/// Returns how long a neighbour stays suspected before its link is closed, given the probe timeout `check_timeout`.
+pub fn suspicion_timeout(wait: Duration, config: &Liveness) -> Duration {
     wait * config.suspicion_multiplier
 }
 
@@ -39,7 +39,14 @@ pub enum Verdict {
 
 impl FailureDetector {
     pub fn new(now: Instant) -> Self {
-        Self { heard: now, unanswered: None, asked: None, nonce: 0, suspected: false, round_trip: Estimate::default() }
+        Self {
+            heard: now,
+            unanswered: None,
+            ping_sent: None,
+            nonce: 0,
+            suspected: false,
+            round_trip: RttEstimator::default(),
+        }
     }
 
     /// Records an incoming message, which clears any suspicion.
@@ -61,9 +68,9 @@ impl FailureDetector {
 
     /// Handles a pong, sampling the round-trip time if `nonce` matches the outstanding ping.
     pub fn answered(&mut self, nonce: u32, now: Instant) {
-        let Some(asked) = self.asked.filter(|_| nonce == self.nonce) else { return };
-        self.asked = None;
-        self.round_trip.sample(now - asked);
+        let Some(ping_sent) = self.ping_sent.filter(|_| nonce == self.nonce) else { return };
+        self.ping_sent = None;
+        self.round_trip.sample(now - ping_sent);
     }
 
     /// Returns the smoothed round-trip time, or `None` before the first pong.
@@ -79,34 +86,34 @@ impl FailureDetector {
     /// Makes a ping due immediately, unless one is outstanding.
     pub fn probe_now(&mut self, now: Instant) {
         // Backdating the unanswered message makes the next check send a ping.
-        self.unanswered = Some(if self.asked.is_none() { Instant::START } else { now });
+        self.unanswered = Some(if self.ping_sent.is_none() { Instant::START } else { now });
     }
 
     /// Extends all timeouts by `pause`, during which this node was stalled and could not receive.
     pub fn discount(&mut self, pause: Duration) {
         self.heard = self.heard + pause;
         self.unanswered = self.unanswered.map(|at| at + pause);
-        self.asked = self.asked.map(|at| at + pause);
+        self.ping_sent = self.ping_sent.map(|at| at + pause);
     }
 
-    /// Returns the action that is due at `now`. `every` is the ping interval of the idle link.
-    pub fn check(&mut self, now: Instant, every: Duration, config: &Liveness, slowness: Duration) -> Verdict {
-        if let Some(asked) = self.asked {
-            if self.heard <= asked {
-                return self.wait(now, asked, config, slowness);
+    /// Returns the action that is due at `now`. `interval` is the ping interval of the idle link.
+    pub fn check(&mut self, now: Instant, interval: Duration, config: &Liveness, lag: Duration) -> Verdict {
+        if let Some(ping_sent) = self.ping_sent {
+            if self.heard <= ping_sent {
+                return self.check_timeout(now, ping_sent, config, lag);
             }
             // Any message received since the ping proves liveness, even if the pong is still in flight.
-            self.asked = None;
+            self.ping_sent = None;
         }
         let busy = self.unanswered.map(|since| since + config.busy_ping);
-        let due = busy.unwrap_or(self.heard + every).min(self.heard + every);
-        if now < due { Verdict::Fine(due) } else { Verdict::Ask(self.ask(now)) }
+        let due = busy.unwrap_or(self.heard + interval).min(self.heard + interval);
+        if now < due { Verdict::Fine(due) } else { Verdict::Ask(self.start_ping(now)) }
     }
 
-    fn wait(&mut self, now: Instant, asked: Instant, config: &Liveness, slowness: Duration) -> Verdict {
-        let wait = config.probe_timeout.max(self.usual_wait().unwrap_or_default()) + slowness * 2;
-        let suspect_at = asked + wait;
-        let dead_at = suspect_at + suspicion(wait, config);
+    fn check_timeout(&mut self, now: Instant, ping_sent: Instant, config: &Liveness, lag: Duration) -> Verdict {
+        let wait = config.probe_timeout.max(self.usual_wait().unwrap_or_default()) + lag * 2;
+        let suspect_at = ping_sent + wait;
+        let dead_at = suspect_at + suspicion_timeout(wait, config);
         if now >= dead_at {
             return Verdict::Dead;
         }
@@ -118,12 +125,16 @@ impl FailureDetector {
         Verdict::Fine(if self.suspected { dead_at } else { suspect_at })
     }
 
-    fn ask(&mut self, now: Instant) -> u32 {
-        self.asked = Some(now);
+    fn start_ping(&mut self, now: Instant) -> u32 {
+        self.ping_sent = Some(now);
         self.nonce = self.nonce.wrapping_add(1);
         self.nonce
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::suspicion_timeout as suspicion;
 
 #[cfg(test)]
 mod tests {
@@ -138,10 +149,10 @@ mod tests {
 
     #[test]
     fn liveness_silent_link_is_suspected_then_dead() {
-        let (mut detector, every) = (FailureDetector::new(at(0)), CONFIG().partner_ping);
+        let (mut detector, interval) = (FailureDetector::new(at(0)), CONFIG().partner_ping);
         let mut seen = Vec::new();
         for ms in 0..10_000 {
-            let verdict = detector.check(at(ms), every, &CONFIG(), Duration::ZERO);
+            let verdict = detector.check(at(ms), interval, &CONFIG(), Duration::ZERO);
             if !matches!(verdict, Verdict::Fine(_)) {
                 seen.push((ms, verdict));
             }
@@ -154,14 +165,14 @@ mod tests {
 
     #[test]
     fn liveness_stalled_node_suspects_no_peer() {
-        let (mut detector, every) = (FailureDetector::new(at(0)), CONFIG().partner_ping);
-        assert_eq!(detector.check(at(2200), every, &CONFIG(), Duration::ZERO), Verdict::Ask(1));
+        let (mut detector, interval) = (FailureDetector::new(at(0)), CONFIG().partner_ping);
+        assert_eq!(detector.check(at(2200), interval, &CONFIG(), Duration::ZERO), Verdict::Ask(1));
         let mut health = LocalHealth::default();
         health.woken(at(2950), at(7950));
         detector.discount(Duration::from_secs(5));
-        assert!(matches!(detector.check(at(7950), every, &CONFIG(), health.slowness(at(7950))), Verdict::Fine(_)));
+        assert!(matches!(detector.check(at(7950), interval, &CONFIG(), health.slowness(at(7950))), Verdict::Fine(_)));
         detector.heard(at(7951));
-        assert!(matches!(detector.check(at(7951), every, &CONFIG(), health.slowness(at(7951))), Verdict::Fine(_)));
+        assert!(matches!(detector.check(at(7951), interval, &CONFIG(), health.slowness(at(7951))), Verdict::Fine(_)));
     }
 
     #[test]

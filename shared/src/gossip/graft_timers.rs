@@ -11,32 +11,32 @@
 //!   total number of missing broadcasts, which indicates load.
 //! - The graft is postponed while the gap is filling, and once if this node was stalled and has unread input.
 //! - Among the announcers that have the start of the gap, parents are tried first, with one graft for all due ranges.
-//!   Retries go to the next announcer with exponential backoff, or immediately if the link closes. After [`MAX_ASKED`]
+//!   Retries go to the next announcer with exponential backoff, or immediately if the link closes. After [`MAX_ATTEMPTS`]
 //!   attempts the gap is left to anti-entropy.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::gossip::branch::LONGEST_ANSWER;
-use crate::gossip::estimate::Lately;
+use crate::gossip::branch::MAX_RTO;
+use crate::gossip::estimate::DecayingMax;
 use crate::gossip::io::LinkId;
-use crate::gossip::liveness::local_health::PUNCTUAL;
+use crate::gossip::liveness::local_health::LAG_TOLERANCE;
 use crate::time::Instant;
 use crate::wire::broadcast::{IdRange, MessageId, Source};
 
 /// Maximum grafts per gap, rotating through its announcers, before the gap is left to anti-entropy.
-const MAX_ASKED: u32 = 8;
+const MAX_ATTEMPTS: u32 = 8;
 /// Maximum announcers tracked per gap.
 const MAX_ANNOUNCERS: usize = 8;
 /// Minimum graft timeout. Allows for the parent's scheduling jitter, since a premature graft duplicates all broadcasts
 /// in flight.
-const SHORTEST_WAIT: Duration = PUNCTUAL;
+const MIN_TIMEOUT: Duration = LAG_TOLERANCE;
 /// Cap on the adaptive part of the graft timeout. A heuristic; a link's round-trip timeout may exceed it.
-const LONGEST_WAIT: Duration = Duration::from_millis(500);
+const MAX_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Extra graft delay per missing broadcast, since a large backlog means that peers are busy. This is the time that 128
 /// peers on two cores take to process one broadcast.
-const WAIT_FOR_EACH: Duration = Duration::from_micros(250);
+const DELAY_PER_MISSING: Duration = Duration::from_micros(250);
 
 /// Graft timers for missing broadcasts, one per source.
 #[derive(Debug)]
@@ -44,14 +44,14 @@ pub struct GraftTimers {
     gaps: BTreeMap<Source, Gap>,
     sources_max: usize,
     /// Longest recent delay between a broadcast's announcement and its arrival by eager push.
-    late: Lately,
+    push_delay: DecayingMax,
     /// This node's scheduling lag.
-    slowness: Duration,
+    lag: Duration,
 }
 
 /// When to send a graft for missing broadcasts.
 #[derive(Debug, Clone, Copy)]
-pub struct Ask {
+pub struct GraftDeadline {
     pub at: Instant,
     /// Whether no eager push is expected. If false, each new announcer restarts the timer.
     pub urgent: bool,
@@ -71,10 +71,10 @@ pub struct Gap {
     /// Whether the graft was postponed because this node was stalled.
     deferred: bool,
     /// Delay added so far for the backlog of missing broadcasts.
-    waited: Duration,
-    asked: u32,
+    backlog_delay: Duration,
+    attempts: u32,
     /// The link on which the last graft was sent.
-    asked_of: Option<LinkId>,
+    last_grafted: Option<LinkId>,
     /// Each announcer and its highest announced sequence number. An announcer moves to the back when grafted.
     announcers: VecDeque<(LinkId, u64)>,
 }
@@ -82,7 +82,7 @@ pub struct Gap {
 impl GraftTimers {
     /// Creates timers for up to `sources_max` sources. Gaps of further sources are left to anti-entropy.
     pub fn new(sources_max: usize) -> Self {
-        Self { gaps: BTreeMap::new(), sources_max, late: Lately::default(), slowness: Duration::ZERO }
+        Self { gaps: BTreeMap::new(), sources_max, push_delay: DecayingMax::default(), lag: Duration::ZERO }
     }
 
     /// Returns when the next graft is due.
@@ -91,36 +91,36 @@ impl GraftTimers {
     }
 
     /// Sets this node's current scheduling lag.
-    pub fn slowed(&mut self, slowness: Duration) {
-        self.slowness = slowness;
+    pub fn slowed(&mut self, lag: Duration) {
+        self.lag = lag;
     }
 
-    /// Returns how long to wait for an announced broadcast to arrive by eager push. `answer` is the link's round-trip
+    /// Returns how long to wait for an announced broadcast to arrive by eager push. `rto` is the link's round-trip
     /// timeout. Local lag extends the wait because the parent may be equally slow (compare Lifeguard, section III-A).
-    pub fn graft_timeout(&self, answer: Duration, now: Instant) -> Duration {
-        let usual = self.late.largest(now).clamp(SHORTEST_WAIT, LONGEST_WAIT);
-        answer.max(usual) + self.slowness * 2
+    pub fn graft_timeout(&self, rto: Duration, now: Instant) -> Duration {
+        let usual = self.push_delay.largest(now).clamp(MIN_TIMEOUT, MAX_TIMEOUT);
+        rto.max(usual) + self.lag * 2
     }
 
     /// Records that `announcer` has a range of broadcasts that this node lacks.
-    pub fn add(&mut self, range: IdRange, announcer: LinkId, ask: Ask, now: Instant) {
+    pub fn add(&mut self, range: IdRange, announcer: LinkId, deadline: GraftDeadline, now: Instant) {
         if self.gaps.len() >= self.sources_max && !self.gaps.contains_key(&range.source) {
             return;
         }
         let gap = self.gaps.entry(range.source).or_insert_with(|| Gap {
             range,
             timed: None,
-            at: ask.at,
-            urgent: ask.urgent,
+            at: deadline.at,
+            urgent: deadline.urgent,
             deferred: false,
-            waited: Duration::ZERO,
-            asked: 0,
-            asked_of: None,
+            backlog_delay: Duration::ZERO,
+            attempts: 0,
+            last_grafted: None,
             announcers: VecDeque::new(),
         });
-        let is_another = gap.add_announcer(announcer, range.last);
-        if gap.asked == 0 {
-            gap.plan(ask, is_another);
+        let is_new_announcer = gap.add_announcer(announcer, range.last);
+        if gap.attempts == 0 {
+            gap.reschedule(deadline, is_new_announcer);
         }
         gap.timed.get_or_insert((range.last, now));
         gap.range.first = gap.range.first.min(range.first);
@@ -131,26 +131,28 @@ impl GraftTimers {
     /// do not measure eager push (Karn's algorithm, RFC 6298, section 3).
     pub fn came(&mut self, link: LinkId, id: MessageId, now: Instant) {
         let Some(gap) = self.gaps.get_mut(&id.source) else { return };
-        let answered = gap.asked_of == Some(link);
+        let answered = gap.last_grafted == Some(link);
         if let Some((_, announced)) = gap.timed.take_if(|(seq, _)| *seq == id.seq)
             && !answered
         {
-            self.late.sample(now - announced, now);
+            self.push_delay.sample(now - announced, now);
         }
     }
 
     /// Handles a closed link. Gaps that were last requested on it, or would be next, become due immediately.
     pub fn gone(&mut self, link: LinkId, now: Instant) {
-        self.hasten(now, |gap| [gap.announcer(), gap.asked_of].contains(&Some(link)));
+        self.expire_matching(now, |gap| [gap.announcer(), gap.last_grafted].contains(&Some(link)));
     }
 
     /// Makes the gaps that a new parent announced due immediately, since it will not push its earlier broadcasts.
     pub fn became_parent(&mut self, link: LinkId, now: Instant) {
-        self.hasten(now, |gap| gap.asked == 0 && gap.announcers.iter().any(|(announcer, _)| *announcer == link));
+        self.expire_matching(now, |gap| {
+            gap.attempts == 0 && gap.announcers.iter().any(|(announcer, _)| *announcer == link)
+        });
     }
 
-    fn hasten(&mut self, now: Instant, concerned: impl Fn(&Gap) -> bool) {
-        for gap in self.gaps.values_mut().filter(|gap| concerned(gap)) {
+    fn expire_matching(&mut self, now: Instant, predicate: impl Fn(&Gap) -> bool) {
+        for gap in self.gaps.values_mut().filter(|gap| predicate(gap)) {
             (gap.at, gap.urgent) = (now, true);
         }
     }
@@ -179,20 +181,20 @@ impl Gap {
             *known = last.max(*known);
             return false;
         }
-        let room = self.announcers.len() < MAX_ANNOUNCERS;
-        if room {
+        let has_capacity = self.announcers.len() < MAX_ANNOUNCERS;
+        if has_capacity {
             self.announcers.push_back((announcer, last));
         }
-        room
+        has_capacity
     }
 
     /// Updates the graft deadline after an announcement. A new announcer postpones a non-urgent graft, because the
     /// broadcast is still spreading.
-    fn plan(&mut self, ask: Ask, is_another: bool) {
-        if ask.urgent {
-            (self.at, self.urgent) = (self.at.min(ask.at), true);
-        } else if is_another && !self.urgent {
-            self.at = self.at.max(ask.at);
+    fn reschedule(&mut self, deadline: GraftDeadline, is_new_announcer: bool) {
+        if deadline.urgent {
+            (self.at, self.urgent) = (self.at.min(deadline.at), true);
+        } else if is_new_announcer && !self.urgent {
+            self.at = self.at.max(deadline.at);
         }
     }
 
@@ -200,29 +202,29 @@ impl Gap {
     /// filling or because this node was stalled and has unread input.
     pub fn may_wait(&mut self, first: u64, now: Instant) -> bool {
         if first > self.range.first {
-            (self.range.first, self.asked, self.asked_of) = (first, 0, None);
-            (self.deferred, self.urgent, self.waited) = (false, false, Duration::ZERO);
+            (self.range.first, self.attempts, self.last_grafted) = (first, 0, None);
+            (self.deferred, self.urgent, self.backlog_delay) = (false, false, Duration::ZERO);
             return true;
         }
-        let was_deferred = std::mem::replace(&mut self.deferred, now - self.at > PUNCTUAL);
+        let was_deferred = std::mem::replace(&mut self.deferred, now - self.at > LAG_TOLERANCE);
         self.deferred && !was_deferred
     }
 
     /// Returns the additional graft delay for a backlog of `missing` broadcasts across all gaps.
     pub fn extra_wait(&mut self, missing: u64) -> Duration {
-        if self.asked > 0 || self.urgent {
+        if self.attempts > 0 || self.urgent {
             return Duration::ZERO;
         }
-        let all = WAIT_FOR_EACH.saturating_mul(u32::try_from(missing).unwrap_or(u32::MAX)).min(LONGEST_WAIT);
-        let more = all.saturating_sub(self.waited);
-        self.waited += more;
+        let all = DELAY_PER_MISSING.saturating_mul(u32::try_from(missing).unwrap_or(u32::MAX)).min(MAX_TIMEOUT);
+        let more = all.saturating_sub(self.backlog_delay);
+        self.backlog_delay += more;
         more
     }
 
     /// Returns the delay before retrying a graft: `wait`, doubled for each earlier attempt.
     pub fn backed_off(&self, wait: Duration) -> Duration {
-        let doubled = wait.saturating_mul(1_u32.checked_shl(self.asked.saturating_sub(1)).unwrap_or(u32::MAX));
-        doubled.min(LONGEST_ANSWER)
+        let doubled = wait.saturating_mul(1_u32.checked_shl(self.attempts.saturating_sub(1)).unwrap_or(u32::MAX));
+        doubled.min(MAX_RTO)
     }
 
     /// Returns the announcer at the front of the queue.
@@ -239,15 +241,20 @@ impl Gap {
     ) -> Option<LinkId> {
         let first = self.range.first;
         self.announcers.retain(|(announcer, last)| is_neighbour(*announcer) && *last >= first);
-        let is_other = |announcer: LinkId| self.asked_of != Some(announcer);
-        let place =
+        let is_other = |announcer: LinkId| self.last_grafted != Some(announcer);
+        let position =
             |wanted: &dyn Fn(LinkId) -> bool| self.announcers.iter().position(|(announcer, _)| wanted(*announcer));
-        let best =
-            place(&|announcer| is_other(announcer) && pushes(announcer)).or_else(|| place(&is_other)).unwrap_or(0);
-        let (announcer, last) = self.announcers.remove(best).filter(|_| self.asked < MAX_ASKED)?;
-        self.asked += 1;
-        self.asked_of = Some(announcer);
+        let best = position(&|announcer| is_other(announcer) && pushes(announcer))
+            .or_else(|| position(&is_other))
+            .unwrap_or(0);
+        let (announcer, last) = self.announcers.remove(best).filter(|_| self.attempts < MAX_ATTEMPTS)?;
+        self.attempts += 1;
+        self.last_grafted = Some(announcer);
         self.announcers.push_back((announcer, last));
         Some(announcer)
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::GraftDeadline as Ask;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::gossip::handshake::twins::Myself;
+use crate::gossip::handshake::twins::SameId;
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::links::{Dialled, Links};
 use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
-use crate::gossip::whereabouts::meant;
+use crate::gossip::whereabouts::resolve_advertised;
 use crate::ids::{ClusterName, PeerId};
 use crate::wire::peer::{
     CONTENT, DURABLE, Feature, Hello, Incarnation, MAJOR, MINOR, Mismatch, PeerMessage, Presence, Purpose,
@@ -19,35 +19,35 @@ use crate::wire::peer::{
 pub mod twins;
 
 /// Maximum externally observed addresses that a node reports. Enough for two dual-stack networks, with headroom.
-const MAX_SEEN_AT: usize = 8;
+const MAX_OBSERVED_ADDRS: usize = 8;
 
 /// Sends this node's `Hello` and validates those it receives.
 #[derive(Debug)]
 pub struct Handshake {
     cluster: ClusterName,
     /// This node's addresses as observed by peers, if it listens on a wildcard address.
-    seen_at: BTreeSet<SocketAddr>,
+    observed_addrs: BTreeSet<SocketAddr>,
 }
 
 /// Classifies the sender of a `Hello`.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Stranger {
+pub enum HelloSender {
     /// The sender has an incompatible protocol version or cluster name.
     Unfit(Reason),
     /// A client, which has no listen address.
     Client,
     /// The sender has this node's peer ID.
     Myself {
-        who: Myself,
+        who: SameId,
         /// The sender's listen address.
         addr: SocketAddr,
     },
-    Peer(Guest),
+    Peer(RemotePeer),
 }
 
 /// A remote peer, as described by its `Hello`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Guest {
+pub struct RemotePeer {
     pub peer: PeerId,
     /// The peer's listen address.
     pub addr: SocketAddr,
@@ -58,7 +58,7 @@ pub struct Guest {
 
 /// Which link to keep when a new link may duplicate an existing one to the same peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Choice {
+pub enum LinkChoice {
     /// Keep the new link; there is no other.
     Only,
     /// Keep the new link and close the given one.
@@ -80,7 +80,7 @@ pub enum Turn {
 
 impl Handshake {
     pub fn new(cluster: ClusterName) -> Self {
-        Self { cluster, seen_at: BTreeSet::new() }
+        Self { cluster, observed_addrs: BTreeSet::new() }
     }
 
     /// Sends `Hello` on a new link.
@@ -101,33 +101,33 @@ impl Handshake {
     }
 
     /// Validates a `Hello` and classifies its sender. Returns `None` if the link has closed.
-    pub fn greeted(&mut self, link: LinkId, hello: &Hello, rt: &mut Runtime) -> Option<Stranger> {
+    pub fn greeted(&mut self, link: LinkId, hello: &Hello, rt: &mut Runtime) -> Option<HelloSender> {
         if let Err(mismatch) = hello.check(self.cluster.as_str()) {
-            return Some(Stranger::Unfit(match mismatch {
+            return Some(HelloSender::Unfit(match mismatch {
                 Mismatch::Major(theirs) => Reason::OtherVersion(theirs),
                 Mismatch::Cluster(theirs) => Reason::OtherCluster { theirs, own: self.cluster.clone() },
             }));
         }
         let remote = rt.links.get(link)?.remote;
-        let Some(listen) = hello.listen else { return Some(Stranger::Client) };
-        let (addr, life) = (meant(listen, remote), hello.presence.map(|presence| presence.life));
+        let Some(listen) = hello.listen else { return Some(HelloSender::Client) };
+        let (addr, life) = (resolve_advertised(listen, remote), hello.presence.map(|presence| presence.life));
         if hello.peer == rt.me.peer {
-            return Some(Stranger::Myself { who: twins::meet(life, rt.life), addr });
+            return Some(HelloSender::Myself { who: twins::classify(life, rt.life), addr });
         }
         if let Some(link) = rt.links.get_mut(link) {
             link.content = hello.offers(CONTENT).is_some();
         }
-        self.introduced(link, hello.presence, rt);
-        Some(Stranger::Peer(Guest { peer: hello.peer, addr, life, purpose: hello.purpose }))
+        self.record_presence(link, hello.presence, rt);
+        Some(HelloSender::Peer(RemotePeer { peer: hello.peer, addr, life, purpose: hello.purpose }))
     }
 
     /// Stores the sender's incarnation and the address at which it observes this node.
-    fn introduced(&mut self, link: LinkId, presence: Option<Presence>, rt: &mut Runtime) {
+    fn record_presence(&mut self, link: LinkId, presence: Option<Presence>, rt: &mut Runtime) {
         let (Some(Presence { life, sees }), Some(link)) = (presence, rt.links.get_mut(link)) else { return };
         (link.life, link.sees) = (Some(life), Some(sees));
         let addr = SocketAddr::new(sees.ip(), rt.me.listen.port());
-        let is_news = rt.me.listen.ip().is_unspecified() && !sees.ip().is_loopback();
-        if is_news && self.seen_at.len() < MAX_SEEN_AT && self.seen_at.insert(addr) {
+        let is_external = rt.me.listen.ip().is_unspecified() && !sees.ip().is_loopback();
+        if is_external && self.observed_addrs.len() < MAX_OBSERVED_ADDRS && self.observed_addrs.insert(addr) {
             rt.event(NodeEvent::SeenAt { addr });
         }
     }
@@ -141,7 +141,7 @@ impl Handshake {
         if remote.ip().is_loopback() {
             return Some(SocketAddr::new(remote.ip(), listen.port()));
         }
-        self.seen_at.iter().find(|addr| addr.is_ipv4() == remote.is_ipv4()).copied()
+        self.observed_addrs.iter().find(|addr| addr.is_ipv4() == remote.is_ipv4()).copied()
     }
 }
 
@@ -152,20 +152,24 @@ fn features(rt: &Runtime) -> Vec<Feature> {
     offered.map(|(name, _)| Feature { name: name.to_owned(), version: 1 }).collect()
 }
 
-/// Detects a duplicate identity: returns the link and address of a connected peer with the same ID as `guest` but a
-/// different incarnation and address. Emits an event once the conflict has outlasted `longest_silence`, the failure
+/// Detects a duplicate identity: returns the link and address of a connected peer with the same ID as `sender` but a
+/// different incarnation and address. Emits an event once the conflict has outlasted `detection_time`, the failure
 /// detection time.
-pub fn twin_of(guest: Guest, longest_silence: Duration, rt: &mut Runtime) -> Option<(LinkId, SocketAddr)> {
-    let id = rt.links.with(guest.peer)?;
+pub fn find_duplicate_identity(
+    sender: RemotePeer,
+    detection_time: Duration,
+    rt: &mut Runtime,
+) -> Option<(LinkId, SocketAddr)> {
+    let id = rt.links.with(sender.peer)?;
     let link = rt.links.get_mut(id)?;
     let (_, at) = link.role.peer()?;
-    if link.life? == guest.life? || at == guest.addr {
+    if link.life? == sender.life? || at == sender.addr {
         return None;
     }
     let since = *link.rivalled.get_or_insert(rt.now);
-    if rt.now - since >= longest_silence {
+    if rt.now - since >= detection_time {
         // The first peer must be alive, or its link would have timed out by now.
-        rt.event(NodeEvent::Twins { peer: guest.peer, addrs: [at, guest.addr] });
+        rt.event(NodeEvent::Twins { peer: sender.peer, addrs: [at, sender.addr] });
     }
     Some((id, at))
 }
@@ -174,20 +178,19 @@ pub fn twin_of(guest: Guest, longest_silence: Duration, rt: &mut Runtime) -> Opt
 ///
 /// If each side dialled one, both keep the link dialled by the smaller ID. If one side dialled both, the old link is
 /// kept when the target addresses differ, and presumed dead otherwise.
-pub fn best_link(new: LinkId, peer: PeerId, me: PeerId, links: &Links) -> Choice {
-    let Some(old) = links.with(peer) else { return Choice::Only };
+pub fn best_link(new: LinkId, peer: PeerId, me: PeerId, links: &Links) -> LinkChoice {
+    let Some(old) = links.with(peer) else { return LinkChoice::Only };
     let dialled = |link| links.get(link).is_some_and(|link| link.dialled.is_some());
     let (dialled_old, dialled_new) = (dialled(old), dialled(new));
-    let keep_new =
-        if dialled_old == dialled_new { !are_ways_to_one(old, new, links) } else { dialled_new == (me < peer) };
-    if keep_new { Choice::NewFor(old) } else { Choice::Old(old) }
+    let keep_new = if dialled_old == dialled_new { !are_aliases(old, new, links) } else { dialled_new == (me < peer) };
+    if keep_new { LinkChoice::NewFor(old) } else { LinkChoice::Old(old) }
 }
 
 /// Whether two links reach the same incarnation of a peer through different addresses.
-fn are_ways_to_one(old: LinkId, new: LinkId, links: &Links) -> bool {
+fn are_aliases(old: LinkId, new: LinkId, links: &Links) -> bool {
     let (Some(one), Some(other)) = (links.get(old), links.get(new)) else { return false };
-    let is_one_life = one.life.is_some() && one.life == other.life;
-    is_one_life && one.target().is_some() && other.target().is_some() && one.target() != other.target()
+    let same_incarnation = one.life.is_some() && one.life == other.life;
+    same_incarnation && one.target().is_some() && other.target().is_some() && one.target() != other.target()
 }
 
 /// Returns which side decides on admission after a `Hello` with `purpose`. `dialled` is `None` for inbound links.
@@ -199,6 +202,12 @@ pub fn turn(dialled: Option<Dialled>, purpose: Purpose) -> Turn {
         | (None, Purpose::Answer | Purpose::Submit) => Turn::Nobodys,
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    HelloSender as Stranger, LinkChoice as Choice, RemotePeer as Guest, find_duplicate_identity as twin_of,
+};
 
 #[cfg(test)]
 mod tests {
@@ -235,20 +244,22 @@ mod tests {
         }
     }
 
-    fn greet(hello: &Hello) -> Option<Stranger> {
+    fn greet(hello: &Hello) -> Option<HelloSender> {
         Handshake::new(ClusterName::default()).greeted(LINK, hello, &mut runtime())
     }
 
     #[test]
     fn hello_sender_is_classified() {
-        let guest = Guest { peer: PeerId([9; 32]), addr: addr(9), life: Some(life(5)), purpose: Purpose::Join };
-        assert_eq!(greet(&hello(9)), Some(Stranger::Peer(guest)));
-        assert_eq!(greet(&Hello { listen: None, ..hello(9) }), Some(Stranger::Client));
-        let younger = Stranger::Myself { who: Myself::Younger, addr: addr(100) };
+        let sender = RemotePeer { peer: PeerId([9; 32]), addr: addr(9), life: Some(life(5)), purpose: Purpose::Join };
+        assert_eq!(greet(&hello(9)), Some(HelloSender::Peer(sender)));
+        assert_eq!(greet(&Hello { listen: None, ..hello(9) }), Some(HelloSender::Client));
+        let younger = HelloSender::Myself { who: SameId::Younger, addr: addr(100) };
         let presence = Some(Presence { life: life(u64::MAX), sees: addr(9) });
         assert_eq!(greet(&Hello { presence, ..hello(100) }), Some(younger));
-        for unfit in [Hello { major: MAJOR + 1, ..hello(9) }, Hello { cluster: "another".to_owned(), ..hello(9) }] {
-            assert!(matches!(greet(&unfit), Some(Stranger::Unfit(_))));
+        for incompatible in
+            [Hello { major: MAJOR + 1, ..hello(9) }, Hello { cluster: "another".to_owned(), ..hello(9) }]
+        {
+            assert!(matches!(greet(&incompatible), Some(HelloSender::Unfit(_))));
         }
     }
 
@@ -266,13 +277,17 @@ mod tests {
     fn both_sides_keep_the_same_duplicate_link() {
         let (me, smaller, larger) = (PeerId([100; 32]), PeerId([1; 32]), PeerId([200; 32]));
         let mut rt = runtime();
-        assert_eq!(best_link(LINK, larger, me, &rt.links), Choice::Only);
-        assert_eq!(best_link(LINK, smaller, me, &rt.links), Choice::NewFor(LinkId(1)), "the old link is presumed dead");
+        assert_eq!(best_link(LINK, larger, me, &rt.links), LinkChoice::Only);
+        assert_eq!(
+            best_link(LINK, smaller, me, &rt.links),
+            LinkChoice::NewFor(LinkId(1)),
+            "the old link is presumed dead"
+        );
         let dialled = Dialled { addr: addr(1), purpose: Purpose::Neighbour };
         rt.links.open(LinkId(10), addr(1), Some(dialled), rt.now);
         assert_eq!(
             best_link(LinkId(10), smaller, me, &rt.links),
-            Choice::Old(LinkId(1)),
+            LinkChoice::Old(LinkId(1)),
             "the smaller ID dialled the old link"
         );
     }
@@ -281,17 +296,17 @@ mod tests {
     fn duplicate_identity_is_reported_after_detection_time() {
         let (mut rt, longest) = (runtime(), Duration::from_secs(2));
         rt.links.get_mut(LinkId(1)).unwrap().life = Some(life(1));
-        let guest = Guest { peer: PeerId([1; 32]), addr: addr(9), life: Some(life(5)), purpose: Purpose::Join };
-        assert_eq!(twin_of(Guest { life: Some(life(1)), ..guest }, longest, &mut rt), None);
+        let sender = RemotePeer { peer: PeerId([1; 32]), addr: addr(9), life: Some(life(5)), purpose: Purpose::Join };
+        assert_eq!(find_duplicate_identity(RemotePeer { life: Some(life(1)), ..sender }, longest, &mut rt), None);
         assert_eq!(
-            twin_of(Guest { addr: addr(1), ..guest }, longest, &mut rt),
+            find_duplicate_identity(RemotePeer { addr: addr(1), ..sender }, longest, &mut rt),
             None,
             "the same address implies a restart"
         );
-        assert_eq!(twin_of(guest, longest, &mut rt), Some((LinkId(1), addr(1))));
+        assert_eq!(find_duplicate_identity(sender, longest, &mut rt), Some((LinkId(1), addr(1))));
         assert_eq!(rt.outputs(), []);
         rt.pass(longest);
-        twin_of(guest, longest, &mut rt);
+        find_duplicate_identity(sender, longest, &mut rt);
         assert!(matches!(rt.outputs().as_slice(), [crate::gossip::io::Output::Event(NodeEvent::Twins { .. })]));
     }
 

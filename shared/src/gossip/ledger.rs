@@ -20,7 +20,7 @@ const ENTRIES_PER_RANGE: u64 = 32;
 /// Maximum tree depth. Its 16^5 leaf ranges are enough for 33 million entries.
 const MAX_DEPTH: u32 = 5;
 
-/// An element of a [`Ledger`].
+/// An element of a [`FingerprintTree`].
 pub trait Entry: Clone + PartialEq {
     /// Returns a hash of the entry's name. Must be the same on every peer.
     fn key(&self) -> Key;
@@ -51,7 +51,7 @@ pub fn key_of(name: &[u8]) -> Key {
 }
 
 /// The range that covers all keys.
-pub const EVERYTHING: Prefix = Prefix { depth: 0, digits: 0 };
+pub const FULL_RANGE: Prefix = Prefix { depth: 0, digits: 0 };
 
 impl Prefix {
     /// Returns the first and last key of the range, or `None` if the prefix is invalid.
@@ -94,7 +94,7 @@ struct Slot<T> {
 
 /// A set that keeps the newest entry for each key and a fingerprint for each key range.
 #[derive(Debug, Clone)]
-pub struct Ledger<T> {
+pub struct FingerprintTree<T> {
     /// The leaf ranges, each sorted by key. Short vectors cause fewer cache misses than tree nodes, and cache misses
     /// dominate the cost of a merge.
     ranges: Vec<Vec<Slot<T>>>,
@@ -105,22 +105,22 @@ pub struct Ledger<T> {
     total: Fingerprint,
 }
 
-impl<T> Default for Ledger<T> {
+impl<T> Default for FingerprintTree<T> {
     fn default() -> Self {
         Self { ranges: vec![Vec::new()], depth: 0, levels: Vec::new(), total: Fingerprint::default() }
     }
 }
 
-impl<T: PartialEq> PartialEq for Ledger<T> {
+impl<T: PartialEq> PartialEq for FingerprintTree<T> {
     fn eq(&self, other: &Self) -> bool {
-        let [ours, theirs] = [self, other].map(|ledger| ledger.ranges.iter().flatten().map(|slot| &slot.entry));
+        let [ours, theirs] = [self, other].map(|tree| tree.ranges.iter().flatten().map(|slot| &slot.entry));
         self.total == other.total && ours.eq(theirs)
     }
 }
 
-impl<T: Eq> Eq for Ledger<T> {}
+impl<T: Eq> Eq for FingerprintTree<T> {}
 
-impl<T: Entry> Ledger<T> {
+impl<T: Entry> FingerprintTree<T> {
     /// Inserts `entry` if it is new or supersedes the existing one. Returns whether the set changed.
     pub fn merge(&mut self, entry: T) -> bool {
         let key = entry.key();
@@ -135,28 +135,28 @@ impl<T: Entry> Ledger<T> {
     pub fn put(&mut self, key: Key, entry: T) {
         let hash = entry.hash();
         let slot = Slot { key, hash, entry };
-        let Some(range) = self.ranges.get_mut(place(key, self.depth)) else { return };
-        let former = match range.binary_search_by_key(&key, |slot| slot.key) {
+        let Some(range) = self.ranges.get_mut(range_index(key, self.depth)) else { return };
+        let previous = match range.binary_search_by_key(&key, |slot| slot.key) {
             Ok(found) => range.get_mut(found).map(|known| std::mem::replace(known, slot).hash),
             Err(here) => {
                 range.insert(here, slot);
                 None
             }
         };
-        self.change_sums(key, |sum| {
-            if let Some(former) = former {
-                sum.remove(former);
+        self.update_fingerprints(key, |sum| {
+            if let Some(previous) = previous {
+                sum.remove(previous);
             }
             sum.add(hash);
         });
-        self.divide();
+        self.split_if_full();
     }
 
     pub fn remove(&mut self, key: Key) -> Option<T> {
-        let range = self.ranges.get_mut(place(key, self.depth))?;
+        let range = self.ranges.get_mut(range_index(key, self.depth))?;
         let found = range.binary_search_by_key(&key, |slot| slot.key).ok()?;
         let slot = range.remove(found);
-        self.change_sums(key, |sum| sum.remove(slot.hash));
+        self.update_fingerprints(key, |sum| sum.remove(slot.hash));
         Some(slot.entry)
     }
 
@@ -191,7 +191,7 @@ impl<T: Entry> Ledger<T> {
         let Some(level) = usize::from(range.depth).checked_sub(1) else { return Some(self.total) };
         let digits = usize::try_from(range.digits).ok()?;
         if u32::from(range.depth) == self.depth {
-            return self.ranges.get(digits).map(|slots| sum_of(slots));
+            return self.ranges.get(digits).map(|slots| fingerprint_of(slots));
         }
         self.levels.get(level)?.get(digits).copied()
     }
@@ -200,45 +200,47 @@ impl<T: Entry> Ledger<T> {
     pub fn range(&self, range: Prefix, from: Key) -> impl Iterator<Item = (Key, u64, &T)> {
         let (first, last) = range.bounds().unwrap_or((Key(u128::MAX), Key(0)));
         let first = first.max(from);
-        let ranges = self.ranges.get(place(first, self.depth)..=place(last, self.depth)).unwrap_or_default();
+        let ranges =
+            self.ranges.get(range_index(first, self.depth)..=range_index(last, self.depth)).unwrap_or_default();
         let slots =
             ranges.iter().flat_map(move |slots| slots.iter().skip(slots.partition_point(|slot| slot.key < first)));
         slots.take_while(move |slot| slot.key <= last).map(|slot| (slot.key, slot.hash, &slot.entry))
     }
 
     fn slot(&self, key: Key) -> Option<&Slot<T>> {
-        let range = self.ranges.get(place(key, self.depth))?;
+        let range = self.ranges.get(range_index(key, self.depth))?;
         range.get(range.binary_search_by_key(&key, |slot| slot.key).ok()?)
     }
 
-    fn change_sums(&mut self, key: Key, change: impl Fn(&mut Fingerprint)) {
+    fn update_fingerprints(&mut self, key: Key, change: impl Fn(&mut Fingerprint)) {
         change(&mut self.total);
         for (depth, level) in (1..).zip(&mut self.levels) {
-            if let Some(sum) = level.get_mut(place(key, depth)) {
+            if let Some(sum) = level.get_mut(range_index(key, depth)) {
                 change(sum);
             }
         }
     }
 
     /// Splits all leaf ranges once their average size exceeds [`ENTRIES_PER_RANGE`].
-    fn divide(&mut self) {
+    fn split_if_full(&mut self) {
         let ranges = FANOUT.saturating_pow(self.depth);
         if self.depth >= MAX_DEPTH || u64::from(self.total.count) <= ENTRIES_PER_RANGE * ranges {
             return;
         }
         if self.depth > 0 {
-            self.levels.push(self.ranges.iter().map(|slots| sum_of(slots)).collect());
+            self.levels.push(self.ranges.iter().map(|slots| fingerprint_of(slots)).collect());
         }
         self.depth += 1;
         let depth = self.depth;
         let mut slots = std::mem::take(&mut self.ranges).into_iter().flatten().peekable();
         let children = 0..usize::try_from(ranges * FANOUT).unwrap_or(0);
-        let child = |number| std::iter::from_fn(|| slots.next_if(|slot| place(slot.key, depth) == number)).collect();
+        let child =
+            |number| std::iter::from_fn(|| slots.next_if(|slot| range_index(slot.key, depth) == number)).collect();
         self.ranges = children.map(child).collect();
     }
 }
 
-fn sum_of<T>(slots: &[Slot<T>]) -> Fingerprint {
+fn fingerprint_of<T>(slots: &[Slot<T>]) -> Fingerprint {
     let mut sum = Fingerprint::default();
     for slot in slots {
         sum.add(slot.hash);
@@ -247,16 +249,20 @@ fn sum_of<T>(slots: &[Slot<T>]) -> Fingerprint {
 }
 
 /// Returns the index of the range that contains `key` at `depth`.
-fn place(key: Key, depth: u32) -> usize {
+fn range_index(key: Key, depth: u32) -> usize {
     usize::try_from(key.0.checked_shr(u128::BITS - DIGIT_BITS * depth).unwrap_or(0)).unwrap_or(usize::MAX)
 }
 
-impl<T: Entry> FromIterator<T> for Ledger<T> {
+impl<T: Entry> FromIterator<T> for FingerprintTree<T> {
     fn from_iter<I: IntoIterator<Item = T>>(entries: I) -> Self {
-        let mut ledger = Self::default();
+        let mut tree = Self::default();
         for entry in entries {
-            ledger.merge(entry);
+            tree.merge(entry);
         }
-        ledger
+        tree
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{FULL_RANGE as EVERYTHING, FingerprintTree as Ledger};

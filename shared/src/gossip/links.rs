@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::gossip::comparison::Comparison;
+use crate::gossip::comparison::ReconcileSchedule;
 use crate::gossip::config::Limits;
 use crate::gossip::failure_detector::FailureDetector;
 use crate::gossip::io::LinkId;
@@ -25,7 +25,7 @@ pub struct Link {
     /// The heartbeat partner status that the remote peer last reported.
     pub partner: Partner,
     /// Schedule of catalogue reconciliation on this link.
-    pub comparison: Comparison,
+    pub comparison: ReconcileSchedule,
     /// The remote peer's incarnation, if it sent one.
     pub life: Option<Incarnation>,
     /// This node's address as observed by the remote peer.
@@ -36,7 +36,7 @@ pub struct Link {
     pub aliases: Vec<SocketAddr>,
     /// When another peer first connected with the same ID as the remote peer.
     pub rivalled: Option<Instant>,
-    quota: Quota,
+    quota: TokenBucket,
 }
 
 /// The target and purpose of an outbound connection.
@@ -126,21 +126,21 @@ impl Role {
 
 /// Token bucket that limits a link's incoming message rate.
 #[derive(Debug, Clone)]
-struct Quota {
-    left: u64,
-    filled: Instant,
+struct TokenBucket {
+    tokens: u64,
+    last_refill: Instant,
 }
 
-impl Quota {
+impl TokenBucket {
     fn take(&mut self, now: Instant, limits: &Limits) -> bool {
-        let micros = u64::try_from((now - self.filled).as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from((now - self.last_refill).as_micros()).unwrap_or(u64::MAX);
         let more = micros.saturating_mul(limits.messages_per_second) / 1_000_000;
         if more > 0 {
-            self.left = self.left.saturating_add(more).min(limits.burst);
-            self.filled = now;
+            self.tokens = self.tokens.saturating_add(more).min(limits.burst);
+            self.last_refill = now;
         }
-        let enough = self.left > 0;
-        self.left = self.left.saturating_sub(1);
+        let enough = self.tokens > 0;
+        self.tokens = self.tokens.saturating_sub(1);
         enough
     }
 }
@@ -168,7 +168,7 @@ impl Links {
 
     /// Registers a new link whose remote end is not identified yet.
     pub fn open(&mut self, id: LinkId, remote: SocketAddr, dialled: Option<Dialled>, now: Instant) {
-        let quota = Quota { left: self.limits.burst, filled: now };
+        let quota = TokenBucket { tokens: self.limits.burst, last_refill: now };
         let (role, detector, partner) = (Role::Stranger, FailureDetector::new(now), Partner::default());
         let link = Link {
             remote,
@@ -177,7 +177,7 @@ impl Links {
             role,
             detector,
             partner,
-            comparison: Comparison::default(),
+            comparison: ReconcileSchedule::default(),
             life: None,
             sees: None,
             content: false,

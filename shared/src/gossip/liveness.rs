@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::gossip::config;
 use crate::gossip::deadlines::Deadline;
-use crate::gossip::failure_detector::{Verdict, suspicion};
+use crate::gossip::failure_detector::{Verdict, suspicion_timeout};
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::links::{Link, Links, Role};
-use crate::gossip::liveness::local_health::{LocalHealth, PUNCTUAL};
+use crate::gossip::liveness::local_health::{LAG_TOLERANCE, LocalHealth};
 use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
 use crate::ids::PeerId;
@@ -25,7 +25,7 @@ pub struct Liveness {
 
 /// Result of checking the liveness of all links.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Findings {
+pub struct LivenessReport {
     /// Peers whose ping timed out. The node broadcasts a suspicion for each.
     pub suspects: Vec<PeerId>,
     /// Links to close, each with the reason.
@@ -42,7 +42,7 @@ impl Liveness {
     /// not make neighbours look dead.
     pub fn woken(&mut self, planned: Instant, rt: &mut Runtime) {
         let late = rt.now - planned;
-        if late > PUNCTUAL {
+        if late > LAG_TOLERANCE {
             self.health.woken(planned, rt.now);
             rt.links.discount(late);
         }
@@ -60,7 +60,7 @@ impl Liveness {
 
     /// Returns the time from an unanswered ping to closing the link, on a low-latency link.
     pub fn longest_silence(&self) -> Duration {
-        self.config.probe_timeout + suspicion(self.config.probe_timeout, &self.config)
+        self.config.probe_timeout + suspicion_timeout(self.config.probe_timeout, &self.config)
     }
 
     /// Schedules the handshake timeout of a new link.
@@ -74,72 +74,72 @@ impl Liveness {
     }
 
     /// Sends due pings, which carry the `catalogue` fingerprint. Returns the suspected peers and timed-out links.
-    pub fn check(&self, catalogue: Fingerprint, rt: &mut Runtime) -> Findings {
+    pub fn check(&self, catalogue: Fingerprint, rt: &mut Runtime) -> LivenessReport {
         let partner = partner(&rt.links, rt.me.peer);
-        let slowness = self.health.slowness(rt.now);
-        let (mut ask, mut suspect, mut findings) = (Vec::new(), Vec::new(), Findings::default());
+        let lag = self.health.slowness(rt.now);
+        let (mut to_ping, mut suspect, mut report) = (Vec::new(), Vec::new(), LivenessReport::default());
         let mut next = rt.now + self.config.idle_ping;
         for (id, link) in rt.links.iter_mut() {
-            match self.limit(link) {
-                Limit::None => {}
-                Limit::Until(limit, reason) if rt.now >= limit => findings.dead.push((id, reason)),
-                Limit::Until(limit, _) => next = next.min(limit),
-                Limit::Heartbeat => {
-                    let every = self.pause(link, Some(id) == partner, rt.me.peer);
-                    match link.detector.check(rt.now, every, &self.config, slowness) {
+            match self.timeout_policy(link) {
+                TimeoutPolicy::None => {}
+                TimeoutPolicy::Until(limit, reason) if rt.now >= limit => report.dead.push((id, reason)),
+                TimeoutPolicy::Until(limit, _) => next = next.min(limit),
+                TimeoutPolicy::Heartbeat => {
+                    let interval = self.ping_interval(link, Some(id) == partner, rt.me.peer);
+                    match link.detector.check(rt.now, interval, &self.config, lag) {
                         Verdict::Fine(until) => next = next.min(until),
-                        Verdict::Ask(nonce) => ask.push((id, nonce)),
+                        Verdict::Ask(nonce) => to_ping.push((id, nonce)),
                         Verdict::Suspect(nonce) => suspect.push((id, nonce, link.role)),
-                        Verdict::Dead => findings.dead.push((id, Reason::Silent)),
+                        Verdict::Dead => report.dead.push((id, Reason::Silent)),
                     }
                 }
             }
         }
-        let soon = if ask.is_empty() && suspect.is_empty() { next } else { rt.now + self.config.probe_timeout };
+        let soon = if to_ping.is_empty() && suspect.is_empty() { next } else { rt.now + self.config.probe_timeout };
         rt.deadlines.set(Deadline::Links, next.min(soon));
-        for (id, nonce) in ask {
-            let partner = tell_of_partner(id, rt);
+        for (id, nonce) in to_ping {
+            let partner = local_partner_status(id, rt);
             rt.send(vec![id], PeerMessage::Ping { nonce, catalogue, partner });
         }
         for (id, nonce, role) in suspect {
-            let partner = tell_of_partner(id, rt);
+            let partner = local_partner_status(id, rt);
             rt.send(vec![id], PeerMessage::Ping { nonce, catalogue, partner });
             if let Some((peer, addr)) = role.peer() {
                 rt.event(NodeEvent::Suspected { peer, addr });
-                findings.suspects.push(peer);
+                report.suspects.push(peer);
             }
         }
-        findings
+        report
     }
 
     /// Returns the timeout policy for a link's role.
-    fn limit(&self, link: &Link) -> Limit {
+    fn timeout_policy(&self, link: &Link) -> TimeoutPolicy {
         match link.role {
             Role::Stranger | Role::Asked { .. } | Role::Expected { .. } => {
-                Limit::Until(link.opened + self.config.hello, Reason::NoHello)
+                TimeoutPolicy::Until(link.opened + self.config.hello, Reason::NoHello)
             }
             // Legacy peers send state every 2 s. A dead one must not hold on to a connection slot.
             Role::Original { dialled: None } => {
-                Limit::Until(link.detector.last_heard() + self.config.idle_ping, Reason::Silent)
+                TimeoutPolicy::Until(link.detector.last_heard() + self.config.idle_ping, Reason::Silent)
             }
             // Legacy peers send only their hello on a link that this node dialled.
-            Role::Original { dialled: Some(_) } => Limit::None,
-            Role::Neighbour { .. } | Role::Client => Limit::Heartbeat,
+            Role::Original { dialled: Some(_) } => TimeoutPolicy::None,
+            Role::Neighbour { .. } | Role::Client => TimeoutPolicy::Heartbeat,
         }
     }
 
     /// Returns the ping interval of an idle link.
-    fn pause(&self, link: &Link, is_partner: bool, me: PeerId) -> Duration {
+    fn ping_interval(&self, link: &Link, is_partner: bool, me: PeerId) -> Duration {
         let watched = is_partner || link.partner == Partner::You;
-        let every = if watched { self.config.partner_ping } else { self.config.idle_ping };
+        let interval = if watched { self.config.partner_ping } else { self.config.idle_ping };
         // One ping serves both sides, so the peer with the larger ID always pings first.
         let first = link.role.peer().is_some_and(|(peer, _)| peer < me);
-        if first { every.saturating_sub(self.config.asks_first) } else { every }
+        if first { interval.saturating_sub(self.config.asks_first) } else { interval }
     }
 }
 
 /// How a link times out.
-enum Limit {
+enum TimeoutPolicy {
     /// The link never times out.
     None,
     /// Close the link at this time, with this reason.
@@ -169,22 +169,22 @@ pub fn measure(rt: &mut Runtime) {
 
 /// Handles a broadcast suspicion by pinging `peer` if it is linked. Unlike in SWIM (section 4.2), a suspicion is only a
 /// hint, so a false one is harmless and needs no refutation.
-pub fn accused(peer: PeerId, rt: &mut Runtime) {
+pub fn on_suspicion(peer: PeerId, rt: &mut Runtime) {
     if let Some(link) = rt.links.with(peer) {
         probe(link, rt);
     }
 }
 
 /// Responds to a `Ping`.
-pub fn ping(link: LinkId, nonce: u32, partner: Partner, catalogue: Fingerprint, rt: &mut Runtime) {
-    told_partner(link, partner, rt);
-    let partner = tell_of_partner(link, rt);
+pub fn on_ping(link: LinkId, nonce: u32, partner: Partner, catalogue: Fingerprint, rt: &mut Runtime) {
+    store_partner_status(link, partner, rt);
+    let partner = local_partner_status(link, rt);
     rt.answer(link, PeerMessage::Pong { nonce, catalogue, partner });
 }
 
 /// Handles a `Pong` and returns the link's updated round-trip timeout.
-pub fn pong(link: LinkId, nonce: u32, partner: Partner, rt: &mut Runtime) -> Option<Duration> {
-    told_partner(link, partner, rt);
+pub fn on_pong(link: LinkId, nonce: u32, partner: Partner, rt: &mut Runtime) -> Option<Duration> {
+    store_partner_status(link, partner, rt);
     let link = rt.links.get_mut(link)?;
     link.detector.answered(nonce, rt.now);
     link.detector.usual_wait()
@@ -198,19 +198,19 @@ pub fn pong(link: LinkId, nonce: u32, partner: Partner, rt: &mut Runtime) -> Opt
 fn partner(links: &Links, me: PeerId) -> Option<LinkId> {
     let distance = |peer: PeerId| peer.0.into_iter().zip(me.0).map(|(a, b)| a ^ b);
     let nearest = links.neighbours().min_by(|one, other| {
-        let told = told_of_partner(one.link, links).cmp(&told_of_partner(other.link, links));
-        told.then_with(|| distance(one.peer).cmp(distance(other.peer)))
+        let by_status = remote_partner_status(one.link, links).cmp(&remote_partner_status(other.link, links));
+        by_status.then_with(|| distance(one.peer).cmp(distance(other.peer)))
     });
     nearest.map(|nearest| nearest.link)
 }
 
 /// Returns the heartbeat partner status that a neighbour last reported.
-fn told_of_partner(link: LinkId, links: &Links) -> Partner {
+fn remote_partner_status(link: LinkId, links: &Links) -> Partner {
     links.get(link).map(|link| link.partner).unwrap_or_default()
 }
 
 /// Stores a neighbour's heartbeat partner status and reschedules pings if it changed.
-fn told_partner(link: LinkId, partner: Partner, rt: &mut Runtime) {
+fn store_partner_status(link: LinkId, partner: Partner, rt: &mut Runtime) {
     if let Some(link) = rt.links.get_mut(link).filter(|link| link.partner != partner) {
         link.partner = partner;
         rt.deadlines.set(Deadline::Links, rt.now);
@@ -218,13 +218,17 @@ fn told_partner(link: LinkId, partner: Partner, rt: &mut Runtime) {
 }
 
 /// Returns the heartbeat partner status to send on `link`.
-fn tell_of_partner(link: LinkId, rt: &Runtime) -> Partner {
+fn local_partner_status(link: LinkId, rt: &Runtime) -> Partner {
     match partner(&rt.links, rt.me.peer) {
         Some(partner) if partner == link => Partner::You,
-        Some(partner) if told_of_partner(partner, &rt.links) == Partner::You => Partner::Another,
+        Some(partner) if remote_partner_status(partner, &rt.links) == Partner::You => Partner::Another,
         _ => Partner::Open,
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{LivenessReport as Findings, on_ping as ping, on_pong as pong, on_suspicion as accused};
 
 #[cfg(test)]
 mod tests {
@@ -239,15 +243,15 @@ mod tests {
     }
 
     /// Advances time until a liveness check reports a suspect or a dead link.
-    fn find(liveness: &Liveness, rt: &mut Runtime) -> Findings {
+    fn find(liveness: &Liveness, rt: &mut Runtime) -> LivenessReport {
         for _ in 0..100 {
             rt.now = rt.deadlines.next(false).unwrap();
-            let findings = liveness.check(CATALOGUE, rt);
-            if findings != Findings::default() {
-                return findings;
+            let report = liveness.check(CATALOGUE, rt);
+            if report != LivenessReport::default() {
+                return report;
             }
         }
-        Findings::default()
+        LivenessReport::default()
     }
 
     #[test]
@@ -281,11 +285,11 @@ mod tests {
         let mut rt = Runtime::with_neighbours(1);
         let liveness = watch(&mut rt);
         measure(&mut rt);
-        assert_eq!(liveness.check(CATALOGUE, &mut rt), Findings::default());
+        assert_eq!(liveness.check(CATALOGUE, &mut rt), LivenessReport::default());
         let Some((_, PeerMessage::Ping { nonce, .. })) = rt.sent().pop() else { panic!("expected a ping") };
         rt.pass(Duration::from_millis(40));
         rt.links.heard(LinkId(1), rt.now);
-        let wait = pong(LinkId(1), nonce, Partner::You, &mut rt).unwrap();
+        let wait = on_pong(LinkId(1), nonce, Partner::You, &mut rt).unwrap();
         assert!(wait >= Duration::from_millis(40));
         measure(&mut rt);
         liveness.check(CATALOGUE, &mut rt);
@@ -296,10 +300,10 @@ mod tests {
     fn partner_choice_prefers_mutual_over_nearest() {
         let mut rt = Runtime::with_neighbours(2);
         for (link, partner) in [(1, Partner::You), (2, Partner::Open)] {
-            ping(LinkId(link), 7, Partner::Open, CATALOGUE, &mut rt);
+            on_ping(LinkId(link), 7, Partner::Open, CATALOGUE, &mut rt);
             assert_eq!(rt.sent(), [(LinkId(link), PeerMessage::Pong { nonce: 7, catalogue: CATALOGUE, partner })]);
         }
-        ping(LinkId(2), 8, Partner::You, CATALOGUE, &mut rt);
+        on_ping(LinkId(2), 8, Partner::You, CATALOGUE, &mut rt);
         let partner = Partner::You;
         let pong = PeerMessage::Pong { nonce: 8, catalogue: CATALOGUE, partner };
         assert_eq!(rt.sent(), [(LinkId(2), pong)]);

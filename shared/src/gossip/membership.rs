@@ -21,10 +21,10 @@ use crate::gossip::config::{Shuffle, Views};
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::links::{Link, Role};
-use crate::gossip::membership::active_view::Overlay;
-use crate::gossip::membership::contacts::{Contacts, Ended};
-use crate::gossip::membership::walks::{Walks, Way};
-use crate::gossip::originals::Originals;
+use crate::gossip::membership::active_view::Reachability;
+use crate::gossip::membership::contacts::{CloseKind, Contacts};
+use crate::gossip::membership::walks::{ReturnPath, ShuffleWalks};
+use crate::gossip::originals::LegacyPeers;
 use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
 use crate::gossip::tree::Tree;
@@ -39,25 +39,25 @@ pub mod names;
 pub mod walks;
 
 /// How long a node may have no neighbours before it reports isolation. Joins take about a second, restarts a few.
-const ALONE_AFTER: Duration = Duration::from_secs(10);
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node's `HyParView` membership state.
 #[derive(Debug)]
 pub struct Membership {
     config: Views,
     pub contacts: Contacts,
-    walks: Walks,
+    walks: ShuffleWalks,
     /// When the active view became empty.
-    alone_since: Option<Instant>,
+    isolated_since: Option<Instant>,
 }
 
 impl Membership {
     pub fn new(config: Views, rt: &mut Runtime) -> Self {
         let contacts = Contacts::new(config.clone(), rt);
-        let pause = config.shuffle.every.delay(0, &mut rt.rng);
-        rt.deadlines.set(Deadline::Shuffle, rt.now + pause);
-        rt.deadlines.set(Deadline::Alone, rt.now + ALONE_AFTER);
-        Self { config, contacts, walks: Walks::default(), alone_since: Some(rt.now) }
+        let delay = config.shuffle.every.delay(0, &mut rt.rng);
+        rt.deadlines.set(Deadline::Shuffle, rt.now + delay);
+        rt.deadlines.set(Deadline::Alone, rt.now + ISOLATION_TIMEOUT);
+        Self { config, contacts, walks: ShuffleWalks::default(), isolated_since: Some(rt.now) }
     }
 
     /// Records that the peer on `link` entered the active view.
@@ -65,14 +65,14 @@ impl Membership {
         let Some(Link { role, content, .. }) = rt.links.get(link) else { return };
         let (&Role::Neighbour { peer, addr }, content) = (role, *content) else { return };
         let dialled = rt.links.get(link).and_then(Link::dialled_addr);
-        self.alone_since = None;
+        self.isolated_since = None;
         rt.deadlines.stop(Deadline::Alone);
         self.contacts.linked(addr, dialled, rt);
         rt.event(NodeEvent::NeighbourUp { peer, addr, content });
     }
 
     /// Updates the address book after a link closes, and seeks a replacement if it led to a neighbour.
-    pub fn closed(&mut self, link: &Link, reason: Reason, ended: Ended, rt: &mut Runtime) {
+    pub fn closed(&mut self, link: &Link, reason: Reason, ended: CloseKind, rt: &mut Runtime) {
         let announced = link.role.peer().map(|(_, addr)| addr);
         let dialled = link.dialled_addr().filter(|dialled| Some(*dialled) != announced);
         if link.dialled.is_some() && !matches!(link.role, Role::Neighbour { .. }) {
@@ -83,15 +83,15 @@ impl Membership {
         }
         if let Role::Neighbour { peer, addr } = link.role {
             rt.event(NodeEvent::NeighbourDown { peer, addr, reason });
-            self.unlinked(rt);
+            self.on_neighbour_down(rt);
         }
     }
 
     /// Reacts to losing a neighbour: seeks a replacement immediately and shortens the shuffle interval.
-    fn unlinked(&mut self, rt: &mut Runtime) {
+    fn on_neighbour_down(&mut self, rt: &mut Runtime) {
         if rt.links.active() == 0 {
-            self.alone_since = Some(rt.now);
-            rt.deadlines.set(Deadline::Alone, rt.now + ALONE_AFTER);
+            self.isolated_since = Some(rt.now);
+            rt.deadlines.set(Deadline::Alone, rt.now + ISOLATION_TIMEOUT);
         }
         self.contacts.seek_anew(rt);
         self.walks.hasten();
@@ -99,8 +99,8 @@ impl Membership {
 
     /// Emits [`NodeEvent::Alone`] if the node knows peer addresses but has no neighbours.
     pub fn tell_that_i_am_alone(&self, rt: &mut Runtime) {
-        let Some(since) = self.alone_since.filter(|_| !rt.leaving) else { return };
-        rt.deadlines.set(Deadline::Alone, rt.now + ALONE_AFTER);
+        let Some(since) = self.isolated_since.filter(|_| !rt.leaving) else { return };
+        rt.deadlines.set(Deadline::Alone, rt.now + ISOLATION_TIMEOUT);
         if !self.contacts.is_empty() {
             rt.event(NodeEvent::Alone { time: rt.now - since });
         }
@@ -110,16 +110,16 @@ impl Membership {
 
     /// Whether to admit `peer`, which dialled with `purpose`, to the active view.
     pub fn takes(&self, purpose: Purpose, peer: PeerId, census: &Census, rt: &Runtime) -> bool {
-        active_view::takes(purpose, rt.links.active(), &self.config, || match census.is_on() {
-            false => Overlay::Unknown,
-            true if census.overlay_of(rt.me.peer).contains(&peer) => Overlay::Mine,
-            true => Overlay::Another,
+        active_view::admits(purpose, rt.links.active(), &self.config, || match census.is_on() {
+            false => Reachability::Unknown,
+            true if census.overlay_of(rt.me.peer).contains(&peer) => Reachability::Mine,
+            true => Reachability::Another,
         })
     }
 
     /// Returns the neighbour to evict if admitting `newcomer` overfilled the active view.
     pub fn whom_to_drop(&self, newcomer: (LinkId, Purpose), tree: &Tree, rt: &mut Runtime) -> Option<LinkId> {
-        active_view::whom_to_drop(newcomer, &rt.links, &self.config, |link| tree.uses(link), &mut rt.rng)
+        active_view::select_eviction(newcomer, &rt.links, &self.config, |link| tree.uses(link), &mut rt.rng)
     }
 
     /// Samples the active and passive views for addresses to include in `Welcome`.
@@ -146,23 +146,24 @@ impl Membership {
         &mut self,
         from: LinkId,
         (addr, ttl): (SocketAddr, u8),
-        originals: &Originals,
+        legacy_peers: &LegacyPeers,
         rt: &mut Runtime,
     ) {
-        let mine = addr == rt.me.listen || rt.links.neighbours().any(|neighbour| neighbour.addr == addr);
+        let is_self_or_neighbour =
+            addr == rt.me.listen || rt.links.neighbours().any(|neighbour| neighbour.addr == addr);
         let next = rt.rng.pick(rt.links.neighbours_but(from)).filter(|_| ttl > 0);
         // Some dialled peers will be full, so allow up to twice the maximum view size.
-        let room = self.contacts.under_way(rt) < 2 * self.config.active_max;
+        let has_capacity = self.contacts.under_way(rt) < 2 * self.config.active_max;
         if ttl == self.config.passive_walk {
-            self.contacts.learn(vec![addr], originals, rt);
+            self.contacts.learn(vec![addr], legacy_peers, rt);
         }
         if let Some(next) = next {
             let ttl = ttl.min(self.config.join_walk) - 1;
             rt.send(vec![next], PeerMessage::ForwardJoin { addr, ttl });
-        } else if !mine {
-            self.contacts.learn(vec![addr], originals, rt);
-            if room && self.contacts.book().is_idle(&addr) {
-                self.contacts.dial(addr, Purpose::Neighbour, originals, rt);
+        } else if !is_self_or_neighbour {
+            self.contacts.learn(vec![addr], legacy_peers, rt);
+            if has_capacity && self.contacts.book().is_idle(&addr) {
+                self.contacts.dial(addr, Purpose::Neighbour, legacy_peers, rt);
             }
         }
     }
@@ -172,8 +173,8 @@ impl Membership {
     /// Starts a shuffle, which exchanges addresses with the peer at the end of a random walk.
     pub fn shuffle(&mut self, rt: &mut Runtime) {
         let Shuffle { walk: ttl, active, passive, every, soon } = self.config.shuffle;
-        let pause = every.delay(self.walks.doublings(soon), &mut rt.rng);
-        rt.deadlines.set(Deadline::Shuffle, rt.now + pause);
+        let delay = every.delay(self.walks.doublings(soon), &mut rt.rng);
+        rt.deadlines.set(Deadline::Shuffle, rt.now + delay);
         let neighbours: Vec<LinkId> = rt.links.neighbours().map(|neighbour| neighbour.link).collect();
         let Some(next) = rt.rng.pick(neighbours) else { return };
         let walk = self.walks.begin(&mut rt.rng);
@@ -190,26 +191,26 @@ impl Membership {
         from: LinkId,
         (walk, ttl): (u64, u8),
         addrs: Vec<SocketAddr>,
-        originals: &Originals,
+        legacy_peers: &LegacyPeers,
         rt: &mut Runtime,
     ) {
         let ttl = ttl.min(self.config.shuffle.walk);
         let next = rt.rng.pick(rt.links.neighbours_but(from)).filter(|_| ttl > 1);
         if let Some(next) = next {
-            self.walks.remember(walk, Way::To(from));
+            self.walks.remember(walk, ReturnPath::To(from));
             return rt.send(vec![next], PeerMessage::Shuffle { walk, ttl: ttl - 1, addrs });
         }
         let mut reply = self.contacts.book().sample(addrs.len().saturating_sub(1), &mut rt.rng);
         reply.push(rt.me.listen);
         rt.send(vec![from], PeerMessage::ShuffleReply { walk, addrs: reply });
-        self.contacts.learn(addrs, originals, rt);
+        self.contacts.learn(addrs, legacy_peers, rt);
     }
 
     /// Handles `ShuffleReply`: relays it towards the initiator, or learns its addresses if this node is the initiator.
-    pub fn shuffle_replied(&mut self, walk: u64, addrs: Vec<SocketAddr>, originals: &Originals, rt: &mut Runtime) {
+    pub fn shuffle_replied(&mut self, walk: u64, addrs: Vec<SocketAddr>, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         match self.walks.back(walk) {
-            Some(Way::To(back)) => rt.send(vec![back], PeerMessage::ShuffleReply { walk, addrs }),
-            Some(Way::Here) => self.contacts.learn(addrs, originals, rt),
+            Some(ReturnPath::To(back)) => rt.send(vec![back], PeerMessage::ShuffleReply { walk, addrs }),
+            Some(ReturnPath::Here) => self.contacts.learn(addrs, legacy_peers, rt),
             None => {}
         }
     }
@@ -226,14 +227,14 @@ mod tests {
         SocketAddr::from(([10, 0, 0, host], 1))
     }
 
-    fn originals() -> Originals {
-        Originals::new(Views::default().redial_lost)
+    fn legacy_peers() -> LegacyPeers {
+        LegacyPeers::new(Views::default().redial_lost)
     }
 
     /// Creates membership state with `hosts` in the passive view.
     fn membership(hosts: &[u8], rt: &mut Runtime) -> Membership {
         let mut membership = Membership::new(Views::default(), rt);
-        membership.contacts.learn(hosts.iter().copied().map(addr).collect(), &originals(), rt);
+        membership.contacts.learn(hosts.iter().copied().map(addr).collect(), &legacy_peers(), rt);
         rt.outputs();
         membership
     }
@@ -250,11 +251,11 @@ mod tests {
     fn forward_join_is_forwarded_until_ttl_expires() {
         let mut rt = Runtime::with_neighbours(2);
         let mut membership = membership(&[], &mut rt);
-        membership.forward_join(LinkId(1), (addr(50), 4), &originals(), &mut rt);
+        membership.forward_join(LinkId(1), (addr(50), 4), &legacy_peers(), &mut rt);
         assert_eq!(rt.sent(), [(LinkId(2), PeerMessage::ForwardJoin { addr: addr(50), ttl: 3 })]);
-        membership.forward_join(LinkId(1), (addr(50), 0), &originals(), &mut rt);
+        membership.forward_join(LinkId(1), (addr(50), 0), &legacy_peers(), &mut rt);
         assert_eq!(dialled(&mut rt), [addr(50)]);
-        membership.forward_join(LinkId(1), (addr(2), 0), &originals(), &mut rt);
+        membership.forward_join(LinkId(1), (addr(2), 0), &legacy_peers(), &mut rt);
         assert_eq!(dialled(&mut rt), [], "the peer is already a neighbour");
     }
 
@@ -262,12 +263,12 @@ mod tests {
     fn shuffle_reply_retraces_the_walk() {
         let mut rt = Runtime::with_neighbours(2);
         let mut membership = membership(&[60], &mut rt);
-        membership.shuffled(LinkId(1), (7, 3), vec![addr(70)], &originals(), &mut rt);
+        membership.shuffled(LinkId(1), (7, 3), vec![addr(70)], &legacy_peers(), &mut rt);
         assert!(matches!(rt.sent().as_slice(), [(LinkId(2), PeerMessage::Shuffle { walk: 7, ttl: 2, .. })]));
         assert!(!membership.contacts.book().knows(&addr(70)), "a forwarded shuffle must not change the passive view");
-        membership.shuffle_replied(7, vec![addr(80)], &originals(), &mut rt);
+        membership.shuffle_replied(7, vec![addr(80)], &legacy_peers(), &mut rt);
         assert!(matches!(rt.sent().as_slice(), [(LinkId(1), PeerMessage::ShuffleReply { walk: 7, .. })]));
-        membership.shuffled(LinkId(1), (8, 1), vec![addr(70)], &originals(), &mut rt);
+        membership.shuffled(LinkId(1), (8, 1), vec![addr(70)], &legacy_peers(), &mut rt);
         let reply = PeerMessage::ShuffleReply { walk: 8, addrs: vec![rt.me.listen] };
         assert_eq!(rt.sent(), [(LinkId(1), reply)]);
         assert!(membership.contacts.book().knows(&addr(70)));
@@ -281,20 +282,20 @@ mod tests {
         let sent = rt.sent();
         let [(LinkId(1), PeerMessage::Shuffle { walk, addrs, .. })] = sent.as_slice() else { panic!("{sent:?}") };
         assert_eq!(*addrs, [addr(1), addr(60), rt.me.listen]);
-        membership.shuffle_replied(*walk, vec![addr(70)], &originals(), &mut rt);
+        membership.shuffle_replied(*walk, vec![addr(70)], &legacy_peers(), &mut rt);
         assert!(membership.contacts.book().knows(&addr(70)));
     }
 
     #[test]
     fn isolation_is_reported_only_with_known_addresses() {
         let mut rt = Runtime::with_neighbours(0);
-        for (hosts, told) in [(&[60][..], true), (&[], false)] {
+        for (hosts, reported) in [(&[60][..], true), (&[], false)] {
             let membership = membership(hosts, &mut rt);
-            rt.pass(ALONE_AFTER);
+            rt.pass(ISOLATION_TIMEOUT);
             assert!(rt.deadlines.is_due(Deadline::Alone, rt.now));
             membership.tell_that_i_am_alone(&mut rt);
-            let event = Output::Event(NodeEvent::Alone { time: ALONE_AFTER });
-            assert_eq!(rt.outputs().contains(&event), told);
+            let event = Output::Event(NodeEvent::Alone { time: ISOLATION_TIMEOUT });
+            assert_eq!(rt.outputs().contains(&event), reported);
         }
     }
 
@@ -305,10 +306,10 @@ mod tests {
         membership.linked(LinkId(1), &mut rt);
         let link = rt.links.close(LinkId(1)).unwrap();
         rt.pass(Duration::from_secs(1));
-        membership.closed(&link, Reason::Silent, Ended::Broken, &mut rt);
+        membership.closed(&link, Reason::Silent, CloseKind::Broken, &mut rt);
         assert!(membership.contacts.book().is_idle(&addr(1)));
         assert!(rt.deadlines.is_due(Deadline::Seek, rt.now));
-        membership.closed(&link, Reason::Leaving, Ended::Left, &mut rt);
+        membership.closed(&link, Reason::Leaving, CloseKind::Left, &mut rt);
         assert!(!membership.contacts.book().knows(&addr(1)));
     }
 }

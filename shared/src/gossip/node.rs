@@ -15,8 +15,8 @@ use crate::gossip::io::{Identity, Input, LinkId, NodeEvent, Output};
 use crate::gossip::links::{Admission, Role};
 use crate::gossip::liveness::{self, Liveness};
 use crate::gossip::membership::Membership;
-use crate::gossip::membership::contacts::Ended;
-use crate::gossip::originals::Originals;
+use crate::gossip::membership::contacts::CloseKind;
+use crate::gossip::originals::LegacyPeers;
 use crate::gossip::reason::{Reason, Refusal};
 use crate::gossip::recent::Pushed;
 use crate::gossip::runtime::Runtime;
@@ -48,15 +48,15 @@ pub struct Node {
     updates: Updates,
     anti_entropy: AntiEntropy,
     census: Census,
-    originals: Originals,
+    legacy_peers: LegacyPeers,
     /// Whether legacy JSON-lines peers are accepted.
-    takes_originals: bool,
+    accepts_legacy_peers: bool,
     /// While this node is on standby, the address of the older peer with the same ID.
-    older: Option<SocketAddr>,
+    older_duplicate: Option<SocketAddr>,
     /// Counters that no component owns.
     stats: Stats,
     /// The next scheduled wake-up.
-    planned: Instant,
+    wake_at: Instant,
 }
 
 impl Node {
@@ -65,17 +65,17 @@ impl Node {
         let mut rt = Runtime::new(me, &config, seed, now);
         Self {
             liveness: Liveness::new(config.liveness, &mut rt),
-            originals: Originals::new(config.views.redial_lost),
+            legacy_peers: LegacyPeers::new(config.views.redial_lost),
             membership: Membership::new(config.views, &mut rt),
             handshake: Handshake::new(config.cluster),
             tree: Tree::new(rt.life.source, config.broadcast),
             updates: Updates::new(config.limits, config.reconcile_after, catalogue),
             anti_entropy: AntiEntropy::new(config.reconcile_after, config.reconcile_pause),
             census: Census::new(config.census),
-            takes_originals: config.original,
-            older: None,
+            accepts_legacy_peers: config.original,
+            older_duplicate: None,
             stats: Stats::default(),
-            planned: now,
+            wake_at: now,
             rt,
         }
     }
@@ -84,39 +84,39 @@ impl Node {
     pub fn handle(&mut self, now: Instant, input: Input) {
         debug_assert!(self.rt.waiting() == 0, "the driver must drain all outputs after each input");
         self.rt.now = now;
-        self.liveness.woken(self.planned, &mut self.rt);
+        self.liveness.woken(self.wake_at, &mut self.rt);
         match input {
             Input::Wake => {}
             Input::Measure => liveness::measure(&mut self.rt),
             Input::LinkUp { link, remote, dialled } => self.link_up(link, remote, dialled),
             Input::DialFailed { addr, reason } => self.dial_failed(addr, reason),
-            Input::NameReached { name, link, addr } => self.name_reached(&name, link, addr),
+            Input::NameReached { name, link, addr } => self.on_host_connected(&name, link, addr),
             Input::NameFailed { name, reason } => self.membership.contacts.name_failed(&name, reason, &mut self.rt),
-            Input::OriginalUp { link, remote } => self.original_up(link, remote),
-            Input::Brought { remote, lines } => self.brought(remote, lines),
-            Input::TurnedAway { remote, reason } => self.misbehaved(remote, Reason::Unreadable(reason)),
-            Input::LinkDown { link, reason } => self.drop_link(link, Reason::Lost(reason), Ended::Broken),
-            Input::Unreadable { link, reason } => self.unreadable(link, Reason::Unreadable(reason)),
+            Input::OriginalUp { link, remote } => self.legacy_link_up(link, remote),
+            Input::Brought { remote, lines } => self.on_unlinked_lines(remote, lines),
+            Input::TurnedAway { remote, reason } => self.report_violation(remote, Reason::Unreadable(reason)),
+            Input::LinkDown { link, reason } => self.drop_link(link, Reason::Lost(reason), CloseKind::Broken),
+            Input::Unreadable { link, reason } => self.on_malformed_input(link, Reason::Unreadable(reason)),
             Input::Messages { link, messages } => {
                 for message in messages {
-                    self.heard(link, message);
+                    self.on_message(link, message);
                 }
             }
-            Input::Lines { link, lines } => self.lines(link, lines),
+            Input::Lines { link, lines } => self.on_lines(link, lines),
             Input::Recall { addrs } => self.membership.contacts.recall(&addrs, &mut self.rt),
-            Input::Contact { addr } => self.named(addr),
+            Input::Contact { addr } => self.add_seed(addr),
             Input::Name { name } => self.membership.contacts.host_named(name, &mut self.rt),
             Input::Publish { update } => {
                 self.publish(&update);
             }
             Input::Persisted { seq } => self.updates.on_persisted(seq, &mut self.rt),
-            Input::Congested { link } => self.congested(link),
-            Input::Drained { link } => self.drained(link),
+            Input::Congested { link } => self.on_congested(link),
+            Input::Drained { link } => self.on_drained(link),
             Input::Clock { wall_ms } => self.rt.set_wall(wall_ms),
             Input::Leave => self.leave(),
         }
         self.tick();
-        self.planned = self.rt.deadlines.next(self.rt.leaving).unwrap_or(now);
+        self.wake_at = self.rt.deadlines.next(self.rt.leaving).unwrap_or(now);
     }
 
     /// Returns the next action for the driver to perform.
@@ -126,7 +126,7 @@ impl Node {
 
     /// Returns when the driver must send [`Input::Wake`] if no other input arrives.
     pub fn next_wake(&self) -> Instant {
-        self.planned
+        self.wake_at
     }
 
     pub fn catalogue(&self) -> &Catalogue {
@@ -167,32 +167,32 @@ impl Node {
             received: self.updates.received(),
             rejected: self.updates.rejected().clone(),
             duplicates: self.tree.duplicates,
-            not_understood: self.originals.lines_not_understood(),
+            not_understood: self.legacy_peers.lines_not_understood(),
             ..self.stats.clone()
         }
     }
 
     /// Fires expired timers and flushes pending work. Runs after every input.
     fn tick(&mut self) {
-        let (now, mut former) = (self.rt.now, None);
-        while let Some(deadline) = self.rt.deadlines.due_after(former, now) {
-            self.meet(deadline);
-            former = Some(deadline);
+        let (now, mut previous) = (self.rt.now, None);
+        while let Some(deadline) = self.rt.deadlines.due_after(previous, now) {
+            self.on_timer(deadline);
+            previous = Some(deadline);
         }
         self.publish_own_record();
         let known = |rt: &Runtime| {
             let neighbours = rt.links.neighbours().map(|neighbour| neighbour.addr);
             neighbours.chain(self.membership.contacts.book().passive_view()).collect()
         };
-        self.originals.tend(known, self.updates.catalogue(), &mut self.rt);
+        self.legacy_peers.tend(known, self.updates.catalogue(), &mut self.rt);
         self.tree.tick(now, self.liveness.slowness(now), &mut self.rt.rng);
         self.flush_tree();
         let deadlines = &mut self.rt.deadlines;
-        deadlines.put(Deadline::Originals, self.originals.next_wake());
+        deadlines.put(Deadline::Originals, self.legacy_peers.next_wake());
         deadlines.put(Deadline::Tree, self.tree.next_wake());
     }
 
-    fn meet(&mut self, deadline: Deadline) {
+    fn on_timer(&mut self, deadline: Deadline) {
         match deadline {
             Deadline::Links => {
                 self.check_links();
@@ -201,12 +201,12 @@ impl Node {
                     self.check_links();
                 }
             }
-            Deadline::Return => self.come_back(),
-            Deadline::Seek => self.membership.contacts.seek(&self.originals, &mut self.rt),
-            Deadline::Probe => self.membership.contacts.probe(&self.census, &self.originals, &mut self.rt),
+            Deadline::Return => self.try_rejoin(),
+            Deadline::Seek => self.membership.contacts.seek(&self.legacy_peers, &mut self.rt),
+            Deadline::Probe => self.membership.contacts.probe(&self.census, &self.legacy_peers, &mut self.rt),
             Deadline::Shuffle => self.membership.shuffle(&mut self.rt),
-            Deadline::Clocks => updates::clocks_agree(&mut self.rt),
-            Deadline::Twin => self.no_twin(),
+            Deadline::Clocks => updates::clear_clock_skew(&mut self.rt),
+            Deadline::Twin => self.clear_duplicate_identity(),
             Deadline::Alone => self.membership.tell_that_i_am_alone(&mut self.rt),
             // `tick` handles these after every input, because any input can make them due.
             Deadline::Record | Deadline::Originals | Deadline::Tree => {}
@@ -215,21 +215,21 @@ impl Node {
 
     /// Sends due pings, closes dead links and starts deferred reconciliations.
     fn check_links(&mut self) {
-        let findings = self.liveness.check(self.updates.catalogue().total(), &mut self.rt);
-        for peer in findings.suspects {
+        let report = self.liveness.check(self.updates.catalogue().total(), &mut self.rt);
+        for peer in report.suspects {
             self.tree.publish(Payload::Suspect(peer.into()), self.rt.now, &mut self.rt.rng);
         }
-        for (id, reason) in findings.dead {
-            self.goodbye(id, reason, Ended::Broken);
+        for (id, reason) in report.dead {
+            self.disconnect(id, reason, CloseKind::Broken);
         }
         let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
         self.anti_entropy.tick(sets, &mut self.rt);
     }
 
     /// Adds a seed address configured by the operator.
-    fn named(&mut self, addr: SocketAddr) {
-        if self.originals.knows(&addr) {
-            self.originals.learn(addr, true, self.rt.now);
+    fn add_seed(&mut self, addr: SocketAddr) {
+        if self.legacy_peers.knows(&addr) {
+            self.legacy_peers.learn(addr, true, self.rt.now);
         } else {
             self.membership.contacts.named(addr, &mut self.rt);
         }
@@ -237,25 +237,25 @@ impl Node {
 
     /// Probes an update's origin peer if it is not in the census, so that it joins the overlay and peers can fetch its
     /// blobs.
-    fn meet_origin(&mut self, origin: PeerId, addr: SocketAddr) {
+    fn probe_origin(&mut self, origin: PeerId, addr: SocketAddr) {
         if self.census.of(origin).is_none() && self.membership.contacts.book().is_dialable(&addr) {
-            self.membership.contacts.look_up(addr, &self.originals, &mut self.rt);
+            self.membership.contacts.look_up(addr, &self.legacy_peers, &mut self.rt);
         }
     }
 
     /// Suspends broadcasts on a link whose send queue is full.
-    fn congested(&mut self, link: LinkId) {
+    fn on_congested(&mut self, link: LinkId) {
         self.tree.congested(link);
-        self.originals.congested(link);
+        self.legacy_peers.congested(link);
         if let Some(Role::Neighbour { peer, .. }) = self.rt.links.get(link).map(|link| link.role) {
             self.rt.event(NodeEvent::Slow { peer });
         }
     }
 
     /// Resumes sending on a link after congestion and resynchronises the remote peer.
-    fn drained(&mut self, link: LinkId) {
+    fn on_drained(&mut self, link: LinkId) {
         match self.rt.links.get(link).map(|link| link.role) {
-            Some(Role::Original { .. }) => self.originals.drained(link, self.rt.now),
+            Some(Role::Original { .. }) => self.legacy_peers.drained(link, self.rt.now),
             Some(Role::Neighbour { peer, .. }) => {
                 let withheld = self.tree.drained(link);
                 self.rt.event(NodeEvent::KeepsUp { peer, withheld });
@@ -265,61 +265,61 @@ impl Node {
         }
     }
 
-    fn heard(&mut self, id: LinkId, message: PeerMessage) {
+    fn on_message(&mut self, id: LinkId, message: PeerMessage) {
         match self.rt.links.heard(id, self.rt.now) {
             Admission::Closed => {}
             Admission::TooMany => self.refuse(id, Reason::TooManyMessages),
             Admission::Admitted if self.rt.waiting() + self.tree.outgoing_count() > MAX_OUTPUTS => {
                 self.refuse(id, Reason::TooMuchAsked);
             }
-            Admission::Admitted => self.message(id, message),
+            Admission::Admitted => self.dispatch_message(id, message),
         }
     }
 
-    fn message(&mut self, id: LinkId, mut message: PeerMessage) {
+    fn dispatch_message(&mut self, id: LinkId, mut message: PeerMessage) {
         let Some((role, remote)) = self.rt.links.get(id).map(|link| (link.role, link.remote)) else { return };
-        message.relocate(|addr| whereabouts::meant(addr, remote));
+        message.relocate(|addr| whereabouts::resolve_advertised(addr, remote));
         let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
         match (role, message) {
             (Role::Expected { .. }, _) => self.close(id, Reason::NotAnOriginal),
             // The driver delivers legacy traffic as `Input::Lines`.
             (Role::Original { .. }, _) => {}
             (_, PeerMessage::Goodbye { reason, leaving, others }) => {
-                self.told_goodbye(id, Reason::told(reason), leaving, others);
+                self.on_goodbye(id, Reason::told(reason), leaving, others);
             }
-            (Role::Stranger, PeerMessage::Hello(hello)) => self.greeted(id, &hello),
+            (Role::Stranger, PeerMessage::Hello(hello)) => self.on_hello(id, &hello),
             (Role::Stranger, _) => self.refuse(id, Reason::BeforeHello),
             (_, PeerMessage::Hello(_)) => self.refuse(id, Reason::SecondHello),
             (_, PeerMessage::Unknown { .. }) => self.stats.unknown += 1,
             // Handled by the driver.
             (_, PeerMessage::Revocations(_)) => {}
-            (Role::Asked { peer, addr }, PeerMessage::Welcome { others }) => self.welcomed(id, peer, addr, others),
+            (Role::Asked { peer, addr }, PeerMessage::Welcome { others }) => self.on_welcome(id, peer, addr, others),
             (_, PeerMessage::Ping { nonce, catalogue, partner }) => {
-                liveness::ping(id, nonce, partner, sets.catalogue.total(), &mut self.rt);
+                liveness::on_ping(id, nonce, partner, sets.catalogue.total(), &mut self.rt);
                 self.anti_entropy.compare_sums(id, catalogue, sets.catalogue, &mut self.rt);
             }
             (_, PeerMessage::Pong { nonce, catalogue, partner }) => {
-                if let Some(wait) = liveness::pong(id, nonce, partner, &mut self.rt) {
+                if let Some(wait) = liveness::on_pong(id, nonce, partner, &mut self.rt) {
                     self.tree.measured(id, wait);
                 }
                 self.anti_entropy.compare_sums(id, catalogue, sets.catalogue, &mut self.rt);
             }
             (_, PeerMessage::Submit { request, update, content_at }) => {
                 if let Some(addr) = content_at.filter(|addr| !addr.ip().is_loopback() || remote.ip().is_loopback()) {
-                    self.meet_origin(update.origin, addr);
+                    self.probe_origin(update.origin, addr);
                 }
                 // An update accepted now would not spread if this node returned to standby.
-                let taken = match self.older {
+                let outcome = match self.older_duplicate {
                     Some(_) => self.updates.reject(&update, Refusal::StandsBy, &mut self.rt),
                     None => self.publish(&update),
                 };
-                self.updates.submitted(id, request, taken, &mut self.rt);
+                self.updates.submitted(id, request, outcome, &mut self.rt);
             }
             (_, PeerMessage::Reconcile(set, claims)) => {
                 self.anti_entropy.claimed(id, set, &claims, sets, &mut self.rt);
             }
-            (_, PeerMessage::Request(set, wanted)) => anti_entropy::wanted(id, set, &wanted, sets, &mut self.rt),
-            (Role::Neighbour { peer, .. }, message) => self.neighbourly(id, peer, message),
+            (_, PeerMessage::Request(set, wanted)) => anti_entropy::on_request(id, set, &wanted, sets, &mut self.rt),
+            (Role::Neighbour { peer, .. }, message) => self.on_neighbour_message(id, peer, message),
             // Ignore messages that were in flight when the link was closed or rejected.
             (Role::Asked { .. }, _) => {}
             (Role::Client, message) if message.is_answer() => {}
@@ -327,11 +327,11 @@ impl Node {
         }
     }
 
-    fn neighbourly(&mut self, id: LinkId, peer: PeerId, message: PeerMessage) {
-        let (originals, now) = (&self.originals, self.rt.now);
+    fn on_neighbour_message(&mut self, id: LinkId, peer: PeerId, message: PeerMessage) {
+        let (legacy_peers, now) = (&self.legacy_peers, self.rt.now);
         match message {
             PeerMessage::Broadcast { id: name, hops, payload } => {
-                self.broadcast(id, peer, name, Pushed { hops, payload });
+                self.on_broadcast(id, peer, name, Pushed { hops, payload });
             }
             PeerMessage::IHave(announced) => self.tree.announced(id, &announced, now, &mut self.rt.rng),
             PeerMessage::Graft(wanted) => {
@@ -341,16 +341,16 @@ impl Node {
             }
             PeerMessage::Prune => self.tree.pruned(id, now),
             PeerMessage::ForwardJoin { addr, ttl } => {
-                self.membership.forward_join(id, (addr, ttl), originals, &mut self.rt);
+                self.membership.forward_join(id, (addr, ttl), legacy_peers, &mut self.rt);
             }
             PeerMessage::Shuffle { walk, ttl, addrs } => {
-                self.membership.shuffled(id, (walk, ttl), addrs, originals, &mut self.rt);
+                self.membership.shuffled(id, (walk, ttl), addrs, legacy_peers, &mut self.rt);
             }
             PeerMessage::ShuffleReply { walk, addrs } => {
-                self.membership.shuffle_replied(walk, addrs, originals, &mut self.rt);
+                self.membership.shuffle_replied(walk, addrs, legacy_peers, &mut self.rt);
             }
-            PeerMessage::State { entries, rest } => self.state(id, peer, &entries, rest),
-            PeerMessage::Records { entries, rest } => self.records(id, &entries, rest),
+            PeerMessage::State { entries, rest } => self.on_catalogue_page(id, peer, &entries, rest),
+            PeerMessage::Records { entries, rest } => self.on_census_page(id, &entries, rest),
             // Simultaneous dials can cause a second `Welcome`. The rest are handled by the caller or meant for clients.
             PeerMessage::Welcome { .. }
             | PeerMessage::Revocations(_)

@@ -24,7 +24,7 @@ use std::time::Duration;
 use crate::backoff::Backoff;
 use crate::gossip::catalogue::Catalogue;
 use crate::gossip::io::{LinkId, NodeEvent, Output};
-use crate::gossip::ledger::EVERYTHING;
+use crate::gossip::ledger::FULL_RANGE;
 use crate::gossip::reconcile;
 use crate::gossip::runtime::Runtime;
 use crate::ids::{FileId, Version};
@@ -35,25 +35,25 @@ use crate::wire::peer::{Key, Wanted};
 
 /// Maximum legacy peers that a node dials. Each costs a link, and legacy peers form a full mesh among themselves
 /// anyway.
-pub const MAX_ORIGINALS: usize = 16;
+pub const MAX_LEGACY_PEERS: usize = 16;
 /// Consecutive failures tolerated before a legacy peer is removed: one to two minutes with `Views::redial_lost`. A peer
 /// that recovers dials in again.
 const MAX_FAILURES: u32 = 9;
 /// A link that stays up this long resets the failure count. Covers several redial cycles of a legacy peer.
-const LASTING: Duration = Duration::from_secs(10);
+const STABLE_LINK_AGE: Duration = Duration::from_secs(10);
 /// Minimum interval between any two legacy dials, so that forged hellos cannot make this node flood other hosts. All 16
 /// peers can still be dialled within one 2 s state interval.
-const DIAL_EVERY: Duration = Duration::from_millis(100);
+const DIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum redial delay after a legacy peer shows that it is alive. Roughly the legacy implementation's own delay.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const LIVE_REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// How often to check for peer list changes to send. Equal to the legacy protocol's state interval.
-const PEERS_EVERY: Duration = Duration::from_secs(2);
+const PEER_LIST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The known legacy peers and the data still to be sent to them.
 #[derive(Debug)]
-pub struct Originals {
+pub struct LegacyPeers {
     redial: Backoff,
-    known: BTreeMap<SocketAddr, Original>,
+    known: BTreeMap<SocketAddr, LegacyPeer>,
     /// Earliest time of the next dial.
     dial_at: Instant,
     /// The legacy protocol's Lamport clock.
@@ -70,24 +70,24 @@ pub struct Originals {
 }
 
 #[derive(Debug)]
-struct Original {
-    usage: Usage,
+struct LegacyPeer {
+    state: DialState,
     /// Whether the operator configured this peer as a seed. Seeds are never evicted.
-    named: bool,
+    is_seed: bool,
     failures: u32,
     not_before: Instant,
 }
 
 #[derive(Debug)]
-enum Usage {
+enum DialState {
     Idle,
     Dialling,
-    Linked(Told),
+    Linked(Session),
 }
 
 /// Progress of sending the catalogue to one connected legacy peer.
 #[derive(Debug)]
-struct Told {
+struct Session {
     link: LinkId,
     since: Instant,
     /// First key of the next catalogue page, or `None` once all pages are sent.
@@ -97,7 +97,7 @@ struct Told {
     missed: bool,
 }
 
-impl Originals {
+impl LegacyPeers {
     pub fn new(redial: Backoff) -> Self {
         Self {
             redial,
@@ -113,25 +113,25 @@ impl Originals {
     }
 
     /// Adds a presumed legacy peer and returns whether it was accepted. A full table must evict a failing peer first,
-    /// but configured seeds (`named`) are always accepted.
-    pub fn learn(&mut self, addr: SocketAddr, named: bool, now: Instant) -> bool {
+    /// but configured seeds (`is_seed`) are always accepted.
+    pub fn learn(&mut self, addr: SocketAddr, is_seed: bool, now: Instant) -> bool {
         if let Some(known) = self.known.get_mut(&addr) {
-            known.named |= named;
-            known.not_before = known.not_before.min(now + SIGN_OF_LIFE);
+            known.is_seed |= is_seed;
+            known.not_before = known.not_before.min(now + LIVE_REDIAL_DELAY);
             return true;
         }
-        if self.known.len() >= MAX_ORIGINALS && !self.make_room() && !named {
+        if self.known.len() >= MAX_LEGACY_PEERS && !self.evict_failing() && !is_seed {
             return false;
         }
-        self.known.insert(addr, Original { usage: Usage::Idle, named, failures: 0, not_before: now });
+        self.known.insert(addr, LegacyPeer { state: DialState::Idle, is_seed, failures: 0, not_before: now });
         true
     }
 
     /// Evicts the non-seed peer with the most failures. Returns false if none has failed.
-    fn make_room(&mut self) -> bool {
-        let failing = self.known.iter().filter(|(_, known)| known.failures > 0 && !known.named);
-        let gone = failing.max_by_key(|(_, known)| known.failures).map(|(addr, _)| *addr);
-        gone.is_some_and(|gone| self.known.remove(&gone).is_some())
+    fn evict_failing(&mut self) -> bool {
+        let failing = self.known.iter().filter(|(_, known)| known.failures > 0 && !known.is_seed);
+        let evicted = failing.max_by_key(|(_, known)| known.failures).map(|(addr, _)| *addr);
+        evicted.is_some_and(|evicted| self.known.remove(&evicted).is_some())
     }
 
     /// Whether `addr` is tracked as a legacy peer.
@@ -141,7 +141,7 @@ impl Originals {
 
     /// Removes an address that is not a legacy peer after all. Returns whether it was a configured seed.
     pub fn forget(&mut self, addr: &SocketAddr) -> bool {
-        self.known.remove(addr).is_some_and(|known| known.named)
+        self.known.remove(addr).is_some_and(|known| known.is_seed)
     }
 
     /// Returns the next address that is due and marks it as being dialled.
@@ -149,22 +149,22 @@ impl Originals {
         if now < self.dial_at {
             return None;
         }
-        let due = |known: &Original| matches!(known.usage, Usage::Idle) && known.not_before <= now;
+        let due = |known: &LegacyPeer| matches!(known.state, DialState::Idle) && known.not_before <= now;
         let (addr, known) = self.known.iter_mut().find(|(_, known)| due(known))?;
-        known.usage = Usage::Dialling;
-        self.dial_at = now + DIAL_EVERY;
+        known.state = DialState::Dialling;
+        self.dial_at = now + DIAL_INTERVAL;
         Some(*addr)
     }
 
     pub fn is_dialling(&self, addr: &SocketAddr) -> bool {
-        self.known.get(addr).is_some_and(|known| matches!(known.usage, Usage::Dialling))
+        self.known.get(addr).is_some_and(|known| matches!(known.state, DialState::Dialling))
     }
 
     /// Confirms a dialled address as a legacy peer and schedules sending it the full state.
     pub fn linked(&mut self, addr: SocketAddr, link: LinkId, now: Instant) {
         let Some(known) = self.known.get_mut(&addr) else { return };
-        let told = Told { link, since: now, next: Some(Key(0)), congested: false, missed: false };
-        known.usage = Usage::Linked(told);
+        let session = Session { link, since: now, next: Some(Key(0)), congested: false, missed: false };
+        known.state = DialState::Linked(session);
         self.state_at = now;
     }
 
@@ -172,25 +172,25 @@ impl Originals {
     /// after too many failures.
     pub fn lost(&mut self, addr: SocketAddr, link: Option<LinkId>, now: Instant, rng: &mut Rng) {
         let Some(known) = self.known.get_mut(&addr) else { return };
-        match &known.usage {
-            Usage::Linked(told) if Some(told.link) != link => return,
-            Usage::Linked(told) if now - told.since >= LASTING => known.failures = 0,
-            Usage::Linked(_) | Usage::Dialling | Usage::Idle => {}
+        match &known.state {
+            DialState::Linked(session) if Some(session.link) != link => return,
+            DialState::Linked(session) if now - session.since >= STABLE_LINK_AGE => known.failures = 0,
+            DialState::Linked(_) | DialState::Dialling | DialState::Idle => {}
         }
-        known.usage = Usage::Idle;
+        known.state = DialState::Idle;
         known.not_before = now + self.redial.delay(known.failures, rng);
         known.failures = known.failures.saturating_add(1);
-        if known.failures > MAX_FAILURES && !known.named {
+        if known.failures > MAX_FAILURES && !known.is_seed {
             self.known.remove(&addr);
         }
     }
 
     /// Returns when the next dial, peer list check or catalogue page is due.
     pub fn next_wake(&self) -> Option<Instant> {
-        let idle = self.known.values().filter(|known| matches!(known.usage, Usage::Idle));
+        let idle = self.known.values().filter(|known| matches!(known.state, DialState::Idle));
         let dial_at = idle.map(|known| known.not_before.max(self.dial_at)).min();
-        let peers_at = self.told().next().map(|_| self.peers_at);
-        let state_at = self.told().any(Told::has_more).then_some(self.state_at);
+        let peers_at = self.sessions().next().map(|_| self.peers_at);
+        let state_at = self.sessions().any(Session::has_more).then_some(self.state_at);
         [dial_at, peers_at, state_at].into_iter().flatten().min()
     }
 
@@ -207,7 +207,7 @@ impl Originals {
 
     /// Queues an applied update for the connected legacy peers.
     pub fn changed(&mut self, file: &FileId, version: Version) {
-        if self.told().next().is_some() {
+        if self.sessions().next().is_some() {
             self.changes.push((file.clone(), version));
         }
     }
@@ -221,26 +221,26 @@ impl Originals {
 
     /// Returns a link that is ready for a catalogue page, and the page's first key.
     pub fn poll_state(&self) -> Option<(LinkId, Key)> {
-        self.told().filter(|told| told.has_more()).find_map(|told| Some((told.link, told.next?)))
+        self.sessions().filter(|session| session.has_more()).find_map(|session| Some((session.link, session.next?)))
     }
 
     /// Records that a catalogue page was sent on `link`. The page that starts at `next` follows once the driver has
     /// written this one.
     pub fn told_state(&mut self, link: LinkId, next: Option<Key>, now: Instant) {
         self.state_at = now;
-        if let Some(told) = self.told_on(link) {
-            told.next = next;
+        if let Some(session) = self.session_mut(link) {
+            session.next = next;
         }
     }
 
     /// Whether it is time to check the peer list for changes.
     pub fn are_peers_due(&self, now: Instant) -> bool {
-        now >= self.peers_at && self.told().next().is_some()
+        now >= self.peers_at && self.sessions().next().is_some()
     }
 
     /// Returns the links on which to send `peers`, or none if the list is unchanged.
     pub fn poll_peers(&mut self, now: Instant, peers: &[SocketAddr]) -> Vec<LinkId> {
-        self.peers_at = now + PEERS_EVERY;
+        self.peers_at = now + PEER_LIST_INTERVAL;
         if self.peers == peers {
             return Vec::new();
         }
@@ -253,14 +253,14 @@ impl Originals {
     fn poll_ready(&mut self, except: Option<SocketAddr>) -> Vec<LinkId> {
         let mut ready = Vec::new();
         for (addr, known) in &mut self.known {
-            let Usage::Linked(told) = &mut known.usage else { continue };
-            if told.next == Some(Key(0)) {
+            let DialState::Linked(session) = &mut known.state else { continue };
+            if session.next == Some(Key(0)) {
                 // This peer is about to receive the full state.
                 continue;
             }
-            told.missed |= told.congested;
-            if !told.congested && Some(*addr) != except {
-                ready.push(told.link);
+            session.missed |= session.congested;
+            if !session.congested && Some(*addr) != except {
+                ready.push(session.link);
             }
         }
         ready
@@ -268,18 +268,18 @@ impl Originals {
 
     /// Suspends sending on a link whose send queue is full.
     pub fn congested(&mut self, link: LinkId) {
-        if let Some(told) = self.told_on(link) {
-            told.congested = true;
+        if let Some(session) = self.session_mut(link) {
+            session.congested = true;
         }
     }
 
     /// Resumes sending after congestion. Restarts the full state transfer if a change was skipped.
     pub fn drained(&mut self, link: LinkId, now: Instant) {
         self.state_at = now;
-        if let Some(told) = self.told_on(link) {
-            told.congested = false;
-            if std::mem::take(&mut told.missed) {
-                told.next = Some(Key(0));
+        if let Some(session) = self.session_mut(link) {
+            session.congested = false;
+            if std::mem::take(&mut session.missed) {
+                session.next = Some(Key(0));
             }
         }
     }
@@ -295,12 +295,12 @@ impl Originals {
         }
         self.tell_changes(None, rt);
         if self.are_peers_due(rt.now) {
-            let peers = peers_to_tell(&known, rt);
+            let peers = advertised_peers(&known, rt);
             let links = self.poll_peers(rt.now, &peers);
-            self.say(links, lines::state(own_addr(rt), [], &peers), rt);
+            self.send(links, lines::state(own_addr(rt), [], &peers), rt);
         }
         if let Some((link, from)) = self.poll_state() {
-            self.tell_state(link, from, known, catalogue, rt);
+            self.send_state_page(link, from, known, catalogue, rt);
         }
     }
 
@@ -308,11 +308,11 @@ impl Originals {
     pub fn tell_changes(&mut self, except: Option<SocketAddr>, rt: &mut Runtime) {
         let (links, changes) = self.poll_changes(except);
         let events = changes.into_iter().map(|(file, version)| LineMessage::Event { file, version });
-        self.say(links, events, rt);
+        self.send(links, events, rt);
     }
 
     /// Sends the catalogue page that starts at `from`. The driver applies backpressure by reporting congestion.
-    fn tell_state(
+    fn send_state_page(
         &mut self,
         link: LinkId,
         from: Key,
@@ -320,20 +320,20 @@ impl Originals {
         catalogue: &Catalogue,
         rt: &mut Runtime,
     ) {
-        let (page, rest) = reconcile::page(catalogue, &Wanted::Range(EVERYTHING, from));
+        let (page, rest) = reconcile::page(catalogue, &Wanted::Range(FULL_RANGE, from));
         let files = page.iter().map(|update| (update.file.clone(), update.version));
-        let peers = if from == Key(0) { peers_to_tell(known, rt) } else { Vec::new() };
+        let peers = if from == Key(0) { advertised_peers(known, rt) } else { Vec::new() };
         let state = lines::state(own_addr(rt), files, &peers);
-        self.say(vec![link], state, rt);
+        self.send(vec![link], state, rt);
         self.told_state(link, rest.map(|(_, key)| key), rt.now);
     }
 
     /// Sends a legacy hello that advertises `own`, if legacy peers can dial that address.
     pub fn introduce_myself(&mut self, link: LinkId, own: Option<SocketAddr>, rt: &mut Runtime) {
-        self.say(vec![link], own.filter(can_be_told).map(|from| LineMessage::Hello { from }), rt);
+        self.send(vec![link], own.filter(is_legacy_dialable).map(|from| LineMessage::Hello { from }), rt);
     }
 
-    fn say(&mut self, to: Vec<LinkId>, messages: impl IntoIterator<Item = LineMessage>, rt: &mut Runtime) {
+    fn send(&mut self, to: Vec<LinkId>, messages: impl IntoIterator<Item = LineMessage>, rt: &mut Runtime) {
         if to.is_empty() {
             return;
         }
@@ -354,24 +354,24 @@ impl Originals {
         rt.event(NodeEvent::NotUnderstood { remote, reason, lines: self.not_understood });
     }
 
-    fn told(&self) -> impl Iterator<Item = &Told> {
-        self.known.values().filter_map(|known| match &known.usage {
-            Usage::Linked(told) => Some(told),
-            Usage::Idle | Usage::Dialling => None,
+    fn sessions(&self) -> impl Iterator<Item = &Session> {
+        self.known.values().filter_map(|known| match &known.state {
+            DialState::Linked(session) => Some(session),
+            DialState::Idle | DialState::Dialling => None,
         })
     }
 
-    fn told_on(&mut self, link: LinkId) -> Option<&mut Told> {
-        self.known.values_mut().find_map(|known| match &mut known.usage {
-            Usage::Linked(told) if told.link == link => Some(told),
-            Usage::Linked(_) | Usage::Idle | Usage::Dialling => None,
+    fn session_mut(&mut self, link: LinkId) -> Option<&mut Session> {
+        self.known.values_mut().find_map(|known| match &mut known.state {
+            DialState::Linked(session) if session.link == link => Some(session),
+            DialState::Linked(_) | DialState::Idle | DialState::Dialling => None,
         })
     }
 }
 
 /// Returns this node's address and those of known peers, omitting any that legacy peers cannot dial.
-fn peers_to_tell(known: impl Fn(&Runtime) -> Vec<SocketAddr>, rt: &Runtime) -> Vec<SocketAddr> {
-    std::iter::once(rt.me.listen).chain(known(rt)).filter(can_be_told).collect()
+fn advertised_peers(known: impl Fn(&Runtime) -> Vec<SocketAddr>, rt: &Runtime) -> Vec<SocketAddr> {
+    std::iter::once(rt.me.listen).chain(known(rt)).filter(is_legacy_dialable).collect()
 }
 
 /// Returns this node's listen address, unless it is a wildcard.
@@ -381,33 +381,37 @@ fn own_addr(rt: &Runtime) -> Option<SocketAddr> {
 
 /// Whether legacy peers can dial `addr`. They cannot parse IPv6 addresses, and a wildcard would connect them to their
 /// own host.
-fn can_be_told(addr: &SocketAddr) -> bool {
+fn is_legacy_dialable(addr: &SocketAddr) -> bool {
     addr.is_ipv4() && !addr.ip().is_unspecified()
 }
 
-impl Told {
+impl Session {
     fn has_more(&self) -> bool {
         self.next.is_some() && !self.congested
     }
 }
 
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{LegacyPeers as Originals, MAX_LEGACY_PEERS as MAX_ORIGINALS};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PAUSE: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_mins(2) };
+    const BACKOFF: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_mins(2) };
 
     fn addr(number: usize) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], u16::try_from(1000 + number).unwrap()))
     }
 
     /// Fails every dial and returns the number of attempts until the peer is removed, up to 100.
-    fn dials(originals: &mut Originals) -> usize {
+    fn dials(legacy_peers: &mut LegacyPeers) -> usize {
         let mut rng = Rng::from_seed(1);
         let mut count = 0;
-        while let Some(at) = originals.next_wake().filter(|_| count < 100) {
-            let addr = originals.poll_dial(at).unwrap();
-            originals.lost(addr, None, at, &mut rng);
+        while let Some(at) = legacy_peers.next_wake().filter(|_| count < 100) {
+            let addr = legacy_peers.poll_dial(at).unwrap();
+            legacy_peers.lost(addr, None, at, &mut rng);
             count += 1;
         }
         count
@@ -415,46 +419,46 @@ mod tests {
 
     #[test]
     fn unreachable_peer_is_removed_unless_seed() {
-        let mut originals = Originals::new(PAUSE);
-        originals.learn(addr(1), false, Instant::START);
-        assert_eq!(dials(&mut originals), 10);
-        originals.learn(addr(1), true, Instant::START);
-        assert_eq!(dials(&mut originals), 100);
+        let mut legacy_peers = LegacyPeers::new(BACKOFF);
+        legacy_peers.learn(addr(1), false, Instant::START);
+        assert_eq!(dials(&mut legacy_peers), 10);
+        legacy_peers.learn(addr(1), true, Instant::START);
+        assert_eq!(dials(&mut legacy_peers), 100);
     }
 
     #[test]
     fn bounded_memory_only_failing_peers_are_evicted() {
-        let (mut originals, now) = (Originals::new(PAUSE), Instant::START);
+        let (mut legacy_peers, now) = (LegacyPeers::new(BACKOFF), Instant::START);
         for number in 0..100 {
-            assert_eq!(originals.learn(addr(number), false, now), number < MAX_ORIGINALS);
+            assert_eq!(legacy_peers.learn(addr(number), false, now), number < MAX_LEGACY_PEERS);
         }
-        let failing = originals.poll_dial(now).unwrap();
-        originals.lost(failing, None, now, &mut Rng::from_seed(1));
-        assert!(originals.learn(addr(200), false, now) && !originals.knows(&failing));
+        let failing = legacy_peers.poll_dial(now).unwrap();
+        legacy_peers.lost(failing, None, now, &mut Rng::from_seed(1));
+        assert!(legacy_peers.learn(addr(200), false, now) && !legacy_peers.knows(&failing));
     }
 
     #[test]
     fn lamport_clock_is_monotonic() {
-        let mut originals = Originals::new(PAUSE);
-        originals.heard(102);
-        assert_eq!(originals.stamp(), 104);
-        originals.heard(0);
-        assert_eq!(originals.stamp(), 106);
-        originals.heard(u64::MAX);
-        assert_eq!(originals.stamp(), u64::MAX);
+        let mut legacy_peers = LegacyPeers::new(BACKOFF);
+        legacy_peers.heard(102);
+        assert_eq!(legacy_peers.stamp(), 104);
+        legacy_peers.heard(0);
+        assert_eq!(legacy_peers.stamp(), 106);
+        legacy_peers.heard(u64::MAX);
+        assert_eq!(legacy_peers.stamp(), u64::MAX);
     }
 
     #[test]
     fn update_missed_during_congestion_triggers_full_resend() {
-        let (mut originals, now, link) = (Originals::new(PAUSE), Instant::START, LinkId(1));
-        originals.learn(addr(1), false, now);
-        originals.linked(addr(1), link, now);
-        originals.told_state(link, None, now);
-        originals.congested(link);
-        originals.changed(&"a".parse().unwrap(), Version(1));
-        assert_eq!(originals.poll_changes(None).0, []);
-        assert_eq!(originals.poll_state(), None);
-        originals.drained(link, now);
-        assert_eq!(originals.poll_state(), Some((link, Key(0))));
+        let (mut legacy_peers, now, link) = (LegacyPeers::new(BACKOFF), Instant::START, LinkId(1));
+        legacy_peers.learn(addr(1), false, now);
+        legacy_peers.linked(addr(1), link, now);
+        legacy_peers.told_state(link, None, now);
+        legacy_peers.congested(link);
+        legacy_peers.changed(&"a".parse().unwrap(), Version(1));
+        assert_eq!(legacy_peers.poll_changes(None).0, []);
+        assert_eq!(legacy_peers.poll_state(), None);
+        legacy_peers.drained(link, now);
+        assert_eq!(legacy_peers.poll_state(), Some((link, Key(0))));
     }
 }

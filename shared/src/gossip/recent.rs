@@ -26,47 +26,47 @@ pub struct Route {
 /// A cache of recent broadcasts for serving grafts. Most are never requested, so this is a plain queue with cheap
 /// inserts and linear lookups.
 #[derive(Debug)]
-pub struct Recent {
+pub struct BroadcastCache {
     /// Cached broadcasts in arrival order.
-    kept: VecDeque<Kept>,
+    entries: VecDeque<CacheEntry>,
     limits: Retention,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct CacheEntry {
     id: MessageId,
-    came: Instant,
+    received_at: Instant,
     /// The incoming link, or `None` for this node's own broadcasts.
     from: Option<LinkId>,
     pushed: Pushed,
 }
 
-impl Recent {
+impl BroadcastCache {
     pub fn new(limits: Retention) -> Self {
-        Self { kept: VecDeque::new(), limits }
+        Self { entries: VecDeque::new(), limits }
     }
 
     /// Caches a broadcast, evicting the oldest if the cache is full.
     pub fn keep(&mut self, id: MessageId, from: Option<LinkId>, pushed: Pushed, now: Instant) {
-        while self.kept.len() >= self.limits.count {
-            self.kept.pop_front();
+        while self.entries.len() >= self.limits.count {
+            self.entries.pop_front();
         }
-        self.kept.push_back(Kept { id, came: now, from, pushed });
+        self.entries.push_back(CacheEntry { id, received_at: now, from, pushed });
     }
 
     /// Returns the incoming link and hop count of a cached broadcast. Scans from newest to oldest.
     pub fn route_of(&self, id: MessageId) -> Option<Route> {
-        let kept = self.kept.iter().rev().find(|kept| kept.id == id)?;
-        Some(Route { from: kept.from, hops: kept.pushed.hops })
+        let entry = self.entries.iter().rev().find(|entry| entry.id == id)?;
+        Some(Route { from: entry.from, hops: entry.pushed.hops })
     }
 
     /// Evicts expired broadcasts and releases the capacity left over from a burst.
     pub fn forget_the_old(&mut self, now: Instant) {
-        while self.kept.front().is_some_and(|kept| now - kept.came > self.limits.time) {
-            self.kept.pop_front();
+        while self.entries.front().is_some_and(|entry| now - entry.received_at > self.limits.time) {
+            self.entries.pop_front();
         }
-        if self.kept.len() < self.kept.capacity() / 4 {
-            self.kept.shrink_to(self.kept.len() * 2);
+        if self.entries.len() < self.entries.capacity() / 4 {
+            self.entries.shrink_to(self.entries.len() * 2);
         }
     }
 
@@ -76,13 +76,17 @@ impl Recent {
         let mut ranges = ranges.to_vec();
         ranges.sort_unstable_by_key(|range| (range.source, range.first));
         let is_wanted = move |id: MessageId| {
-            let behind = ranges.partition_point(|range| (range.source, range.first) <= (id.source, id.seq));
-            let range = behind.checked_sub(1).and_then(|place| ranges.get(place));
+            let after = ranges.partition_point(|range| (range.source, range.first) <= (id.source, id.seq));
+            let range = after.checked_sub(1).and_then(|index| ranges.get(index));
             range.is_some_and(|range| range.source == id.source && id.seq <= range.last)
         };
-        self.kept.iter().filter(move |kept| is_wanted(kept.id)).map(|kept| (kept.id, &kept.pushed))
+        self.entries.iter().filter(move |entry| is_wanted(entry.id)).map(|entry| (entry.id, &entry.pushed))
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::BroadcastCache as Recent;
 
 #[cfg(test)]
 mod tests {
@@ -95,9 +99,9 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(10);
 
-    fn kept(recent: &Recent) -> Vec<(u64, u64)> {
+    fn entries(cache: &BroadcastCache) -> Vec<(u64, u64)> {
         let everything = [2, 0, 1].map(|source| IdRange { source: Source(source), first: 0, last: u64::MAX });
-        recent.of_ranges(&everything).map(|(id, _)| (id.source.0, id.seq)).collect()
+        cache.of_ranges(&everything).map(|(id, _)| (id.source.0, id.seq)).collect()
     }
 
     proptest! {
@@ -107,7 +111,7 @@ mod tests {
             limit in 1..30_usize,
             (first, length) in (1..20_u64, 0..20_u64),
         ) {
-            let mut recent = Recent::new(Retention { count: limit, time: LONG });
+            let mut recent = BroadcastCache::new(Retention { count: limit, time: LONG });
             let mut expected: Vec<(u64, u64, Instant)> = Vec::new();
             let mut now = Instant::START;
             for (source, seq, pause) in ids {
@@ -120,7 +124,7 @@ mod tests {
                 expected.drain(..expected.len().saturating_sub(limit));
             }
             let mut expected: Vec<(u64, u64)> = expected.into_iter().map(|(source, seq, _)| (source, seq)).collect();
-            prop_assert_eq!(kept(&recent), expected.clone());
+            prop_assert_eq!(entries(&recent), expected.clone());
             for (source, seq) in (0..3).flat_map(|source| (1..20).map(move |seq| (source, seq))) {
                 let way = expected.contains(&(source, seq)).then_some(Route { from: Some(LinkId(seq)), hops: 7 });
                 prop_assert_eq!(recent.route_of(MessageId { source: Source(source), seq }), way);

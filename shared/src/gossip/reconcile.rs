@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::gossip::ledger::{EVERYTHING, Entry, Ledger};
+use crate::gossip::ledger::{Entry, FULL_RANGE, FingerprintTree};
 use crate::wire::peer::{Claim, Key, MAX_CLAIMS, MAX_ENTRIES, MAX_KEYS, PeerMessage, Prefix, Set, Wanted};
 
 /// Soft limit on the keys listed in response to one message. A normal message has up to 256 ranges of about 32 keys
@@ -23,12 +23,12 @@ pub struct Answer {
 }
 
 /// Returns the fingerprint of the whole set, which opens a reconciliation.
-pub fn initial_claim<T: Entry>(ledger: &Ledger<T>) -> Claim {
-    Claim::Fingerprint(EVERYTHING, ledger.total())
+pub fn initial_claim<T: Entry>(tree: &FingerprintTree<T>) -> Claim {
+    Claim::Fingerprint(FULL_RANGE, tree.total())
 }
 
 /// Compares a neighbour's fingerprints and item sets with the local set and builds the response.
-pub fn answer<T: Entry>(ledger: &Ledger<T>, claims: &[Claim]) -> Answer {
+pub fn answer<T: Entry>(tree: &FingerprintTree<T>, claims: &[Claim]) -> Answer {
     let mut answer = Answer::default();
     let mut listed = 0;
     for claim in claims {
@@ -38,22 +38,22 @@ pub fn answer<T: Entry>(ledger: &Ledger<T>, claims: &[Claim]) -> Answer {
         let answered = answer.claims.len();
         match claim {
             Claim::Fingerprint(range, theirs) => {
-                let mine = ledger.short(*range);
+                let mine = tree.short(*range);
                 if mine == Some(*theirs) {
                     continue;
                 }
-                if theirs.count > 0 && ledger.range(*range, Key(0)).next().is_none() {
+                if theirs.count > 0 && tree.range(*range, Key(0)).next().is_none() {
                     answer.wanted.push(Wanted::Range(*range, Key(0)));
                 } else if theirs.count == 0 {
                     answer
                         .claims
-                        .extend(mine.map(|mine| Claim::Fingerprint(*range, mine)).or_else(|| list(ledger, *range)));
+                        .extend(mine.map(|mine| Claim::Fingerprint(*range, mine)).or_else(|| item_set(tree, *range)));
                 } else {
-                    divide(ledger, *range, &mut answer);
+                    split_range(tree, *range, &mut answer);
                 }
             }
-            Claim::ItemSet(range, theirs) => compare(ledger, *range, theirs, &mut answer),
-            Claim::Missing(theirs) => want(ledger, theirs, &mut answer),
+            Claim::ItemSet(range, theirs) => compare_item_set(tree, *range, theirs, &mut answer),
+            Claim::Missing(theirs) => request_missing(tree, theirs, &mut answer),
         }
         listed += answer.claims.iter().skip(answered).map(keys_in).sum::<usize>();
     }
@@ -68,31 +68,32 @@ fn keys_in(claim: &Claim) -> usize {
 }
 
 /// Responds with the fingerprints of the subranges of `range`, or with its item set if it is a leaf.
-fn divide<T: Entry>(ledger: &Ledger<T>, range: Prefix, answer: &mut Answer) {
-    let parts: Vec<Claim> =
-        range.children().filter_map(|part| ledger.short(part).map(|short| Claim::Fingerprint(part, short))).collect();
+fn split_range<T: Entry>(tree: &FingerprintTree<T>, range: Prefix, answer: &mut Answer) {
+    let parts: Vec<Claim> = range
+        .children()
+        .filter_map(|part| tree.short(part).map(|fingerprint| Claim::Fingerprint(part, fingerprint)))
+        .collect();
     if !parts.is_empty() {
         return answer.claims.extend(parts);
     }
-    match list(ledger, range) {
+    match item_set(tree, range) {
         Some(all) => answer.claims.push(all),
         // Too many keys to list, as with names crafted to share a hash prefix. Fetch the whole range.
         None => answer.wanted.push(Wanted::Range(range, Key(0))),
     }
 }
 
-fn list<T: Entry>(ledger: &Ledger<T>, range: Prefix) -> Option<Claim> {
-    let all: Vec<(Key, u64)> =
-        ledger.range(range, Key(0)).take(MAX_KEYS + 1).map(|(key, hash, _)| (key, hash)).collect();
+fn item_set<T: Entry>(tree: &FingerprintTree<T>, range: Prefix) -> Option<Claim> {
+    let all: Vec<(Key, u64)> = tree.range(range, Key(0)).take(MAX_KEYS + 1).map(|(key, hash, _)| (key, hash)).collect();
     (all.len() <= MAX_KEYS).then_some(Claim::ItemSet(range, all))
 }
 
 /// Compares a neighbour's item set for `range` with the local one. Requests the entries this node lacks and lists those
 /// the neighbour lacks.
-fn compare<T: Entry>(ledger: &Ledger<T>, range: Prefix, theirs: &[(Key, u64)], answer: &mut Answer) {
-    want(ledger, theirs, answer);
+fn compare_item_set<T: Entry>(tree: &FingerprintTree<T>, range: Prefix, theirs: &[(Key, u64)], answer: &mut Answer) {
+    request_missing(tree, theirs, answer);
     let known: BTreeSet<&(Key, u64)> = theirs.iter().collect();
-    let extra: Vec<(Key, u64)> = ledger
+    let extra: Vec<(Key, u64)> = tree
         .range(range, Key(0))
         .map(|(key, hash, _)| (key, hash))
         .filter(|entry| !known.contains(entry))
@@ -103,8 +104,8 @@ fn compare<T: Entry>(ledger: &Ledger<T>, range: Prefix, theirs: &[(Key, u64)], a
     }
 }
 
-fn want<T: Entry>(ledger: &Ledger<T>, theirs: &[(Key, u64)], answer: &mut Answer) {
-    let lacking = theirs.iter().filter(|(key, hash)| ledger.hash_of(*key) != Some(*hash)).map(|(key, _)| *key);
+fn request_missing<T: Entry>(tree: &FingerprintTree<T>, theirs: &[(Key, u64)], answer: &mut Answer) {
+    let lacking = theirs.iter().filter(|(key, hash)| tree.hash_of(*key) != Some(*hash)).map(|(key, _)| *key);
     for key in lacking {
         match answer.wanted.last_mut() {
             Some(Wanted::Keys(keys)) if keys.len() < MAX_ENTRIES => keys.push(key),
@@ -114,13 +115,11 @@ fn want<T: Entry>(ledger: &Ledger<T>, theirs: &[(Key, u64)], answer: &mut Answer
 }
 
 /// Returns one page of the requested entries and, if more remain, the cursor of the next page.
-pub fn page<T: Entry>(ledger: &Ledger<T>, wanted: &Wanted) -> (Vec<T>, Option<(Prefix, Key)>) {
+pub fn page<T: Entry>(tree: &FingerprintTree<T>, wanted: &Wanted) -> (Vec<T>, Option<(Prefix, Key)>) {
     match wanted {
-        Wanted::Keys(keys) => {
-            (keys.iter().take(MAX_ENTRIES).filter_map(|key| ledger.get(*key).cloned()).collect(), None)
-        }
+        Wanted::Keys(keys) => (keys.iter().take(MAX_ENTRIES).filter_map(|key| tree.get(*key).cloned()).collect(), None),
         Wanted::Range(range, from) => {
-            let mut rest = ledger.range(*range, *from);
+            let mut rest = tree.range(*range, *from);
             let entries = rest.by_ref().take(MAX_ENTRIES).map(|(_, _, entry)| entry.clone()).collect();
             (entries, rest.next().map(|(key, _, _)| (*range, key)))
         }
@@ -176,42 +175,42 @@ mod tests {
         let mut cost = Cost::default();
         let sides = [a, b];
         let mut fetches = [Fetch::default(), Fetch::default()];
-        let mut said = vec![PeerMessage::Reconcile(Set::Catalogue, vec![initial_claim(sides[0])])];
-        let mut speaker = 0;
+        let mut in_flight = vec![PeerMessage::Reconcile(Set::Catalogue, vec![initial_claim(sides[0])])];
+        let mut sender = 0;
         let mut quiet = 0;
         while quiet < 2 {
-            quiet = if said.is_empty() { quiet + 1 } else { 0 };
-            cost.half_trips += usize::from(!said.is_empty());
-            let listener = 1 - speaker;
+            quiet = if in_flight.is_empty() { quiet + 1 } else { 0 };
+            cost.half_trips += usize::from(!in_flight.is_empty());
+            let receiver = 1 - sender;
             let mut replies = Vec::new();
-            for message in said {
+            for message in in_flight {
                 cost.bytes += encode(&message).unwrap().len();
                 match message {
                     PeerMessage::Reconcile(set, claims) => {
-                        let answer = answer(sides[listener], &claims);
+                        let answer = answer(sides[receiver], &claims);
                         replies.extend(messages(set, answer.claims));
-                        fetches[listener].request(LinkId(1), set, answer.wanted, Instant::START);
+                        fetches[receiver].request(LinkId(1), set, answer.wanted, Instant::START);
                     }
                     PeerMessage::Request(_, wanted) => replies.extend(wanted.iter().map(|wanted| {
-                        let (entries, rest) = page(sides[listener], wanted);
+                        let (entries, rest) = page(sides[receiver], wanted);
                         PeerMessage::State { entries, rest }
                     })),
                     PeerMessage::State { entries, rest } => {
                         for entry in entries {
                             cost.entries += postcard::to_stdvec(&entry).unwrap().len();
-                            sides[listener].merge(entry);
+                            sides[receiver].merge(entry);
                         }
                         let page = Page { set: Set::Catalogue, rest, news: true };
-                        fetches[listener].came(LinkId(1), page, Instant::START);
+                        fetches[receiver].came(LinkId(1), page, Instant::START);
                     }
                     other => panic!("{other:?}"),
                 }
             }
-            while let Some((_, set, wanted)) = fetches[listener].poll_request() {
+            while let Some((_, set, wanted)) = fetches[receiver].poll_request() {
                 replies.push(PeerMessage::Request(set, vec![wanted]));
             }
-            said = replies;
-            speaker = listener;
+            in_flight = replies;
+            sender = receiver;
         }
         cost
     }

@@ -17,10 +17,10 @@ use crate::wire::broadcast::{MessageId, Source};
 use crate::wire::peer::Payload;
 
 /// How long the root may be silent before another source replaces it. Several times the longest beacon interval.
-const HOLDS: Duration = Duration::from_mins(1);
+const ROOT_TIMEOUT: Duration = Duration::from_mins(1);
 /// Lead in broadcasts over all other sources combined that makes a source the root. Unlikely to arise at random among
 /// three equally active sources.
-const MAJORITY: u32 = 16;
+const TAKEOVER_LEAD: u32 = 16;
 
 /// The incoming link and hop count of a broadcast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct Arrival {
 
 /// A node's local view of which source is the root of the broadcast tree.
 #[derive(Debug)]
-pub struct Root {
+pub struct RootElection {
     own: Source,
     /// The root's newest broadcast, and when the root was last active.
     chosen: Option<(Arrival, Instant)>,
@@ -42,17 +42,17 @@ pub struct Root {
     lead: u32,
     beacon: Backoff,
     /// When this node last published a broadcast.
-    spoke: Instant,
+    last_published: Instant,
     beacon_at: Option<Instant>,
     /// Beacons that this node has sent since it became the root.
     beacons: u32,
 }
 
-impl Root {
+impl RootElection {
     /// Creates an election with no root yet. `beacon` sets the interval between beacons.
     pub fn new(own: Source, beacon: Backoff) -> Self {
         let (chosen, leader, lead) = (None, None, 0);
-        Self { own, chosen, leader, lead, beacon, spoke: Instant::START, beacon_at: None, beacons: 0 }
+        Self { own, chosen, leader, lead, beacon, last_published: Instant::START, beacon_at: None, beacons: 0 }
     }
 
     /// Whether no root has been chosen yet.
@@ -78,21 +78,21 @@ impl Root {
         }
         match self.chosen.filter(|(newest, _)| newest.id.source == source) {
             Some((newest, _)) => self.chosen = Some((if arrival.id > newest.id { arrival } else { newest }, now)),
-            None if self.gives_way_to(source, beacon, now) => self.chosen = Some((arrival, now)),
+            None if self.yields_to(source, beacon, now) => self.chosen = Some((arrival, now)),
             None => {}
         }
         if source == self.own {
-            (self.spoke, self.beacon_at) = (now, None);
+            (self.last_published, self.beacon_at) = (now, None);
         } else if !matches!(payload, Payload::Record(_)) {
             // Census traffic alone does not justify optimising the tree.
-            self.plan_beacon(now, rng);
+            self.schedule_beacon(now, rng);
         }
     }
 
     /// Whether `source` should replace the current root.
-    fn gives_way_to(&self, source: Source, beacon: bool, now: Instant) -> bool {
-        self.chosen.is_none_or(|(newest, heard)| {
-            (beacon && source < newest.id.source) || now - heard > HOLDS || self.is_ahead(source)
+    fn yields_to(&self, source: Source, beacon: bool, now: Instant) -> bool {
+        self.chosen.is_none_or(|(newest, last_seen)| {
+            (beacon && source < newest.id.source) || now - last_seen > ROOT_TIMEOUT || self.is_ahead(source)
         })
     }
 
@@ -109,21 +109,21 @@ impl Root {
     }
 
     /// Schedules a beacon if this node is the root. Called when another source broadcasts.
-    fn plan_beacon(&mut self, now: Instant, rng: &mut Rng) {
+    fn schedule_beacon(&mut self, now: Instant, rng: &mut Rng) {
         if !self.is(self.own) {
             self.beacons = 0;
         } else if self.beacon_at.is_none() {
-            self.beacon_at = Some(now.max(self.spoke + self.beacon.delay(self.beacons, rng)));
+            self.beacon_at = Some(now.max(self.last_published + self.beacon.delay(self.beacons, rng)));
         }
     }
 
     fn is_ahead(&self, source: Source) -> bool {
-        self.leader == Some(source) && self.lead >= MAJORITY
+        self.leader == Some(source) && self.lead >= TAKEOVER_LEAD
     }
 
     fn count(&mut self, source: Source) {
         if self.leader == Some(source) {
-            self.lead = (self.lead + 1).min(MAJORITY);
+            self.lead = (self.lead + 1).min(TAKEOVER_LEAD);
         } else if self.lead == 0 {
             (self.leader, self.lead) = (Some(source), 1);
         } else {
@@ -131,6 +131,10 @@ impl Root {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::RootElection as Root;
 
 #[cfg(test)]
 mod tests {
@@ -146,15 +150,15 @@ mod tests {
         Instant::START + Duration::from_secs(seconds)
     }
 
-    fn hear(root: &mut Root, source: Source, beacon: bool, second: u64) {
-        let came = Arrival { id: MessageId { source, seq: 1 }, link: None, hops: 0 };
+    fn receive(root: &mut RootElection, source: Source, beacon: bool, second: u64) {
+        let arrival = Arrival { id: MessageId { source, seq: 1 }, link: None, hops: 0 };
         let payload = if beacon { Payload::Beacon } else { Payload::Suspect(PeerId([0; 32]).into()) };
-        root.heard(came, &payload, at(second), &mut Rng::from_seed(1));
+        root.heard(arrival, &payload, at(second), &mut Rng::from_seed(1));
     }
 
-    fn rooted() -> Root {
-        let mut root = Root::new(OWN, BEACON);
-        hear(&mut root, FIRST, false, 0);
+    fn rooted() -> RootElection {
+        let mut root = RootElection::new(OWN, BEACON);
+        receive(&mut root, FIRST, false, 0);
         root
     }
 
@@ -162,7 +166,7 @@ mod tests {
     fn first_source_stays_root_without_majority() {
         let mut root = rooted();
         for round in 0..50 {
-            hear(&mut root, Source(100 + round % 3), false, 1);
+            receive(&mut root, Source(100 + round % 3), false, 1);
         }
         assert!(root.is(FIRST));
     }
@@ -170,8 +174,8 @@ mod tests {
     #[test]
     fn majority_source_becomes_root() {
         let mut root = rooted();
-        for _ in 0..=MAJORITY {
-            hear(&mut root, OTHER, false, 1);
+        for _ in 0..=TAKEOVER_LEAD {
+            receive(&mut root, OTHER, false, 1);
         }
         assert!(root.is(OTHER));
     }
@@ -179,27 +183,27 @@ mod tests {
     #[test]
     fn silent_root_is_replaced() {
         let mut root = rooted();
-        hear(&mut root, OTHER, false, 61);
+        receive(&mut root, OTHER, false, 61);
         assert!(root.is(OTHER));
     }
 
     #[test]
     fn smaller_source_wins_between_competing_roots() {
         let mut root = rooted();
-        hear(&mut root, OTHER, true, 1);
+        receive(&mut root, OTHER, true, 1);
         assert!(root.is(FIRST));
-        hear(&mut root, Source(1), true, 1);
+        receive(&mut root, Source(1), true, 1);
         assert!(root.is(Source(1)));
     }
 
     #[test]
     fn root_sends_beacons_only_while_others_broadcast() {
-        let mut root = Root::new(OWN, BEACON);
-        hear(&mut root, OWN, false, 0);
+        let mut root = RootElection::new(OWN, BEACON);
+        receive(&mut root, OWN, false, 0);
         assert!(root.next_wake().is_none());
-        hear(&mut root, OTHER, false, 10);
+        receive(&mut root, OTHER, false, 10);
         assert!(root.beacon_due(at(10)));
-        hear(&mut root, OWN, true, 10);
+        receive(&mut root, OWN, true, 10);
         assert!(!root.beacon_due(at(100)));
     }
 }

@@ -79,12 +79,12 @@ impl Runtime {
             }
             self.deadlines.hasten(Deadline::Links, self.now + self.busy_ping);
         }
-        let Some(told) = whereabouts::as_others_are_told(&message) else {
+        let Some(rewritten) = whereabouts::rewrite_loopback(&message) else {
             return self.push(Output::Send { to, message });
         };
-        let is_here = |id: &LinkId| self.links.get(*id).is_some_and(|link| link.remote.ip().is_loopback());
-        let (here, elsewhere): (Vec<LinkId>, Vec<LinkId>) = to.into_iter().partition(is_here);
-        for (to, message) in [(here, message), (elsewhere, told)] {
+        let is_local = |id: &LinkId| self.links.get(*id).is_some_and(|link| link.remote.ip().is_loopback());
+        let (local, remote): (Vec<LinkId>, Vec<LinkId>) = to.into_iter().partition(is_local);
+        for (to, message) in [(local, message), (remote, rewritten)] {
             if !to.is_empty() {
                 self.push(Output::Send { to, message });
             }

@@ -8,32 +8,32 @@ use crate::wire::broadcast::{IdRange, MessageId, Source};
 
 /// How many of an unknown source's latest announced broadcasts count as missing: roughly one link's traffic in flight.
 /// Earlier ones, like those before the first broadcast received, are left to anti-entropy.
-const MISSED_PAST: u64 = 64;
+const MAX_BACKFILL: u64 = 64;
 /// A full table evicts one in this many sources at a time.
-const FORGOTTEN_AT_ONCE: usize = 4;
+const EVICTION_DIVISOR: usize = 4;
 
 /// The sequence numbers received from each broadcast source.
 #[derive(Debug)]
-pub struct Streams {
-    known: BTreeMap<Source, Stream>,
+pub struct SequenceTracker {
+    known: BTreeMap<Source, SourceState>,
     sources_max: usize,
     gaps_max: usize,
 }
 
 /// The sequence numbers received from one source. Kept small because there is one per peer.
 #[derive(Debug)]
-struct Stream {
+struct SourceState {
     /// Every sequence number up to this one was received or abandoned.
-    all_to: u64,
+    contiguous_to: u64,
     /// Runs of sequence numbers received after a gap.
     ahead: Option<Box<Runs>>,
-    heard: Instant,
+    last_seen: Instant,
 }
 
 /// Maps the first sequence number of each run to its last.
 type Runs = BTreeMap<u64, u64>;
 
-impl Streams {
+impl SequenceTracker {
     pub fn new(sources_max: usize, gaps_max: usize) -> Self {
         Self { known: BTreeMap::new(), sources_max, gaps_max }
     }
@@ -41,44 +41,47 @@ impl Streams {
     /// Records a received broadcast. Returns false if it is a duplicate.
     pub fn note(&mut self, id: MessageId, now: Instant) -> bool {
         if !self.known.contains_key(&id.source) {
-            self.make_room();
-            self.known.insert(id.source, Stream { all_to: id.seq.saturating_sub(1), ahead: None, heard: now });
+            self.evict_if_full();
+            self.known.insert(
+                id.source,
+                SourceState { contiguous_to: id.seq.saturating_sub(1), ahead: None, last_seen: now },
+            );
         }
-        let Some(stream) = self.known.get_mut(&id.source) else { return false };
-        let fresh = stream.take(id.seq, self.gaps_max);
+        let Some(state) = self.known.get_mut(&id.source) else { return false };
+        let fresh = state.insert(id.seq, self.gaps_max);
         if fresh {
-            stream.heard = now;
+            state.last_seen = now;
         }
         fresh
     }
 
     /// Abandons all gaps up to the end of `range`, leaving them to anti-entropy.
     pub fn give_up(&mut self, range: IdRange) {
-        if let Some(stream) = self.known.get_mut(&range.source) {
-            stream.all_to = stream.all_to.max(range.last);
-            stream.join_first();
+        if let Some(state) = self.known.get_mut(&range.source) {
+            state.contiguous_to = state.contiguous_to.max(range.last);
+            state.advance_prefix();
         }
     }
 
     /// Returns the subranges of `range` that have not been received.
     pub fn missing(&self, range: IdRange) -> Vec<IdRange> {
         let IdRange { source, first, last } = range;
-        let Some(stream) = self.known.get(&source) else {
-            let first = if last <= MISSED_PAST { first } else { first.max(last - MISSED_PAST + 1) };
+        let Some(state) = self.known.get(&source) else {
+            let first = if last <= MAX_BACKFILL { first } else { first.max(last - MAX_BACKFILL + 1) };
             return if first <= last { vec![IdRange { source, first, last }] } else { Vec::new() };
         };
         let mut missing = Vec::new();
-        let Some(behind) = stream.all_to.checked_add(1) else { return missing };
-        let mut next = first.max(behind);
-        for (from, to) in stream.ahead.iter().flat_map(|ahead| ahead.range(..=last)) {
+        let Some(successor) = state.contiguous_to.checked_add(1) else { return missing };
+        let mut next = first.max(successor);
+        for (from, to) in state.ahead.iter().flat_map(|ahead| ahead.range(..=last)) {
             if *to < next {
                 continue;
             }
             if *from > next {
                 missing.push(IdRange { source, first: next, last: from - 1 });
             }
-            let Some(behind) = to.checked_add(1) else { return missing };
-            next = behind;
+            let Some(successor) = to.checked_add(1) else { return missing };
+            next = successor;
         }
         if next <= last {
             missing.push(IdRange { source, first: next, last });
@@ -96,17 +99,17 @@ impl Streams {
     /// Counts the broadcasts in `range` that were received or abandoned.
     pub fn received(&self, range: IdRange) -> u64 {
         let IdRange { source, first, last } = range;
-        let Some(stream) = self.known.get(&source) else { return 0 };
+        let Some(state) = self.known.get(&source) else { return 0 };
         let count =
             |from: u64, to: u64| to.min(last).checked_sub(from.max(first)).map_or(0, |more| more.saturating_add(1));
         let beyond: u64 =
-            stream.ahead.iter().flat_map(|ahead| ahead.range(..=last)).map(|(from, to)| count(*from, *to)).sum();
-        count(first, stream.all_to).saturating_add(beyond)
+            state.ahead.iter().flat_map(|ahead| ahead.range(..=last)).map(|(from, to)| count(*from, *to)).sum();
+        count(first, state.contiguous_to).saturating_add(beyond)
     }
 
     /// Makes `range` open-ended if it extends past the newest broadcast received.
     pub fn open(&self, range: &mut IdRange) {
-        let newest = self.known.get(&range.source).map_or(0, Stream::newest);
+        let newest = self.known.get(&range.source).map_or(0, SourceState::newest);
         if newest < range.last {
             range.last = u64::MAX;
         }
@@ -114,45 +117,45 @@ impl Streams {
 
     /// Returns the range from the first missing broadcast to just before `id`, if there is a gap.
     pub fn gap_before(&self, id: MessageId) -> Option<IdRange> {
-        let stream = self.known.get(&id.source)?;
-        let first = stream.all_to.checked_add(1)?;
+        let state = self.known.get(&id.source)?;
+        let first = state.contiguous_to.checked_add(1)?;
         let range = IdRange { source: id.source, first, last: id.seq.checked_sub(1)? };
         (range.first <= range.last).then_some(range)
     }
 
     /// Evicts the least recently active sources if the table is full. Evicting in batches amortises the scan under a
     /// flood of forged sources.
-    fn make_room(&mut self) {
+    fn evict_if_full(&mut self) {
         if self.known.len() < self.sources_max {
             return;
         }
-        let mut by_age: Vec<_> = self.known.iter().map(|(source, stream)| (stream.heard, *source)).collect();
+        let mut by_age: Vec<_> = self.known.iter().map(|(source, state)| (state.last_seen, *source)).collect();
         by_age.sort_unstable();
-        for (_, source) in by_age.iter().take((self.sources_max / FORGOTTEN_AT_ONCE).max(1)) {
+        for (_, source) in by_age.iter().take((self.sources_max / EVICTION_DIVISOR).max(1)) {
             self.known.remove(source);
         }
     }
 }
 
-impl Stream {
+impl SourceState {
     fn newest(&self) -> u64 {
-        self.ahead.as_ref().and_then(|ahead| ahead.values().next_back().copied()).unwrap_or(self.all_to)
+        self.ahead.as_ref().and_then(|ahead| ahead.values().next_back().copied()).unwrap_or(self.contiguous_to)
     }
 
-    fn take(&mut self, seq: u64, gaps_max: usize) -> bool {
-        if seq <= self.all_to {
+    fn insert(&mut self, seq: u64, gaps_max: usize) -> bool {
+        if seq <= self.contiguous_to {
             return false;
         }
-        if seq == self.all_to + 1 {
-            self.all_to = seq;
-        } else if !self.take_ahead(seq, gaps_max) {
+        if seq == self.contiguous_to + 1 {
+            self.contiguous_to = seq;
+        } else if !self.insert_ahead(seq, gaps_max) {
             return false;
         }
-        self.join_first();
+        self.advance_prefix();
         true
     }
 
-    fn take_ahead(&mut self, seq: u64, gaps_max: usize) -> bool {
+    fn insert_ahead(&mut self, seq: u64, gaps_max: usize) -> bool {
         let ahead = self.ahead.get_or_insert_default();
         let before = ahead.range(..=seq).next_back().map(|(first, last)| (*first, *last));
         if before.is_some_and(|(_, last)| last >= seq) {
@@ -163,22 +166,26 @@ impl Stream {
         ahead.insert(first, last);
         if ahead.len() > gaps_max {
             // Leave the oldest gap to anti-entropy.
-            self.all_to = ahead.first_key_value().map_or(self.all_to, |(first, _)| first - 1);
+            self.contiguous_to = ahead.first_key_value().map_or(self.contiguous_to, |(first, _)| first - 1);
         }
         true
     }
 
     /// Extends the contiguous prefix with the runs that now adjoin it.
-    fn join_first(&mut self) {
+    fn advance_prefix(&mut self) {
         let Some(ahead) = &mut self.ahead else { return };
-        while let Some(run) = ahead.first_entry().filter(|run| *run.key() <= self.all_to.saturating_add(1)) {
-            self.all_to = self.all_to.max(run.remove());
+        while let Some(run) = ahead.first_entry().filter(|run| *run.key() <= self.contiguous_to.saturating_add(1)) {
+            self.contiguous_to = self.contiguous_to.max(run.remove());
         }
         if ahead.is_empty() {
             self.ahead = None;
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::SequenceTracker as Streams;
 
 #[cfg(test)]
 mod tests {
@@ -193,7 +200,7 @@ mod tests {
     proptest! {
         #[test]
         fn convergence_each_broadcast_is_new_once_in_any_order(seqs in proptest::collection::vec(1..60_u64, 1..200)) {
-            let mut streams = Streams::new(8, 64);
+            let mut streams = SequenceTracker::new(8, 64);
             let mut seen = BTreeSet::from([1]);
             streams.note(MessageId { source: SOURCE, seq: 1 }, Instant::START);
             for seq in seqs {
@@ -214,7 +221,7 @@ mod tests {
 
         #[test]
         fn bounded_memory_run_count_is_limited(seqs in proptest::collection::vec(1..u64::MAX, 1..200)) {
-            let mut streams = Streams::new(8, 16);
+            let mut streams = SequenceTracker::new(8, 16);
             for seq in seqs {
                 streams.note(MessageId { source: SOURCE, seq }, Instant::START);
                 prop_assert_eq!(streams.known[&SOURCE].ahead.as_ref().is_none_or(|ahead| ahead.len() <= 16), true);
@@ -224,34 +231,34 @@ mod tests {
 
     #[test]
     fn abandoned_ranges_are_not_missing() {
-        let mut streams = Streams::new(8, 64);
+        let mut tracker = SequenceTracker::new(8, 64);
         for seq in [1, 4, 5, 9] {
-            streams.note(MessageId { source: SOURCE, seq }, Instant::START);
+            tracker.note(MessageId { source: SOURCE, seq }, Instant::START);
         }
         let everything = IdRange { source: SOURCE, first: 1, last: 9 };
-        assert_eq!(streams.missing(everything).len(), 2);
-        streams.give_up(IdRange { last: 3, ..everything });
-        assert_eq!(streams.missing(everything), [IdRange { first: 6, last: 8, ..everything }]);
-        streams.give_up(everything);
-        assert_eq!(streams.missing(everything), []);
+        assert_eq!(tracker.missing(everything).len(), 2);
+        tracker.give_up(IdRange { last: 3, ..everything });
+        assert_eq!(tracker.missing(everything), [IdRange { first: 6, last: 8, ..everything }]);
+        tracker.give_up(everything);
+        assert_eq!(tracker.missing(everything), []);
     }
 
     #[test]
     fn bounded_memory_least_recent_source_is_evicted() {
-        let mut streams = Streams::new(4, 16);
+        let mut tracker = SequenceTracker::new(4, 16);
         for number in 0..100 {
             let id = MessageId { source: Source(number), seq: 1 };
-            assert!(streams.note(id, Instant::from_micros(number)));
+            assert!(tracker.note(id, Instant::from_micros(number)));
         }
-        assert_eq!(streams.known.keys().map(|source| source.0).collect::<Vec<_>>(), [96, 97, 98, 99]);
+        assert_eq!(tracker.known.keys().map(|source| source.0).collect::<Vec<_>>(), [96, 97, 98, 99]);
     }
 
     #[test]
     fn bounded_memory_eviction_removes_a_quarter_of_sources() {
-        let mut streams = Streams::new(16, 16);
+        let mut tracker = SequenceTracker::new(16, 16);
         for number in 0..17 {
-            streams.note(MessageId { source: Source(number), seq: 1 }, Instant::from_micros(number));
+            tracker.note(MessageId { source: Source(number), seq: 1 }, Instant::from_micros(number));
         }
-        assert_eq!(streams.known.keys().map(|source| source.0).collect::<Vec<_>>(), (4..17).collect::<Vec<_>>());
+        assert_eq!(tracker.known.keys().map(|source| source.0).collect::<Vec<_>>(), (4..17).collect::<Vec<_>>());
     }
 }

@@ -22,9 +22,9 @@ use crate::gossip::branch::Branch;
 use crate::gossip::config::Broadcast;
 use crate::gossip::graft_timers::GraftTimers;
 use crate::gossip::io::LinkId;
-use crate::gossip::recent::{Pushed, Recent, Route};
-use crate::gossip::root::{Arrival, Root};
-use crate::gossip::streams::Streams;
+use crate::gossip::recent::{BroadcastCache, Pushed, Route};
+use crate::gossip::root::{Arrival, RootElection};
+use crate::gossip::streams::SequenceTracker;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::broadcast::{Announced, IdRange, MessageId, Source};
@@ -38,9 +38,9 @@ pub struct Tree {
     config: Broadcast,
     own: Source,
     published: u64,
-    streams: Streams,
-    root: Root,
-    recent: Recent,
+    sequences: SequenceTracker,
+    root: RootElection,
+    cache: BroadcastCache,
     graft_timers: GraftTimers,
     branches: BTreeMap<LinkId, Branch>,
     /// Queued messages and their recipients.
@@ -54,9 +54,9 @@ impl Tree {
         Self {
             own,
             published: 0,
-            streams: Streams::new(config.sources, config.gaps),
-            root: Root::new(own, config.beacon),
-            recent: Recent::new(config.kept),
+            sequences: SequenceTracker::new(config.sources, config.gaps),
+            root: RootElection::new(own, config.beacon),
+            cache: BroadcastCache::new(config.kept),
             graft_timers: GraftTimers::new(config.gaps),
             branches: BTreeMap::new(),
             outgoing: VecDeque::new(),
@@ -96,29 +96,29 @@ impl Tree {
         let in_tree = self.root.is_unknown() || !self.branches.values().any(Branch::is_inbound_eager);
         self.branches.insert(link, Branch::new(in_tree));
         if in_tree {
-            self.ask_to_push(vec![link]);
+            self.request_eager_push(vec![link]);
         }
-        self.unsettle_all();
+        self.reset_lazy_backoff();
     }
 
     /// Removes a neighbour. If it was a parent, grafts all lazy links and returns them; the caller must reconcile on
     /// these to recover missed broadcasts.
     pub fn unlinked(&mut self, link: LinkId, now: Instant) -> Vec<LinkId> {
-        let Some(gone) = self.branches.remove(&link) else { return Vec::new() };
+        let Some(removed) = self.branches.remove(&link) else { return Vec::new() };
         self.graft_timers.gone(link, now);
-        self.unsettle_all();
-        if !gone.is_inbound_eager() {
+        self.reset_lazy_backoff();
+        if !removed.is_inbound_eager() {
             return Vec::new();
         }
-        let mut mended = Vec::new();
+        let mut grafted = Vec::new();
         for (link, branch) in self.branches.iter_mut().filter(|(_, branch)| !branch.is_inbound_eager()) {
             branch.join_the_tree();
-            mended.push(*link);
+            grafted.push(*link);
         }
-        if !mended.is_empty() {
-            self.ask_to_push(mended.clone());
+        if !grafted.is_empty() {
+            self.request_eager_push(grafted.clone());
         }
-        mended
+        grafted
     }
 
     /// Suspends broadcasts on `link` until [`Tree::drained`].
@@ -141,12 +141,12 @@ impl Tree {
     }
 
     /// Resets the announcement backoff on every link, because gaps are likely after a topology change.
-    fn unsettle_all(&mut self) {
+    fn reset_lazy_backoff(&mut self) {
         self.branches.values_mut().for_each(Branch::unsettle);
     }
 
     /// Sends an empty `Graft`, which asks the recipients to switch to eager push.
-    fn ask_to_push(&mut self, to: Vec<LinkId>) {
+    fn request_eager_push(&mut self, to: Vec<LinkId>) {
         self.outgoing.push_back((to, PeerMessage::Graft(Vec::new())));
     }
 
@@ -154,23 +154,23 @@ impl Tree {
     pub fn publish(&mut self, payload: Payload, now: Instant, rng: &mut Rng) {
         self.published += 1;
         let id = MessageId { source: self.own, seq: self.published };
-        self.streams.note(id, now);
+        self.sequences.note(id, now);
         self.spread(id, Pushed { hops: 0, payload }, None, now, rng);
     }
 
     /// Records a received broadcast. Returns false if it is a duplicate.
     pub fn note(&mut self, id: MessageId, now: Instant) -> bool {
-        self.streams.note(id, now)
+        self.sequences.note(id, now)
     }
 
     /// Forwards a broadcast received on `link`. Call [`Tree::note`] first.
     pub fn pass_on(&mut self, link: LinkId, id: MessageId, pushed: Pushed, now: Instant, rng: &mut Rng) {
         if self.branches.get_mut(&link).is_some_and(|branch| branch.ask_for_both_ways(now)) {
-            self.ask_to_push(vec![link]);
+            self.request_eager_push(vec![link]);
         }
         self.graft_timers.came(link, id, now);
-        if let Some(gap) = self.streams.gap_before(id) {
-            self.miss(gap, link, now, rng);
+        if let Some(gap) = self.sequences.gap_before(id) {
+            self.schedule_graft(gap, link, now, rng);
         }
         self.spread(id, pushed, Some(link), now, rng);
     }
@@ -187,7 +187,7 @@ impl Tree {
         if !to.is_empty() {
             self.outgoing.push_back((to, PeerMessage::Broadcast { id, hops, payload }));
         }
-        self.recent.keep(id, from, pushed, now);
+        self.cache.keep(id, from, pushed, now);
     }
 
     /// Handles `Graft`: switches `link` to eager push and resends the `wanted` broadcasts. Returns false if some have
@@ -195,22 +195,22 @@ impl Tree {
     pub fn grafted(&mut self, link: LinkId, wanted: &[IdRange], now: Instant) -> bool {
         let Some(branch) = self.branches.get_mut(&link) else { return true };
         if branch.grafted(!wanted.is_empty(), now) {
-            self.ask_to_push(vec![link]);
+            self.request_eager_push(vec![link]);
         }
         let mut sent = 0;
-        for (id, Pushed { hops, payload }) in self.recent.of_ranges(wanted) {
+        for (id, Pushed { hops, payload }) in self.cache.of_ranges(wanted) {
             let message = PeerMessage::Broadcast { id, hops: *hops, payload: payload.clone() };
             self.outgoing.push_back((vec![link], message));
             sent += 1;
         }
-        let came = wanted.iter().map(|range| self.streams.received(*range)).fold(0, u64::saturating_add);
-        sent == came
+        let received = wanted.iter().map(|range| self.sequences.received(*range)).fold(0, u64::saturating_add);
+        sent == received
     }
 
     /// Handles `IHave`: starts graft timers for missing broadcasts and checks for a shorter path to the root.
     pub fn announced(&mut self, link: LinkId, all: &[Announced], now: Instant, rng: &mut Rng) {
         for Announced { range, hops } in all {
-            let missing = self.streams.missing(*range);
+            let missing = self.sequences.missing(*range);
             if let Some(branch) = self.branches.get_mut(&link) {
                 branch.has(range.source, range.last);
             }
@@ -218,7 +218,7 @@ impl Tree {
                 self.optimise(link, *range, *hops, now);
             }
             for range in missing {
-                self.miss(range, link, now, rng);
+                self.schedule_graft(range, link, now, rng);
             }
         }
         if let Some(branch) = self.branches.get_mut(&link) {
@@ -248,7 +248,7 @@ impl Tree {
     /// detach from the tree by choosing each other as parent. Pruning the longer path from the root avoids this,
     /// because shortest paths form no cycle.
     fn redundant_link(&self, link: LinkId, id: MessageId, hops: u16) -> Option<LinkId> {
-        let Some(Route { from: Some(first), hops: first_hops }) = self.recent.route_of(id) else { return Some(link) };
+        let Some(Route { from: Some(first), hops: first_hops }) = self.cache.route_of(id) else { return Some(link) };
         let first_is_parent = self.branches.get(&first).is_some_and(Branch::is_inbound_eager);
         if first == link || !first_is_parent {
             return None;
@@ -283,18 +283,18 @@ impl Tree {
         let Some(branch) = self.branches.get_mut(&link) else { return };
         if nearer && old_is_parent && branch.can_become_parent() {
             branch.become_parent();
-            self.ask_to_push(vec![link]);
+            self.request_eager_push(vec![link]);
             self.graft_timers.became_parent(link, now);
             self.prune(parent);
         }
     }
 
-    /// Sends due announcements, grafts and beacons. `slowness` is this node's scheduling lag.
-    pub fn tick(&mut self, now: Instant, slowness: Duration, rng: &mut Rng) {
-        self.graft_timers.slowed(slowness);
-        self.recent.forget_the_old(now);
+    /// Sends due announcements, grafts and beacons. `lag` is this node's scheduling lag.
+    pub fn tick(&mut self, now: Instant, lag: Duration, rng: &mut Rng) {
+        self.graft_timers.slowed(lag);
+        self.cache.forget_the_old(now);
         self.push_lazily(now);
-        self.graft(now);
+        self.send_due_grafts(now);
         if self.root.beacon_due(now) {
             self.publish(Payload::Beacon, now, rng);
         }

@@ -20,7 +20,7 @@ use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 pub mod journal;
 
 /// How long the clock skew warning lasts after the last skewed update. Long enough for an operator to notice it.
-const WRONG_FOR: Duration = Duration::from_mins(10);
+const SKEW_WARNING_DURATION: Duration = Duration::from_mins(10);
 
 /// A node's catalogue, with the validation and persistence state of its updates.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub struct Updates {
 
 /// The result of trying to apply an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Taken {
+pub enum UpdateOutcome {
     /// The update was new and should be propagated.
     Applied,
     /// The catalogue already has this update or a newer one.
@@ -91,29 +91,35 @@ impl Updates {
     }
 
     /// Validates and applies an update from this node, a client or a legacy peer.
-    pub fn publish(&mut self, update: &Arc<FileUpdate>, rt: &mut Runtime) -> Taken {
+    pub fn publish(&mut self, update: &Arc<FileUpdate>, rt: &mut Runtime) -> UpdateOutcome {
         let key = update.key();
         let known = self.catalogue.get(key);
         if known.is_some_and(|known| !update.replaces(known)) {
-            return Taken::Known;
+            return UpdateOutcome::Known;
         }
         if let Err(refusal) = self.check(update, known) {
             return self.reject(update, refusal, rt);
         }
-        let was_there = known.is_some_and(|known| !known.deleted);
-        self.apply(key, update, was_there, rt);
-        Taken::Applied
+        let existed = known.is_some_and(|known| !known.deleted);
+        self.apply(key, update, existed, rt);
+        UpdateOutcome::Applied
     }
 
     /// Validates and applies an update from a neighbour. `hops` is `None` if anti-entropy fetched it.
-    pub fn receive(&mut self, from: PeerId, update: &Arc<FileUpdate>, hops: Option<u16>, rt: &mut Runtime) -> Taken {
+    pub fn receive(
+        &mut self,
+        from: PeerId,
+        update: &Arc<FileUpdate>,
+        hops: Option<u16>,
+        rt: &mut Runtime,
+    ) -> UpdateOutcome {
         let key = update.key();
         let present = self.catalogue.get(key);
         let known = present.is_some_and(|present| !update.replaces(present));
         if !known && let Err(refusal) = self.check(update, present) {
             return self.reject(update, refusal, rt);
         }
-        let was_there = present.is_some_and(|present| !present.deleted);
+        let existed = present.is_some_and(|present| !present.deleted);
         // A fetched page may repeat updates that arrived in the meantime. Report only the new ones.
         if !known || hops.is_some() {
             let count = if known { &mut self.received.1 } else { &mut self.received.0 };
@@ -121,17 +127,17 @@ impl Updates {
             rt.event(NodeEvent::Received { from, update: update.clone(), hops, fresh: !known });
         }
         if known {
-            return Taken::Known;
+            return UpdateOutcome::Known;
         }
-        self.apply(key, update, was_there, rt);
-        Taken::Applied
+        self.apply(key, update, existed, rt);
+        UpdateOutcome::Applied
     }
 
     /// Counts and reports a rejected update.
-    pub fn reject(&mut self, update: &FileUpdate, refusal: Refusal, rt: &mut Runtime) -> Taken {
+    pub fn reject(&mut self, update: &FileUpdate, refusal: Refusal, rt: &mut Runtime) -> UpdateOutcome {
         count(&mut self.rejected, refusal.name());
         rt.event(NodeEvent::Rejected { file: update.file.clone(), reason: refusal });
-        Taken::Refused(refusal)
+        UpdateOutcome::Refused(refusal)
     }
 
     /// Checks an update against the limits. The timestamp is not checked: the local clock could be the wrong one, and
@@ -155,7 +161,7 @@ impl Updates {
     }
 
     /// Raises or extends the clock skew warning if the update's timestamp is too far in the future.
-    fn compare_clocks(&self, update: &FileUpdate, rt: &mut Runtime) {
+    fn check_clock_skew(&self, update: &FileUpdate, rt: &mut Runtime) {
         let wall_ms = update.stamp.wall_ms();
         if !self.is_future(wall_ms, rt) {
             return;
@@ -164,7 +170,7 @@ impl Updates {
             let ahead = Duration::from_millis(wall_ms.saturating_sub(rt.wall_ms()));
             rt.event(NodeEvent::ClockWrong { file: update.file.clone(), origin: update.origin, ahead });
         }
-        rt.deadlines.set(Deadline::Clocks, rt.now + WRONG_FOR);
+        rt.deadlines.set(Deadline::Clocks, rt.now + SKEW_WARNING_DURATION);
     }
 
     /// Whether `update` is old enough that broadcast should have delivered it to every reachable peer.
@@ -172,13 +178,13 @@ impl Updates {
         update.stamp.wall_ms().saturating_add(millis(self.settled_after)) < rt.wall_ms()
     }
 
-    /// Stores an update in the catalogue and asks the driver to persist it. `was_there` is true if the file was known
+    /// Stores an update in the catalogue and asks the driver to persist it. `existed` is true if the file was known
     /// and not deleted.
-    fn apply(&mut self, key: Key, update: &Arc<FileUpdate>, was_there: bool, rt: &mut Runtime) {
-        self.compare_clocks(update, rt);
+    fn apply(&mut self, key: Key, update: &Arc<FileUpdate>, existed: bool, rt: &mut Runtime) {
+        self.check_clock_skew(update, rt);
         self.catalogue.put(key, update.clone());
         self.applied += 1;
-        match (was_there, update.deleted) {
+        match (existed, update.deleted) {
             (false, false) => self.files = self.files.saturating_add(1),
             (true, true) => self.files = self.files.saturating_sub(1),
             (true, false) | (false, true) => {}
@@ -188,13 +194,13 @@ impl Updates {
     }
 
     /// Responds to a client's `Submit`. Rejections are sent immediately; `Accepted` waits until the update is on disk.
-    pub fn submitted(&mut self, client: LinkId, request: u64, taken: Taken, rt: &mut Runtime) {
-        let answer = match taken {
-            Taken::Refused(refusal) if refusal.passes() => {
+    pub fn submitted(&mut self, client: LinkId, request: u64, outcome: UpdateOutcome, rt: &mut Runtime) {
+        let answer = match outcome {
+            UpdateOutcome::Refused(refusal) if refusal.passes() => {
                 PeerMessage::Deferred { request, reason: refusal.to_string() }
             }
-            Taken::Refused(refusal) => PeerMessage::Refused { request, reason: refusal.to_string() },
-            Taken::Applied | Taken::Known => {
+            UpdateOutcome::Refused(refusal) => PeerMessage::Refused { request, reason: refusal.to_string() },
+            UpdateOutcome::Applied | UpdateOutcome::Known => {
                 if !self.journal.await_disk(client, request) {
                     return;
                 }
@@ -220,10 +226,14 @@ impl Updates {
 }
 
 /// Clears the clock skew warning.
-pub fn clocks_agree(rt: &mut Runtime) {
+pub fn clear_clock_skew(rt: &mut Runtime) {
     rt.deadlines.stop(Deadline::Clocks);
     rt.event(NodeEvent::ClocksAgree);
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{UpdateOutcome as Taken, clear_clock_skew as clocks_agree};
 
 #[cfg(test)]
 mod tests {
@@ -255,10 +265,10 @@ mod tests {
     #[test]
     fn update_is_applied_and_persisted_once() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(0), updates());
-        assert_eq!(updates.publish(&update(2, false), &mut rt), Taken::Applied);
+        assert_eq!(updates.publish(&update(2, false), &mut rt), UpdateOutcome::Applied);
         assert!(matches!(rt.outputs().last(), Some(Output::Persist { seq: JournalSeq(1), .. })));
-        assert_eq!(updates.receive(FROM, &update(2, false), Some(3), &mut rt), Taken::Known);
-        assert_eq!(updates.receive(FROM, &update(1, false), None, &mut rt), Taken::Known);
+        assert_eq!(updates.receive(FROM, &update(2, false), Some(3), &mut rt), UpdateOutcome::Known);
+        assert_eq!(updates.receive(FROM, &update(1, false), None, &mut rt), UpdateOutcome::Known);
         assert!(rt.outputs().iter().all(|output| !matches!(output, Output::Persist { .. })));
         assert_eq!(updates.applied(), 1);
     }
@@ -276,7 +286,7 @@ mod tests {
     fn update_over_limit_is_rejected_and_reported() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(0), updates());
         let jump = update(Limits::default().version_step + 1, false);
-        assert_eq!(updates.receive(FROM, &jump, Some(1), &mut rt), Taken::Refused(Refusal::VersionJump));
+        assert_eq!(updates.receive(FROM, &jump, Some(1), &mut rt), UpdateOutcome::Refused(Refusal::VersionJump));
         assert!(matches!(rt.outputs().as_slice(), [Output::Event(NodeEvent::Rejected { .. })]));
         assert!(updates.catalogue().is_empty());
     }
@@ -284,14 +294,14 @@ mod tests {
     #[test]
     fn submission_is_acknowledged_once_persisted() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(1), updates());
-        let taken = updates.publish(&update(1, false), &mut rt);
-        updates.submitted(CLIENT, 5, taken, &mut rt);
+        let outcome = updates.publish(&update(1, false), &mut rt);
+        updates.submitted(CLIENT, 5, outcome, &mut rt);
         assert_eq!(rt.sent(), []);
         updates.on_persisted(JournalSeq(1), &mut rt);
         assert_eq!(rt.sent(), [(CLIENT, PeerMessage::Accepted { request: 5 })]);
-        updates.submitted(CLIENT, 6, Taken::Known, &mut rt);
+        updates.submitted(CLIENT, 6, UpdateOutcome::Known, &mut rt);
         assert_eq!(rt.sent(), [(CLIENT, PeerMessage::Accepted { request: 6 })]);
-        let later = Taken::Refused(Refusal::TooManyFiles);
+        let later = UpdateOutcome::Refused(Refusal::TooManyFiles);
         updates.submitted(CLIENT, 7, later, &mut rt);
         assert_eq!(
             rt.sent(),

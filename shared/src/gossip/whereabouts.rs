@@ -14,34 +14,38 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use crate::wire::peer::PeerMessage;
 
 /// Placeholder for an advertised address that this node cannot reach.
-const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+const UNREACHABLE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// Resolves an address advertised by the peer at `remote`, replacing a wildcard or loopback IP with that peer's IP.
-pub fn meant(said: SocketAddr, remote: SocketAddr) -> SocketAddr {
-    let (ip, seen) = (said.ip(), remote.ip());
-    if !(ip.is_unspecified() || ip.is_loopback() && !seen.is_loopback()) {
-        said
-    } else if seen.is_ipv6() && ip.is_ipv4() {
+pub fn resolve_advertised(advertised: SocketAddr, remote: SocketAddr) -> SocketAddr {
+    let (ip, observed) = (advertised.ip(), remote.ip());
+    if !(ip.is_unspecified() || ip.is_loopback() && !observed.is_loopback()) {
+        advertised
+    } else if observed.is_ipv6() && ip.is_ipv4() {
         // An IPv4-only listener is not reachable at its host's IPv6 address.
-        NOWHERE
+        UNREACHABLE
     } else {
-        SocketAddr::new(seen, said.port())
+        SocketAddr::new(observed, advertised.port())
     }
 }
 
 /// Returns `message` with loopback IPs replaced by wildcards for sending to another machine, or `None` if it has none.
-pub fn as_others_are_told(message: &PeerMessage) -> Option<PeerMessage> {
+pub fn rewrite_loopback(message: &PeerMessage) -> Option<PeerMessage> {
     if !message.kind().tells_addrs {
         return None;
     }
-    let mut told = message.clone();
-    told.relocate(|addr| match addr.ip() {
+    let mut rewritten = message.clone();
+    rewritten.relocate(|addr| match addr.ip() {
         ip if !ip.is_loopback() => addr,
         IpAddr::V4(_) => SocketAddr::from(([0; 4], addr.port())),
         IpAddr::V6(_) => SocketAddr::from(([0_u16; 8], addr.port())),
     });
-    (told != *message).then_some(told)
+    (rewritten != *message).then_some(rewritten)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{resolve_advertised as meant, rewrite_loopback as as_others_are_told};
 
 #[cfg(test)]
 mod tests {
@@ -49,7 +53,7 @@ mod tests {
 
     #[test]
     fn local_addresses_resolve_to_sender_ip() {
-        for (said, remote, expected) in [
+        for (advertised, remote, expected) in [
             ("10.0.0.9:1", "10.0.0.2:7", "10.0.0.9:1"),
             ("0.0.0.0:1", "10.0.0.2:7", "10.0.0.2:1"),
             ("[::]:1", "10.0.0.2:7", "10.0.0.2:1"),
@@ -61,17 +65,21 @@ mod tests {
             ("0.0.0.0:1", "127.0.0.1:7", "127.0.0.1:1"),
         ] {
             let parse = |text: &str| text.parse::<SocketAddr>().unwrap();
-            assert_eq!(meant(parse(said), parse(remote)), parse(expected), "{said} from {remote}");
+            assert_eq!(
+                resolve_advertised(parse(advertised), parse(remote)),
+                parse(expected),
+                "{advertised} from {remote}"
+            );
         }
     }
 
     #[test]
     fn loopback_addresses_never_leave_their_machine() {
         let addrs = ["127.0.0.1:1", "[::1]:2", "10.0.0.9:3"].map(|addr| addr.parse().unwrap()).to_vec();
-        let told = as_others_are_told(&PeerMessage::Welcome { others: addrs });
+        let rewritten = rewrite_loopback(&PeerMessage::Welcome { others: addrs });
         let expected = ["0.0.0.0:1", "[::]:2", "10.0.0.9:3"].map(|addr| addr.parse().unwrap()).to_vec();
-        assert_eq!(told, Some(PeerMessage::Welcome { others: expected.clone() }));
-        assert_eq!(as_others_are_told(&PeerMessage::Welcome { others: expected }), None);
-        assert_eq!(as_others_are_told(&PeerMessage::Prune), None);
+        assert_eq!(rewritten, Some(PeerMessage::Welcome { others: expected.clone() }));
+        assert_eq!(rewrite_loopback(&PeerMessage::Welcome { others: expected }), None);
+        assert_eq!(rewrite_loopback(&PeerMessage::Prune), None);
     }
 }

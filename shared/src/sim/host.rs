@@ -14,7 +14,7 @@ use crate::wire::update::FileUpdate;
 
 /// One incarnation of a host. Events addressed to an earlier incarnation are dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Life {
+pub struct HostIncarnation {
     pub host: usize,
     /// The host's start count when this incarnation began.
     pub start: u32,
@@ -67,3 +67,7 @@ pub fn file_id(number: u32) -> Option<FileId> {
 pub fn peer_id(host: usize) -> PeerId {
     PeerId(*blake3::hash(&u64::try_from(host).unwrap_or(u64::MAX).to_be_bytes()).as_bytes())
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::HostIncarnation as Life;

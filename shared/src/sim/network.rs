@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::gossip::io::LinkId;
 use crate::rng::Rng;
-use crate::sim::host::Life;
+use crate::sim::host::HostIncarnation;
 use crate::time::Instant;
 
 /// Parameters of the simulated network.
@@ -34,8 +34,8 @@ impl Network {
 
 /// A simulated connection between two hosts.
 #[derive(Debug)]
-pub struct Wire {
-    pub ends: [Life; 2],
+pub struct Connection {
+    pub ends: [HostIncarnation; 2],
     /// Whether each end is still open.
     pub open: [bool; 2],
     latency: Duration,
@@ -47,15 +47,15 @@ pub struct Wire {
     free_at: [Instant; 2],
 }
 
-impl Wire {
+impl Connection {
     /// Opens a connection with a random base latency.
-    pub fn new(ends: [Life; 2], network: &Network, rng: &mut Rng, now: Instant) -> Self {
+    pub fn new(ends: [HostIncarnation; 2], network: &Network, rng: &mut Rng, now: Instant) -> Self {
         let latency = rng.duration(network.latency.0, network.latency.1);
         Self { ends, open: [true; 2], latency, first_at: [None; 2], last_at: [now; 2], free_at: [now; 2] }
     }
 
     /// Returns the index of the end opposite `life`.
-    pub fn peer_end(&self, life: Life) -> Option<usize> {
+    pub fn peer_end(&self, life: HostIncarnation) -> Option<usize> {
         self.ends.iter().position(|end| *end != life)
     }
 
@@ -107,31 +107,35 @@ impl Wire {
 
 /// All connections, indexed by link ID. IDs start at 1 and are never reused.
 #[derive(Debug, Default)]
-pub struct Wires(Vec<Option<Wire>>);
+pub struct Connections(Vec<Option<Connection>>);
 
-impl Wires {
+impl Connections {
     /// Adds a connection and returns its ID.
-    pub fn open(&mut self, wire: Wire) -> LinkId {
+    pub fn open(&mut self, wire: Connection) -> LinkId {
         self.0.push(Some(wire));
         LinkId(u64::try_from(self.0.len()).unwrap_or(u64::MAX))
     }
 
-    pub fn get(&self, link: LinkId) -> Option<&Wire> {
-        self.0.get(place(link)?)?.as_ref()
+    pub fn get(&self, link: LinkId) -> Option<&Connection> {
+        self.0.get(index_of(link)?)?.as_ref()
     }
 
-    pub fn get_mut(&mut self, link: LinkId) -> Option<&mut Wire> {
-        self.0.get_mut(place(link)?)?.as_mut()
+    pub fn get_mut(&mut self, link: LinkId) -> Option<&mut Connection> {
+        self.0.get_mut(index_of(link)?)?.as_mut()
     }
 
     /// Removes a connection that both ends have closed.
     pub fn close(&mut self, link: LinkId) {
-        if let Some(wire) = place(link).and_then(|place| self.0.get_mut(place)) {
+        if let Some(wire) = index_of(link).and_then(|index| self.0.get_mut(index)) {
             *wire = None;
         }
     }
 }
 
-fn place(link: LinkId) -> Option<usize> {
+fn index_of(link: LinkId) -> Option<usize> {
     usize::try_from(link.0.checked_sub(1)?).ok()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{Connection as Wire, Connections as Wires};

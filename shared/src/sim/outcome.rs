@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::sim::check::Violation;
 use crate::sim::report::Report;
-use crate::sim::scenario::{Name, Scenario};
+use crate::sim::scenario::{Scenario, ScenarioName};
 use crate::sim::world::World;
 
 /// Virtual time allowed for convergence after the last fault. Must exceed the longest interval between probes outside
@@ -30,7 +30,7 @@ pub struct Outcome {
 ///
 /// # Errors
 /// Returns the first invariant violation.
-pub fn simulate(scenario: Name, peers: usize, seed: u64) -> Result<Outcome, Violation> {
+pub fn simulate(scenario: ScenarioName, peers: usize, seed: u64) -> Result<Outcome, Violation> {
     let mut world = World::new(Scenario::named(scenario, peers, seed));
     let converged = world.run(CONVERGE_LIMIT)?;
     Ok(Outcome::of(&world, converged, scenario, seed))
@@ -38,7 +38,7 @@ pub fn simulate(scenario: Name, peers: usize, seed: u64) -> Result<Outcome, Viol
 
 impl Outcome {
     /// Summarizes a run that took `converged` to converge after its last fault.
-    pub fn of(world: &World, converged: Duration, scenario: Name, seed: u64) -> Self {
+    pub fn of(world: &World, converged: Duration, scenario: ScenarioName, seed: u64) -> Self {
         Self {
             scenario: scenario.to_string(),
             seed,

@@ -25,13 +25,13 @@ impl<T> Queue<T> {
     }
 
     /// Schedules an event for `at`, or for now if `at` has passed.
-    pub fn push(&mut self, at: Instant, what: T) {
+    pub fn push(&mut self, at: Instant, event: T) {
         let differs = at.as_micros() ^ self.now.as_micros();
         let bucket = usize::try_from(u64::BITS - differs.leading_zeros()).unwrap_or(0);
         if at <= self.now {
-            self.due.push_back(what);
+            self.due.push_back(event);
         } else if let Some(bucket) = self.later.get_mut(bucket) {
-            bucket.push((at, what));
+            bucket.push((at, event));
         }
     }
 
@@ -43,21 +43,21 @@ impl<T> Queue<T> {
         if self.now >= end {
             return None;
         }
-        self.due.pop_front().map(|what| (self.now, what))
+        self.due.pop_front().map(|event| (self.now, event))
     }
 
     /// Advances to the next event time if it is before `end`.
     fn advance(&mut self, end: Instant) -> Option<()> {
-        let place = self.later.iter().position(|bucket| !bucket.is_empty())?;
-        let bucket = self.later.get_mut(place)?;
+        let index = self.later.iter().position(|bucket| !bucket.is_empty())?;
+        let bucket = self.later.get_mut(index)?;
         let next = bucket.iter().map(|(at, _)| *at).min().filter(|next| *next < end)?;
         let mut sooner = std::mem::take(bucket);
         self.now = next;
-        for (at, what) in sooner.drain(..) {
-            self.push(at, what);
+        for (at, event) in sooner.drain(..) {
+            self.push(at, event);
         }
         // Every event moved to a lower bucket. Reuse the allocation.
-        self.later.get_mut(place).map(|bucket| *bucket = sooner)
+        self.later.get_mut(index).map(|bucket| *bucket = sooner)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::wire::update::FileUpdate;
 
 /// Collects metrics during a run.
 #[derive(Debug)]
-pub struct Tally {
+pub struct MetricsCollector {
     from: Instant,
     rounds: Vec<Round>,
     by_name: BTreeMap<(FileId, Version), usize>,
@@ -64,7 +64,7 @@ pub struct Report {
     /// Highest hop count of any delivery.
     pub ldh_max: u16,
     /// Time from publishing an update to its last delivery.
-    pub last_delivery_ms: Spread,
+    pub last_delivery_ms: Distribution,
     /// Fraction of surviving peers that received the first update after the fault within one second.
     pub first_after_fault: f64,
     /// Time from the fault until delivery latency stayed within 10 times the median; 0 without a fault.
@@ -79,25 +79,25 @@ pub struct Report {
 
 /// Summary statistics of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
-pub struct Spread {
+pub struct Distribution {
     pub mean: f64,
     pub p50: f64,
     pub p99: f64,
     pub max: f64,
 }
 
-impl Spread {
+impl Distribution {
     pub fn of(mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         let at = |share: usize| {
-            let place = (values.len() * share / 100).min(values.len().saturating_sub(1));
-            values.get(place).copied().unwrap_or_default()
+            let index = (values.len() * share / 100).min(values.len().saturating_sub(1));
+            values.get(index).copied().unwrap_or_default()
         };
         Self { mean: ratio(values.iter().sum(), count(values.len())), p50: at(50), p99: at(99), max: at(100) }
     }
 }
 
-impl Tally {
+impl MetricsCollector {
     /// Creates a collector that ignores activity before `from`.
     pub fn new(from: Instant) -> Self {
         Self { from, rounds: Vec::new(), by_name: BTreeMap::new(), sent: BTreeMap::new(), deliveries: 0 }
@@ -116,7 +116,7 @@ impl Tally {
     /// Records that `host` applied an update.
     pub fn applied(&mut self, host: usize, update: &FileUpdate, now: Instant) {
         let round = self.by_name.get(&(update.file.clone(), update.version));
-        if let Some(round) = round.and_then(|place| self.rounds.get_mut(*place))
+        if let Some(round) = round.and_then(|index| self.rounds.get_mut(*index))
             && round.publisher != host
         {
             round.applied.push((host, now));
@@ -126,7 +126,7 @@ impl Tally {
 
     /// Records a received copy of an update. `hops` is `None` if it arrived through anti-entropy.
     pub fn received(&mut self, file: &FileId, version: Version, hops: Option<u16>, fresh: bool) {
-        if let Some(round) = self.by_name.get(&(file.clone(), version)).and_then(|place| self.rounds.get_mut(*place)) {
+        if let Some(round) = self.by_name.get(&(file.clone(), version)).and_then(|index| self.rounds.get_mut(*index)) {
             round.copies += 1;
             if fresh {
                 round.last_hop = round.last_hop.max(hops.unwrap_or(0));
@@ -152,7 +152,7 @@ impl Tally {
             let to_alive = round.applied.iter().filter(|(host, _)| alive.contains_key(host));
             to_alive.map(|(_, at)| *at).max().map(|at| ms(at - round.at))
         };
-        let last_delivery_ms = Spread::of(self.rounds.iter().filter_map(latest).collect());
+        let last_delivery_ms = Distribution::of(self.rounds.iter().filter_map(latest).collect());
         let copies: Vec<f64> = self.rounds.iter().filter_map(redundancy).collect();
         let hops: Vec<f64> = self.rounds.iter().map(|round| f64::from(round.last_hop)).collect();
         let after_fault = || self.rounds.iter().filter(|round| fault_at > Instant::START && round.at >= fault_at);
@@ -170,8 +170,8 @@ impl Tally {
             expected,
             lost,
             unreachable,
-            rmr: Spread::of(copies).mean,
-            ldh: Spread::of(hops).mean,
+            rmr: Distribution::of(copies).mean,
+            ldh: Distribution::of(hops).mean,
             ldh_max: self.rounds.iter().map(|round| round.last_hop).max().unwrap_or(0),
             last_delivery_ms,
             first_after_fault: first,
@@ -243,3 +243,7 @@ fn float(number: u64) -> f64 {
 fn count(number: usize) -> f64 {
     float(u64::try_from(number).unwrap_or(u64::MAX))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{Distribution as Spread, MetricsCollector as Tally};

@@ -14,7 +14,7 @@ const CENSUS_MAX: usize = 512;
 /// Maximum interval between joins.
 const JOIN_EVERY: Duration = Duration::from_millis(20);
 /// Maximum duration of the join phase. Large overlays shorten the interval to fit.
-const JOINS: Duration = Duration::from_secs(20);
+const JOIN_PHASE: Duration = Duration::from_secs(20);
 /// Unmeasured warm-up broadcasts. The first floods the overlay, and its duplicates prune the tree.
 const WARM_UP: u32 = 10;
 /// Number of measured broadcasts.
@@ -65,7 +65,7 @@ pub enum Action {
 
 /// The built-in scenarios.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Name {
+pub enum ScenarioName {
     /// One peer publishes.
     OneSender,
     /// A random peer publishes each update.
@@ -84,10 +84,10 @@ pub enum Name {
 
 /// The error returned when parsing an unknown scenario name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("unknown scenario; expected one of: {names}", names = Name::ALL.map(|name| name.to_string()).join(", "))]
+#[error("unknown scenario; expected one of: {names}", names = ScenarioName::ALL.map(|name| name.to_string()).join(", "))]
 pub struct UnknownScenario;
 
-impl Name {
+impl ScenarioName {
     pub const ALL: [Self; 10] = [
         Self::OneSender,
         Self::RandomSenders,
@@ -102,7 +102,7 @@ impl Name {
     ];
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ScenarioName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OneSender => f.write_str("one-sender"),
@@ -116,7 +116,7 @@ impl fmt::Display for Name {
     }
 }
 
-impl FromStr for Name {
+impl FromStr for ScenarioName {
     type Err = UnknownScenario;
 
     fn from_str(text: &str) -> Result<Self, UnknownScenario> {
@@ -138,7 +138,7 @@ impl Script {
     fn new(hosts: usize, seed: u64) -> Self {
         let mut actions = vec![(Duration::ZERO, Action::Start(0, 0))];
         let mut now = Duration::from_millis(100);
-        let pause = JOIN_EVERY.min(JOINS / u32::try_from(hosts.max(1)).unwrap_or(u32::MAX));
+        let pause = JOIN_EVERY.min(JOIN_PHASE / u32::try_from(hosts.max(1)).unwrap_or(u32::MAX));
         for host in 1..hosts {
             actions.push((now, Action::Start(host, 0)));
             now += pause;
@@ -168,31 +168,31 @@ impl Script {
 
 impl Scenario {
     /// Builds a built-in scenario with `hosts` peers.
-    pub fn named(name: Name, hosts: usize, seed: u64) -> Self {
+    pub fn named(name: ScenarioName, hosts: usize, seed: u64) -> Self {
         let mut script = Script::new(hosts, seed);
         let second = Duration::from_secs(1);
         let sender = script.any_host();
         let any = move |rng: &mut Rng| rng.pick(0..hosts).unwrap_or(0);
-        script.publish(WARM_UP, second, |rng| if name == Name::OneSender { sender } else { any(rng) });
+        script.publish(WARM_UP, second, |rng| if name == ScenarioName::OneSender { sender } else { any(rng) });
         let measured_from = script.now;
         let mut fault_at = Duration::ZERO;
         let mut network = Network::good();
         match name {
-            Name::OneSender => script.publish(ROUNDS, second, |_| sender),
-            Name::RandomSenders => script.publish(ROUNDS, second, any),
-            Name::Kill(percent) => {
+            ScenarioName::OneSender => script.publish(ROUNDS, second, |_| sender),
+            ScenarioName::RandomSenders => script.publish(ROUNDS, second, any),
+            ScenarioName::Kill(percent) => {
                 fault_at = script.now;
                 let dead = kill(&mut script, percent);
                 let alive: Vec<usize> = (0..hosts).filter(|host| !dead.contains(host)).collect();
                 script.publish(ROUNDS, second / 2, |rng| rng.pick(&alive).copied().unwrap_or(0));
             }
-            Name::Partition => fault_at = partition(&mut script),
-            Name::Churn => churn(&mut script),
-            Name::Loss => {
+            ScenarioName::Partition => fault_at = partition(&mut script),
+            ScenarioName::Churn => churn(&mut script),
+            ScenarioName::Loss => {
                 network.lost = 50;
                 script.publish(ROUNDS, second, any);
             }
-            Name::Chaos => return Self::chaos(seed),
+            ScenarioName::Chaos => return Self::chaos(seed),
         }
         let mut config = Config::default();
         if hosts > CENSUS_MAX {
@@ -292,3 +292,7 @@ fn churn(script: &mut Script) {
         script.now += Duration::from_millis(200);
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::ScenarioName as Name;

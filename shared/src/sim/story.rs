@@ -9,20 +9,20 @@ use crate::ids::Version;
 use crate::sim::host::{addr, peer_id};
 use crate::wire::event::{Audience, Entry, Event, PeerState};
 use crate::wire::fault::{Fault, FaultKind};
-use crate::wire::overview::{Kept, Overview};
+use crate::wire::overview::{Overview, RestoredFiles};
 use crate::wire::queue::ChangeKind;
 use crate::wire::update::FileUpdate;
 
 /// An item in a simulation's event log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
+pub enum SimEvent {
     /// The catalogue a peer loads from disk as it starts.
-    Kept(Kept),
+    Kept(RestoredFiles),
     /// An event in the format of the server's event stream.
     Happened(Entry),
 }
 
-impl Told {
+impl SimEvent {
     /// Applies this item to `overview`.
     pub fn fold_into(self, overview: &mut Overview) {
         match self {
@@ -34,71 +34,75 @@ impl Told {
 
 /// Buffers the events of the observed hosts.
 #[derive(Debug)]
-pub(super) struct Story {
-    ours: Range<usize>,
-    of_nodes: story::Story,
+pub(super) struct EventLog {
+    observed: Range<usize>,
+    mapper: story::EventMapper,
     seq: u64,
-    told: Vec<Told>,
+    events: Vec<SimEvent>,
 }
 
-impl Story {
-    /// Creates an empty log that observes the hosts in `ours`.
-    pub(super) fn of(ours: Range<usize>) -> Self {
-        Self { ours, of_nodes: story::Story::default(), seq: 0, told: Vec::new() }
+impl EventLog {
+    /// Creates an empty log that observes the hosts in `observed`.
+    pub(super) fn new(observed: Range<usize>) -> Self {
+        Self { observed, mapper: story::EventMapper::default(), seq: 0, events: Vec::new() }
     }
 
     /// Records a host starting from its disk state. `at_ms` is Unix time in milliseconds.
     pub(super) fn started(&mut self, host: usize, disk: &Catalogue, at_ms: u64) {
-        if self.ours.contains(&host) {
-            self.told.push(Told::Kept(story::kept(peer_id(host), disk)));
-            let event = self.of_nodes.started(peer_id(host), addr(host), disk.files());
-            self.tell(event, at_ms);
+        if self.observed.contains(&host) {
+            self.events.push(SimEvent::Kept(story::restored_state(peer_id(host), disk)));
+            let event = self.mapper.started(peer_id(host), addr(host), disk.files());
+            self.push(event, at_ms);
         }
     }
 
     pub(super) fn stopped(&mut self, host: usize, state: PeerState, at_ms: u64) {
-        if self.ours.contains(&host) {
-            for event in self.of_nodes.stopped(peer_id(host), state) {
-                self.tell(event, at_ms);
+        if self.observed.contains(&host) {
+            for event in self.mapper.stopped(peer_id(host), state) {
+                self.push(event, at_ms);
             }
         }
     }
 
     /// Records a pause as an injected fault, and a resume as its removal.
     pub(super) fn paused(&mut self, host: usize, paused: bool, at_ms: u64) {
-        if self.ours.contains(&host) {
+        if self.observed.contains(&host) {
             let number = u32::try_from(host).unwrap_or(u32::MAX);
             let (kind, peers) = (FaultKind::Freeze, [peer_id(host)].into());
             let fault = Fault { kind, peers, others: None, latency_ms: 0, lost_percent: 0 };
-            self.tell(if paused { Event::FaultMade { number, fault } } else { Event::FaultHealed { number } }, at_ms);
+            self.push(if paused { Event::FaultMade { number, fault } } else { Event::FaultHealed { number } }, at_ms);
         }
     }
 
     /// Records a published update as an upload.
     pub(super) fn published(&mut self, host: usize, update: &FileUpdate, at_ms: u64) {
-        if self.ours.contains(&host) {
+        if self.observed.contains(&host) {
             let change = if update.version == Version::FIRST { ChangeKind::Uploaded } else { ChangeKind::Updated };
             let (file, size_bytes, audience) = (update.file.clone(), update.size_bytes, Audience::default());
-            self.tell(Event::FileStored { file, version: update.version, change, size_bytes, audience }, at_ms);
+            self.push(Event::FileStored { file, version: update.version, change, size_bytes, audience }, at_ms);
         }
     }
 
     /// Records an event emitted by a host's node.
-    pub(super) fn heard(&mut self, host: usize, event: &NodeEvent, at_ms: u64) {
-        if self.ours.contains(&host)
-            && let Some(event) = self.of_nodes.heard(peer_id(host), event)
+    pub(super) fn on_node_event(&mut self, host: usize, event: &NodeEvent, at_ms: u64) {
+        if self.observed.contains(&host)
+            && let Some(event) = self.mapper.heard(peer_id(host), event)
         {
-            self.tell(event, at_ms);
+            self.push(event, at_ms);
         }
     }
 
     /// Drains the buffered events.
-    pub(super) fn take(&mut self) -> Vec<Told> {
-        std::mem::take(&mut self.told)
+    pub(super) fn take(&mut self) -> Vec<SimEvent> {
+        std::mem::take(&mut self.events)
     }
 
-    fn tell(&mut self, event: Event, at_ms: u64) {
+    fn push(&mut self, event: Event, at_ms: u64) {
         self.seq += 1;
-        self.told.push(Told::Happened(Entry { seq: self.seq, at_ms, event }));
+        self.events.push(SimEvent::Happened(Entry { seq: self.seq, at_ms, event }));
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::SimEvent as Told;

@@ -60,7 +60,7 @@ pub enum Condition {
 
 /// The start time and latest description of an active condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct ActiveCondition {
     /// When the condition was raised, in milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// Human-readable description of the problem and its remedy.
@@ -126,3 +126,7 @@ impl fmt::Display for Condition {
         })
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::ActiveCondition as Standing;

@@ -217,13 +217,13 @@ impl Serialize for Blob {
 
 impl<'de> Deserialize<'de> for Blob {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_bytes(BlobBytes)
+        deserializer.deserialize_bytes(BytesVisitor)
     }
 }
 
-struct BlobBytes;
+struct BytesVisitor;
 
-impl Visitor<'_> for BlobBytes {
+impl Visitor<'_> for BytesVisitor {
     type Value = Blob;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -248,8 +248,8 @@ impl From<u8> for Refusal {
 }
 
 impl From<Refusal> for u8 {
-    fn from(why: Refusal) -> Self {
-        match why {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
             Refusal::Lacks => 0,
             Refusal::Busy => 1,
             Refusal::Damaged => 2,

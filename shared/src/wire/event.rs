@@ -275,12 +275,12 @@ pub enum Event {
 pub const TOPICS: [&str; 8] = ["file", "gossip", "content", "peer", "link", "broker", "condition", "lab"];
 
 /// Callbacks that supply display names for the peers and files in an event description.
-pub struct Names<'a> {
+pub struct DisplayNames<'a> {
     pub peer: &'a dyn Fn(&PeerId) -> String,
     pub file: &'a dyn Fn(&FileId) -> String,
 }
 
-impl fmt::Debug for Names<'_> {
+impl fmt::Debug for DisplayNames<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Names").finish_non_exhaustive()
     }
@@ -314,7 +314,7 @@ impl Event {
     }
 
     /// Describes the event for the dashboard log and `grapevine watch`.
-    pub fn sentence(&self, names: &Names<'_>) -> String {
+    pub fn sentence(&self, names: &DisplayNames<'_>) -> String {
         let (peer_name, file_name) = (names.peer, names.file);
         match self {
             Self::FileStored { file, version, change, size_bytes, audience: _ } => {
@@ -328,22 +328,19 @@ impl Event {
             Self::DeadLettered { message_id, reason } => format!("message {message_id} dead-lettered: {reason}"),
             Self::UpdateReceived { peer, from, file, version, hops, fresh, owner: _ } => {
                 let (peer, from, file) = (peer_name(peer), peer_name(from), file_name(file));
-                let way = hops.map_or_else(|| "anti-entropy".to_owned(), |hops| words::counted(hops.into(), "hop"));
-                let news = if *fresh { "" } else { ", duplicate" };
-                format!("{peer} received {file} v{version} from {from} ({way}{news})")
+                let route = hops.map_or_else(|| "anti-entropy".to_owned(), |hops| words::counted(hops.into(), "hop"));
+                let duplicate = if *fresh { "" } else { ", duplicate" };
+                format!("{peer} received {file} v{version} from {from} ({route}{duplicate})")
             }
             Self::UpdateApplied { peer, file, version, deleted, files: _, owner: _ } => {
-                let what = if *deleted { " (deletion)" } else { "" };
-                format!("{} applied {} v{version}{what}", peer_name(peer), file_name(file))
+                let suffix = if *deleted { " (deletion)" } else { "" };
+                format!("{} applied {} v{version}{suffix}", peer_name(peer), file_name(file))
             }
             Self::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner: _ } => {
-                let (held, pace) = (words::bytes(*held_bytes), words::bytes(*bytes_per_second));
+                let (held, rate) = (words::bytes(*held_bytes), words::bytes(*bytes_per_second));
                 let from = from.iter().map(peer_name).collect::<Vec<_>>().join(", ");
-                format!(
-                    "{} downloaded {held} of {} v{version} at {pace}/s from {from}",
-                    peer_name(peer),
-                    file_name(file)
-                )
+                let (peer, file) = (peer_name(peer), file_name(file));
+                format!("{peer} downloaded {held} of {file} v{version} at {rate}/s from {from}")
             }
             Self::ContentHeld { peer, file, version, took_ms, owner: _ } => {
                 let took = took_ms.map(|ms| format!(" (downloaded in {ms} ms)")).unwrap_or_default();
@@ -365,8 +362,8 @@ impl Event {
                 format!("peer {} at {addr} has {}", peer_name(peer), words::counted((*files).into(), "file"))
             }
             Self::SameIdentity { peer, addr, stands_by } => {
-                let out = if *stands_by { "; the local peer is on standby" } else { "" };
-                format!("duplicate identity: peer {} is also running at {addr}{out}", peer_name(peer))
+                let standby = if *stands_by { "; the local peer is on standby" } else { "" };
+                format!("duplicate identity: peer {} is also running at {addr}{standby}", peer_name(peer))
             }
             Self::PeerBack { peer } => format!("peer {} returned from standby", peer_name(peer)),
             Self::PeerLearned { peer, addr } => format!("{} discovered {addr}", peer_name(peer)),
@@ -403,7 +400,7 @@ fn verb(change: ChangeKind) -> &'static str {
 impl fmt::Display for Event {
     /// Describes the event, using IDs as display names.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sentence(&Names { peer: &PeerId::short, file: &FileId::to_string }))
+        f.write_str(&self.sentence(&DisplayNames { peer: &PeerId::short, file: &FileId::to_string }))
     }
 }
 
@@ -416,6 +413,10 @@ impl fmt::Display for PartState {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::DisplayNames as Names;
 
 #[cfg(test)]
 mod tests {
@@ -552,7 +553,7 @@ mod tests {
 
     #[test]
     fn received_update_is_described() {
-        let names = Names { peer: &|peer| format!(":900{}", peer.0[0]), file: &|_| "song.ogg".to_owned() };
+        let names = DisplayNames { peer: &|peer| format!(":900{}", peer.0[0]), file: &|_| "song.ogg".to_owned() };
         let (peer, from) = (PeerId([2; 32]), PeerId([1; 32]));
         let (file, version) = ("f".parse().unwrap(), Version(3));
         let event = Event::UpdateReceived { peer, from, file, version, hops: Some(1), fresh: false, owner: None };

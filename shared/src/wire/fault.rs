@@ -14,9 +14,9 @@ pub const MAX_LATENCY_MS: u32 = 10_000;
 /// Maximum injected packet loss. Above this, almost nothing is delivered.
 pub const MAX_LOST_PERCENT: u32 = 90;
 /// Initial retransmission timeout, doubled on each retry (RFC 6298, section 5, with Linux's minimum).
-const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum consecutive losses of one packet. By then the link has timed out.
-const MOST_LOST: u32 = 6;
+const MAX_RETRANSMITS: u32 = 6;
 
 /// The type of an injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -72,7 +72,7 @@ impl From<StrictFault> for Fault {
 
 /// The combined effect of all injected faults on one link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Harm {
+pub struct LinkImpairment {
     /// Whether the link is completely blocked.
     pub is_cut: bool,
     latency_ms: u32,
@@ -127,9 +127,10 @@ impl Fault {
             FaultKind::Freeze => format!("{peers} paused"),
             FaultKind::Cut => format!("{peers} partitioned from {others}"),
             FaultKind::Slow => {
-                let pace = [(self.latency_ms, " ms latency"), (self.lost_percent, "% loss")];
-                let pace = pace.iter().filter(|(much, _)| *much > 0).map(|(much, what)| format!("{much}{what}"));
-                format!("{} between {peers} and {others}", pace.collect::<Vec<_>>().join(", "))
+                let effects = [(self.latency_ms, " ms latency"), (self.lost_percent, "% loss")];
+                let effects =
+                    effects.iter().filter(|(amount, _)| *amount > 0).map(|(amount, unit)| format!("{amount}{unit}"));
+                format!("{} between {peers} and {others}", effects.collect::<Vec<_>>().join(", "))
             }
         }
     }
@@ -147,23 +148,27 @@ impl Fault {
     }
 }
 
-impl Harm {
+impl LinkImpairment {
     /// Combines the faults that affect the link between `a` and `b`.
     pub fn between<'a>(faults: impl IntoIterator<Item = &'a Fault>, a: &PeerId, b: &PeerId) -> Self {
-        faults.into_iter().filter(|fault| fault.is_between(a, b)).fold(Self::default(), |harm, fault| Self {
-            is_cut: harm.is_cut || fault.kind != FaultKind::Slow,
-            latency_ms: harm.latency_ms.saturating_add(fault.latency_ms),
-            lost_percent: harm.lost_percent.max(fault.lost_percent),
+        faults.into_iter().filter(|fault| fault.is_between(a, b)).fold(Self::default(), |total, fault| Self {
+            is_cut: total.is_cut || fault.kind != FaultKind::Slow,
+            latency_ms: total.latency_ms.saturating_add(fault.latency_ms),
+            lost_percent: total.lost_percent.max(fault.lost_percent),
         })
     }
 
     /// Samples the extra delay of one packet, including retransmissions but not head-of-line blocking.
     pub fn delay(&self, rng: &mut Rng) -> Duration {
-        let lost = (0..MOST_LOST).take_while(|_| rng.chance(self.lost_percent.into(), 100)).count();
-        let again = (0..lost).fold(Duration::ZERO, |sum, _| 2 * sum + SENT_AGAIN_AFTER);
-        Duration::from_millis(self.latency_ms.into()) + again
+        let lost = (0..MAX_RETRANSMITS).take_while(|_| rng.chance(self.lost_percent.into(), 100)).count();
+        let retransmit_delay = (0..lost).fold(Duration::ZERO, |sum, _| 2 * sum + RETRANSMIT_TIMEOUT);
+        Duration::from_millis(self.latency_ms.into()) + retransmit_delay
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::LinkImpairment as Harm;
 
 #[cfg(test)]
 mod tests {
@@ -179,22 +184,22 @@ mod tests {
         serde_json::to_string(&names.iter().map(|n| PeerId([*n; 32])).collect::<Vec<_>>()).unwrap()
     }
 
-    fn suffers(fault: &Fault, a: u8, b: u8) -> bool {
-        Harm::between([fault], &PeerId([a; 32]), &PeerId([b; 32])) != Harm::default()
+    fn affects(fault: &Fault, a: u8, b: u8) -> bool {
+        LinkImpairment::between([fault], &PeerId([a; 32]), &PeerId([b; 32])) != LinkImpairment::default()
     }
 
     #[test]
     fn partition_affects_only_crossing_links() {
         let part = read(&format!(r#"{{"kind":"cut","peers":{}}}"#, ids(&[1, 2]))).unwrap();
-        assert!(suffers(&part, 1, 3) && suffers(&part, 3, 2) && !suffers(&part, 1, 2) && !suffers(&part, 3, 4));
+        assert!(affects(&part, 1, 3) && affects(&part, 3, 2) && !affects(&part, 1, 2) && !affects(&part, 3, 4));
         let link = read(&format!(r#"{{"kind":"cut","peers":{},"others":{}}}"#, ids(&[1]), ids(&[3]))).unwrap();
-        assert!(suffers(&link, 1, 3) && suffers(&link, 3, 1) && !suffers(&link, 1, 2));
+        assert!(affects(&link, 1, 3) && affects(&link, 3, 1) && !affects(&link, 1, 2));
     }
 
     #[test]
     fn freeze_affects_all_links_of_a_peer() {
         let fault = read(&format!(r#"{{"kind":"freeze","peers":{}}}"#, ids(&[1, 2]))).unwrap();
-        assert!(suffers(&fault, 1, 2) && suffers(&fault, 3, 1) && !suffers(&fault, 3, 4));
+        assert!(affects(&fault, 1, 2) && affects(&fault, 3, 1) && !affects(&fault, 3, 4));
     }
 
     #[test]
@@ -213,7 +218,7 @@ mod tests {
 
     #[test]
     fn retransmission_delay_doubles() {
-        let slow = |lost_percent| Harm { is_cut: false, latency_ms: 50, lost_percent };
+        let slow = |lost_percent| LinkImpairment { is_cut: false, latency_ms: 50, lost_percent };
         let mut rng = Rng::from_seed(1);
         assert_eq!(slow(0).delay(&mut rng), Duration::from_millis(50));
         let delays: BTreeSet<_> = (0..1000).map(|_| slow(50).delay(&mut rng).as_millis()).collect();
@@ -223,7 +228,7 @@ mod tests {
     #[test]
     fn invalid_faults_are_rejected() {
         let peer = ids(&[1]);
-        for (rest, why) in [
+        for (rest, expected) in [
             (r#""kind":"cut","peers":[]"#.to_owned(), "at least one"),
             (format!(r#""kind":"slow","peers":{peer}"#), "at least one of them"),
             (format!(r#""kind":"cut","peers":{peer},"latency_ms":1"#), "accept neither"),
@@ -235,7 +240,7 @@ mod tests {
             (format!(r#""kind":"cut","peers":{peer},"until":3"#), "until"),
         ] {
             let refused = read(&format!("{{{rest}}}")).unwrap_err();
-            assert!(refused.contains(why), "{rest}: {refused}");
+            assert!(refused.contains(expected), "{rest}: {refused}");
         }
     }
 }

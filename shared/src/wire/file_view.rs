@@ -121,13 +121,13 @@ impl FileView {
     }
 
     /// Records that an entry peer accepted `version`. Returns whether that delivery was still pending.
-    pub(super) fn is_delivery(&mut self, version: Version) -> bool {
+    pub(super) fn record_delivery(&mut self, version: Version) -> bool {
         if version >= self.version {
             return self.is_undelivered();
         }
-        let is_news = self.earlier > 0;
-        self.earlier -= u32::from(is_news);
-        is_news
+        let was_pending = self.earlier > 0;
+        self.earlier -= u32::from(was_pending);
+        was_pending
     }
 
     /// Counts `peers` by whether they have this version's metadata.
@@ -150,22 +150,22 @@ impl FileView {
     }
 
     /// Restores the timestamps recorded for the same version before the server restarted.
-    pub(super) fn recall(&mut self, former: &Self) {
-        if former.version != self.version || self.stored_ms.is_some() {
+    pub(super) fn restore_history(&mut self, previous: &Self) {
+        if previous.version != self.version || self.stored_ms.is_some() {
             return;
         }
         for (peer, held) in &mut self.holders {
-            held.since_ms = held.since_ms.or(former.holders.get(peer).and_then(|before| before.since_ms));
+            held.since_ms = held.since_ms.or(previous.holders.get(peer).and_then(|before| before.since_ms));
         }
         for (peer, copy) in &mut self.copies {
-            copy.at_ms = copy.at_ms.or(former.copies.get(peer).and_then(|before| before.at_ms));
+            copy.at_ms = copy.at_ms.or(previous.copies.get(peer).and_then(|before| before.at_ms));
         }
         let (holders, copies) = (std::mem::take(&mut self.holders), std::mem::take(&mut self.copies));
-        *self = Self { holders, copies, current: self.current, touched_seq: self.touched_seq, ..*former };
+        *self = Self { holders, copies, current: self.current, touched_seq: self.touched_seq, ..*previous };
     }
 
     /// Records that `peer` has `version` in its catalogue.
-    pub(super) fn hold(&mut self, peer: PeerId, version: Version, since_ms: Option<u64>) {
+    pub(super) fn record_version(&mut self, peer: PeerId, version: Version, since_ms: Option<u64>) {
         let was_current = self.is_current_at(&peer);
         self.holders.insert(peer, Holding { version, since_ms });
         if !was_current && self.is_current_at(&peer) {
@@ -174,7 +174,7 @@ impl FileView {
     }
 
     /// Removes all replication state for `peer`.
-    pub(super) fn forget(&mut self, peer: &PeerId) {
+    pub(super) fn remove_peer(&mut self, peer: &PeerId) {
         if self.is_current_at(peer) {
             self.current = self.current.saturating_sub(1);
         }
@@ -183,7 +183,7 @@ impl FileView {
     }
 
     /// Records the download progress of `peer`. A repeated completion report keeps the first timestamp.
-    pub(super) fn copy(&mut self, peer: PeerId, copy: CopyView) {
+    pub(super) fn record_progress(&mut self, peer: PeerId, copy: CopyView) {
         let is_known = self
             .copies
             .get(&peer)

@@ -15,9 +15,9 @@ pub const MAX_CLUSTER_BYTES: usize = ClusterName::MAX_BYTES;
 /// Maximum length of a software version string.
 pub const MAX_VERSION_BYTES: usize = 64;
 /// Initial capacity of the encoding buffer, enough for most frames.
-const USUAL_FRAME_BYTES: usize = 256;
+const TYPICAL_FRAME_BYTES: usize = 256;
 /// Buffer capacity that an idle decoder retains. Small because most links are idle.
-const KEPT_BYTES: usize = 512;
+const IDLE_BUFFER_BYTES: usize = 512;
 const LENGTH_BYTES: usize = 4;
 
 /// An error encoding or decoding a gossip frame. The stream is unusable after a decoding error.
@@ -47,7 +47,7 @@ pub enum FrameError {
 /// Fails if a field exceeds its limit.
 pub fn encode(message: &PeerMessage) -> Result<Vec<u8>, FrameError> {
     message.check()?;
-    let mut frame = Vec::with_capacity(USUAL_FRAME_BYTES);
+    let mut frame = Vec::with_capacity(TYPICAL_FRAME_BYTES);
     frame.extend_from_slice(&[0; LENGTH_BYTES]);
     let kind = message.kind().number;
     frame.push(kind);
@@ -99,7 +99,7 @@ impl Decoder {
         let pending = self.buffer.get(self.consumed..).unwrap_or_default();
         if pending.is_empty() {
             self.buffer.clear();
-            self.buffer.shrink_to(KEPT_BYTES);
+            self.buffer.shrink_to(IDLE_BUFFER_BYTES);
             self.consumed = 0;
             return Ok(None);
         }
@@ -108,7 +108,7 @@ impl Decoder {
         };
         let len = usize::try_from(u32::from_be_bytes(*header)).unwrap_or(usize::MAX);
         if len > MAX_FRAME_BYTES {
-            return Err(foreign(*header).map_or(FrameError::TooLarge(len), FrameError::Foreign));
+            return Err(detect_other_protocol(*header).map_or(FrameError::TooLarge(len), FrameError::Foreign));
         }
         let Some(payload) = rest.get(..len) else {
             return Ok(None);
@@ -120,7 +120,7 @@ impl Decoder {
 }
 
 /// Returns an error message if the bytes are the start of another well-known protocol.
-fn foreign(bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
+fn detect_other_protocol(bytes: [u8; LENGTH_BYTES]) -> Option<&'static str> {
     match &bytes {
         b"HTTP" | b"GET " | b"HEAD" | b"POST" | b"PUT " | b"PATC" | b"DELE" | b"OPTI" | b"CONN" | b"TRAC" | b"PRI " => {
             Some("received HTTP on a peer connection; check that the API and peer addresses are not swapped")

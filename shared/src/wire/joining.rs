@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ClusterName, PeerId};
 use crate::wire::revocations::RevocationList;
 
-/// Maximum encoded size of a [`Request`] or [`Answer`], several times the size of two certificates.
+/// Maximum encoded size of a [`Request`] or [`EnrolmentResponse`], several times the size of two certificates.
 pub const MAX_BYTES: usize = 16 * 1024;
 
 /// A machine's permissions in its cluster.
@@ -95,7 +95,7 @@ pub struct OpenInvitation {
 
 /// An invited machine's request to join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Application {
+pub struct JoinRequest {
     /// The invitation's ID.
     pub invitation: [u8; 16],
     /// Proof of holding the invitation, bound to this connection and `key` to prevent replay.
@@ -125,14 +125,14 @@ pub struct Renewal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Enrol a new machine.
-    Join(Application),
+    Join(JoinRequest),
     /// Renew a member's certificate.
     Renew(Renewal),
 }
 
 /// The CA's response to a join or renewal request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum EnrolmentResponse {
     /// The request was granted.
     Admitted {
         /// The postcard-encoded [`Admission`].
@@ -240,3 +240,7 @@ pub fn write(value: &impl Serialize) -> Result<Vec<u8>, postcard::Error> {
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
     postcard::from_bytes(bytes)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{EnrolmentResponse as Answer, JoinRequest as Application};

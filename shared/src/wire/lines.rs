@@ -91,15 +91,15 @@ pub enum LineMessage {
 /// Fails if the line exceeds [`MAX_WRITTEN_BYTES`].
 pub fn encode(line: &Line) -> Result<Vec<u8>, LineError> {
     let mut bytes = Vec::new();
-    line.serialize(&mut Serializer::with_formatter(&mut bytes, Python))?;
+    line.serialize(&mut Serializer::with_formatter(&mut bytes, PythonFormatter))?;
     bytes.push(b'\n');
     if bytes.len() > MAX_WRITTEN_BYTES { Err(LineError::TooLong(MAX_WRITTEN_BYTES)) } else { Ok(bytes) }
 }
 
 /// Formats JSON like Python: a space after each comma and colon, and non-ASCII characters escaped.
-struct Python;
+struct PythonFormatter;
 
-impl Formatter for Python {
+impl Formatter for PythonFormatter {
     fn begin_array_value<W: Write + ?Sized>(&mut self, writer: &mut W, first: bool) -> io::Result<()> {
         if first { Ok(()) } else { writer.write_all(b", ") }
     }
@@ -129,19 +129,19 @@ impl Formatter for Python {
 /// Fails if the line is not a JSON object.
 pub fn decode(line: &[u8]) -> Result<Line, LineError> {
     let fields: Map<String, Value> = serde_json::from_slice(line)?;
-    Ok(match understood(&fields) {
-        Ok(message) => Line { message, ts: fields.get("ts").and_then(whole).unwrap_or(0) },
+    Ok(match parse_message(&fields) {
+        Ok(message) => Line { message, ts: fields.get("ts").and_then(parse_integer).unwrap_or(0) },
         Err(why) => Line { message: LineMessage::NotUnderstood { why }, ts: 0 },
     })
 }
 
-fn understood(fields: &Map<String, Value>) -> Result<LineMessage, String> {
+fn parse_message(fields: &Map<String, Value>) -> Result<LineMessage, String> {
     match text(fields, "type")? {
-        "hello" => Ok(LineMessage::Hello { from: sender(fields)?.ok_or_else(|| unusable("from"))? }),
+        "hello" => Ok(LineMessage::Hello { from: sender(fields)?.ok_or_else(|| invalid_field("from"))? }),
         "state" => Ok(LineMessage::State { from: sender(fields)?, files: files(fields)?, peers: peers(fields)? }),
         "event" => Ok(LineMessage::Event {
-            file: text(fields, "file_id")?.parse().map_err(|_not_an_id| unusable("file_id"))?,
-            version: fields.get("version").and_then(version).ok_or_else(|| unusable("version"))?,
+            file: text(fields, "file_id")?.parse().map_err(|_not_an_id| invalid_field("file_id"))?,
+            version: fields.get("version").and_then(version).ok_or_else(|| invalid_field("version"))?,
         }),
         other => Err(format!(
             "unknown message type {:?}",
@@ -150,12 +150,12 @@ fn understood(fields: &Map<String, Value>) -> Result<LineMessage, String> {
     }
 }
 
-fn unusable(name: &'static str) -> String {
+fn invalid_field(name: &'static str) -> String {
     format!("missing or invalid field {name:?}")
 }
 
 fn text<'a>(fields: &'a Map<String, Value>, name: &'static str) -> Result<&'a str, String> {
-    fields.get(name).and_then(Value::as_str).ok_or_else(|| unusable(name))
+    fields.get(name).and_then(Value::as_str).ok_or_else(|| invalid_field(name))
 }
 
 /// Parses the optional `from` address. Legacy peers send their `--host` verbatim, so it may be a host name.
@@ -168,29 +168,29 @@ fn sender(fields: &Map<String, Value>) -> Result<Option<SocketAddr>, String> {
         let (_, port) = from.rsplit_once(':')?;
         Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port.parse().ok()?))
     };
-    from.parse().ok().or_else(named).map(Some).ok_or_else(|| unusable("from"))
+    from.parse().ok().or_else(named).map(Some).ok_or_else(|| invalid_field("from"))
 }
 
 /// Parses the `files` map, skipping entries with an invalid ID or version.
 fn files(fields: &Map<String, Value>) -> Result<BTreeMap<FileId, Version>, String> {
     let Some(files) = fields.get("files") else { return Ok(BTreeMap::new()) };
-    let files = files.as_object().ok_or_else(|| unusable("files"))?;
+    let files = files.as_object().ok_or_else(|| invalid_field("files"))?;
     Ok(files.iter().filter_map(|(file, number)| Some((file.parse().ok()?, version(number)?))).collect())
 }
 
 /// Parses the `peers` list. Host names are skipped because they need a lookup and may resolve differently here.
 fn peers(fields: &Map<String, Value>) -> Result<Vec<SocketAddr>, String> {
     let Some(peers) = fields.get("peers") else { return Ok(Vec::new()) };
-    let peers = peers.as_array().ok_or_else(|| unusable("peers"))?;
+    let peers = peers.as_array().ok_or_else(|| invalid_field("peers"))?;
     Ok(peers.iter().filter_map(|addr| addr.as_str()?.parse().ok()).collect())
 }
 
 fn version(number: &Value) -> Option<Version> {
-    whole(number)?.try_into().ok()
+    parse_integer(number)?.try_into().ok()
 }
 
 /// Parses an integer as leniently as Python: `4`, `4.0` or `"4"`.
-fn whole(number: &Value) -> Option<u64> {
+fn parse_integer(number: &Value) -> Option<u64> {
     match number {
         Value::Number(number) => {
             number.as_u64().or_else(|| number.to_string().strip_suffix(".0").and_then(|whole| whole.parse().ok()))
@@ -207,20 +207,20 @@ pub fn state(
     peers: &[SocketAddr],
 ) -> Vec<LineMessage> {
     let mut split =
-        Split { from, done: Vec::new(), files: BTreeMap::new(), peers: Vec::new(), bytes: EMPTY_STATE_BYTES };
+        StateSplitter { from, done: Vec::new(), files: BTreeMap::new(), peers: Vec::new(), bytes: EMPTY_STATE_BYTES };
     for (file, version) in files {
-        split.make_room(written_bytes(file.as_str()) + FILE_BYTES);
+        split.reserve(escaped_len(file.as_str()) + FILE_BYTES);
         split.files.insert(file, version);
     }
     for addr in peers {
-        split.make_room(ADDR_BYTES);
+        split.reserve(ADDR_BYTES);
         split.peers.push(*addr);
     }
     split.end_line();
     split.done
 }
 
-struct Split {
+struct StateSplitter {
     from: Option<SocketAddr>,
     done: Vec<LineMessage>,
     files: BTreeMap<FileId, Version>,
@@ -229,8 +229,8 @@ struct Split {
     bytes: usize,
 }
 
-impl Split {
-    fn make_room(&mut self, bytes: usize) {
+impl StateSplitter {
+    fn reserve(&mut self, bytes: usize) {
         if self.bytes + bytes > STATE_LINE_BYTES {
             self.end_line();
             self.bytes = EMPTY_STATE_BYTES;
@@ -245,7 +245,7 @@ impl Split {
 }
 
 /// Returns the length of `text` after JSON escaping, excluding quotes.
-fn written_bytes(text: &str) -> usize {
+fn escaped_len(text: &str) -> usize {
     let bytes = |c: char| match c {
         '"' | '\\' => 2,
         ' '..='~' => 1,
@@ -304,7 +304,7 @@ impl Decoder {
     /// Returns the offset of the next newline.
     fn find_end(&mut self) -> Result<Option<usize>, LineError> {
         let unsearched = self.buffer.get(self.searched..).unwrap_or_default();
-        let end = unsearched.iter().position(|byte| *byte == b'\n').map(|place| self.searched + place);
+        let end = unsearched.iter().position(|byte| *byte == b'\n').map(|offset| self.searched + offset);
         self.searched = end.unwrap_or(self.buffer.len());
         if self.searched - self.consumed > MAX_LINE_BYTES { Err(LineError::TooLong(MAX_LINE_BYTES)) } else { Ok(end) }
     }

@@ -95,8 +95,8 @@ pub enum ManifestError {
     },
 }
 
-const A_ROOT: &str = "manifest root";
-const A_PAGE: &str = "manifest page";
+const ROOT_LABEL: &str = "manifest root";
+const PAGE_LABEL: &str = "manifest page";
 
 impl Root {
     /// Encodes the root.
@@ -116,7 +116,7 @@ impl Root {
             bytes.extend(page.size_bytes.to_be_bytes());
         }
         if bytes.len() > MAX_LEVEL_BYTES {
-            return Err(ManifestError::TooLong { what: A_ROOT, len: bytes.len() });
+            return Err(ManifestError::TooLong { what: ROOT_LABEL, len: bytes.len() });
         }
         Ok(bytes)
     }
@@ -127,8 +127,8 @@ impl Root {
     ///
     /// Fails if the hash does not match, or the root is malformed or exceeds a limit.
     pub fn verify(name: ManifestHash, bytes: &[u8]) -> Result<Self, ManifestError> {
-        let fields = fields(A_ROOT, ROOT, name.0, bytes)?;
-        let wrong = || ManifestError::Length { what: A_ROOT, len: bytes.len() };
+        let fields = verify_header(ROOT_LABEL, ROOT, name.0, bytes)?;
+        let wrong = || ManifestError::Length { what: ROOT_LABEL, len: bytes.len() };
         let (size, fields) = fields.split_first_chunk().ok_or_else(wrong)?;
         let (content, fields) = fields.split_first_chunk().ok_or_else(wrong)?;
         let (pages, rest) = fields.as_chunks::<PAGE_BYTES>();
@@ -150,10 +150,10 @@ impl Root {
         self.pages.iter().try_for_each(PageRef::check)?;
         let chunks = self.pages.iter().map(|page| u64::from(page.chunks)).sum();
         if chunks > u64::from(MAX_CHUNKS) {
-            return Err(ManifestError::Chunks { what: A_ROOT, chunks, max: MAX_CHUNKS.into() });
+            return Err(ManifestError::Chunks { what: ROOT_LABEL, chunks, max: MAX_CHUNKS.into() });
         }
         // Each page's size is bounded by its chunk count, so the sum cannot overflow.
-        check_sum(A_ROOT, self.size_bytes, self.pages.iter().map(|page| page.size_bytes).sum())
+        check_sum(ROOT_LABEL, self.size_bytes, self.pages.iter().map(|page| page.size_bytes).sum())
     }
 }
 
@@ -173,7 +173,7 @@ impl PageRef {
     fn check(&self) -> Result<(), ManifestError> {
         let (chunks, max) = (u64::from(self.chunks), MAX_PAGE_CHUNKS as u64);
         if chunks == 0 || chunks > max {
-            return Err(ManifestError::Chunks { what: A_PAGE, chunks, max });
+            return Err(ManifestError::Chunks { what: PAGE_LABEL, chunks, max });
         }
         if self.size_bytes < chunks || self.size_bytes > chunks * u64::from(MAX_CHUNK_BYTES) {
             return Err(ManifestError::ChunkLength(self.size_bytes / chunks));
@@ -187,14 +187,14 @@ impl PageRef {
     ///
     /// Fails if the hash, chunk count or total size does not match, or a limit is exceeded.
     pub fn verify(&self, bytes: &[u8]) -> Result<Vec<Chunk>, ManifestError> {
-        let fields = fields(A_PAGE, PAGE, self.hash, bytes)?;
+        let fields = verify_header(PAGE_LABEL, PAGE, self.hash, bytes)?;
         let (entries, rest) = fields.as_chunks::<CHUNK_BYTES>();
         if !rest.is_empty() || u32::try_from(entries.len()) != Ok(self.chunks) {
-            return Err(ManifestError::Length { what: A_PAGE, len: bytes.len() });
+            return Err(ManifestError::Length { what: PAGE_LABEL, len: bytes.len() });
         }
         let chunks: Vec<_> = entries.iter().map(Chunk::read).collect();
         chunks.iter().try_for_each(Chunk::check)?;
-        check_sum(A_PAGE, self.size_bytes, size(&chunks))?;
+        check_sum(PAGE_LABEL, self.size_bytes, size(&chunks))?;
         Ok(chunks)
     }
 }
@@ -239,7 +239,12 @@ fn check_sum(what: &'static str, said: u64, found: u64) -> Result<(), ManifestEr
 }
 
 /// Verifies the size, hash and header of a root or page, and returns the bytes after the format and level.
-fn fields<'a>(what: &'static str, level: u8, hash: [u8; 32], bytes: &'a [u8]) -> Result<&'a [u8], ManifestError> {
+fn verify_header<'a>(
+    what: &'static str,
+    level: u8,
+    hash: [u8; 32],
+    bytes: &'a [u8],
+) -> Result<&'a [u8], ManifestError> {
     if bytes.len() > MAX_LEVEL_BYTES {
         return Err(ManifestError::TooLong { what, len: bytes.len() });
     }
@@ -272,7 +277,7 @@ mod tests {
     }
 
     /// Returns the error from decoding `bytes` as a root whose hash matches.
-    fn verdict(bytes: &[u8]) -> ManifestError {
+    fn root_error(bytes: &[u8]) -> ManifestError {
         Root::verify(Root::name(bytes), bytes).unwrap_err()
     }
 
@@ -343,16 +348,16 @@ mod tests {
     fn malformed_manifests_report_specific_errors() {
         let (page, page_ref) = encode_page(&[chunk(9)]).unwrap();
         let root = root_of(vec![page_ref]).encode().unwrap();
-        assert_eq!(verdict(&page), ManifestError::Level { what: "manifest root", level: 0 });
+        assert_eq!(root_error(&page), ManifestError::Level { what: "manifest root", level: 0 });
         let below = PageRef { hash: *blake3::hash(&root).as_bytes(), ..page_ref };
         assert_eq!(below.verify(&root), Err(ManifestError::Level { what: "manifest page", level: 1 }), "a third level");
         assert_eq!(
-            verdict(&[&root[..], &[0]].concat()),
+            root_error(&[&root[..], &[0]].concat()),
             ManifestError::Length { what: "manifest root", len: root.len() + 1 }
         );
-        assert_eq!(verdict(&[FORMAT]), ManifestError::Length { what: "manifest root", len: 1 });
-        assert_eq!(verdict(&[2, ROOT]), ManifestError::Format(2));
-        assert!(matches!(verdict(&vec![FORMAT; MAX_LEVEL_BYTES + 1]), ManifestError::TooLong { .. }));
+        assert_eq!(root_error(&[FORMAT]), ManifestError::Length { what: "manifest root", len: 1 });
+        assert_eq!(root_error(&[2, ROOT]), ManifestError::Format(2));
+        assert!(matches!(root_error(&vec![FORMAT; MAX_LEVEL_BYTES + 1]), ManifestError::TooLong { .. }));
         let more = PageRef { chunks: 2, size_bytes: 10, ..page_ref };
         assert_eq!(more.verify(&page), Err(ManifestError::Length { what: "manifest page", len: page.len() }));
         let less = PageRef { size_bytes: 8, ..page_ref };

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::ids::{FileId, PeerId, Version};
-use crate::wire::condition::{Condition, Standing};
+use crate::wire::condition::{ActiveCondition, Condition};
 use crate::wire::copy_view::{CopyState, CopyView};
 use crate::wire::event::{Entry, Event, PartState, PeerState};
 use crate::wire::fault::Fault;
@@ -17,7 +17,7 @@ use crate::wire::file_view::{FileView, Reach, Reached};
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
 
-pub use trails::Trail;
+pub use trails::PropagationTrace;
 
 /// The current state of peers, files and server components, built by applying events in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,21 +39,21 @@ pub struct Overview {
     /// down.
     pub away_since_ms: [Option<u64>; 2],
     /// Active health problems.
-    pub conditions: BTreeMap<Condition, Standing>,
+    pub conditions: BTreeMap<Condition, ActiveCondition>,
     /// Active injected faults, by number.
     #[serde(deserialize_with = "deserialize_faults")]
     pub faults: BTreeMap<u32, Fault>,
     /// Delivery counters since the server started.
-    pub ledger: Ledger,
+    pub ledger: DeliveryCounters,
     /// Propagation traces of the most recent file versions.
-    pub trails: Vec<Trail>,
+    pub trails: Vec<PropagationTrace>,
     /// The last [`LOG_LIMIT`] entries, oldest first.
     pub log: VecDeque<Entry>,
 }
 
 /// Delivery counters for file changes since the server started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Ledger {
+pub struct DeliveryCounters {
     /// Number of changes acknowledged to clients.
     pub acknowledged: u64,
     /// Number of acknowledged changes that a peer has stored durably.
@@ -66,7 +66,7 @@ pub struct Ledger {
 
 /// The files that a peer restored from disk at startup. Too large to send as an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct RestoredFiles {
     pub peer: PeerId,
     /// One `(file, version, deleted)` tuple per file.
     pub versions: Vec<(FileId, Version, bool)>,
@@ -102,7 +102,7 @@ impl Overview {
             away_since_ms: [None; 2],
             conditions: BTreeMap::new(),
             faults: BTreeMap::new(),
-            ledger: Ledger::default(),
+            ledger: DeliveryCounters::default(),
             trails: Vec::new(),
             log: VecDeque::new(),
         }
@@ -116,7 +116,7 @@ impl Overview {
         self.seq = entry.seq;
         self.count(&entry.event);
         self.apply_event(entry.at_ms, &entry.event);
-        self.note_away(entry.at_ms);
+        self.record_outages(entry.at_ms);
         if entry.event.is_hidden() {
             return;
         }
@@ -150,8 +150,8 @@ impl Overview {
         part.trails.retain(|trail| sees(&trail.file));
         // The subscriber gets no events for hidden files, so count only pending changes to visible ones.
         let waiting = part.files.values().map(|view| u64::from(view.undelivered())).sum();
-        part.ledger = Ledger { acknowledged: waiting, ..Ledger::default() };
-        part.conditions.values_mut().for_each(|standing| standing.detail = String::new());
+        part.ledger = DeliveryCounters { acknowledged: waiting, ..DeliveryCounters::default() };
+        part.conditions.values_mut().for_each(|active| active.detail = String::new());
         let log = self.log.iter().map(|entry| Entry { event: entry.event.seen(&sees), ..*entry });
         part.log = log.filter(|entry| !entry.event.is_hidden()).collect();
         part
@@ -160,9 +160,9 @@ impl Overview {
     /// Restores timestamps and traces from the overview held `before` a server restart, since the server does not
     /// resend them.
     pub fn recall(&mut self, before: Self) {
-        for (file, former) in &before.files {
+        for (file, previous) in &before.files {
             if let Some(view) = self.files.get_mut(file) {
-                view.recall(former);
+                view.restore_history(previous);
             }
         }
         if self.trails.is_empty() {
@@ -171,8 +171,8 @@ impl Overview {
     }
 
     /// Loads the files that a starting peer restored from disk.
-    pub fn load(&mut self, kept: Kept) {
-        let Kept { peer, versions, contents } = kept;
+    pub fn load(&mut self, kept: RestoredFiles) {
+        let RestoredFiles { peer, versions, contents } = kept;
         let holds = versions.iter().map(|(file, version, _)| (file.clone(), *version));
         if contents {
             self.load_contents(peer, holds);
@@ -180,7 +180,7 @@ impl Overview {
             self.load_catalogue(peer, holds);
         }
         for (file, version, deleted) in &versions {
-            self.note_change(file, *version, *deleted);
+            self.record_deletion(file, *version, *deleted);
         }
     }
 
@@ -196,18 +196,18 @@ impl Overview {
         self.forget_holdings(peer);
         for (before, file, version) in holds {
             let (since_ms, copy) = before.unwrap_or_default();
-            self.hold(peer, file.clone(), version, since_ms);
+            self.record_version(peer, file.clone(), version, since_ms);
             if let Some(copy) = copy {
-                self.copied(peer, &file, copy);
+                self.record_progress(peer, &file, copy);
             }
         }
-        self.forget_old_files();
+        self.evict_old_files();
     }
 
     /// Marks the file versions whose complete content `peer` had at startup.
     pub fn load_contents(&mut self, peer: PeerId, holds: impl IntoIterator<Item = (FileId, Version)>) {
         for (file, version) in holds {
-            self.copied(peer, &file, CopyView { version, state: CopyState::Whole, at_ms: None });
+            self.record_progress(peer, &file, CopyView { version, state: CopyState::Whole, at_ms: None });
         }
     }
 
@@ -291,20 +291,20 @@ impl Overview {
     fn count(&mut self, event: &Event) {
         let is_change = matches!(event, Event::FileStored { change, .. } if *change != ChangeKind::Shared);
         self.ledger.acknowledged += u64::from(is_change);
-        self.ledger.delivered += u64::from(self.is_delivery(event));
+        self.ledger.delivered += u64::from(self.record_delivery(event));
         self.ledger.repeated += u64::from(matches!(event, Event::UpdateReceived { fresh: false, .. }));
     }
 
     /// Returns whether the event is the first delivery of a change acknowledged since startup, and updates the pending
     /// counts.
-    fn is_delivery(&mut self, event: &Event) -> bool {
+    fn record_delivery(&mut self, event: &Event) -> bool {
         let Event::FileForwarded { file, version, .. } = event else { return false };
         let Some(view) = self.files.get_mut(file) else {
             let is_beyond = self.ledger.beyond > 0;
             self.ledger.beyond -= u64::from(is_beyond);
             return is_beyond;
         };
-        view.is_delivery(*version)
+        view.record_delivery(*version)
     }
 
     fn apply_event(&mut self, at_ms: u64, event: &Event) {
@@ -315,59 +315,60 @@ impl Overview {
                 });
             }
             Event::FilePublished { file, version, owner: _ } => {
-                self.step(file, *version, |view| view.published_ms = view.published_ms.or(Some(at_ms)));
+                self.record_stage(file, *version, |view| view.published_ms = view.published_ms.or(Some(at_ms)));
             }
             Event::FileForwarded { file, version, entry, owner: _ } => {
-                self.step(file, *version, |view| view.forwarded_ms = view.forwarded_ms.or(Some(at_ms)));
+                self.record_stage(file, *version, |view| view.forwarded_ms = view.forwarded_ms.or(Some(at_ms)));
                 if let Some(peer) = self.peers.iter().find(|(_, view)| view.addr == *entry).map(|(peer, _)| *peer) {
-                    self.note_trail(file, *version, peer, None);
+                    self.record_hop(file, *version, peer, None);
                 }
             }
             Event::UpdateReceived { peer, from, file, version, fresh: true, .. } => {
-                self.note_trail(file, *version, *peer, Some(*from));
+                self.record_hop(file, *version, *peer, Some(*from));
             }
             Event::UpdateApplied { peer, file, version, deleted, files, owner: _ } => {
-                self.hold(*peer, file.clone(), *version, Some(at_ms));
-                self.note_change(file, *version, *deleted);
-                self.note_files(peer, *files);
-                self.note_reached(file, at_ms);
-                self.forget_old_files();
+                self.record_version(*peer, file.clone(), *version, Some(at_ms));
+                self.record_deletion(file, *version, *deleted);
+                self.set_file_count(peer, *files);
+                self.record_fully_propagated(file, at_ms);
+                self.evict_old_files();
             }
             Event::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner: _ } => {
                 let (held_bytes, bytes_per_second, from) = (*held_bytes, *bytes_per_second, from.clone());
                 let state = CopyState::Coming { held_bytes, bytes_per_second, from };
-                self.copied(*peer, file, CopyView { version: *version, state, at_ms: Some(at_ms) });
+                self.record_progress(*peer, file, CopyView { version: *version, state, at_ms: Some(at_ms) });
             }
             Event::ContentHeld { peer, file, version, took_ms, owner: _ } => {
-                self.copied(*peer, file, CopyView { version: *version, state: CopyState::Whole, at_ms: Some(at_ms) });
-                self.note_held(file, at_ms, took_ms.is_some());
+                let state = CopyState::Whole;
+                self.record_progress(*peer, file, CopyView { version: *version, state, at_ms: Some(at_ms) });
+                self.record_fully_replicated(file, at_ms, took_ms.is_some());
             }
             Event::ContentWaits { peer, file, version, reason, owner: _ } => {
                 let state = CopyState::Waits { reason: reason.clone() };
-                self.copied(*peer, file, CopyView { version: *version, state, at_ms: Some(at_ms) });
+                self.record_progress(*peer, file, CopyView { version: *version, state, at_ms: Some(at_ms) });
             }
             Event::OriginStarted { peer, addr } => self.origin_started(*peer, *addr),
             Event::PeerStarted { peer, addr, files } => self.started(*peer, *addr, *files),
             Event::PeerStopped { peer, state } => self.stopped(*peer, *state),
             Event::PeerForgotten { peer } => self.forgotten(*peer),
-            Event::PeerTold { peer, addr, files, neighbours } => self.told(*peer, *addr, Some(*files), neighbours),
+            Event::PeerTold { peer, addr, files, neighbours } => self.reported(*peer, *addr, Some(*files), neighbours),
             Event::SameIdentity { peer, addr: _, stands_by: true } => self.stopped(*peer, PeerState::StandsBy),
-            Event::PeerBack { peer } => self.is_back(*peer),
+            Event::PeerBack { peer } => self.resumed(*peer),
             Event::LinkUp { peer, neighbour, addr } => self.linked(*peer, *neighbour, *addr),
             Event::LinkDown { peer, neighbour, reason: _ } => self.unlinked(*peer, *neighbour),
             Event::Broker { state } => self.broker = Some(state.clone()),
             Event::Bridge { state } => self.bridge = Some(state.clone()),
             Event::ConditionRaised { condition, detail } => {
-                let standing = self.conditions.entry(*condition);
-                let standing = standing.or_insert_with(|| Standing { since_ms: at_ms, detail: String::new() });
-                standing.detail.clone_from(detail);
+                let active = self.conditions.entry(*condition);
+                let active = active.or_insert_with(|| ActiveCondition { since_ms: at_ms, detail: String::new() });
+                active.detail.clone_from(detail);
             }
             Event::ConditionCleared { condition } => drop(self.conditions.remove(condition)),
             Event::FaultMade { number, fault } => self.set_fault(*number, Some(fault)),
             Event::FaultHealed { number } => self.set_fault(*number, None),
             // A sharing change does not create a new version.
             Event::FileStored { file, .. } => drop(self.files.get_mut(file).map(|view| view.touched_seq = self.seq)),
-            Event::Hidden { peer: Some(peer), files: Some(files) } => self.note_files(peer, *files),
+            Event::Hidden { peer: Some(peer), files: Some(files) } => self.set_file_count(peer, *files),
             Event::Hidden { .. }
             | Event::DeadLettered { .. }
             | Event::UpdateReceived { fresh: false, .. }
@@ -379,10 +380,10 @@ impl Overview {
         }
     }
 
-    fn note_away(&mut self, at_ms: u64) {
+    fn record_outages(&mut self, at_ms: u64) {
         for (part, since_ms) in [&self.broker, &self.bridge].into_iter().zip(&mut self.away_since_ms) {
-            let is_away = matches!(part, Some(PartState::Down { .. }));
-            *since_ms = is_away.then(|| since_ms.unwrap_or(at_ms));
+            let is_down = matches!(part, Some(PartState::Down { .. }));
+            *since_ms = is_down.then(|| since_ms.unwrap_or(at_ms));
         }
     }
 
@@ -391,51 +392,51 @@ impl Overview {
         if let Some(view) = self.files.get_mut(file).filter(|view| view.version > version) {
             view.earlier = view.earlier.saturating_add(1);
         }
-        self.step(file, version, mark);
+        self.record_stage(file, version, mark);
     }
 
     /// Records a delivery stage of a version, unless a newer version exists. Components report independently, so stages
     /// may arrive out of order.
-    fn step(&mut self, file: &FileId, version: Version, mark: impl FnOnce(&mut FileView)) {
+    fn record_stage(&mut self, file: &FileId, version: Version, mark: impl FnOnce(&mut FileView)) {
         let seq = self.seq;
         let view = self.files.entry(file.clone()).or_insert_with(|| FileView::new(version));
         if version >= view.version {
             view.advance(version, seq);
             mark(view);
         }
-        self.forget_old_files();
+        self.evict_old_files();
     }
 
-    fn hold(&mut self, peer: PeerId, file: FileId, version: Version, since_ms: Option<u64>) {
+    fn record_version(&mut self, peer: PeerId, file: FileId, version: Version, since_ms: Option<u64>) {
         let seq = self.seq;
         let view = self.files.entry(file).or_insert_with(|| FileView::new(version));
         view.advance(version, seq);
-        view.hold(peer, version, since_ms);
+        view.record_version(peer, version, since_ms);
     }
 
-    fn note_files(&mut self, peer: &PeerId, files: u32) {
+    fn set_file_count(&mut self, peer: &PeerId, files: u32) {
         if let Some(peer) = self.peers.get_mut(peer) {
             peer.files = Some(files);
         }
     }
 
     /// Marks a version as a deletion. This is the only change kind that can be derived from peer events.
-    fn note_change(&mut self, file: &FileId, version: Version, deleted: bool) {
+    fn record_deletion(&mut self, file: &FileId, version: Version, deleted: bool) {
         if let Some(view) = self.files.get_mut(file).filter(|view| deleted && view.version == version) {
             view.change = Some(ChangeKind::Deleted);
         }
     }
 
     /// Records the download progress of `peer`. Untracked files are ignored.
-    fn copied(&mut self, peer: PeerId, file: &FileId, copy: CopyView) {
+    fn record_progress(&mut self, peer: PeerId, file: &FileId, copy: CopyView) {
         if let Some(view) = self.files.get_mut(file) {
-            view.copy(peer, copy);
+            view.record_progress(peer, copy);
         }
     }
 
     /// Records when all running peers first have the latest version's content. A copy that was not `fetched` sets no
     /// time if the version predates the server's start.
-    fn note_held(&mut self, file: &FileId, at_ms: u64, fetched: bool) {
+    fn record_fully_replicated(&mut self, file: &FileId, at_ms: u64, fetched: bool) {
         let Some(view) = self.files.get_mut(file).filter(|view| fetched || view.stored_ms.is_some()) else { return };
         if view.held.is_some() || self.up == 0 || view.copies.len() < usize::try_from(self.up).unwrap_or(usize::MAX) {
             return;
@@ -448,7 +449,7 @@ impl Overview {
 
     /// Records when all running peers first have the latest version's metadata. Scans the peers only once enough of
     /// them have it.
-    fn note_reached(&mut self, file: &FileId, at_ms: u64) {
+    fn record_fully_propagated(&mut self, file: &FileId, at_ms: u64) {
         let Some(view) = self.files.get_mut(file) else { return };
         if view.reached.is_some() || self.up == 0 || view.current < self.up {
             return;
@@ -461,12 +462,12 @@ impl Overview {
 
     fn forget_holdings(&mut self, peer: PeerId) {
         for view in self.files.values_mut() {
-            view.forget(&peer);
+            view.remove_peer(&peer);
         }
     }
 
     /// Evicts the least recently touched files once the limit is exceeded by 10%, which amortizes the scan.
-    fn forget_old_files(&mut self) {
+    fn evict_old_files(&mut self) {
         let limit = usize::try_from(self.file_limit).unwrap_or(usize::MAX);
         if self.files.len() > limit.saturating_add(limit / 10) {
             let mut is_recent = most_recent(&self.files, self.file_limit);
@@ -495,6 +496,10 @@ fn most_recent(files: &BTreeMap<FileId, FileView>, limit: u32) -> impl FnMut(&Fi
         is_tie || view.touched_seq > oldest
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{DeliveryCounters as Ledger, RestoredFiles as Kept};
 
 #[cfg(test)]
 mod tests {
@@ -705,7 +710,7 @@ mod tests {
         let (mut overview, [old, new]): (_, [FileId; 2]) =
             (Overview::new(10, true), ["old", "new"].map(|name| name.parse().unwrap()));
         let versions = vec![(old.clone(), Version(2), true), (new.clone(), Version(1), false)];
-        overview.load(Kept { peer: peer(1), versions, contents: false });
+        overview.load(RestoredFiles { peer: peer(1), versions, contents: false });
         assert_eq!((overview.files[&old].change, overview.files[&new].change), (Some(ChangeKind::Deleted), None));
         let (file, version, owner) = (new.clone(), Version(2), None);
         feed(
@@ -732,9 +737,9 @@ mod tests {
         let neighbours = [peer(1)].into();
         feed(&mut overview, [Event::PeerTold { peer: peer(9), addr: addr(9), files: 3, neighbours }]);
         let (from, file, version) = (peer(9), "f".parse().unwrap(), Version(1));
-        let heard =
+        let received =
             Event::UpdateReceived { peer: peer(1), from, file, version, hops: Some(1), fresh: true, owner: None };
-        feed(&mut overview, [heard]);
+        feed(&mut overview, [received]);
         assert_eq!(overview.trails.len(), 1);
         let (condition, detail) = (Condition::DiskFull, "full".to_owned());
         feed(&mut overview, [Event::ConditionRaised { condition, detail }]);
@@ -744,11 +749,11 @@ mod tests {
         let file: FileId = "f".parse().unwrap();
         let downloading = CopyState::Coming { held_bytes: 1, bytes_per_second: 2, from: [peer(9)].into() };
         for (n, state) in (1..).zip([CopyState::Whole, downloading, CopyState::Waits { reason: "full".to_owned() }]) {
-            overview.copied(peer(n), &file, CopyView { version, state, at_ms: None });
+            overview.record_progress(peer(n), &file, CopyView { version, state, at_ms: None });
         }
         let frames = vec![
             StreamFrame::snapshot(overview),
-            StreamFrame::Kept(Kept { peer: peer(1), versions: vec![(file, version, false)], contents: true }),
+            StreamFrame::Kept(RestoredFiles { peer: peer(1), versions: vec![(file, version, false)], contents: true }),
             StreamFrame::Heartbeat { at_ms: 1, seq: 2, outbox: Some(OutboxView::default()) },
         ];
         let json = serde_json::to_value(&frames).unwrap();

@@ -25,7 +25,7 @@ pub struct PeerView {
 
 impl PeerView {
     /// Creates the view of a remote peer of which only the address is known.
-    pub(super) fn elsewhere(addr: SocketAddr, slot: u32) -> Self {
+    pub(super) fn remote(addr: SocketAddr, slot: u32) -> Self {
         Self { addr, state: PeerState::Unknown, files: None, neighbours: BTreeSet::new(), slot }
     }
 }

@@ -8,18 +8,18 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::event::Entry;
-use crate::wire::overview::{Kept, Overview};
+use crate::wire::overview::{Overview, RestoredFiles};
 
 /// The stream format version. The dashboard reloads if the server's version differs from its own.
 pub const VERSION: u32 = 8;
 /// Interval between server heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Time without a frame after which a subscriber considers the connection lost: three heartbeat intervals.
-pub const SILENCE: Duration = Duration::from_secs(6);
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A position in the event stream, from which a subscriber can resume after reconnecting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct StreamPosition {
     /// When the server started this stream, in milliseconds since the Unix epoch.
     pub began_ms: u64,
     /// Sequence number of the last entry received.
@@ -46,7 +46,7 @@ pub enum StreamFrame {
     Batch { entries: Vec<Entry> },
     /// The files that a starting peer restored from disk. Appears only in recordings; live subscribers get a snapshot
     /// instead.
-    Kept(Kept),
+    Kept(RestoredFiles),
     /// A keepalive, sent every [`HEARTBEAT`] and whenever the outbox counts change.
     Heartbeat {
         /// Current server time, in milliseconds since the Unix epoch.
@@ -73,3 +73,7 @@ impl StreamFrame {
         Self::Snapshot { format: VERSION, began_ms: 0, missed: 0, overview: Box::new(overview) }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{HEARTBEAT_TIMEOUT as SILENCE, StreamPosition as Place};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use shared::sim::report::Report;
-use shared::sim::scenario::{Name, Scenario};
+use shared::sim::scenario::{Scenario, ScenarioName};
 use shared::sim::world::World;
 
 use crate::seeds::seeds;
@@ -12,9 +12,9 @@ use crate::seeds::seeds;
 /// Time allowed for convergence: the longest interval between probes outside the active view, plus a margin.
 const LIMIT: Duration = Duration::from_mins(5);
 /// Number of seeds for the chaos scenario.
-const CHAOS: u64 = 1000;
+const CHAOS_SEEDS: u64 = 1000;
 /// Number of seeds for each single-fault scenario.
-const EACH: u64 = 40;
+const SCENARIO_SEEDS: u64 = 40;
 
 /// Runs one seed; `test` is the name of the test that replays it.
 fn check(test: &str, scenario: Scenario) -> (Duration, Report) {
@@ -35,12 +35,12 @@ fn peers(seed: u64) -> usize {
 
 /// Runs a scenario over many seeds and checks that every update arrives. Under churn, an update may be lost with its
 /// only holder.
-fn check_named(test: &str, name: Name) {
+fn check_named(test: &str, name: ScenarioName) {
     let mut longest = Duration::ZERO;
-    for seed in seeds(EACH) {
+    for seed in seeds(SCENARIO_SEEDS) {
         let (after, report) = check(test, Scenario::named(name, peers(seed), seed));
         assert!(
-            report.unreachable == 0 || name == Name::Churn,
+            report.unreachable == 0 || name == ScenarioName::Churn,
             "seed {seed}: {} deliveries lost; replay with GRAPEVINE_SEED={seed} cargo test -p shared {test}",
             report.unreachable
         );
@@ -51,28 +51,28 @@ fn check_named(test: &str, name: Name) {
 
 #[test]
 fn convergence_after_chaos() {
-    let longest = seeds(CHAOS).map(|seed| check("after_chaos", Scenario::chaos(seed)).0).max();
+    let longest = seeds(CHAOS_SEEDS).map(|seed| check("after_chaos", Scenario::chaos(seed)).0).max();
     println!("chaos: the slowest run converged {longest:?} after its faults ended");
 }
 
 #[test]
 fn convergence_after_churn() {
-    check_named("after_churn", Name::Churn);
+    check_named("after_churn", ScenarioName::Churn);
 }
 
 #[test]
 fn convergence_after_a_partition() {
-    check_named("after_a_partition", Name::Partition);
+    check_named("after_a_partition", ScenarioName::Partition);
 }
 
 #[test]
 fn convergence_after_losses() {
-    check_named("after_losses", Name::Loss);
+    check_named("after_losses", ScenarioName::Loss);
 }
 
 #[test]
 fn convergence_after_deaths() {
     for percent in [30, 50, 80] {
-        check_named("after_deaths", Name::Kill(percent));
+        check_named("after_deaths", ScenarioName::Kill(percent));
     }
 }

@@ -31,19 +31,19 @@ fn inputs(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the variable only controls regenerating the corpus")]
-fn renews() -> bool {
+fn should_regenerate() -> bool {
     std::env::var("GRAPEVINE_RENEW").is_ok()
 }
 
 /// Asserts that a corpus file equals `input`, rewriting it first if `GRAPEVINE_RENEW` is set.
 fn check(target: &str, name: &str, input: &[u8]) {
     let path = folder(target).join(name);
-    if renews() {
+    if should_regenerate() {
         fs::create_dir_all(folder(target)).unwrap();
         fs::write(&path, input).unwrap();
     }
-    let there = fs::read(&path).unwrap_or_default();
-    assert!(there == input, "{} is stale; run GRAPEVINE_RENEW=1 cargo test -p shared corpus", path.display());
+    let stored = fs::read(&path).unwrap_or_default();
+    assert!(stored == input, "{} is stale; run GRAPEVINE_RENEW=1 cargo test -p shared corpus", path.display());
 }
 
 /// Builds a script for the `node` fuzz target: two peers join, both send `frames`, and time advances.
@@ -164,8 +164,8 @@ fn corpus_broker_messages_round_trip() {
 #[test]
 fn corpus_has_valid_and_invalid_manifests() {
     let chunk = |number| Chunk { hash: ChunkHash([number; 32]), len_bytes: 65_536 };
-    let (page, says) = encode_page(&[chunk(1), chunk(2)]).unwrap();
-    let root = Root { size_bytes: 131_072, content: ContentHash([3; 32]), pages: vec![says] }.encode().unwrap();
+    let (page, page_ref) = encode_page(&[chunk(1), chunk(2)]).unwrap();
+    let root = Root { size_bytes: 131_072, content: ContentHash([3; 32]), pages: vec![page_ref] }.encode().unwrap();
     for (name, bytes) in [
         ("one-page", [&root[..], &page[..]].concat()),
         ("a-third-level", [&root[..], &root[..]].concat()),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use shared::content::io::{Fault, Lack, State};
+use shared::content::io::{NoSourceReason, SourceFault, State};
 use shared::ids::ManifestHash;
 use shared::rng::Rng;
 use shared::time::Instant;
@@ -17,12 +17,12 @@ mod content;
 mod net;
 
 use content::{Content, random_chunks};
-use net::{Net, Vice};
+use net::{Misbehaviour, Net};
 
 /// Number of seeds per randomized test.
 const SEEDS: u64 = 1000;
 /// Typical upload bandwidth in bytes per second.
-const UP: u64 = 100_000_000;
+const UPLOAD_RATE: u64 = 100_000_000;
 const LATENCY: Duration = Duration::from_millis(1);
 
 fn at(ms: u64) -> Instant {
@@ -46,15 +46,15 @@ fn check(test: &str, run: impl Fn(u64)) {
 }
 
 /// Picks a random misbehaviour, or none.
-fn vice(rng: &mut Rng) -> Vice {
+fn random_misbehaviour(rng: &mut Rng) -> Misbehaviour {
     let moment = at(rng.below(3000));
     match rng.below(8) {
-        0 => Vice::Lies { one_of: 1 + rng.below(50) },
-        1 => Vice::Silent { from: moment },
-        2 => Vice::Vanishes { at: moment },
-        3 => Vice::Full { until: moment },
-        4 => Vice::GivesUp { at: moment },
-        _ => Vice::None,
+        0 => Misbehaviour::Corrupts { one_of: 1 + rng.below(50) },
+        1 => Misbehaviour::Silent { from: moment },
+        2 => Misbehaviour::Vanishes { at: moment },
+        3 => Misbehaviour::Busy { until: moment },
+        4 => Misbehaviour::Discards { at: moment },
+        _ => Misbehaviour::None,
     }
 }
 
@@ -64,15 +64,15 @@ fn chaos(seed: u64) {
     let count = usize::try_from(3 + rng.below(6)).unwrap();
     let up = 1_000_000 << rng.below(8);
     let mut net = Net::new(seed, count, up, Duration::from_micros(100 + rng.below(50_000)));
-    net.finds = true;
+    net.discovery = true;
     let origin = count - 1;
     let content = Content::random(seed, 1 + u32::try_from(rng.below(200)).unwrap());
     let spare = Content::new(content.chunks.clone());
     let name = net.publish(origin, content);
     for node in 0..origin {
-        let vice = vice(&mut rng);
-        net.give_vice(node, vice);
-        net.nodes[node].up = up / (1 + rng.below(20));
+        let misbehaviour = random_misbehaviour(&mut rng);
+        net.set_misbehaviour(node, misbehaviour);
+        net.nodes[node].upload_rate = up / (1 + rng.below(20));
     }
     // Sometimes add a second seed.
     if rng.chance(1, 2) {
@@ -82,7 +82,7 @@ fn chaos(seed: u64) {
         let (a, b) = (rng.pick(0..count).unwrap(), rng.pick(0..count).unwrap());
         net.connect(a, b);
     }
-    let honest: Vec<_> = (0..origin).filter(|node| net.nodes[*node].vice == Vice::None).collect();
+    let honest: Vec<_> = (0..origin).filter(|node| net.nodes[*node].misbehaviour == Misbehaviour::None).collect();
     for node in 0..origin {
         if net.nodes[node].holds.is_empty() {
             net.want(node, name);
@@ -101,13 +101,16 @@ fn fetch_completes_with_one_honest_source() {
 
 /// Checks that when the only source disappears or discards the blob, all downloaders either finish or report
 /// `NoSource`.
-fn orphans(seed: u64) {
+fn origin_loss(seed: u64) {
     let mut rng = Rng::from_seed(seed);
     let count = usize::try_from(2 + rng.below(5)).unwrap();
     let mut net = Net::new(seed, count, 1 << 20, LATENCY);
     let name = net.publish(0, Content::random(seed, 100));
     let end = at(rng.below(20_000));
-    net.give_vice(0, if rng.chance(1, 2) { Vice::Vanishes { at: end } } else { Vice::GivesUp { at: end } });
+    net.set_misbehaviour(
+        0,
+        if rng.chance(1, 2) { Misbehaviour::Vanishes { at: end } } else { Misbehaviour::Discards { at: end } },
+    );
     net.connect_all();
     (1..count).for_each(|node| net.want(node, name));
     net.run_until(Duration::from_mins(5), |_| false);
@@ -122,7 +125,7 @@ fn orphans(seed: u64) {
 
 #[test]
 fn fetch_reports_no_source_after_origin_loss() {
-    check("after_origin_loss", orphans);
+    check("after_origin_loss", origin_loss);
 }
 
 /// Replaces versions mid-download and checks that the last one arrives without refetching shared chunks.
@@ -151,7 +154,7 @@ fn versions(seed: u64) {
     let ever: BTreeSet<_> = chunks.map(|chunk| (chunk.hash, chunk.len_bytes)).collect();
     let ever: u64 = ever.iter().map(|(_, len)| u64::from(*len)).sum();
     for node in 0..3 {
-        let got = net.nodes[node].got;
+        let got = net.nodes[node].received;
         // Allow for data already in flight when a request was cancelled.
         assert!(got <= ever + (12 << 20), "seed {seed}: {got} of {ever}");
     }
@@ -165,25 +168,25 @@ fn fetch_reuses_chunks_across_versions() {
 #[test]
 fn origin_uploads_about_one_copy() {
     for (seed, chunks, limit) in [(1, 1000, 150), (2, 8000, 125), (3, 200, 150)] {
-        let mut net = Net::new(seed, 9, UP, LATENCY);
+        let mut net = Net::new(seed, 9, UPLOAD_RATE, LATENCY);
         let name = net.publish(0, Content::random(seed, chunks));
         net.connect_all();
         (1..9).for_each(|node| net.want(node, name));
         assert!(net.run_until(Duration::from_mins(5), |net| all_done(net, 1..9, name)));
         let size = net.contents[&name].size_bytes;
-        let (copies, ideal) = (percent(net.nodes[0].sent, size), Duration::from_micros(size * 1_000_000 / UP));
+        let (copies, ideal) = (percent(net.nodes[0].sent, size), Duration::from_micros(size * 1_000_000 / UPLOAD_RATE));
         println!("{chunks} chunks: {copies} % of it sent by the source, {:?} (sent once: {ideal:?})", net.now);
         assert!(copies <= limit, "{copies} %");
         assert!(net.now - Instant::START < ideal * 2, "{:?}", net.now);
         for node in 1..9 {
-            assert!(percent(net.nodes[node].got, size) <= 101);
+            assert!(percent(net.nodes[node].received, size) <= 101);
         }
     }
 }
 
 #[test]
 fn origin_uploads_at_most_two_copies_in_sparse_overlay() {
-    let mut net = Net::new(5, 16, UP, LATENCY);
+    let mut net = Net::new(5, 16, UPLOAD_RATE, LATENCY);
     let name = net.publish(0, Content::random(5, 2000));
     for node in 0..16 {
         for step in [1, 3, 7] {
@@ -200,13 +203,13 @@ fn origin_uploads_at_most_two_copies_in_sparse_overlay() {
 
 #[test]
 fn blob_streams_through_a_chain() {
-    let mut net = Net::new(6, 5, UP, LATENCY);
+    let mut net = Net::new(6, 5, UPLOAD_RATE, LATENCY);
     let name = net.publish(0, Content::random(6, 2000));
     (0..4).for_each(|node| net.connect(node, node + 1));
     (1..5).for_each(|node| net.want(node, name));
     assert!(net.run_until(Duration::from_mins(5), |net| all_done(net, 1..5, name)));
     let when = |node: usize| net.nodes[node].states[&name].1;
-    let ideal = Duration::from_micros(net.contents[&name].size_bytes * 1_000_000 / UP);
+    let ideal = Duration::from_micros(net.contents[&name].size_bytes * 1_000_000 / UPLOAD_RATE);
     println!("chain: first {:?}, last {:?}, ideal {ideal:?}", when(1), when(4));
     assert!(
         when(4) - when(1) <= Duration::from_millis(150),
@@ -219,7 +222,7 @@ fn blob_streams_through_a_chain() {
 
 #[test]
 fn late_peer_downloads_from_all_sources() {
-    let mut net = Net::new(7, 6, UP / 5, LATENCY);
+    let mut net = Net::new(7, 6, UPLOAD_RATE / 5, LATENCY);
     let content = Content::random(7, 1000);
     let others: Vec<_> = (0..4).map(|_| Content::new(content.chunks.clone())).collect();
     let name = net.publish(0, content);
@@ -229,32 +232,32 @@ fn late_peer_downloads_from_all_sources() {
     net.connect_all();
     net.want(5, name);
     assert!(net.run_until(Duration::from_mins(5), |net| net.is_done(5, name)));
-    let ideal = Duration::from_micros(net.contents[&name].size_bytes * 1_000_000 / UP);
+    let ideal = Duration::from_micros(net.contents[&name].size_bytes * 1_000_000 / UPLOAD_RATE);
     assert!(net.now - Instant::START < ideal * 5 / 4, "{:?} instead of {ideal:?}", net.now);
 }
 
 #[test]
 fn corrupt_source_is_banned_temporarily() {
-    let mut net = Net::new(8, 3, UP, LATENCY);
-    net.finds = true;
+    let mut net = Net::new(8, 3, UPLOAD_RATE, LATENCY);
+    net.discovery = true;
     let content = Content::random(8, 500);
     let copy = Content::new(content.chunks.clone());
     let name = net.publish(0, content);
     net.publish(1, copy);
-    net.give_vice(1, Vice::Lies { one_of: 1 });
+    net.set_misbehaviour(1, Misbehaviour::Corrupts { one_of: 1 });
     net.connect_all();
     net.want(2, name);
     assert!(net.run_until(Duration::from_mins(1), |net| net.is_done(2, name)));
     let liar = net.nodes[1].peer;
-    assert_eq!(net.nodes[2].left, [(liar, Fault::Lied)]);
+    assert_eq!(net.nodes[2].disconnected, [(liar, SourceFault::Lied)]);
     // The peer reconnects with its disk repaired.
     net.connect(1, 2);
-    net.give_vice(1, Vice::None);
+    net.set_misbehaviour(1, Misbehaviour::None);
     let other = net.publish(1, Content::random(9, 50));
     net.want(2, other);
     assert!(!net.run_until(Duration::from_secs(1), |net| net.is_done(2, other)), "the ban should still apply");
     assert!(net.run_until(Duration::from_mins(1), |net| net.is_done(2, other)));
-    assert_eq!(net.nodes[2].left, [(liar, Fault::Lied)]);
+    assert_eq!(net.nodes[2].disconnected, [(liar, SourceFault::Lied)]);
 }
 
 #[test]
@@ -264,11 +267,11 @@ fn silent_source_is_replaced_after_two_seconds() {
     let copy = Content::new(content.chunks.clone());
     let name = net.publish(0, content);
     net.publish(1, copy);
-    net.give_vice(1, Vice::Silent { from: at(1000) });
+    net.set_misbehaviour(1, Misbehaviour::Silent { from: at(1000) });
     net.connect_all();
     net.want(2, name);
-    assert!(net.run_until(Duration::from_mins(1), |net| !net.nodes[2].left.is_empty()));
-    assert_eq!(net.nodes[2].left, [(net.nodes[1].peer, Fault::Silent)]);
+    assert!(net.run_until(Duration::from_mins(1), |net| !net.nodes[2].disconnected.is_empty()));
+    assert_eq!(net.nodes[2].disconnected, [(net.nodes[1].peer, SourceFault::Silent)]);
     assert!((at(3000)..at(3200)).contains(&net.now), "{:?}", net.now);
     assert!(net.run_until(Duration::from_mins(1), |net| net.is_done(2, name)));
 }
@@ -280,7 +283,7 @@ fn slow_source_is_used_only_as_last_resort() {
     let copy = Content::new(content.chunks.clone());
     let name = net.publish(0, content);
     net.publish(1, copy);
-    net.nodes[1].up = 100_000;
+    net.nodes[1].upload_rate = 100_000;
     net.connect_all();
     net.want(2, name);
     assert!(net.run_until(Duration::from_mins(1), |net| net.is_done(2, name)));
@@ -300,7 +303,7 @@ fn slow_source_does_not_stall_download() {
         let copy = Content::new(content.chunks.clone());
         let name = net.publish(0, content);
         net.publish(1, copy);
-        net.nodes[1].up = up;
+        net.nodes[1].upload_rate = up;
         net.connect_all();
         net.want(2, name);
         assert!(net.run_until(Duration::from_mins(10), |net| net.is_done(2, name)));
@@ -331,7 +334,7 @@ fn small_blobs_go_first_without_starving_large_ones() {
 
 #[test]
 fn many_small_blobs_take_few_round_trips() {
-    let mut net = Net::new(13, 2, UP, Duration::from_millis(10));
+    let mut net = Net::new(13, 2, UPLOAD_RATE, Duration::from_millis(10));
     net.connect_all();
     let names: Vec<_> = (0..500).map(|number| net.publish(0, Content::random(1000 + number, 1))).collect();
     for name in &names {
@@ -343,50 +346,50 @@ fn many_small_blobs_take_few_round_trips() {
 
 #[test]
 fn transfer_pauses_and_resumes_with_free_space() {
-    let mut net = Net::new(14, 2, UP, LATENCY);
+    let mut net = Net::new(14, 2, UPLOAD_RATE, LATENCY);
     net.connect_all();
     let (large, small) = (net.publish(0, Content::random(14, 500)), net.publish(0, Content::random(15, 50)));
-    net.room(1, 10 << 20);
+    net.set_free_space(1, 10 << 20);
     net.want(1, large);
     net.want(1, small);
     assert!(net.run_until(Duration::from_secs(5), |net| net.is_done(1, small)));
     assert_eq!(net.state(1, large), Some(&State::NoRoom));
-    net.room(1, 1 << 30);
+    net.set_free_space(1, 1 << 30);
     net.run_until(Duration::from_millis(100), |_| false);
     assert_eq!(net.state(1, large), Some(&State::Fetching));
-    net.room(1, 1 << 20);
+    net.set_free_space(1, 1 << 20);
     assert_eq!(net.state(1, large), Some(&State::NoRoom), "a full disk should pause the transfer");
-    net.room(1, 1 << 30);
+    net.set_free_space(1, 1 << 30);
     assert!(net.run_until(Duration::from_secs(5), |net| net.is_done(1, large)));
 }
 
 #[test]
 fn received_chunks_reduce_free_space() {
-    let mut net = Net::new(16, 2, UP, LATENCY);
+    let mut net = Net::new(16, 2, UPLOAD_RATE, LATENCY);
     net.connect_all();
     let names: Vec<_> = (0..20).map(|seed| net.publish(0, Content::random(seed, 20))).collect();
-    let room_bytes = 5 * net.contents[&names[0]].size_bytes;
-    net.room(1, room_bytes);
+    let free_bytes = 5 * net.contents[&names[0]].size_bytes;
+    net.set_free_space(1, free_bytes);
     for name in &names {
         net.want(1, *name);
     }
     net.run_until(Duration::from_secs(10), |_| false);
     let done = names.iter().filter(|name| net.is_done(1, **name)).map(|name| net.contents[name].size_bytes);
     let done_bytes: u64 = done.sum();
-    assert!(done_bytes > room_bytes / 2 && done_bytes <= room_bytes, "{done_bytes} of {room_bytes}");
+    assert!(done_bytes > free_bytes / 2 && done_bytes <= free_bytes, "{done_bytes} of {free_bytes}");
 }
 
 #[test]
 fn no_source_reasons_are_distinguished() {
-    let mut net = Net::new(16, 3, UP, LATENCY);
+    let mut net = Net::new(16, 3, UPLOAD_RATE, LATENCY);
     let name = net.publish(0, Content::random(16, 100));
     net.want(1, name);
-    assert_eq!(net.state(1, name), Some(&State::NoSource(Lack::Nobody)));
+    assert_eq!(net.state(1, name), Some(&State::NoSource(NoSourceReason::Nobody)));
     net.connect(1, 2);
     net.run_until(Duration::from_secs(5), |_| false);
-    assert_eq!(net.state(1, name), Some(&State::NoSource(Lack::Incomplete)));
-    net.give_vice(0, Vice::GivesUp { at: net.now + Duration::from_millis(20) });
+    assert_eq!(net.state(1, name), Some(&State::NoSource(NoSourceReason::Incomplete)));
+    net.set_misbehaviour(0, Misbehaviour::Discards { at: net.now + Duration::from_millis(20) });
     net.connect(1, 0);
     net.run_until(Duration::from_secs(5), |_| false);
-    assert_eq!(net.state(1, name), Some(&State::NoSource(Lack::GivenUp)));
+    assert_eq!(net.state(1, name), Some(&State::NoSource(NoSourceReason::GivenUp)));
 }

@@ -22,7 +22,7 @@ pub(super) const RECORDED: [&str; 3] = [
     r#"{"type": "state", "from": "127.0.0.1:29021", "files": {"a": 3, "f1": 2}, "peers": ["127.0.0.1:29022"], "ts": 3}"#,
     r#"{"type": "event", "file_id": "f1", "version": 2, "ts": 0}"#,
 ];
-const ORIGINAL: &str = "127.0.0.1:29021";
+const LEGACY_ADDR: &str = "127.0.0.1:29021";
 const HELLO: &str = RECORDED[0];
 const ACCEPTED: LinkId = LinkId(1);
 const DIALLED: LinkId = LinkId(2);
@@ -87,16 +87,16 @@ impl Peer {
         self.feed(Input::LinkDown { link, reason: "closed".to_owned() })
     }
 
-    fn hear(&mut self, link: LinkId, lines: &[&str]) -> Vec<Output> {
+    fn receive(&mut self, link: LinkId, lines: &[&str]) -> Vec<Output> {
         self.feed(Input::Lines { link, lines: parsed(lines) })
     }
 
     /// Completes a legacy handshake: an inbound hello, a dial back and a second hello.
-    fn joined_by_an_original(&mut self) -> Vec<Output> {
+    fn connect_legacy_peer(&mut self) -> Vec<Output> {
         self.up(ACCEPTED, None);
-        assert_eq!(dialled(&self.hear(ACCEPTED, &[HELLO])), [addr(ORIGINAL)]);
-        assert_eq!(self.up(DIALLED, Some(ORIGINAL)), [], "the legacy peer sends the first line");
-        self.hear(DIALLED, &[HELLO])
+        assert_eq!(dialled(&self.receive(ACCEPTED, &[HELLO])), [addr(LEGACY_ADDR)]);
+        assert_eq!(self.up(DIALLED, Some(LEGACY_ADDR)), [], "the legacy peer sends the first line");
+        self.receive(DIALLED, &[HELLO])
     }
 
     fn version(&self, name: &str) -> Option<u64> {
@@ -125,7 +125,7 @@ fn dialled(outputs: &[Output]) -> Vec<SocketAddr> {
     outputs.iter().filter_map(dialled).collect()
 }
 
-fn told(outputs: &[Output], link: LinkId) -> Vec<String> {
+fn sent_lines(outputs: &[Output], link: LinkId) -> Vec<String> {
     let lines = outputs.iter().filter_map(|output| match output {
         Output::SendLines { to, lines } if to.contains(&link) => Some(lines),
         _ => None,
@@ -151,17 +151,17 @@ fn recorded_lines_round_trip_exactly() {
 fn recorded_state_adds_files_and_peers() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
-    let outputs = peer.hear(ACCEPTED, &RECORDED);
+    let outputs = peer.receive(ACCEPTED, &RECORDED);
     assert_eq!((peer.version("a"), peer.version("f1")), (Some(3), Some(2)));
-    assert_eq!(learned(&outputs), [addr(ORIGINAL), addr("127.0.0.1:29022")]);
+    assert_eq!(learned(&outputs), [addr(LEGACY_ADDR), addr("127.0.0.1:29022")]);
 }
 
 #[test]
 fn legacy_peer_receives_state_then_updates() {
     let mut peer = Peer::new(&[("a", 3), ("f1", 2)]);
-    let outputs = peer.joined_by_an_original();
+    let outputs = peer.connect_legacy_peer();
     assert_eq!(
-        told(&outputs, DIALLED),
+        sent_lines(&outputs, DIALLED),
         [
             r#"{"type": "hello", "from": "127.0.0.1:9001", "ts": 4}"#,
             r#"{"type": "state", "from": "127.0.0.1:9001", "files": {"a": 3, "f1": 2}, "peers": ["127.0.0.1:9001"], "ts": 5}"#,
@@ -169,29 +169,29 @@ fn legacy_peer_receives_state_then_updates() {
     );
     let update = FileUpdate::injected(file("f1"), Version(3), Stamp(9), PeerId([5; 32]));
     let outputs = peer.feed(Input::Publish { update: update.into() });
-    assert_eq!(told(&outputs, DIALLED), [r#"{"type": "event", "file_id": "f1", "version": 3, "ts": 6}"#]);
-    assert_eq!(told(&outputs, ACCEPTED), [""; 0], "legacy peers do not read from links they dialled");
+    assert_eq!(sent_lines(&outputs, DIALLED), [r#"{"type": "event", "file_id": "f1", "version": 3, "ts": 6}"#]);
+    assert_eq!(sent_lines(&outputs, ACCEPTED), [""; 0], "legacy peers do not read from links they dialled");
 }
 
 #[test]
 fn updates_are_not_echoed_to_legacy_sender() {
     let mut peer = Peer::new(&[]);
-    peer.joined_by_an_original();
-    let outputs = peer.hear(ACCEPTED, &[RECORDED[1]]);
+    peer.connect_legacy_peer();
+    let outputs = peer.receive(ACCEPTED, &[RECORDED[1]]);
     assert_eq!(peer.version("a"), Some(3));
-    assert_eq!(told(&outputs, DIALLED), [""; 0]);
+    assert_eq!(sent_lines(&outputs, DIALLED), [""; 0]);
 }
 
 #[test]
 fn legacy_bridge_event_is_applied_and_forwarded() {
     let mut peer = Peer::new(&[]);
-    peer.joined_by_an_original();
+    peer.connect_legacy_peer();
     let bridge = LinkId(3);
     peer.up(bridge, None);
-    let outputs = peer.hear(bridge, &[RECORDED[2]]);
+    let outputs = peer.receive(bridge, &[RECORDED[2]]);
     peer.down(bridge);
     assert_eq!(peer.version("f1"), Some(2));
-    assert_eq!(told(&outputs, DIALLED), [r#"{"type": "event", "file_id": "f1", "version": 2, "ts": 7}"#]);
+    assert_eq!(sent_lines(&outputs, DIALLED), [r#"{"type": "event", "file_id": "f1", "version": 2, "ts": 7}"#]);
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn convergence_legacy_updates_are_deterministic_and_rank_below_native_ones() {
     for peer in [&mut one, &mut other, &mut ours] {
         peer.now = peer.now + Duration::from_secs(3);
         peer.up(ACCEPTED, None);
-        peer.hear(ACCEPTED, &[RECORDED[2]]);
+        peer.receive(ACCEPTED, &[RECORDED[2]]);
     }
     let made = of(&one);
     assert_eq!(made, of(&other));
@@ -214,8 +214,8 @@ fn convergence_legacy_updates_are_deterministic_and_rank_below_native_ones() {
 fn legacy_version_cannot_regress_or_jump() {
     let mut peer = Peer::new(&[("f1", 5)]);
     peer.up(ACCEPTED, None);
-    let outputs =
-        peer.hear(ACCEPTED, &[RECORDED[2], r#"{"type": "event", "file_id": "f1", "version": 1000000000000, "ts": 0}"#]);
+    let outputs = peer
+        .receive(ACCEPTED, &[RECORDED[2], r#"{"type": "event", "file_id": "f1", "version": 1000000000000, "ts": 0}"#]);
     assert_eq!(peer.version("f1"), Some(5));
     let rejected = |output: &Output| matches!(output, Output::Event(NodeEvent::Rejected { .. }));
     assert_eq!(outputs.iter().filter(|output| rejected(output)).count(), 1);
@@ -224,29 +224,29 @@ fn legacy_version_cannot_regress_or_jump() {
 #[test]
 fn contact_replying_in_json_is_redialled_as_legacy() {
     let mut peer = Peer::new(&[("a", 1)]);
-    assert_eq!(dialled(&peer.feed(Input::Contact { addr: addr(ORIGINAL) })), [addr(ORIGINAL)]);
-    let outputs = peer.up(ACCEPTED, Some(ORIGINAL));
+    assert_eq!(dialled(&peer.feed(Input::Contact { addr: addr(LEGACY_ADDR) })), [addr(LEGACY_ADDR)]);
+    let outputs = peer.up(ACCEPTED, Some(LEGACY_ADDR));
     assert!(matches!(&outputs[..], [Output::Send { message: PeerMessage::Hello(_), .. }]));
-    let outputs = peer.hear(ACCEPTED, &[HELLO]);
-    assert_eq!(outputs, [Output::Close { link: ACCEPTED }, Output::Dial { addr: addr(ORIGINAL) }]);
-    assert_eq!(peer.up(DIALLED, Some(ORIGINAL)), []);
-    assert!(told(&peer.hear(DIALLED, &[HELLO]), DIALLED)[0].contains("hello"));
+    let outputs = peer.receive(ACCEPTED, &[HELLO]);
+    assert_eq!(outputs, [Output::Close { link: ACCEPTED }, Output::Dial { addr: addr(LEGACY_ADDR) }]);
+    assert_eq!(peer.up(DIALLED, Some(LEGACY_ADDR)), []);
+    assert!(sent_lines(&peer.receive(DIALLED, &[HELLO]), DIALLED)[0].contains("hello"));
     assert_eq!(peer.node.known().count(), 0, "legacy peers must not enter the address book");
 }
 
 #[test]
 fn lost_legacy_peer_is_retried_then_forgotten_unless_configured() {
     let mut peer = Peer::new(&[]);
-    peer.joined_by_an_original();
+    peer.connect_legacy_peer();
     peer.down(ACCEPTED);
     peer.down(DIALLED);
     let dials = dialled(&peer.wait(Duration::from_hours(1)));
     assert!((2..20).contains(&dials.len()), "{dials:?}");
     let mut peer = Peer::new(&[]);
-    peer.feed(Input::Contact { addr: addr(ORIGINAL) });
-    peer.up(ACCEPTED, Some(ORIGINAL));
-    peer.hear(ACCEPTED, &[HELLO]);
-    peer.feed(Input::DialFailed { addr: addr(ORIGINAL), reason: "refused".to_owned() });
+    peer.feed(Input::Contact { addr: addr(LEGACY_ADDR) });
+    peer.up(ACCEPTED, Some(LEGACY_ADDR));
+    peer.receive(ACCEPTED, &[HELLO]);
+    peer.feed(Input::DialFailed { addr: addr(LEGACY_ADDR), reason: "refused".to_owned() });
     peer.wait(Duration::from_hours(1));
     assert!(!dialled(&peer.wait(Duration::from_mins(5))).is_empty());
 }
@@ -255,31 +255,31 @@ fn lost_legacy_peer_is_retried_then_forgotten_unless_configured() {
 fn supposed_legacy_peer_sending_frames_is_treated_as_native() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
-    peer.hear(ACCEPTED, &[HELLO]);
-    peer.up(DIALLED, Some(ORIGINAL));
+    peer.receive(ACCEPTED, &[HELLO]);
+    peer.up(DIALLED, Some(LEGACY_ADDR));
     let hello = Hello {
         major: MAJOR,
         minor: MINOR,
         cluster: "grapevine".to_owned(),
         peer: PeerId([6; 32]),
-        listen: Some(addr(ORIGINAL)),
+        listen: Some(addr(LEGACY_ADDR)),
         purpose: Purpose::Answer,
         presence: None,
         features: Vec::new(),
     };
     let outputs = peer.feed(Input::Messages { link: DIALLED, messages: vec![PeerMessage::Hello(hello)] });
     assert!(outputs.contains(&Output::Close { link: DIALLED }));
-    assert_eq!(peer.node.known().collect::<Vec<_>>(), [addr(ORIGINAL)]);
+    assert_eq!(peer.node.known().collect::<Vec<_>>(), [addr(LEGACY_ADDR)]);
 }
 
 #[test]
 fn silent_supposed_legacy_peer_is_retried_as_native() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
-    peer.hear(ACCEPTED, &[HELLO]);
-    peer.up(DIALLED, Some(ORIGINAL));
+    peer.receive(ACCEPTED, &[HELLO]);
+    peer.up(DIALLED, Some(LEGACY_ADDR));
     assert!(peer.wait(Duration::from_secs(6)).contains(&Output::Close { link: DIALLED }));
-    assert_eq!(peer.node.known().collect::<Vec<_>>(), [addr(ORIGINAL)]);
+    assert_eq!(peer.node.known().collect::<Vec<_>>(), [addr(LEGACY_ADDR)]);
 }
 
 #[test]
@@ -287,12 +287,12 @@ fn legacy_peer_list_does_not_reset_dial_backoff() {
     let dials = |again: bool| {
         let mut peer = Peer::new(&[]);
         peer.up(ACCEPTED, None);
-        assert_eq!(learned(&peer.hear(ACCEPTED, &[RECORDED[1]])), [addr("127.0.0.1:29022")]);
+        assert_eq!(learned(&peer.receive(ACCEPTED, &[RECORDED[1]])), [addr("127.0.0.1:29022")]);
         let mut dials = 0;
         for _ in 0..15 {
             dials += dialled(&peer.wait(Duration::from_secs(2))).len();
             if again {
-                assert_eq!(learned(&peer.hear(ACCEPTED, &[RECORDED[1]])), []);
+                assert_eq!(learned(&peer.receive(ACCEPTED, &[RECORDED[1]])), []);
             }
         }
         dials
@@ -308,7 +308,7 @@ fn bounded_memory_legacy_dials() {
     let hellos: Vec<String> =
         (1..100).map(|port| format!(r#"{{"type": "hello", "from": "10.0.0.1:{port}", "ts": 1}}"#)).collect();
     let hellos: Vec<&str> = hellos.iter().map(String::as_str).collect();
-    let at_once = dialled(&peer.hear(ACCEPTED, &hellos));
+    let at_once = dialled(&peer.receive(ACCEPTED, &hellos));
     assert_eq!(at_once.len(), 1, "forged hellos must not trigger a dial flood");
     let mut all: BTreeSet<SocketAddr> = at_once.into_iter().collect();
     all.extend(dialled(&peer.wait(Duration::from_mins(10))));
@@ -319,15 +319,15 @@ fn bounded_memory_legacy_dials() {
 fn legacy_hostname_is_replaced_by_remote_ip() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
-    let outputs = peer.hear(ACCEPTED, &[r#"{"type": "hello", "from": "localhost:29021", "ts": 1}"#]);
-    assert_eq!(dialled(&outputs), [addr(ORIGINAL)]);
+    let outputs = peer.receive(ACCEPTED, &[r#"{"type": "hello", "from": "localhost:29021", "ts": 1}"#]);
+    assert_eq!(dialled(&outputs), [addr(LEGACY_ADDR)]);
 }
 
 #[test]
 fn disabled_legacy_protocol_closes_link() {
     let mut peer = Peer::with(Config { original: false, ..Config::default() }, &[]);
     peer.up(ACCEPTED, None);
-    let outputs = peer.hear(ACCEPTED, &RECORDED);
+    let outputs = peer.receive(ACCEPTED, &RECORDED);
     assert!(outputs.contains(&Output::Close { link: ACCEPTED }));
     assert_eq!(peer.version("f1"), None);
 }
@@ -339,10 +339,10 @@ fn exceeding_line_rate_closes_link() {
         let mut peer = Peer::with(Config { limits, ..Config::default() }, &[]);
         peer.up(ACCEPTED, None);
         let is_closed = |outputs: &[Output]| outputs.contains(&Output::Close { link: ACCEPTED });
-        assert!(!is_closed(&peer.hear(ACCEPTED, &[line; 20])), "a burst is allowed");
+        assert!(!is_closed(&peer.receive(ACCEPTED, &[line; 20])), "a burst is allowed");
         peer.wait(Duration::from_secs(1));
-        assert!(!is_closed(&peer.hear(ACCEPTED, &[line; 10])), "the allowance should refill");
-        let outputs = peer.hear(ACCEPTED, &[line]);
+        assert!(!is_closed(&peer.receive(ACCEPTED, &[line; 10])), "the allowance should refill");
+        let outputs = peer.receive(ACCEPTED, &[line]);
         assert!(is_closed(&outputs), "{line}");
         let reason = |output: &Output| match output {
             Output::Event(NodeEvent::Misbehaved { reason, .. }) => Some(reason.to_string()),
@@ -356,7 +356,7 @@ fn exceeding_line_rate_closes_link() {
 fn idle_legacy_link_is_closed() {
     let mut peer = Peer::new(&[]);
     peer.up(ACCEPTED, None);
-    peer.hear(ACCEPTED, &[RECORDED[2]]);
+    peer.receive(ACCEPTED, &[RECORDED[2]]);
     let outputs = peer.wait(Duration::from_secs(61));
     assert!(outputs.contains(&Output::Close { link: ACCEPTED }));
 }

@@ -11,14 +11,14 @@ use std::time::Duration;
 use shared::ids::PeerId;
 use shared::sim::host::peer_id;
 use shared::sim::report::Report;
-use shared::sim::scenario::{Name, Scenario};
+use shared::sim::scenario::{Scenario, ScenarioName};
 use shared::sim::world::World;
 
 /// Time allowed for convergence after the faults end.
 const LIMIT: Duration = Duration::from_mins(5);
 
 /// Runs a scenario and asserts that no update is lost and the overlay ends connected.
-fn check(name: Name, peers: usize, seed: u64) -> (Duration, Report) {
+fn check(name: ScenarioName, peers: usize, seed: u64) -> (Duration, Report) {
     let mut world = World::new(Scenario::named(name, peers, seed));
     let after = world.run(LIMIT).unwrap_or_else(|violation| {
         panic!("{violation}; replay with grapevine simulate --scenario {name} --peers {peers} --seed {seed}")
@@ -30,12 +30,12 @@ fn check(name: Name, peers: usize, seed: u64) -> (Duration, Report) {
         report.rmr, report.ldh, report.last_delivery_ms.mean, report.last_delivery_ms.max, report.first_after_fault
     );
     assert_eq!((report.lost, report.unreachable), (0, 0), "of {} deliveries", report.expected);
-    assert_eq!(overlays(&world), 1);
+    assert_eq!(components(&world), 1);
     (after, report)
 }
 
 /// Counts the overlay's connected components, including isolated peers.
-fn overlays(world: &World) -> usize {
+fn components(world: &World) -> usize {
     let by_id: BTreeMap<PeerId, usize> = world.nodes().map(|(host, _)| (peer_id(host), host)).collect();
     let links: BTreeMap<usize, Vec<usize>> = world
         .nodes()

@@ -19,7 +19,7 @@ use shared::wire::update::FileUpdate;
 /// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// One-way network latency.
-const WAY: Duration = Duration::from_millis(1);
+const LATENCY: Duration = Duration::from_millis(1);
 
 struct Peer {
     node: Node,
@@ -57,7 +57,7 @@ fn id(number: u8) -> PeerId {
 }
 
 /// Returns whether two addresses share a /16 subnet.
-fn are_near(a: IpAddr, b: IpAddr) -> bool {
+fn same_subnet(a: IpAddr, b: IpAddr) -> bool {
     match (a, b) {
         (IpAddr::V4(a), IpAddr::V4(b)) => a.octets()[..2] == b.octets()[..2],
         (IpAddr::V6(a), IpAddr::V6(b)) => a.segments()[0] == b.segments()[0],
@@ -109,9 +109,9 @@ impl Net {
         }
     }
 
-    fn later(&mut self, peer: usize, input: Input) {
+    fn schedule(&mut self, peer: usize, input: Input) {
         self.count += 1;
-        self.queue.insert((self.now + WAY, self.count), (peer, input));
+        self.queue.insert((self.now + LATENCY, self.count), (peer, input));
     }
 
     fn feed(&mut self, peer: usize, input: Input) {
@@ -126,7 +126,7 @@ impl Net {
             Output::Dial { addr } => self.dial(peer, addr, None),
             Output::DialName { name } => match self.names.get(&*name.0) {
                 Some(at) => self.dial(peer, addr(at), Some(name)),
-                None => self.later(peer, Input::NameFailed { name, reason: "no such name".to_owned() }),
+                None => self.schedule(peer, Input::NameFailed { name, reason: "no such name".to_owned() }),
             },
             Output::Send { to, message } => {
                 for link in to {
@@ -135,7 +135,7 @@ impl Net {
             }
             Output::Close { link } => {
                 if let Some([_, far]) = self.ends.remove(&(peer, link)) {
-                    self.later(far.peer, Input::LinkDown { link: far.link, reason: "closed".to_owned() });
+                    self.schedule(far.peer, Input::LinkDown { link: far.link, reason: "closed".to_owned() });
                 }
             }
             Output::Event(event) => self.peers[peer].events.push((self.now, event)),
@@ -155,7 +155,7 @@ impl Net {
         if to.ip().is_loopback() || self.has(own, to.ip()) {
             return Some((found, to.ip()));
         }
-        let source = self.machines.get(own)?.iter().find(|ip| are_near(**ip, to.ip()))?;
+        let source = self.machines.get(own)?.iter().find(|ip| same_subnet(**ip, to.ip()))?;
         Some((found, *source))
     }
 
@@ -169,7 +169,7 @@ impl Net {
             let failed = name.map_or(Input::DialFailed { addr: to, reason: reason.clone() }, |name| {
                 Input::NameFailed { name, reason }
             });
-            return self.later(from, failed);
+            return self.schedule(from, failed);
         };
         self.count += 2;
         let remote = SocketAddr::new(source, 40_000 + u16::try_from(self.count % 10_000).unwrap());
@@ -177,8 +177,8 @@ impl Net {
         let far = End { peer: far, link: LinkId(self.count + 1), remote };
         self.ends.insert((near.peer, near.link), [near, far]);
         self.ends.insert((far.peer, far.link), [far, near]);
-        self.later(far.peer, Input::LinkUp { link: far.link, remote, dialled: None });
-        self.later(
+        self.schedule(far.peer, Input::LinkUp { link: far.link, remote, dialled: None });
+        self.schedule(
             from,
             match name {
                 Some(name) => Input::NameReached { name, link: near.link, addr: to },
@@ -192,13 +192,13 @@ impl Net {
         let frame = encode(message).unwrap();
         let message = decode(&frame[LENGTH_BYTES..]).unwrap();
         if !near.remote.ip().is_loopback() {
-            let mut told = message.clone();
-            told.relocate(|addr| {
+            let mut reported = message.clone();
+            reported.relocate(|addr| {
                 assert!(!addr.ip().is_loopback(), "loopback address sent to another machine: {message:?}");
                 addr
             });
         }
-        self.later(far.peer, Input::Messages { link: far.link, messages: vec![message] });
+        self.schedule(far.peer, Input::Messages { link: far.link, messages: vec![message] });
     }
 
     fn run(&mut self, time: Duration) {
@@ -258,7 +258,7 @@ impl Net {
     }
 
     /// Publishes an update at `from` and asserts that it reaches every peer in `to`.
-    fn check_news_spreads(&mut self, from: usize, to: &[usize]) {
+    fn assert_update_spreads(&mut self, from: usize, to: &[usize]) {
         let stamp = Stamp((1_700_000_000_000 + self.now.as_micros() / 1000) << 16);
         let update = FileUpdate::injected(format!("f{from}").parse().unwrap(), Version(1), stamp, id(99));
         self.feed(from, Input::Publish { update: update.clone().into() });
@@ -273,7 +273,7 @@ impl Net {
 }
 
 /// Checks discovery among five peers with wildcard listeners on two machines, given one contact address.
-fn everywhere(listen: &str, loopback: &str, contact: &str) {
+fn check_wildcard_listeners(listen: &str, loopback: &str, contact: &str) {
     let mut net = Net::of_two_machines();
     let first = net.start(1, 0, &format!("{listen}:9001"), &[]);
     let local = [&*format!("{loopback}:9001")];
@@ -285,13 +285,13 @@ fn everywhere(listen: &str, loopback: &str, contact: &str) {
     for peer in [first, second, third, far, farther] {
         assert_eq!(net.neighbours(peer), 4, "peer {peer} should link to all others");
     }
-    net.check_news_spreads(third, &[first, second, far, farther]);
-    net.check_news_spreads(farther, &[first, second, third, far]);
+    net.assert_update_spreads(third, &[first, second, far, farther]);
+    net.assert_update_spreads(farther, &[first, second, third, far]);
     let census = net.peers[farther].node.census();
     let near: IpAddr = contact.parse::<SocketAddr>().unwrap().ip();
     for (number, port) in [(1, 9001), (2, 9002), (3, 9003)] {
-        let told = census.of(id(number)).unwrap().addr;
-        assert!(net.machines[0].contains(&told.ip()) && told.port() == port, "{told}, by way of {near}");
+        let reported = census.of(id(number)).unwrap().addr;
+        assert!(net.machines[0].contains(&reported.ip()) && reported.port() == port, "{reported}, by way of {near}");
     }
     let seen = net.events(first, |event| if let NodeEvent::SeenAt { addr } = event { Some(*addr) } else { None });
     assert!(seen.contains(&SocketAddr::new(near, 9001)), "{seen:?}");
@@ -311,15 +311,15 @@ fn update_published_while_isolated_spreads_after_join() {
         // Vary the timing so that some runs publish during the handshake.
         net.run(Duration::from_millis(u64::from(count % 5)));
         // Anti-entropy between two peers that both lack the update cannot repair it.
-        net.check_news_spreads(newcomer, &all);
+        net.assert_update_spreads(newcomer, &all);
     }
 }
 
 #[test]
 fn wildcard_listeners_use_observed_addresses() {
-    everywhere("0.0.0.0", "127.0.0.1", "10.0.0.1:9001");
-    everywhere("[::]", "[::1]", "[fd00::1]:9001");
-    everywhere("[::]", "[::1]", "10.1.0.1:9001");
+    check_wildcard_listeners("0.0.0.0", "127.0.0.1", "10.0.0.1:9001");
+    check_wildcard_listeners("[::]", "[::1]", "[fd00::1]:9001");
+    check_wildcard_listeners("[::]", "[::1]", "10.1.0.1:9001");
 }
 
 #[test]
@@ -374,14 +374,14 @@ fn hostname_is_resolved_again_on_redial() {
     assert!(net.are_linked(second, 3) && net.are_linked(third, 2));
 }
 
-fn twins(net: &Net, peer: usize) -> Vec<(SocketAddr, bool)> {
+fn duplicate_reports(net: &Net, peer: usize) -> Vec<(SocketAddr, bool)> {
     net.events(peer, |event| match event {
         NodeEvent::Twin { addr, stays_out } => Some((*addr, *stays_out)),
         _ => None,
     })
 }
 
-fn no_twins(net: &Net, peer: usize) -> usize {
+fn duplicates_resolved(net: &Net, peer: usize) -> usize {
     net.events(peer, |event| matches!(event, NodeEvent::NoTwin).then_some(())).len()
 }
 
@@ -393,10 +393,14 @@ fn older_peer_reports_when_duplicate_is_gone() {
     net.run(Duration::from_secs(10));
     let younger = net.start(1, 1, "10.0.0.2:9001", &["10.0.0.1:9002"]);
     net.run(Duration::from_mins(10));
-    assert_eq!((no_twins(&net, older), no_twins(&net, younger)), (0, 0), "both peers are still running");
+    assert_eq!(
+        (duplicates_resolved(&net, older), duplicates_resolved(&net, younger)),
+        (0, 0),
+        "both peers are still running"
+    );
     net.kill(younger);
     net.run(Duration::from_mins(4));
-    assert_eq!(no_twins(&net, older), 1);
+    assert_eq!(duplicates_resolved(&net, older), 1);
 }
 
 #[test]
@@ -408,11 +412,11 @@ fn younger_duplicate_stands_by_and_both_report_it() {
     let settled = net.now;
     let younger = net.start(1, 1, "10.0.0.2:9001", &["10.0.0.1:9002"]);
     net.run(Duration::from_mins(10));
-    let (told, seen) = (twins(&net, older), twins(&net, younger));
-    assert!(told.iter().all(|twin| *twin == (addr("10.0.0.2:9001"), false)), "{told:?}");
+    let (reported, seen) = (duplicate_reports(&net, older), duplicate_reports(&net, younger));
+    assert!(reported.iter().all(|twin| *twin == (addr("10.0.0.2:9001"), false)), "{reported:?}");
     assert!(seen.iter().all(|twin| *twin == (addr("10.0.0.1:9001"), true)), "{seen:?}");
     // The younger peer probes the older one once a minute.
-    assert!((1..=10).contains(&told.len()) && told.len() == seen.len(), "{told:?} {seen:?}");
+    assert!((1..=10).contains(&reported.len()) && reported.len() == seen.len(), "{reported:?} {seen:?}");
     assert_eq!((net.losses(older, settled), net.losses(other, settled)), (0, 0), "links must not flap");
     assert_eq!((net.neighbours(older), net.neighbours(younger)), (1, 0));
 }
@@ -426,11 +430,11 @@ fn standby_duplicate_rejoins_after_older_peer_stops() {
     let younger = net.start(1, 1, "10.0.0.2:9001", &["10.0.0.1:9002"]);
     net.run(Duration::from_secs(10));
     assert_eq!((net.neighbours(older), net.neighbours(younger)), (1, 0));
-    assert_eq!((no_twins(&net, older), no_twins(&net, younger)), (0, 0));
+    assert_eq!((duplicates_resolved(&net, older), duplicates_resolved(&net, younger)), (0, 0));
     net.kill(older);
     net.run(Duration::from_mins(2));
     assert!(net.are_linked(other, 1) && net.are_linked(younger, 2));
-    assert_eq!(no_twins(&net, younger), 1, "the peer should report that it rejoined");
+    assert_eq!(duplicates_resolved(&net, younger), 1, "the peer should report that it rejoined");
 }
 
 #[test]
@@ -461,8 +465,8 @@ fn distant_duplicates_are_detected_through_census() {
     let contact = net.peers[stranger].listen.to_string();
     let younger = net.start(1, 1, "10.0.0.2:9001", &[&contact]);
     net.run(Duration::from_mins(5));
-    assert!(twins(&net, older).contains(&(addr("10.0.0.2:9001"), false)));
-    assert_eq!(twins(&net, younger).last().map(|(_, stays_out)| *stays_out), Some(true));
+    assert!(duplicate_reports(&net, older).contains(&(addr("10.0.0.2:9001"), false)));
+    assert_eq!(duplicate_reports(&net, younger).last().map(|(_, stays_out)| *stays_out), Some(true));
     assert_eq!(net.neighbours(younger), 0);
     assert!(net.neighbours(older) > 0);
 }
@@ -478,7 +482,7 @@ fn restarted_peer_is_not_a_duplicate() {
     let back = net.start(1, 1, "10.0.0.2:9001", &["10.0.0.1:9002"]);
     net.run(Duration::from_secs(10));
     assert!(net.are_linked(other, 1) && net.are_linked(back, 2));
-    assert_eq!(twins(&net, back), []);
+    assert_eq!(duplicate_reports(&net, back), []);
 }
 
 #[test]
@@ -493,7 +497,7 @@ fn both_sides_report_why_a_join_failed() {
         _ => None,
     });
     for expected in ["10.0.0.1:9001: cluster \"grapevine\"; this peer is in \"another\"", "10.0.0.1:9009: refused"] {
-        assert!(unreached.iter().any(|said| said == expected), "{expected} isn't in {unreached:?}");
+        assert!(unreached.iter().any(|text| text == expected), "{expected} isn't in {unreached:?}");
     }
     let alone = |event: &NodeEvent| if let NodeEvent::Alone { time } = event { Some(time.as_secs()) } else { None };
     assert_eq!(net.events(lost, alone), [10, 20, 30]);
@@ -512,6 +516,6 @@ fn isolation_is_reported_once_after_suspend() {
     net.now = net.now + Duration::from_hours(1);
     net.feed(lone, Input::Wake);
     net.feed(lone, Input::Wake);
-    let told = net.events(lone, |event| matches!(event, NodeEvent::Alone { .. }).then_some(()));
-    assert_eq!(told.len(), 1, "reports missed during suspend must not be replayed");
+    let reported = net.events(lone, |event| matches!(event, NodeEvent::Alone { .. }).then_some(()));
+    assert_eq!(reported.len(), 1, "reports missed during suspend must not be replayed");
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shared::sim::outcome::simulate;
-use shared::sim::scenario::{Name, Scenario};
+use shared::sim::scenario::{Scenario, ScenarioName};
 use shared::sim::world::World;
 
 /// The digest of `simulate(Name::Churn, 32, 1)` on every platform. The browser test reads the same file.
@@ -20,7 +20,7 @@ fn digest(scenario: Scenario) -> String {
 
 #[test]
 fn replay_is_deterministic() {
-    let churn = |seed| digest(Scenario::named(Name::Churn, 16, seed));
+    let churn = |seed| digest(Scenario::named(ScenarioName::Churn, 16, seed));
     assert_eq!(churn(7), churn(7));
     assert_ne!(churn(7), churn(8));
     let chaos = |seed| digest(Scenario::chaos(seed));
@@ -29,7 +29,7 @@ fn replay_is_deterministic() {
 
 #[test]
 fn replay_digest_matches_snapshot() {
-    let today = simulate(Name::Churn, 32, 1).unwrap().digest;
+    let today = simulate(ScenarioName::Churn, 32, 1).unwrap().digest;
     assert!(
         today == CHURN_32_SEED_1.trim_end(),
         "the replay digest changed. If the protocol was changed on purpose:\n\
@@ -39,7 +39,7 @@ fn replay_digest_matches_snapshot() {
 
 #[test]
 fn replay_is_unaffected_by_event_logging() {
-    let scenario = || Scenario::named(Name::Churn, 16, 7);
+    let scenario = || Scenario::named(ScenarioName::Churn, 16, 7);
     let mut watched = World::new(scenario()).with_story(0..16);
     watched.run(Duration::from_mins(5)).unwrap();
     assert_eq!(watched.digest(), digest(scenario()));

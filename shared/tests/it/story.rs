@@ -8,7 +8,7 @@ use std::time::Duration;
 use shared::gossip::node::Node;
 use shared::ids::{FileId, PeerId, Version};
 use shared::sim::host::{addr, peer_id};
-use shared::sim::scenario::{Action, Name, Scenario};
+use shared::sim::scenario::{Action, Scenario, ScenarioName};
 use shared::sim::world::World;
 use shared::time::Instant;
 use shared::wire::event::PeerState;
@@ -22,7 +22,7 @@ const CENSUS: Duration = Duration::from_mins(5);
 type Peer = (SocketAddr, Option<u32>, BTreeSet<PeerId>, BTreeMap<FileId, Version>);
 
 /// Returns each running peer's actual address, file count, neighbours and file versions.
-fn held(world: &World) -> BTreeMap<PeerId, Peer> {
+fn actual_state(world: &World) -> BTreeMap<PeerId, Peer> {
     let peer = |(host, node): (usize, &Node)| {
         let versions = node.catalogue().iter().map(|update| (update.file.clone(), update.version)).collect();
         (peer_id(host), (addr(host), Some(node.catalogue().files()), node.neighbours().collect(), versions))
@@ -31,7 +31,7 @@ fn held(world: &World) -> BTreeMap<PeerId, Peer> {
 }
 
 /// Returns each running peer's state as reconstructed from events.
-fn told(overview: &Overview) -> BTreeMap<PeerId, Peer> {
+fn reported_state(overview: &Overview) -> BTreeMap<PeerId, Peer> {
     let running = overview.peers.iter().filter(|(_, view)| view.state == PeerState::Up);
     let versions = |peer: &PeerId| {
         let held = overview.files.iter().filter_map(|(file, view)| Some((file, view.holders.get(peer)?)));
@@ -40,17 +40,22 @@ fn told(overview: &Overview) -> BTreeMap<PeerId, Peer> {
     running.map(|(peer, view)| (*peer, (view.addr, view.files, view.neighbours.clone(), versions(peer)))).collect()
 }
 
-/// Runs a scenario until `end`, observing the hosts in `ours` and calling `look` after each step.
-fn watch(scenario: Scenario, ours: Range<usize>, end: Duration, look: impl Fn(&World, &Overview)) -> (World, Overview) {
-    let (mut world, mut overview) = (World::new(scenario).with_story(ours), Overview::new(100_000, false));
+/// Runs a scenario until `end`, observing the hosts in `observed` and calling `inspect` after each step.
+fn watch(
+    scenario: Scenario,
+    observed: Range<usize>,
+    end: Duration,
+    inspect: impl Fn(&World, &Overview),
+) -> (World, Overview) {
+    let (mut world, mut overview) = (World::new(scenario).with_story(observed), Overview::new(100_000, false));
     let mut now = Instant::START;
     while now < Instant::START + end {
         now = now + STEP;
         world.run_until(now).unwrap();
-        for told in world.take_story() {
-            told.fold_into(&mut overview);
+        for event in world.take_story() {
+            event.fold_into(&mut overview);
         }
-        look(&world, &overview);
+        inspect(&world, &overview);
     }
     (world, overview)
 }
@@ -61,25 +66,26 @@ fn ids<T>(peers: &BTreeMap<PeerId, T>) -> BTreeSet<PeerId> {
 
 #[test]
 fn events_reproduce_peer_state() {
-    for name in [Name::Churn, Name::Partition] {
+    for name in [ScenarioName::Churn, ScenarioName::Partition] {
         let scenario = Scenario::named(name, 16, 1);
         let end = scenario.faults_end + Duration::from_secs(5);
-        let (_, overview) = watch(scenario, 0..16, end, |world, overview| assert_eq!(told(overview), held(world)));
+        let (_, overview) =
+            watch(scenario, 0..16, end, |world, overview| assert_eq!(reported_state(overview), actual_state(world)));
         assert!(overview.seq > 100 && !overview.files.is_empty(), "too few events were recorded");
     }
 }
 
 #[test]
 fn events_of_two_peers_describe_whole_overlay() {
-    let scenario = Scenario::named(Name::OneSender, 16, 1);
+    let scenario = Scenario::named(ScenarioName::OneSender, 16, 1);
     let end = scenario.faults_end + CENSUS;
     let (world, overview) = watch(scenario, 0..2, end, |_, _| {});
-    let (ours, held) = ([peer_id(0), peer_id(1)], held(&world));
+    let (observed, held) = ([peer_id(0), peer_id(1)], actual_state(&world));
     assert_eq!(ids(&overview.peers), ids(&held));
     for (peer, (addr, _, neighbours, _)) in held {
         let view = &overview.peers[&peer];
         assert_eq!((view.addr, &view.neighbours), (addr, &neighbours));
-        let state = match (ours.contains(&peer), neighbours.iter().any(|other| ours.contains(other))) {
+        let state = match (observed.contains(&peer), neighbours.iter().any(|other| observed.contains(other))) {
             (true, _) => PeerState::Up,
             (false, true) => PeerState::Remote,
             (false, false) => PeerState::Unknown,
@@ -90,13 +96,13 @@ fn events_of_two_peers_describe_whole_overlay() {
 
 #[test]
 fn events_distinguish_departed_from_crashed_peers() {
-    let mut scenario = Scenario::named(Name::OneSender, 16, 1);
+    let mut scenario = Scenario::named(ScenarioName::OneSender, 16, 1);
     let at = scenario.faults_end + CENSUS;
     scenario.actions.extend([(at, Action::Leave(7)), (at, Action::Kill(8))]);
     let (world, overview) = watch(scenario, 0..2, at + CENSUS, |_, _| {});
     let mut shown = ids(&overview.peers);
     assert!(!shown.contains(&peer_id(7)) && shown.remove(&peer_id(8)));
-    assert_eq!(shown, ids(&held(&world)));
+    assert_eq!(shown, ids(&actual_state(&world)));
     let lost = &overview.peers[&peer_id(8)];
     assert_eq!((lost.state, lost.files.is_some()), (PeerState::Unknown, true), "the last reported data should remain");
 }

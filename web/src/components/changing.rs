@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use dashboard::model::Model;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use leptos::ev::MouseEvent;
 use leptos::prelude::*;
 
@@ -19,12 +19,12 @@ pub type Flag = Box<dyn Fn() -> bool + Send>;
 /// A reactive, optional view.
 pub type Part = Box<dyn Fn() -> Option<AnyView> + Send>;
 
-pub fn text<W: Into<String>>(words: impl Fn() -> W + Send + 'static) -> Text {
-    Box::new(move || words().into())
+pub fn text<W: Into<String>>(content: impl Fn() -> W + Send + 'static) -> Text {
+    Box::new(move || content().into())
 }
 
-pub fn flag(is_so: impl Fn() -> bool + Send + 'static) -> Flag {
-    Box::new(is_so)
+pub fn flag(condition: impl Fn() -> bool + Send + 'static) -> Flag {
+    Box::new(condition)
 }
 
 pub fn part<V: IntoAny>(view: impl Fn() -> Option<V> + Send + 'static) -> Part {
@@ -39,25 +39,25 @@ pub fn dynamic(view: impl Fn() -> AnyView + Send + 'static) -> Part {
 /// A mouse event handler.
 pub type Click = Box<dyn FnMut(MouseEvent)>;
 
-pub fn click(done: impl FnMut(MouseEvent) + 'static) -> Click {
-    Box::new(done)
+pub fn click(handler: impl FnMut(MouseEvent) + 'static) -> Click {
+    Box::new(handler)
 }
 
 /// Creates a derived value that notifies subscribers only when it changes.
-pub fn memo<T: PartialEq + Send + Sync + 'static>(of: impl Fn() -> T + Send + Sync + 'static) -> Memo<T> {
-    let of: Box<dyn Fn() -> T + Send + Sync> = Box::new(of);
-    Memo::new(move |_| of())
+pub fn memo<T: PartialEq + Send + Sync + 'static>(compute: impl Fn() -> T + Send + Sync + 'static) -> Memo<T> {
+    let compute: Box<dyn Fn() -> T + Send + Sync> = Box::new(compute);
+    Memo::new(move |_| compute())
 }
 
 /// Returns a counter of stream frames that stays at 0 while the given view is hidden, so hidden views do not redraw.
-pub fn news_at(session: Session, place: Place) -> Memo<u64> {
+pub fn frames_while_visible(session: Session, place: Tab) -> Memo<u64> {
     memo(move || if session.view().place == place { session.model.with(Model::frames) } else { 0 })
 }
 
 /// Runs a closure once, and again whenever a signal it read changes.
-pub fn effect(done: impl FnMut() + 'static) {
-    let mut done: Box<dyn FnMut()> = Box::new(done);
-    Effect::new(move |_| done());
+pub fn effect(handler: impl FnMut() + 'static) {
+    let mut handler: Box<dyn FnMut()> = Box::new(handler);
+    Effect::new(move |_| handler());
 }
 
 /// A list row's key and view constructor.
@@ -73,13 +73,17 @@ pub fn rows<T: Send + 'static, V: IntoAny>(
     row: impl Fn(T) -> V + Send + Sync + 'static,
 ) -> AnyView {
     let row = Arc::new(row);
-    let made = move |item: T| {
+    let to_row = move |item: T| {
         let row = Arc::clone(&row);
         Row { key: key(&item), make: Box::new(move || row(item).into_any()) }
     };
-    list(Box::new(move || items().into_iter().map(&made).collect()))
+    list(Box::new(move || items().into_iter().map(&to_row).collect()))
 }
 
 fn list(each: Box<dyn Fn() -> Vec<Row> + Send>) -> AnyView {
     view! { <For each=each key=|row| row.key.clone() children=|row| (row.make)() /> }.into_any()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::frames_while_visible as news_at;

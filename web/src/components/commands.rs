@@ -11,7 +11,7 @@ use crate::tasks;
 
 /// The state of a copy button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Copied {
+enum CopyStatus {
     NotYet,
     Done,
     /// The browser denied clipboard access, so the command was selected for manual copying.
@@ -22,7 +22,7 @@ enum Copied {
 #[component]
 pub fn Commands(lines: Signal<Vec<String>>) -> impl IntoView {
     let line = |command: String| {
-        let (copied, code) = (RwSignal::new(Copied::NotYet), NodeRef::<Code>::new());
+        let (copied, code) = (RwSignal::new(CopyStatus::NotYet), NodeRef::<Code>::new());
         let line_text = command.clone();
         let copy = move |_| {
             let (line, shown) = (line_text.clone(), code.get_untracked());
@@ -33,9 +33,9 @@ pub fn Commands(lines: Signal<Vec<String>>) -> impl IntoView {
             });
         };
         let words = text(move || match copied.get() {
-            Copied::NotYet => "Copy",
-            Copied::Done => "Copied",
-            Copied::Selected => "Selected: press Ctrl+C",
+            CopyStatus::NotYet => "Copy",
+            CopyStatus::Done => "Copied",
+            CopyStatus::Selected => "Selected: press Ctrl+C",
         });
         view! {
             <li>
@@ -59,18 +59,18 @@ pub fn Curl(lines: Signal<Vec<String>>) -> impl IntoView {
 }
 
 /// Copies `text` to the clipboard. The Clipboard API needs a secure context and may be denied, so this falls back to
-/// selecting `shown` and calling `execCommand`.
-async fn copy(text: &str, shown: Option<&Element>) -> Copied {
-    let Some(window) = web_sys::window() else { return Copied::NotYet };
+/// selecting `element` and calling `execCommand`.
+async fn copy(text: &str, element: Option<&Element>) -> CopyStatus {
+    let Some(window) = web_sys::window() else { return CopyStatus::NotYet };
     if has_clipboard(&window) && JsFuture::from(window.navigator().clipboard().write_text(text)).await.is_ok() {
-        return Copied::Done;
+        return CopyStatus::Done;
     }
-    let selected = shown.is_some_and(|shown| select(&window, shown).is_some());
+    let selected = element.is_some_and(|element| select(&window, element).is_some());
     let document = window.document().and_then(|document| document.dyn_into::<HtmlDocument>().ok());
     if selected && document.is_some_and(|document| document.exec_command("copy").unwrap_or(false)) {
-        Copied::Done
+        CopyStatus::Done
     } else {
-        Copied::Selected
+        CopyStatus::Selected
     }
 }
 
@@ -79,6 +79,6 @@ fn has_clipboard(window: &Window) -> bool {
         .is_ok_and(|clipboard| clipboard.is_object())
 }
 
-fn select(window: &Window, shown: &Element) -> Option<()> {
-    window.get_selection().ok().flatten()?.select_all_children(shown).ok()
+fn select(window: &Window, element: &Element) -> Option<()> {
+    window.get_selection().ok().flatten()?.select_all_children(element).ok()
 }

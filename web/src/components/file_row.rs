@@ -1,7 +1,7 @@
 //! A row of the file list, and the file actions it shares with the file detail view.
 
 use dashboard::format;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::html::{Button, Div, Input};
 use leptos::prelude::*;
@@ -13,7 +13,7 @@ use crate::components::changing::{Part, click, flag, memo, part, text};
 use crate::components::commands::Commands;
 use crate::components::focus;
 use crate::components::upload::collect;
-use crate::user::curl_who;
+use crate::user::curl_auth;
 
 /// Callbacks for the actions on a file.
 #[derive(Debug, Clone, Copy)]
@@ -57,15 +57,15 @@ pub fn FileRow(
     actions: FileActions,
 ) -> impl IntoView {
     let id = file.get().id;
-    let way = format!("{}/{}", Place::Files.address(), js_sys::encode_uri_component(&id));
+    let way = format!("{}/{}", Tab::Files.address(), js_sys::encode_uri_component(&id));
     let mine = memo(move || file.get().owner_id == user.get().as_str());
     let opener = NodeRef::new();
-    let (buttons, unfolded) = deeds(file, user, api, actions, opener);
+    let (buttons, unfolded) = action_controls(file, user, api, actions, opener);
     view! {
         <tr data-testid="file-row" data-file-id=id.clone()>
             <td class="wide">
                 <a class="name" href=way title="Show versions, replicas and shares">{text(move || file.get().filename)}</a>
-                <small class="muted">{text(move || owner_words(&file.get(), mine.get()))}</small>
+                <small class="muted">{text(move || owner_label(&file.get(), mine.get()))}</small>
             </td>
             <td>{text(move || format!("v{}", file.get().version))}</td>
             <td>{text(move || format::bytes(file.get().size_bytes))}</td>
@@ -87,7 +87,7 @@ fn menu(file: Signal<FileOut>, id: String, opener: NodeRef<Button>, buttons: imp
         <button
             type="button"
             class="quiet"
-            aria-label=text(move || called("Actions for", file))
+            aria-label=text(move || action_label("Actions for", file))
             popovertarget=id.clone()
             node_ref=opener
         >
@@ -101,7 +101,7 @@ fn menu(file: Signal<FileOut>, id: String, opener: NodeRef<Button>, buttons: imp
 }
 
 /// Returns a file's action buttons and the panel they expand. `menu` is the button of the enclosing menu, if any.
-pub fn deeds(
+pub fn action_controls(
     file: Signal<FileOut>,
     user: Signal<UserId>,
     api: String,
@@ -112,24 +112,24 @@ pub fn deeds(
     // Memoised so that changes to the file do not recreate a focused button.
     let mine = memo(move || file.get().owner_id == user.get().as_str());
     let toggles = Toggles { share: NodeRef::new(), delete: NodeRef::new(), menu };
-    let unfolded = move || match panel.get()? {
+    let expanded = move || match panel.get()? {
         Panel::Share => Some(share_panel(file, panel, toggles, actions).into_any()),
         Panel::Delete => Some(delete_panel(file, panel, toggles, actions).into_any()),
         Panel::Curl => {
             let api = api.clone();
             let lines = Signal::derive(move || curl_lines(&api, &user.get(), &file.get(), mine.get()));
-            let close = click(move |_| fold(panel, toggles, NodeRef::new()));
+            let close = click(move |_| close_panel(panel, toggles, NodeRef::new()));
             Some(
                 view! { <Commands lines=lines /><button type="button" class="quiet" on:click=close>"Close"</button> }
                     .into_any(),
             )
         }
     };
-    (view! { <Buttons file=file mine=mine panel=panel toggles=toggles actions=actions /> }, unfolded)
+    (view! { <Buttons file=file mine=mine panel=panel toggles=toggles actions=actions /> }, expanded)
 }
 
 /// Closes the panel and returns focus to the button that opened it.
-fn fold(panel: RwSignal<Option<Panel>>, toggles: Toggles, toggle: NodeRef<Button>) {
+fn close_panel(panel: RwSignal<Option<Panel>>, toggles: Toggles, toggle: NodeRef<Button>) {
     panel.set(None);
     focus::when_lost(move || {
         let there = |button: NodeRef<Button>| button.try_get_untracked().flatten();
@@ -138,7 +138,7 @@ fn fold(panel: RwSignal<Option<Panel>>, toggles: Toggles, toggle: NodeRef<Button
 }
 
 /// Returns a signal of the last file that `find` returned, because a row briefly outlives a deleted file.
-pub fn kept(find: impl Fn() -> Option<FileOut> + Send + Sync + 'static) -> Option<Signal<FileOut>> {
+pub fn last_found(find: impl Fn() -> Option<FileOut> + Send + Sync + 'static) -> Option<Signal<FileOut>> {
     let first = untrack(&find)?;
     let latest = move |before: Option<&FileOut>| find().or_else(|| before.cloned()).unwrap_or_else(|| first.clone());
     Some(Memo::new(latest).into())
@@ -152,12 +152,12 @@ fn Buttons(
     toggles: Toggles,
     actions: FileActions,
 ) -> impl IntoView {
-    let own = part(move || mine.get().then(|| own_buttons(file, panel, toggles, actions)));
+    let own = part(move || mine.get().then(|| owner_buttons(file, panel, toggles, actions)));
     view! {
         <button
             type="button"
             class="quiet"
-            aria-label=text(move || called("Download", file))
+            aria-label=text(move || action_label("Download", file))
             aria-disabled=text(move || actions.off.get().to_string())
             on:click=click(move |_| actions.download.run(file.get()))
         >
@@ -169,7 +169,7 @@ fn Buttons(
 }
 
 /// Renders the owner-only actions.
-fn own_buttons(
+fn owner_buttons(
     file: Signal<FileOut>,
     panel: RwSignal<Option<Panel>>,
     toggles: Toggles,
@@ -194,7 +194,7 @@ fn own_buttons(
                 type="file"
                 class="hidden"
                 data-testid="file-replace"
-                aria-label=text(move || called("Replace", file))
+                aria-label=text(move || action_label("Replace", file))
                 disabled=flag(move || actions.off.get())
                 node_ref=input
                 on:click=click(move |_| meant.set_value(Some(file.get_untracked())))
@@ -234,8 +234,8 @@ fn toggle_button(
     }
 }
 
-fn called(what: &str, file: Signal<FileOut>) -> String {
-    format!("{what} {}", file.get().filename)
+fn action_label(label: &str, file: Signal<FileOut>) -> String {
+    format!("{label} {}", file.get().filename)
 }
 
 fn share_panel(
@@ -247,7 +247,7 @@ fn share_panel(
     let target = RwSignal::new(String::new());
     let field = NodeRef::<Input>::new();
     field.on_load(|field| focus::focus(&field));
-    let fold = move || fold(panel, toggles, toggles.share);
+    let fold = move || close_panel(panel, toggles, toggles.share);
     let submit = move |event: leptos::ev::SubmitEvent| {
         event.prevent_default();
         actions.share.run((file.get_untracked(), target.get_untracked()));
@@ -283,12 +283,12 @@ fn delete_panel(
     actions: FileActions,
 ) -> impl IntoView {
     // The confirmation applies only to the version that was current when the panel opened.
-    let meant = StoredValue::new(file.get_untracked());
+    let target_file = StoredValue::new(file.get_untracked());
     let keep = NodeRef::<Button>::new();
     keep.on_load(|keep| focus::focus(&keep));
-    let fold = move || fold(panel, toggles, toggles.delete);
+    let fold = move || close_panel(panel, toggles, toggles.delete);
     let confirm = move |_| {
-        actions.delete.run(meant.get_value());
+        actions.delete.run(target_file.get_value());
         fold();
     };
     view! {
@@ -308,7 +308,7 @@ fn delete_panel(
     }
 }
 
-fn owner_words(file: &FileOut, mine: bool) -> String {
+fn owner_label(file: &FileOut, mine: bool) -> String {
     match file.owner_id.as_str() {
         _ if mine => "yours".to_owned(),
         // The file was published directly to peers and has no owner.
@@ -318,22 +318,26 @@ fn owner_words(file: &FileOut, mine: bool) -> String {
 }
 
 fn curl_lines(api: &str, user: &UserId, file: &FileOut, mine: bool) -> Vec<String> {
-    let who = curl_who(user);
+    let auth = curl_auth(user);
     let (id, version) = (&file.id, file.version);
     let name = format::quoted(&file.filename);
     let mut lines = vec![
-        format!("curl {who} -o {name} {api}/files/{id}"),
-        format!("curl {who} -o {name} {api}/peers/PEER/files/{id}"),
-        format!("curl {who} {api}/files/{id}/trace"),
+        format!("curl {auth} -o {name} {api}/files/{id}"),
+        format!("curl {auth} -o {name} {api}/peers/PEER/files/{id}"),
+        format!("curl {auth} {api}/files/{id}/trace"),
     ];
     if mine {
-        let edition = format!("-H 'If-Match: \"{version}\"'");
-        lines.push(format!("curl -X PUT {who} {edition} -F uploaded=@FILE {api}/files/{id}"));
+        let if_match = format!("-H 'If-Match: \"{version}\"'");
+        lines.push(format!("curl -X PUT {auth} {if_match} -F uploaded=@FILE {api}/files/{id}"));
         lines.push(format!(
-            "curl {who} -H 'Content-Type: application/json' -d '{{\"target_user_id\":\"bob\"}}' {api}/shares/{id}"
+            "curl {auth} -H 'Content-Type: application/json' -d '{{\"target_user_id\":\"bob\"}}' {api}/shares/{id}"
         ));
-        lines.push(format!("curl -X DELETE {who} {api}/shares/{id}/bob"));
-        lines.push(format!("curl -X DELETE {who} {edition} {api}/files/{id}"));
+        lines.push(format!("curl -X DELETE {auth} {api}/shares/{id}/bob"));
+        lines.push(format!("curl -X DELETE {auth} {if_match} {api}/files/{id}"));
     }
     lines
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{action_controls as deeds, last_found as kept};

@@ -20,7 +20,7 @@ pub fn when_lost(successor: impl FnOnce() -> Option<Element> + 'static) {
 }
 
 /// Returns the element with this ID.
-pub fn named(id: &str) -> Option<Element> {
+pub fn by_id(id: &str) -> Option<Element> {
     document()?.get_element_by_id(id)
 }
 
@@ -31,28 +31,28 @@ pub fn first_in(element: &Element) -> Option<Element> {
 
 /// Focuses `element` and scrolls it into view.
 pub fn focus(element: &Element) {
-    give(element, false);
+    set_focus(element, false);
 }
 
 /// Focuses `element` without scrolling, so that nothing moves under the pointer.
-pub fn focus_unseen(element: &Element) {
-    give(element, true);
+pub fn focus_without_scroll(element: &Element) {
+    set_focus(element, true);
 }
 
 /// Scrolls the element with this ID into view on the next animation frame.
-pub fn show_soon(id: String) {
+pub fn scroll_into_view(id: String) {
     request_animation_frame(move || {
         let options = ScrollIntoViewOptions::new();
         options.set_block(ScrollLogicalPosition::Nearest);
-        if let Some(element) = named(&id) {
+        if let Some(element) = by_id(&id) {
             element.scroll_into_view_with_scroll_into_view_options(&options);
         }
     });
 }
 
-fn give(element: &Element, stays: bool) {
+fn set_focus(element: &Element, prevent_scroll: bool) {
     let options = FocusOptions::new();
-    options.set_prevent_scroll(stays);
+    options.set_prevent_scroll(prevent_scroll);
     if let Some(element) = element.dyn_ref::<HtmlElement>()
         && let Err(error) = element.focus_with_options(&options)
     {
@@ -70,3 +70,7 @@ fn is_lost() -> bool {
 fn document() -> Option<Document> {
     web_sys::window()?.document()
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{by_id as named, focus_without_scroll as focus_unseen, scroll_into_view as show_soon};

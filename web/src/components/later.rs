@@ -10,38 +10,40 @@ use crate::session::Session;
 use crate::tasks;
 
 /// Builds a component once its code has loaded.
-pub type Make = fn(Session) -> AnyView;
+pub type Constructor = fn(Session) -> AnyView;
 /// Loads a component's code. This is a `wasm_split` function named after its WASM module.
-pub type Fetch = fn() -> Pin<Box<dyn Future<Output = Result<Make, SplitLoaderError>>>>;
+pub type Loader = fn() -> Pin<Box<dyn Future<Output = Result<Constructor, SplitLoaderError>>>>;
 
 #[derive(Debug, Clone, Copy)]
-enum Code {
-    NotAskedFor,
-    Coming,
-    Here(Make),
+enum LoadState {
+    NotRequested,
+    Loading,
+    Loaded(Constructor),
     Failed,
 }
 
 /// Loads a component when it first becomes visible, showing a placeholder or a load error until then.
 #[component]
-pub fn Later(session: Session, is_shown: Flag, fetch: Fetch) -> impl IntoView {
-    let code = RwSignal::new(Code::NotAskedFor);
+pub fn Later(session: Session, is_shown: Flag, fetch: Loader) -> impl IntoView {
+    let code = RwSignal::new(LoadState::NotRequested);
     let ask = move || {
-        code.set(Code::Coming);
+        code.set(LoadState::Loading);
         tasks::spawn(async move {
-            code.try_set(fetch().await.map_or(Code::Failed, Code::Here));
+            code.try_set(fetch().await.map_or(LoadState::Failed, LoadState::Loaded));
         });
     };
     effect(move || {
-        if is_shown() && matches!(code.get_untracked(), Code::NotAskedFor) {
+        if is_shown() && matches!(code.get_untracked(), LoadState::NotRequested) {
             ask();
         }
     });
     part(move || {
         Some(match code.get() {
-            Code::Here(make) => make(session),
-            Code::NotAskedFor | Code::Coming => view! { <p class="muted" role="status">"Loading…"</p> }.into_any(),
-            Code::Failed => view! {
+            LoadState::Loaded(make) => make(session),
+            LoadState::NotRequested | LoadState::Loading => {
+                view! { <p class="muted" role="status">"Loading…"</p> }.into_any()
+            }
+            LoadState::Failed => view! {
                 <p role="alert" data-testid="not-fetched">
                     "Failed to load this view. If the server was upgraded, reload the page. "
                     <button type="button" on:click=click(move |_| ask())>"Try again"</button>
@@ -51,3 +53,7 @@ pub fn Later(session: Session, is_shown: Flag, fetch: Fetch) -> impl IntoView {
         })
     })
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{Constructor as Make, Loader as Fetch};

@@ -9,7 +9,7 @@ mod room;
 use std::collections::BTreeSet;
 
 use dashboard::format;
-use dashboard::layout::scene::{Pointed, Scene, Topology};
+use dashboard::layout::scene::{Scene, SelectionKind, Topology};
 use dashboard::layout::{Point, Size};
 use dashboard::model::{Hop, Model};
 use dashboard::picture;
@@ -24,7 +24,7 @@ use web_sys::{CanvasRenderingContext2d, HtmlCanvasElement, MediaQueryList, Resiz
 
 use crate::components::changing::{click, effect, memo, text};
 use crate::components::peer_graph::palette::Palette;
-use crate::components::peer_graph::pointing::{draw_lasso, peer_at, point_at, walk};
+use crate::components::peer_graph::pointing::{draw_lasso, handle_click, handle_key, peer_at};
 
 /// A canvas and its drawing context.
 #[derive(Debug)]
@@ -36,29 +36,29 @@ struct Layer {
 /// The graph's rendering state. Messages have their own layer because drawing thousands of links takes longer than a
 /// frame.
 #[derive(Debug)]
-struct Picture {
-    ground: Layer,
+struct Renderer {
+    background: Layer,
     messages: Layer,
     palette: Option<Palette>,
     /// Whether the background layer is up to date.
     is_painted: bool,
     /// Whether the user prefers reduced motion.
-    still: bool,
+    reduced_motion: bool,
     /// The canvas size, cached because reading it forces a page layout.
     size: Size,
     scene: Scene,
     topology: Topology,
     chosen: BTreeSet<PeerId>,
-    pointed: Pointed,
+    pointed: SelectionKind,
     /// The points of the lasso selection in progress.
     lasso: Vec<Point>,
     requested: Option<AnimationFrameRequestHandle>,
 }
 
 /// The selected peers.
-pub type Chosen = RwSignal<BTreeSet<PeerId>>;
+pub type SelectedPeers = RwSignal<BTreeSet<PeerId>>;
 
-type Slot = StoredValue<Option<Picture>, LocalStorage>;
+type RendererSlot = StoredValue<Option<Renderer>, LocalStorage>;
 
 /// The topology graph. Its `data-peers` and `data-links` attributes count the peers and links drawn.
 #[component]
@@ -69,18 +69,22 @@ pub fn PeerGraph(
     /// Whether the data may be out of date, in which case the graph is grey.
     stale: Signal<bool>,
     /// The selected peers.
-    chosen: Chosen,
+    chosen: SelectedPeers,
     /// Whether the selection is of peers, a link or a server component.
-    pointed: RwSignal<Pointed>,
+    pointed: RwSignal<SelectionKind>,
 ) -> impl IntoView {
     let (canvas, upper) = (NodeRef::<Canvas>::new(), NodeRef::<Canvas>::new());
-    let slot: Slot = StoredValue::new_local(None);
+    let slot: RendererSlot = StoredValue::new_local(None);
     let drawn = RwSignal::new((0, 0));
     // A trace changes with every event, whereas links and server components rarely change.
     let changes = memo(move || {
         let is_way = ripple.with(Option::is_some);
         model.with(|model| {
-            if is_way { (model.frames(), Vec::new()) } else { (model.peer_changes(), picture::parts(model, None)) }
+            if is_way {
+                (model.frames(), Vec::new())
+            } else {
+                (model.peer_changes(), picture::server_components(model, None))
+            }
         })
     });
     let topology = memo(move || {
@@ -95,7 +99,7 @@ pub fn PeerGraph(
     effect(move || {
         if let Some((ground, messages)) = canvas.get().zip(upper.get()) {
             slot.set_value(open(ground, messages));
-            redraw_when_the_page_changes(slot, drawn);
+            watch_size_and_theme(slot, drawn);
         }
     });
     effect(move || {
@@ -104,11 +108,11 @@ pub fn PeerGraph(
         model.with(|_| ());
         let hops = model.try_update_untracked(Model::take_hops).unwrap_or_default();
         let note = |topology: &Topology| {
-            slot.try_update_value(|slot| slot.as_mut().is_some_and(|picture| picture.note(topology, hops)))
+            slot.try_update_value(|slot| slot.as_mut().is_some_and(|picture| picture.update(topology, hops)))
         };
         let due = topology.with(note);
         if due == Some(true) {
-            request(slot, drawn);
+            request_frame(slot, drawn);
         }
     });
     effect(move || {
@@ -117,7 +121,7 @@ pub fn PeerGraph(
         slot.try_update_value(|slot| slot.as_mut().map(|picture| (picture.chosen, picture.pointed) = meant));
         repaint(slot, drawn);
     });
-    let point = click(move |event| point_at(slot, chosen, pointed, &event));
+    let point = click(move |event| handle_click(slot, chosen, pointed, &event));
     // Setting the canvas title gives the hovered peer a native tooltip.
     let hover = click(move |event| {
         if draw_lasso(slot, &event) {
@@ -125,7 +129,9 @@ pub fn PeerGraph(
             return;
         }
         let name = peer_at(slot, &event).map(|peer| model.with_untracked(|model| model.peer_label(&peer)));
-        slot.with_value(|slot| slot.as_ref().map(|picture| picture.ground.canvas.set_title(&name.unwrap_or_default())));
+        slot.with_value(|slot| {
+            slot.as_ref().map(|picture| picture.background.canvas.set_title(&name.unwrap_or_default()))
+        });
     });
     on_cleanup(move || {
         slot.try_update_value(|slot| slot.take().and_then(|picture| picture.requested).map(|frame| frame.cancel()));
@@ -142,15 +148,15 @@ pub fn PeerGraph(
             tabindex="0"
             on:click=point
             on:mousemove=hover
-            on:keydown=move |event| walk(slot, model, chosen, pointed, &event)
+            on:keydown=move |event| handle_key(slot, model, chosen, pointed, &event)
         ></canvas>
         <canvas class="topology messages" aria-hidden="true" node_ref=upper></canvas>
     }
 }
 
-impl Picture {
+impl Renderer {
     /// Applies a topology and starts animating `hops`. Returns whether a redraw is needed.
-    fn note(&mut self, topology: &Topology, hops: impl IntoIterator<Item = Hop>) -> bool {
+    fn update(&mut self, topology: &Topology, hops: impl IntoIterator<Item = Hop>) -> bool {
         let changed = self.topology != *topology;
         if changed {
             self.topology = topology.clone();
@@ -165,8 +171,8 @@ impl Picture {
     }
 
     fn arrange(&mut self) {
-        self.still = media("(prefers-reduced-motion: reduce)").is_some_and(|list| list.matches());
-        self.scene.arrange(&self.topology, self.size, self.still);
+        self.reduced_motion = media("(prefers-reduced-motion: reduce)").is_some_and(|list| list.matches());
+        self.scene.arrange(&self.topology, self.size, self.reduced_motion);
         self.is_painted = false;
     }
 
@@ -177,14 +183,14 @@ impl Picture {
         let moves = self.scene.step(now_ms);
         let is_painted = std::mem::replace(&mut self.is_painted, true) && !glides;
         if !is_painted {
-            self.palette = Palette::of(&self.ground.canvas);
+            self.palette = Palette::of(&self.background.canvas);
         }
         if let Some(palette) = &self.palette {
-            let (size, still) = (self.size, self.still);
+            let (size, still) = (self.size, self.reduced_motion);
             let (chosen, pointed, lasso) = (&self.chosen, self.pointed, self.lasso.as_slice());
-            let moment = paint::Moment { now_ms, size, still, chosen, pointed, lasso };
+            let moment = paint::FrameParams { now_ms, size, still, chosen, pointed, lasso };
             if !is_painted {
-                paint::ground(&self.ground.context, &self.scene, palette, moment);
+                paint::background(&self.background.context, &self.scene, palette, moment);
             }
             paint::messages(&self.messages.context, &self.scene, palette, moment);
         }
@@ -194,12 +200,12 @@ impl Picture {
     /// Resizes the canvases to the screen's resolution, capped at two device pixels per CSS pixel.
     fn fit(&mut self) {
         let ratio = web_sys::window().map_or(1.0, |window| window.device_pixel_ratio()).clamp(1.0, 2.0);
-        let shown = &self.ground.canvas;
+        let shown = &self.background.canvas;
         let size = Size { width: shown.client_width().into(), height: shown.client_height().into() };
         self.size = size;
-        for Layer { canvas, context } in [&self.ground, &self.messages] {
-            canvas.set_width(whole(size.width * ratio));
-            canvas.set_height(whole(size.height * ratio));
+        for Layer { canvas, context } in [&self.background, &self.messages] {
+            canvas.set_width(round_pixels(size.width * ratio));
+            canvas.set_height(round_pixels(size.height * ratio));
             if let Err(error) = context.set_transform(ratio, 0.0, 0.0, ratio, 0.0, 0.0) {
                 leptos::logging::warn!("failed to scale the canvas: {error:?}");
             }
@@ -208,22 +214,22 @@ impl Picture {
     }
 }
 
-fn open(ground: HtmlCanvasElement, messages: HtmlCanvasElement) -> Option<Picture> {
+fn open(ground: HtmlCanvasElement, messages: HtmlCanvasElement) -> Option<Renderer> {
     let layer = |canvas: HtmlCanvasElement| {
         let context = canvas.get_context("2d").ok().flatten()?.dyn_into().ok()?;
         Some(Layer { canvas, context })
     };
-    let mut picture = Picture {
-        ground: layer(ground)?,
+    let mut picture = Renderer {
+        background: layer(ground)?,
         messages: layer(messages)?,
         palette: None,
         is_painted: false,
-        still: false,
+        reduced_motion: false,
         size: Size::default(),
         scene: Scene::default(),
         topology: Topology::default(),
         chosen: BTreeSet::new(),
-        pointed: Pointed::default(),
+        pointed: SelectionKind::default(),
         lasso: Vec::new(),
         requested: None,
     };
@@ -232,13 +238,13 @@ fn open(ground: HtmlCanvasElement, messages: HtmlCanvasElement) -> Option<Pictur
 }
 
 /// Schedules a redraw of both layers.
-fn repaint(slot: Slot, drawn: RwSignal<(u64, u64)>) {
+fn repaint(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
     slot.try_update_value(|slot| slot.as_mut().map(|picture| picture.is_painted = false));
-    request(slot, drawn);
+    request_frame(slot, drawn);
 }
 
 /// Requests an animation frame unless one is pending, and repeats while anything moves.
-fn request(slot: Slot, drawn: RwSignal<(u64, u64)>) {
+fn request_frame(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
     let frame = move || {
         let moving = slot.try_update_value(|slot| {
             let picture = slot.as_mut()?;
@@ -251,7 +257,7 @@ fn request(slot: Slot, drawn: RwSignal<(u64, u64)>) {
             drawn.set((peers, links));
         }
         if moving {
-            request(slot, drawn);
+            request_frame(slot, drawn);
         }
     };
     slot.try_update_value(|slot| {
@@ -262,7 +268,7 @@ fn request(slot: Slot, drawn: RwSignal<(u64, u64)>) {
 }
 
 /// Redraws on resize and on colour scheme changes until the component is unmounted.
-fn redraw_when_the_page_changes(slot: Slot, drawn: RwSignal<(u64, u64)>) {
+fn watch_size_and_theme(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
     let resized = Closure::<dyn FnMut()>::new(move || {
         // Draw immediately, because resizing clears a canvas.
         slot.try_update_value(|slot| {
@@ -271,14 +277,14 @@ fn redraw_when_the_page_changes(slot: Slot, drawn: RwSignal<(u64, u64)>) {
                 picture.draw()
             })
         });
-        request(slot, drawn);
+        request_frame(slot, drawn);
     });
     let recoloured = Closure::<dyn FnMut()>::new(move || repaint(slot, drawn));
     let observer = ResizeObserver::new(resized.as_ref().unchecked_ref()).ok();
     let scheme = media("(prefers-color-scheme: dark)");
     slot.try_update_value(|slot| {
         if let (Some(observer), Some(picture)) = (&observer, slot) {
-            observer.observe(&picture.ground.canvas);
+            observer.observe(&picture.background.canvas);
         }
     });
     if let Some(scheme) = &scheme {
@@ -316,6 +322,10 @@ fn count(length: usize) -> u64 {
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a canvas is no larger than a screen")]
-fn whole(pixels: f64) -> u32 {
+fn round_pixels(pixels: f64) -> u32 {
     pixels.round().max(1.0) as u32
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::SelectedPeers as Chosen;

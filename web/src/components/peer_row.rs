@@ -10,7 +10,7 @@ use shared::wire::event::PeerState;
 use crate::components::changing::{Part, click, part, text};
 use crate::components::commands::Commands;
 use crate::components::focus;
-use crate::components::peer_graph::Chosen;
+use crate::components::peer_graph::SelectedPeers;
 use crate::components::peer_graph::pointing::choose;
 
 /// Callbacks for the actions on a peer.
@@ -36,7 +36,7 @@ pub fn PeerRow(
     /// The peer's name, state and neighbours.
     facts: Part,
     /// The selected peers.
-    chosen: Chosen,
+    chosen: SelectedPeers,
     /// The API's base URL, for curl commands.
     api: String,
     actions: PeerActions,
@@ -44,7 +44,7 @@ pub fn PeerRow(
     let unfolded = RwSignal::new(false);
     let lines = Signal::derive(move || curl_lines(&api, peer, state.get()));
     let cell = NodeRef::<Td>::new();
-    let buttons = buttons(peer, state, actions, unfolded, pressed_in(cell, state));
+    let buttons = buttons(peer, state, actions, unfolded, refocus_after_press(cell, state));
     view! {
         <tr id=peer.to_string() data-testid="peer-row" data-state=text(move || state_label(state.get()))>
             <td>
@@ -55,7 +55,7 @@ pub fn PeerRow(
                     on:change=move |_| {
                         chosen.update(|chosen| choose(chosen, Some(peer), true));
                         // Keep the row visible when the action tray opens below it.
-                        focus::show_soon(peer.to_string());
+                        focus::scroll_into_view(peer.to_string());
                     }
                 />
             </td>
@@ -70,7 +70,7 @@ pub fn PeerRow(
 
 /// Returns a flag to set when a button in `cell` is pressed. If the peer's state then changes and the buttons are
 /// replaced, the first new button receives focus.
-fn pressed_in(cell: NodeRef<Td>, state: Memo<PeerState>) -> StoredValue<bool> {
+fn refocus_after_press(cell: NodeRef<Td>, state: Memo<PeerState>) -> StoredValue<bool> {
     let pressed = StoredValue::new(false);
     Effect::new(move |before: Option<PeerState>| {
         let now = state.get();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dashboard::film::Film;
+use dashboard::film::Playback;
 use dashboard::model::Model;
 use leptos::leptos_dom::helpers::request_animation_frame;
 use leptos::prelude::*;
@@ -13,7 +13,7 @@ use crate::components::peer_graph::now_ms;
 /// Playback's time budget per frame. At 60 fps a frame lasts 16 ms, and drawing needs the rest.
 const BUDGET_MS: f64 = 9.0;
 /// The time budget per frame while seeking, when only the clock is redrawn.
-const SEEKING_MS: f64 = 50.0;
+const SEEK_BUDGET_MS: f64 = 50.0;
 /// Cap on the elapsed time per frame, so that playback does not jump after the tab was hidden.
 const LONGEST_FRAME_MS: f64 = 100.0;
 
@@ -50,7 +50,7 @@ pub enum AtEnd {
 #[derive(Debug)]
 pub struct Player<F: 'static> {
     pub controls: Controls,
-    film: StoredValue<F, LocalStorage>,
+    source: StoredValue<F, LocalStorage>,
     last_frame_ms: StoredValue<f64>,
     frame_is_due: StoredValue<bool>,
 }
@@ -63,42 +63,42 @@ impl<F> Clone for Player<F> {
 
 impl<F> Copy for Player<F> {}
 
-impl<F: Film + Default> Player<F> {
+impl<F: Playback + Default> Player<F> {
     /// Takes the playback source, leaving an empty one.
     pub fn take(self) -> F {
-        self.film.try_update_value(std::mem::take).unwrap_or_default()
+        self.source.try_update_value(std::mem::take).unwrap_or_default()
     }
 }
 
-impl<F: Film> Player<F> {
-    /// Creates a player that advances only while `is_seen` is true.
-    pub fn new(film: F, is_seen: Signal<bool>, at_end: AtEnd) -> Self {
+impl<F: Playback> Player<F> {
+    /// Creates a player that advances only while `is_visible` is true.
+    pub fn new(source: F, is_visible: Signal<bool>, at_end: AtEnd) -> Self {
         let controls = Controls {
             model: RwSignal::new(Model::default()),
-            now: RwSignal::new(film.now()),
-            end: RwSignal::new(film.end()),
+            now: RwSignal::new(source.now()),
+            end: RwSignal::new(source.end()),
             plays: RwSignal::new(true),
             speed: RwSignal::new(1000),
             goal: RwSignal::new(None),
             is_live: RwSignal::new(false),
             at_end: RwSignal::new(at_end),
         };
-        let (film, last_frame_ms) = (StoredValue::new_local(film), StoredValue::new(0.0));
-        let player = Self { controls, film, last_frame_ms, frame_is_due: StoredValue::new(false) };
+        let (source, last_frame_ms) = (StoredValue::new_local(source), StoredValue::new(0.0));
+        let player = Self { controls, source, last_frame_ms, frame_is_due: StoredValue::new(false) };
         effect(move || {
-            if is_seen.get() && (controls.plays.get() || controls.goal.get().is_some()) {
+            if is_visible.get() && (controls.plays.get() || controls.goal.get().is_some()) {
                 if !player.frame_is_due.get_value() {
                     player.last_frame_ms.set_value(now_ms()); // exclude the time spent paused
                 }
-                player.request_frame(is_seen);
+                player.request_frame(is_visible);
             }
         });
         player
     }
 
     /// Replaces the playback source and starts playing it.
-    pub fn begin(self, film: F) {
-        self.film.set_value(film);
+    pub fn begin(self, source: F) {
+        self.source.set_value(source);
         self.controls.model.set(Model::default());
         self.controls.goal.set(None);
         self.controls.plays.set(true);
@@ -106,28 +106,28 @@ impl<F: Film> Player<F> {
 
     /// Modifies the playback source and refreshes the current position.
     pub fn update(self, change: impl FnOnce(&mut F)) {
-        self.film.update_value(change);
+        self.source.update_value(change);
         self.controls.goal.set(Some(self.controls.now.get_untracked()));
     }
 
-    /// Modifies the playback source and jumps to its end. See [`Film::tell`] for `watched`.
+    /// Modifies the playback source and jumps to its end. See [`Playback::tell`] for `watched`.
     pub fn show_all(self, watched: bool, change: impl FnOnce(&mut F)) {
         let Controls { model, now, end, .. } = self.controls;
-        self.film.update_value(|film| {
-            change(film);
-            film.advance(film.end(), &|| true);
-            model.update(|model| _ = film.tell(model, watched));
-            now.set(film.now());
-            end.set(film.end());
+        self.source.update_value(|source| {
+            change(source);
+            source.advance(source.end(), &|| true);
+            model.update(|model| _ = source.tell(model, watched));
+            now.set(source.now());
+            end.set(source.end());
         });
     }
 
     /// Calls `read` with the playback source.
     pub fn read<T>(self, read: impl FnOnce(&F) -> T) -> T {
-        self.film.with_value(read)
+        self.source.with_value(read)
     }
 
-    fn request_frame(self, is_seen: Signal<bool>) {
+    fn request_frame(self, is_visible: Signal<bool>) {
         if self.frame_is_due.get_value() {
             return;
         }
@@ -139,8 +139,8 @@ impl<F: Film> Player<F> {
             }
             self.show_frame();
             let Controls { plays, goal, .. } = self.controls;
-            if is_seen.get_untracked() && (plays.get_untracked() || goal.get_untracked().is_some()) {
-                self.request_frame(is_seen);
+            if is_visible.get_untracked() && (plays.get_untracked() || goal.get_untracked().is_some()) {
+                self.request_frame(is_visible);
             }
         });
     }
@@ -151,29 +151,30 @@ impl<F: Film> Player<F> {
         let passed_ms = (began_ms - self.last_frame_ms.get_value()).clamp(0.0, LONGEST_FRAME_MS);
         self.last_frame_ms.set_value(began_ms);
         let passed = Duration::from_secs_f64(passed_ms / 1000.0) * speed.get_untracked() / 1000;
-        let wanted = goal.get_untracked();
-        self.film.update_value(|film| {
-            let until = wanted.unwrap_or_else(|| film.now() + passed);
-            if until < film.now() {
-                film.rewind();
+        let seek_target = goal.get_untracked();
+        self.source.update_value(|source| {
+            let until = seek_target.unwrap_or_else(|| source.now() + passed);
+            if until < source.now() {
+                source.rewind();
                 model.update_untracked(|model| *model = Model::default());
             }
-            let budget_ms = if wanted.is_some() { SEEKING_MS } else { BUDGET_MS };
-            film.advance(until, &|| now_ms() - began_ms < budget_ms);
-            let has_news = model.try_update_untracked(|model| film.tell(model, wanted.is_none())).unwrap_or(false);
-            now.set(film.now());
-            end.set(film.end());
-            let is_over = film.now() >= film.end();
-            if wanted.is_none() {
-                if has_news {
+            let budget_ms = if seek_target.is_some() { SEEK_BUDGET_MS } else { BUDGET_MS };
+            source.advance(until, &|| now_ms() - began_ms < budget_ms);
+            let changed =
+                model.try_update_untracked(|model| source.tell(model, seek_target.is_none())).unwrap_or(false);
+            now.set(source.now());
+            end.set(source.end());
+            let is_over = source.now() >= source.end();
+            if seek_target.is_none() {
+                if changed {
                     model.notify();
                 }
-            } else if film.now() >= until || is_over {
+            } else if source.now() >= until || is_over {
                 goal.set(None);
                 model.notify();
             }
             if is_over {
-                let was_watched = plays.get_untracked() && wanted.is_none();
+                let was_watched = plays.get_untracked() && seek_target.is_none();
                 plays.set(false);
                 if was_watched && at_end.get_untracked() == AtEnd::Now {
                     is_live.set(true);

@@ -9,7 +9,7 @@ use leptos::prelude::*;
 use shared::ids::FileId;
 
 use crate::components::changing::{Part, Text, click, flag, memo, part, text};
-use crate::components::peer_graph::{Chosen, PeerGraph};
+use crate::components::peer_graph::{PeerGraph, SelectedPeers};
 use crate::components::player::{AtEnd, Controls};
 
 /// Playback speeds in thousandths of real time, with their labels.
@@ -37,7 +37,7 @@ pub fn Screen(
     #[prop(optional)]
     more: Option<AnyView>,
     /// The selected peers.
-    chosen: Chosen,
+    chosen: SelectedPeers,
 ) -> impl IntoView {
     // `None` shows the map, `Some(true)` a trace by hops and `Some(false)` a trace by time.
     let rings = RwSignal::new(None);

@@ -1,9 +1,9 @@
 //! The file picker and the upload progress list.
 
-use dashboard::lane::Lane;
-use dashboard::model::upload::{UploadPhase, left_s};
-use dashboard::model::way::Way;
-use dashboard::place::Place;
+use dashboard::lane::Timeline;
+use dashboard::model::upload::{UploadPhase, remaining_secs};
+use dashboard::model::way::Trace;
+use dashboard::place::Tab;
 use dashboard::{format, views};
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::ev::{self, DragEvent};
@@ -27,7 +27,7 @@ pub struct UploadItem {
     pub replaces: Option<String>,
     pub phase: ArcRwSignal<UploadPhase>,
     /// The stored version's propagation trace and timeline.
-    pub way: ArcMemo<(Way, Option<Lane>)>,
+    pub way: ArcMemo<(Trace, Option<Timeline>)>,
 }
 
 /// Callbacks for the actions on an upload, by upload ID.
@@ -146,7 +146,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
                 let steps = dynamic(move || way.with(|(trace, timeline)| propagation(trace, timeline.as_ref())));
                 view! { <div>{steps}</div> }.into_any()
             }
-            phase => phase_words(&phase, size).into_any(),
+            phase => phase_status(&phase, size).into_any(),
         })
     });
     let over = move || button.with(UploadPhase::is_over);
@@ -158,7 +158,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
         let words = again.with(UploadPhase::retry_words)?;
         let both = again.with(UploadPhase::is_conflict).then(|| {
             let keep = click(move |_| actions.keep_both.run(id));
-            let theirs = replaces.as_ref().map(|file| format!("{}/{file}", Place::Files.address()));
+            let theirs = replaces.as_ref().map(|file| format!("{}/{file}", Tab::Files.address()));
             view! {
                 <a class="button quiet" href=theirs>"View"</a>
                 <button type="button" class="quiet" data-testid="upload-keep" on:click=keep>"Keep both"</button>
@@ -195,7 +195,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
     }
 }
 
-fn propagation(trace: &Way, timeline: Option<&Lane>) -> AnyView {
+fn propagation(trace: &Trace, timeline: Option<&Timeline>) -> AnyView {
     view! {
         {views::upload::steps(trace)}
         <div class="lane low" aria-hidden="true">{timeline.map(views::trace::timeline)}</div>
@@ -203,12 +203,12 @@ fn propagation(trace: &Way, timeline: Option<&Lane>) -> AnyView {
     .into_any()
 }
 
-fn phase_words(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {
+fn phase_status(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {
     let failed = matches!(phase, UploadPhase::Failed { .. });
     let words = match phase {
         UploadPhase::Waiting => "Queued".to_owned(),
         UploadPhase::Sending { sent, total, speed } => {
-            let left = speed.and_then(|speed| left_s(*sent, *total, speed));
+            let left = speed.and_then(|speed| remaining_secs(*sent, *total, speed));
             let left = left.map(|left| format!(", {} left", format::seconds(left))).unwrap_or_default();
             let speed = speed.map(|speed| format!(", {}/s", format::bytes(speed))).unwrap_or_default();
             let (share, sent, total) = (format::percent(*sent, *total), format::bytes(*sent), format::bytes(*total));

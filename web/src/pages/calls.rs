@@ -11,11 +11,11 @@ use crate::tasks;
 
 /// Runs requests and aborts them when the owning component is unmounted. Copies share state.
 #[derive(Debug, Clone, Copy)]
-pub struct Calls {
+pub struct RequestScope {
     running: StoredValue<(u32, BTreeMap<u32, AbortHandle>), LocalStorage>,
 }
 
-impl Calls {
+impl RequestScope {
     /// Creates a scope owned by the current component.
     pub fn new() -> Self {
         let running = StoredValue::new_local((0, BTreeMap::<u32, AbortHandle>::new()));
@@ -44,48 +44,52 @@ impl Calls {
 
 /// Runs an action at most once per interval. Calls during the interval are coalesced into one run at its end.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
-    pause: Duration,
-    state: StoredValue<Pausing>,
+pub struct Throttle {
+    interval: Duration,
+    state: StoredValue<ThrottleState>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pausing {
-    No,
-    Yes,
+enum ThrottleState {
+    Idle,
+    CoolingDown,
     /// Another run is due when the interval ends.
-    AndDue,
+    Pending,
 }
 
-impl Pace {
-    pub fn new(pause: Duration) -> Self {
-        Self { pause, state: StoredValue::new(Pausing::No) }
+impl Throttle {
+    pub fn new(interval: Duration) -> Self {
+        Self { interval, state: StoredValue::new(ThrottleState::Idle) }
     }
 
     /// Runs `act` now, or when the current interval ends.
     pub fn run(self, act: impl Fn() + Copy + 'static) {
         match self.state.try_get_value() {
-            Some(Pausing::No) => {
-                self.state.set_value(Pausing::Yes);
+            Some(ThrottleState::Idle) => {
+                self.state.set_value(ThrottleState::CoolingDown);
                 act();
-                set_timeout(move || self.go_on(act), self.pause);
+                set_timeout(move || self.end_interval(act), self.interval);
             }
-            Some(Pausing::Yes | Pausing::AndDue) => self.state.set_value(Pausing::AndDue),
+            Some(ThrottleState::CoolingDown | ThrottleState::Pending) => self.state.set_value(ThrottleState::Pending),
             None => {} // already unmounted
         }
     }
 
-    fn go_on(self, act: impl Fn() + Copy + 'static) {
+    fn end_interval(self, act: impl Fn() + Copy + 'static) {
         let state = self.state.try_get_value();
-        self.state.try_set_value(Pausing::No);
-        if state == Some(Pausing::AndDue) {
+        self.state.try_set_value(ThrottleState::Idle);
+        if state == Some(ThrottleState::Pending) {
             self.run(act);
         }
     }
 }
 
-impl Default for Calls {
+impl Default for RequestScope {
     fn default() -> Self {
         Self::new()
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{RequestScope as Calls, Throttle as Pace};

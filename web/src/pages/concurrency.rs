@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use dashboard::interleavings::may_go_on;
+use dashboard::interleavings::has_step_left;
 use dashboard::model::lab::LabView;
 use dashboard::views;
 use leptos::prelude::*;
@@ -12,7 +12,7 @@ use crate::address;
 use crate::components::changing::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::commands::Curl;
 use crate::components::lab_lanes::{LabLanes, LabLog, RaceTable};
-use crate::pages::calls::Calls;
+use crate::pages::calls::RequestScope;
 use crate::rest;
 use crate::session::Session;
 
@@ -20,7 +20,7 @@ use crate::session::Session;
 #[component]
 pub fn Concurrency(session: Session) -> impl IntoView {
     let lab = memo(move || session.model.with(|model| model.lab().clone()));
-    let (calls, config) = (Calls::new(), RwSignal::new(LabConfig::default()));
+    let (calls, config) = (RequestScope::new(), RwSignal::new(LabConfig::default()));
     let running = memo(move || lab.with(|lab| lab.run.is_some() && !lab.finished));
     let off = memo(move || running.get() || session.stale.get());
     let run = move |_| {
@@ -40,7 +40,7 @@ pub fn Concurrency(session: Session) -> impl IntoView {
             });
         }
     };
-    let result = result_of(session, lab, calls);
+    let result = fetch_report(session, lab, calls);
     let words = text(move || if running.get() { "Running…" } else { "Run" });
     let command = Signal::derive(move || {
         let (api, config) = (address::api(), serde_json::to_string(&config.get()).unwrap_or_default());
@@ -67,7 +67,7 @@ pub fn Concurrency(session: Session) -> impl IntoView {
                 </button>
                 <Curl lines=command />
             </div>
-            <Numbers config=config />
+            <Parameters config=config />
             <p class="muted">{text(move || lab.with(summary))}</p>
             <LabLanes lab=lab.into() />
             <RaceTable lab=lab.into() />
@@ -80,7 +80,7 @@ pub fn Concurrency(session: Session) -> impl IntoView {
 
 /// The input fields for a run's parameters.
 #[component]
-fn Numbers(config: RwSignal<LabConfig>) -> impl IntoView {
+fn Parameters(config: RwSignal<LabConfig>) -> impl IntoView {
     type Number = fn(&mut LabConfig) -> &mut u32;
     let numbers: [(&str, RangeInclusive<u32>, Number); 8] = [
         ("Producers", LabConfig::THREADS, |config| &mut config.producers),
@@ -142,11 +142,11 @@ fn Interleavings() -> impl IntoView {
     let taken = RwSignal::new(Vec::<usize>::new());
     let thread = move |name: &'static str, thread: usize| {
         let step = move |_| {
-            if may_go_on(&taken.get_untracked(), thread) {
+            if has_step_left(&taken.get_untracked(), thread) {
                 taken.update(|taken| taken.push(thread));
             }
         };
-        let is_done = text(move || (!may_go_on(&taken.get(), thread)).to_string());
+        let is_done = text(move || (!has_step_left(&taken.get(), thread)).to_string());
         view! { <button type="button" aria-disabled=is_done on:click=click(step)>{name}</button> }
     };
     view! {
@@ -171,7 +171,7 @@ fn Interleavings() -> impl IntoView {
 }
 
 /// Returns a signal that receives the run's report when the run finishes.
-fn result_of(session: Session, lab: Memo<LabView>, calls: Calls) -> RwSignal<Option<LabRunOut>> {
+fn fetch_report(session: Session, lab: Memo<LabView>, calls: RequestScope) -> RwSignal<Option<LabRunOut>> {
     let result = RwSignal::new(None);
     let finished = memo(move || lab.with(|lab| lab.run.clone().filter(|_| lab.finished)));
     effect(move || {

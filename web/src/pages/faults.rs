@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dashboard::layout::scene::Pointed;
+use dashboard::layout::scene::SelectionKind;
 use dashboard::model::Model;
 use leptos::prelude::*;
 use shared::ids::PeerId;
@@ -13,38 +13,38 @@ use shared::wire::rest::PeerAction;
 use crate::address;
 use crate::components::changing::{click, effect, flag, memo, part, rows, text};
 use crate::components::commands::Curl;
-use crate::pages::calls::Calls;
+use crate::pages::calls::RequestScope;
 use crate::rest;
 use crate::session::Session;
 
 /// Default added latency, typical of an intercontinental link.
-const USUAL_LATENCY_MS: u32 = 100;
+const DEFAULT_LATENCY_MS: u32 = 100;
 
 /// The link fault settings entered in the form.
 #[derive(Debug, Clone, Copy)]
-struct Wish {
+struct FaultSettings {
     /// Whether the fault affects links among the selected peers, rather than their links to all others.
     is_between: RwSignal<bool>,
     latency_ms: RwSignal<u32>,
     lost_percent: RwSignal<u32>,
 }
 
-impl Wish {
+impl FaultSettings {
     /// Builds a fault for the selected peers.
     fn fault(self, session: Session, kind: FaultKind) -> Fault {
-        let peers = chosen(session, PeerState::runs);
+        let peers = selected_peers(session, PeerState::runs);
         let others = (self.is_between.get() && kind != FaultKind::Freeze && peers.len() > 1).then(|| peers.clone());
-        let pace = |much: RwSignal<u32>| if kind == FaultKind::Slow { much.get() } else { 0 };
-        Fault { kind, others, peers, latency_ms: pace(self.latency_ms), lost_percent: pace(self.lost_percent) }
+        let if_slow = |value: RwSignal<u32>| if kind == FaultKind::Slow { value.get() } else { 0 };
+        Fault { kind, others, peers, latency_ms: if_slow(self.latency_ms), lost_percent: if_slow(self.lost_percent) }
     }
 }
 
-/// Returns the selected peers whose state satisfies `is_meant`.
-fn chosen(session: Session, is_meant: fn(PeerState) -> bool) -> BTreeSet<PeerId> {
+/// Returns the selected peers whose state satisfies `filter`.
+fn selected_peers(session: Session, filter: fn(PeerState) -> bool) -> BTreeSet<PeerId> {
     let mut peers = session.chosen.get();
     session.model.with(|model| {
         let state = |peer: &PeerId| Some(model.overview()?.peers.get(peer)?.state);
-        peers.retain(|peer| state(peer).is_some_and(is_meant));
+        peers.retain(|peer| state(peer).is_some_and(filter));
     });
     peers
 }
@@ -52,7 +52,7 @@ fn chosen(session: Session, is_meant: fn(PeerState) -> bool) -> BTreeSet<PeerId>
 /// Lists the injected faults, with controls to add and heal them.
 #[component]
 pub fn Faults(session: Session) -> impl IntoView {
-    let calls = Calls::new();
+    let calls = RequestScope::new();
     let heal = move |number| {
         if session.may_act() {
             calls.run(async move {
@@ -61,7 +61,7 @@ pub fn Faults(session: Session) -> impl IntoView {
             });
         }
     };
-    let made = memo(move || session.model.with(made));
+    let made = memo(move || session.model.with(active_faults));
     let row = move |(number, words): (u32, String)| {
         view! {
             <li>
@@ -88,27 +88,27 @@ pub fn Faults(session: Session) -> impl IntoView {
                 </button>
             </div>
             <ul class="made">{rows(move || made.get(), |(number, _)| number.to_string(), row)}</ul>
-            <Making session=session calls=calls />
+            <FaultForm session=session calls=calls />
         </section>
     }
 }
 
 /// Returns the ID and description of each active fault.
-fn made(model: &Model) -> Vec<(u32, String)> {
+fn active_faults(model: &Model) -> Vec<(u32, String)> {
     let faults = model.overview().into_iter().flat_map(|overview| &overview.faults);
     faults.map(|(number, fault)| (*number, fault.words(&|peer| model.peer_label(peer)))).collect()
 }
 
 /// The form that injects faults into the selected peers.
 #[component]
-fn Making(session: Session, calls: Calls) -> impl IntoView {
-    let wish = Wish {
+fn FaultForm(session: Session, calls: RequestScope) -> impl IntoView {
+    let wish = FaultSettings {
         is_between: RwSignal::new(false),
-        latency_ms: RwSignal::new(USUAL_LATENCY_MS),
+        latency_ms: RwSignal::new(DEFAULT_LATENCY_MS),
         lost_percent: RwSignal::new(0),
     };
     // Selecting a link limits the fault to that link.
-    let is_link = memo(move || session.pointed.get() == Pointed::Link);
+    let is_link = memo(move || session.pointed.get() == SelectionKind::Link);
     effect(move || wish.is_between.set(is_link.get()));
     let button = move |name: &'static str, kind: FaultKind| {
         let make = move |_| {
@@ -119,10 +119,10 @@ fn Making(session: Session, calls: Calls) -> impl IntoView {
             let done =
                 format!("Injected: {}.", session.model.with(|model| fault.words(&|peer| model.peer_label(peer))));
             calls.run(async move {
-                session.report(rest::make_fault(&session.user.get_untracked(), &fault).await, done);
+                session.report(rest::inject_fault(&session.user.get_untracked(), &fault).await, done);
             });
         };
-        let is_off = flag(move || chosen(session, PeerState::runs).is_empty());
+        let is_off = flag(move || selected_peers(session, PeerState::runs).is_empty());
         view! { <button type="button" hidden=is_off on:click=click(make)>{name}</button> }
     };
     let number = |name: &'static str, most: u32, value: RwSignal<u32>| {
@@ -174,8 +174,8 @@ fn Making(session: Session, calls: Calls) -> impl IntoView {
                 {button("Isolate", FaultKind::Cut)}
                 {button("Slow down", FaultKind::Slow)}
                 {button("Freeze", FaultKind::Freeze)}
-                {deed(session, calls, "Kill", PeerAction::Kill, PeerState::takes_part)}
-                {deed(session, calls, "Rejoin", PeerAction::Rejoin, |state| {
+                {action_button(session, calls, "Kill", PeerAction::Kill, PeerState::takes_part)}
+                {action_button(session, calls, "Rejoin", PeerAction::Rejoin, |state| {
                     matches!(state, PeerState::Killed | PeerState::Left)
                 })}
             </div>
@@ -184,16 +184,16 @@ fn Making(session: Session, calls: Calls) -> impl IntoView {
     }
 }
 
-/// Renders a button that applies `action` to the selected peers whose state satisfies `is_meant`.
-fn deed(
+/// Renders a button that applies `action` to the selected peers whose state satisfies `filter`.
+fn action_button(
     session: Session,
-    calls: Calls,
+    calls: RequestScope,
     name: &'static str,
     action: PeerAction,
-    is_meant: fn(PeerState) -> bool,
+    filter: fn(PeerState) -> bool,
 ) -> impl IntoView {
     let act = move |_| {
-        let peers = chosen(session, is_meant);
+        let peers = selected_peers(session, filter);
         if session.may_act() {
             calls.run(async move {
                 let mut acted = Ok(());
@@ -208,7 +208,7 @@ fn deed(
             });
         }
     };
-    let is_off = flag(move || chosen(session, is_meant).is_empty());
+    let is_off = flag(move || selected_peers(session, filter).is_empty());
     view! { <button type="button" hidden=is_off on:click=click(act)>{name}</button> }
 }
 

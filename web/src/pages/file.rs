@@ -5,7 +5,7 @@ use std::time::Duration;
 use dashboard::api::RestError;
 use dashboard::format;
 use dashboard::model::Model;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use dashboard::views;
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
@@ -16,22 +16,22 @@ use shared::wire::rest::{FileOut, HolderOut, HoldersOut, ShareOut};
 
 use crate::address;
 use crate::components::changing::{click, dynamic, effect, flag, memo, part, rows, text};
-use crate::components::file_row::{FileActions, deeds, kept};
-use crate::pages::calls::{Calls, Pace};
+use crate::components::file_row::{FileActions, action_controls, last_found};
+use crate::pages::calls::{RequestScope, Throttle};
 use crate::rest;
 use crate::session::{self, Session};
 use crate::tasks;
 
 /// Minimum interval between refreshes.
-const PAUSE: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of events shown, which is the server's page limit.
 const EVENTS: usize = 500;
 
 /// The data fetched for the file. Copies share state.
 #[derive(Debug, Clone, Copy)]
-struct Known {
+struct FileDetails {
     session: Session,
-    calls: Calls,
+    calls: RequestScope,
     id: StoredValue<String>,
     versions: RwSignal<Vec<FileOut>>,
     /// `None` until the peers have responded.
@@ -39,37 +39,37 @@ struct Known {
     shares: RwSignal<Vec<ShareOut>>,
     events: RwSignal<Vec<Entry>>,
     /// Request counters for replicas and for metadata, used to discard outdated responses.
-    asked: StoredValue<u32>,
-    fetched: StoredValue<u32>,
+    holders_request: StoredValue<u32>,
+    metadata_request: StoredValue<u32>,
 }
 
-impl Known {
+impl FileDetails {
     /// Fetches the peers that hold the file's content.
     fn fetch_holders(self) {
-        let is_wanted = latest(self.asked);
-        if self.is_all_known() {
+        let is_current = begin_request(self.holders_request);
+        if self.lacks_details() {
             self.holders.set(None);
             return;
         }
         self.calls.run(async move {
             let holders = rest::holders(&self.session.user.get_untracked(), &self.id.get_value()).await;
-            if is_wanted() {
+            if is_current() {
                 self.holders.set(Some(holders.map_err(|error| error.to_string())));
             }
         });
     }
 
     /// Fetches the file's recent events, versions and shares.
-    fn fetch_facts(self) {
-        let is_wanted = latest(self.fetched);
+    fn fetch_metadata(self) {
+        let is_current = begin_request(self.metadata_request);
         self.calls.run(async move {
             let (id, user) = (self.id.get_value(), self.session.user.get_untracked());
             let events = rest::events(&user, &format!("limit={EVENTS}&file={id}")).await;
-            let is_all_known = self.is_all_known();
+            let lacks_details = self.lacks_details();
             let versions = if self.is_deleted() { Ok(Vec::new()) } else { rest::history(&user, &id).await };
             // Users who may not list shares see an empty list.
-            let shares = if is_all_known { Ok(Vec::new()) } else { rest::shares(&user, &id).await };
-            if !is_wanted() {
+            let shares = if lacks_details { Ok(Vec::new()) } else { rest::shares(&user, &id).await };
+            if !is_current() {
                 return;
             }
             if let Ok(events) = events {
@@ -88,7 +88,7 @@ impl Known {
 
     /// Whether replicas and shares are unavailable because the file is deleted or a standalone peer serves the
     /// dashboard.
-    fn is_all_known(self) -> bool {
+    fn lacks_details(self) -> bool {
         self.session.model.with_untracked(Model::is_a_peers) || self.is_deleted()
     }
 
@@ -98,7 +98,7 @@ impl Known {
         self.session.model.with_untracked(change) == Some(ChangeKind::Deleted)
     }
 
-    fn answer(self) -> Option<HoldersOut> {
+    fn holders_response(self) -> Option<HoldersOut> {
         self.holders.get()?.ok()
     }
 
@@ -125,14 +125,14 @@ impl Known {
             self.calls.run(async move {
                 let ended = rest::unshare(&self.session.user.get_untracked(), &self.id.get_value(), &target).await;
                 self.session.report(ended, format!("Revoked access for {target}."));
-                self.fetch_facts();
+                self.fetch_metadata();
             });
         }
     }
 }
 
 /// Increments a request counter and returns a check for whether this request is still the latest.
-fn latest(asked: StoredValue<u32>) -> impl Fn() -> bool {
+fn begin_request(asked: StoredValue<u32>) -> impl Fn() -> bool {
     let number = asked.get_value() + 1;
     asked.set_value(number);
     move || asked.try_get_value() == Some(number)
@@ -141,18 +141,18 @@ fn latest(asked: StoredValue<u32>) -> impl Fn() -> bool {
 /// The file detail view.
 #[component]
 pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl IntoView {
-    let known = Known {
+    let known = FileDetails {
         session,
-        calls: Calls::new(),
+        calls: RequestScope::new(),
         id: StoredValue::new(file.to_string()),
         versions: RwSignal::new(Vec::new()),
         holders: RwSignal::new(None),
         shares: RwSignal::new(Vec::new()),
         events: RwSignal::new(Vec::new()),
-        asked: StoredValue::new(0),
-        fetched: StoredValue::new(0),
+        holders_request: StoredValue::new(0),
+        metadata_request: StoredValue::new(0),
     };
-    let in_the_picture = format!("{}/{}", Place::Live.address(), js_sys::encode_uri_component(file.as_str()));
+    let in_the_picture = format!("{}/{}", Tab::Live.address(), js_sys::encode_uri_component(file.as_str()));
     let traced = file.clone();
     let trace = part(move || session.model.with(|model| views::trace::summary(model, &traced, &known.name(), true)));
     let touched = file.clone();
@@ -167,18 +167,18 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
     let events = dynamic(move || {
         let name = |_: &FileId| known.name();
         let log = |model: &Model| {
-            known.events.with(|events| views::events::log(model, events.iter(), &name, session::ahead_min(), true))
+            known.events.with(|events| views::events::log(model, events.iter(), &name, session::utc_offset_min(), true))
         };
         session.model.with_untracked(log) // for the peers' names
     });
-    let (pace, asking) = (Pace::new(PAUSE), Pace::new(PAUSE));
+    let (pace, asking) = (Throttle::new(REFRESH_INTERVAL), Throttle::new(REFRESH_INTERVAL));
     let touched = memo(move || session.model.with(|model| Some(model.overview()?.files.get(&touched)?.touched_seq)));
     effect(move || {
         touched.get();
         session.user.get();
         // Also refreshes after a reconnect.
         if !session.stale.get() {
-            pace.run(move || known.fetch_facts());
+            pace.run(move || known.fetch_metadata());
         }
     });
     effect(move || {
@@ -193,9 +193,9 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
             <div class="title">
                 <h2 id="file-title">{text(move || known.name())}</h2>
                 <a class="button quiet" href=in_the_picture>"Show in graph"</a>
-                <a class="button quiet" href=Place::Files.address()>"All files"</a>
+                <a class="button quiet" href=Tab::Files.address()>"All files"</a>
             </div>
-            <Deeds known=known actions=actions />
+            <ActionBar known=known actions=actions />
             <div class="way-of-file">{trace}</div>
             <div class="facts">
                 <Versions known=known />
@@ -213,11 +213,12 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
 
 /// The action buttons for the file's latest version.
 #[component]
-fn Deeds(known: Known, actions: FileActions) -> impl IntoView {
+fn ActionBar(known: FileDetails, actions: FileActions) -> impl IntoView {
     let is_there = memo(move || known.versions.with(|versions| !versions.is_empty()));
     let deeds = move || {
-        let latest = kept(move || known.versions.with(|versions| versions.first().cloned()))?;
-        let (buttons, unfolded) = deeds(latest, known.session.user.into(), address::api(), actions, NodeRef::new());
+        let latest = last_found(move || known.versions.with(|versions| versions.first().cloned()))?;
+        let (buttons, unfolded) =
+            action_controls(latest, known.session.user.into(), address::api(), actions, NodeRef::new());
         Some(view! {
             <div data-testid="deeds">{buttons}</div>
             {part(unfolded)}
@@ -227,9 +228,10 @@ fn Deeds(known: Known, actions: FileActions) -> impl IntoView {
 }
 
 #[component]
-fn Versions(known: Known) -> impl IntoView {
+fn Versions(known: FileDetails) -> impl IntoView {
     let row = move |file: FileOut| {
-        let facts = format!("v{} · {} · {}", file.version, format::bytes(file.size_bytes), moment(&file.updated_at));
+        let facts =
+            format!("v{} · {} · {}", file.version, format::bytes(file.size_bytes), format_timestamp(&file.updated_at));
         let path = format!("{}?version={}", rest::file_path(&file.id), file.version);
         view! {
             <li>
@@ -249,10 +251,10 @@ fn Versions(known: Known) -> impl IntoView {
 }
 
 #[component]
-fn Holders(known: Known) -> impl IntoView {
-    let found = move || known.answer().map(|found| found.holders).unwrap_or_default();
+fn Holders(known: FileDetails) -> impl IntoView {
+    let found = move || known.holders_response().map(|found| found.holders).unwrap_or_default();
     let row = move |holder: HolderOut| {
-        let size_bytes = known.answer().map_or(0, |found| found.size_bytes);
+        let size_bytes = known.holders_response().map_or(0, |found| found.size_bytes);
         let peer = holder.peer_id.parse::<PeerId>().ok();
         let peer = peer.map(|peer| known.session.model.with(|model| model.peer_label(&peer)));
         let is_whole = holder.held_bytes >= size_bytes;
@@ -288,7 +290,7 @@ fn Holders(known: Known) -> impl IntoView {
 }
 
 #[component]
-fn Shares(known: Known) -> impl IntoView {
+fn Shares(known: FileDetails) -> impl IntoView {
     let row = move |share: ShareOut| {
         let target = share.target_user_id.clone();
         view! {
@@ -309,6 +311,6 @@ fn Shares(known: Known) -> impl IntoView {
 }
 
 /// Formats a timestamp such as `2026-12-20T07:03:37.123Z` to the minute.
-fn moment(at: &str) -> String {
+fn format_timestamp(at: &str) -> String {
     format!("{} UTC", at.get(..16).unwrap_or(at).replace('T', " "))
 }

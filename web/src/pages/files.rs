@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dashboard::api::RestError;
 use dashboard::model::Model;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use dashboard::views;
 use leptos::callback::{Callback, UnsyncCallback};
 use leptos::prelude::*;
@@ -13,26 +13,26 @@ use shared::wire::rest::FileOut;
 use web_sys::File;
 
 use crate::address;
-use crate::components::changing::{click, dynamic, effect, flag, memo, news_at, part, rows, text};
-use crate::components::file_row::{FileActions, FileRow, kept};
+use crate::components::changing::{click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text};
+use crate::components::file_row::{FileActions, FileRow, last_found};
 use crate::components::focus;
-use crate::pages::calls::{Calls, Pace};
+use crate::pages::calls::{RequestScope, Throttle};
 use crate::pages::file::OneFile;
 use crate::pages::uploads::Uploads;
 use crate::rest;
 use crate::rest::upload::Target;
 use crate::session::Session;
-use crate::user::user_named;
+use crate::user::parse_user;
 
 /// Files per page.
 const PAGE: usize = 50;
 /// The server's limit on files per request.
 const LARGEST_PAGE: usize = 500;
 /// Minimum interval between refreshes, so that a burst of changes costs only a few requests.
-const PAUSE: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The list's title on a standalone peer's dashboard.
-const KNOWN: &str = "Files known to this peer";
+const PEER_TITLE: &str = "Files known to this peer";
 /// Sort orders as (API value, label) pairs.
 const ORDERS: [(&str, &str); 3] = [("newest", "newest first"), ("name", "by name"), ("largest", "largest first")];
 
@@ -44,18 +44,18 @@ pub struct Listing {
     problem: RwSignal<Option<String>>,
     loaded: RwSignal<bool>,
     /// The file name search text.
-    wanted: RwSignal<String>,
+    search: RwSignal<String>,
     /// The API's `sort` parameter.
     order: RwSignal<String>,
     /// A request counter, used to discard outdated responses.
-    round: StoredValue<u32>,
-    pace: Pace,
+    generation: StoredValue<u32>,
+    throttle: Throttle,
     /// Whether a request is in flight, and whether another should follow it.
-    is_coming: StoredValue<bool>,
+    in_flight: StoredValue<bool>,
     is_due: StoredValue<bool>,
     /// Whether the next response may remove the focused button.
-    row_goes: StoredValue<bool>,
-    calls: Calls,
+    restore_focus: StoredValue<bool>,
+    calls: RequestScope,
     session: Session,
 }
 
@@ -65,14 +65,14 @@ pub fn Files(session: Session) -> impl IntoView {
     // Replacing a file goes through the upload queue.
     let (listing, uploads) = (use_context::<Listing>()?, use_context::<Uploads>()?);
     let actions = actions(&listing, uploads);
-    let shown = memo(move || Some(session.view()).filter(|view| view.place == Place::Files)?.file);
+    let shown = memo(move || Some(session.view()).filter(|view| view.place == Tab::Files)?.file);
     Some(view! {
         {part(move || shown.get().map(|file| view! { <OneFile session=session file=file actions=actions /> }))}
         <section aria-labelledby="files-title" hidden=flag(move || shown.get().is_some())>
             <div class="title">
                 <h2 id="files-title" tabindex="-1">{text(move || {
                     let of = session.user.get();
-                    if session.model.with(Model::is_a_peers) { KNOWN.to_owned() } else { format!("Files of {of}") }
+                    if session.model.with(Model::is_a_peers) { PEER_TITLE.to_owned() } else { format!("Files of {of}") }
                 })}</h2>
                 <Search listing=listing />
             </div>
@@ -85,7 +85,7 @@ pub fn Files(session: Session) -> impl IntoView {
 #[component]
 fn Search(listing: Listing) -> impl IntoView {
     let find = move |event| {
-        listing.wanted.set(event_target_value(&event));
+        listing.search.set(event_target_value(&event));
         listing.fetch_soon();
     };
     let sort = move |event| {
@@ -98,7 +98,7 @@ fn Search(listing: Listing) -> impl IntoView {
             aria-label="Find by name"
             placeholder="Find by name"
             data-testid="find"
-            prop:value=move || listing.wanted.get()
+            prop:value=move || listing.search.get()
             on:input=find
         />
         <label>
@@ -112,13 +112,13 @@ fn Search(listing: Listing) -> impl IntoView {
 
 #[component]
 fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
-    let news = news_at(listing.session, Place::Files);
+    let news = frames_while_visible(listing.session, Tab::Files);
     let ids = memo(move || listing.files.with(|files| files.iter().map(|f| f.id.clone()).collect::<Vec<_>>()));
     let empty = part(move || {
         let user = listing.session.user.get();
         // While disconnected, the list may be the result of an earlier search.
         (ids.get().is_empty() && listing.loaded.get() && !listing.session.stale.get()).then(|| {
-            let wanted = listing.wanted.get();
+            let wanted = listing.search.get();
             let words = if wanted.trim().is_empty() {
                 let is_a_peers = listing.session.model.with_untracked(Model::is_a_peers);
                 if is_a_peers { "None yet.".to_owned() } else { format!("{user} has no files yet. Upload one.") }
@@ -157,11 +157,11 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
     }
 }
 
-fn row(listing: &Listing, id: String, news: Memo<u64>, actions: FileActions) -> Option<impl IntoView + use<>> {
+fn row(listing: &Listing, id: String, frames: Memo<u64>, actions: FileActions) -> Option<impl IntoView + use<>> {
     let Listing { files, session, .. } = *listing;
-    let file = kept(move || files.with(|files| files.iter().find(|file| file.id == id).cloned()))?;
+    let file = last_found(move || files.with(|files| files.iter().find(|file| file.id == id).cloned()))?;
     let spread = dynamic(move || {
-        news.get();
+        frames.get();
         file.with(|file| session.model.with_untracked(|model| views::replication::status(model, file)))
     });
     let (api, user) = (address::api(), session.user.into());
@@ -191,7 +191,7 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
             uploads.add(content, title, Target::Replace { id: file.id, version: Version(file.version) });
         }),
         share: Callback::new(move |(file, target): (FileOut, String)| {
-            let Some(target) = user_named(&target) else {
+            let Some(target) = parse_user(&target) else {
                 session.say("User names must be 1 to 128 printable ASCII characters.".to_owned());
                 return;
             };
@@ -212,7 +212,7 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
                 let user = session.user.get_untracked();
                 let result = rest::delete_file(&user, &file.id, Version(file.version)).await;
                 session.report(result, format!("Deleted {}.", file.filename));
-                listing.row_goes.set_value(true);
+                listing.restore_focus.set_value(true);
                 listing.fetch_soon();
             });
         }),
@@ -227,14 +227,14 @@ impl Listing {
             next: RwSignal::new(None),
             problem: RwSignal::new(None),
             loaded: RwSignal::new(false),
-            wanted: RwSignal::new(String::new()),
+            search: RwSignal::new(String::new()),
             order: RwSignal::new(ORDERS[0].0.to_owned()),
-            round: StoredValue::new(0),
-            is_coming: StoredValue::new(false),
+            generation: StoredValue::new(0),
+            in_flight: StoredValue::new(false),
             is_due: StoredValue::new(false),
-            pace: Pace::new(PAUSE),
-            row_goes: StoredValue::new(false),
-            calls: Calls::new(),
+            throttle: Throttle::new(REFRESH_INTERVAL),
+            restore_focus: StoredValue::new(false),
+            calls: RequestScope::new(),
             session,
         };
         effect(move || {
@@ -252,7 +252,7 @@ impl Listing {
         // Requests made while disconnected have failed, so refresh after a reconnect.
         effect(move || {
             if !session.stale.get() {
-                listing.is_coming.set_value(false);
+                listing.in_flight.set_value(false);
                 listing.fetch_soon();
             }
         });
@@ -273,8 +273,8 @@ impl Listing {
 
     /// Schedules a refresh after any request in flight. Superseding that request could starve a slow connection.
     fn fetch_soon(self) {
-        self.pace.run(move || {
-            if self.is_coming.get_value() {
+        self.throttle.run(move || {
+            if self.in_flight.get_value() {
                 self.is_due.set_value(true);
             } else {
                 self.fetch();
@@ -285,14 +285,14 @@ impl Listing {
     /// Fetches as many files as are shown, at least a page.
     fn fetch(self) {
         let shown = self.files.with_untracked(Vec::len);
-        let (wanted, order) = (self.wanted.get_untracked(), self.order.get_untracked());
-        let path = rest::first_page(shown.clamp(PAGE, LARGEST_PAGE), wanted.trim(), &order);
+        let (search, order) = (self.search.get_untracked(), self.order.get_untracked());
+        let path = rest::first_page(shown.clamp(PAGE, LARGEST_PAGE), search.trim(), &order);
         self.load(path, |files, fetched| *files = fetched);
     }
 
     fn fetch_more(self) {
         let Some(next) = self.next.get_untracked().filter(|_| self.session.may_act()) else { return };
-        self.row_goes.set_value(true); // the "More" button may disappear
+        self.restore_focus.set_value(true); // the "More" button may disappear
         self.load(next, |files, fetched| {
             for file in fetched {
                 if !files.iter().any(|known| known.id == file.id) {
@@ -303,30 +303,30 @@ impl Listing {
     }
 
     fn load(self, path: String, merge: impl FnOnce(&mut Vec<FileOut>, Vec<FileOut>) + 'static) {
-        let round = self.round.get_value() + 1;
-        self.round.set_value(round);
-        self.is_coming.set_value(true);
+        let generation = self.generation.get_value() + 1;
+        self.generation.set_value(generation);
+        self.in_flight.set_value(true);
         self.calls.run(async move {
             let user = self.session.user.get_untracked();
-            let answer = rest::list_files(&user, &path).await;
-            if self.round.get_value() != round {
+            let response = rest::list_files(&user, &path).await;
+            if self.generation.get_value() != generation {
                 return; // superseded by a later request
             }
-            self.is_coming.set_value(false);
+            self.in_flight.set_value(false);
             if self.is_due.get_value() {
                 self.is_due.set_value(false);
                 self.fetch_soon();
             }
-            match answer {
+            match response {
                 Ok(page) => {
                     self.session.learn_names(&page.files);
                     self.files.update(|files| merge(files, page.files));
                     self.next.set(page.next);
                     self.problem.set(None);
                     self.loaded.set(true);
-                    if self.row_goes.get_value() {
-                        self.row_goes.set_value(false);
-                        focus::when_lost(|| focus::named("files-title"));
+                    if self.restore_focus.get_value() {
+                        self.restore_focus.set_value(false);
+                        focus::when_lost(|| focus::by_id("files-title"));
                     }
                 }
                 // The header reports the lost connection, and the list refreshes after a reconnect.

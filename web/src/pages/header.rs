@@ -4,7 +4,7 @@ use dashboard::format;
 use dashboard::model::Model;
 use dashboard::model::connection::Connection;
 use dashboard::model::headline::Headline;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use dashboard::views;
 use leptos::callback::Callback;
 use leptos::prelude::*;
@@ -15,10 +15,10 @@ use crate::components::badge::ConnectionBadge;
 use crate::components::changing::{click, dynamic, effect, memo, part, rows, text};
 use crate::components::focus;
 use crate::components::user_switch::UserSwitch;
-use crate::pages::calls::Calls;
+use crate::pages::calls::RequestScope;
 use crate::rest;
 use crate::session::{self, Session};
-use crate::user::{self, user_named};
+use crate::user::{self, parse_user};
 
 #[component]
 pub fn Header(session: Session) -> impl IntoView {
@@ -30,15 +30,15 @@ pub fn Header(session: Session) -> impl IntoView {
     });
     let words = text(move || {
         let place = match session.view().place {
-            Place::Simulator => "Live network: ",
-            Place::Time => "Now: ",
-            Place::Live | Place::Files | Place::Lab => "",
+            Tab::Simulator => "Live network: ",
+            Tab::Time => "Now: ",
+            Tab::Live | Tab::Files | Tab::Lab => "",
         };
         let age = if session.stale.get() { "Last known: " } else { "" };
         headline().map_or_else(|| "Grapevine".to_owned(), |line| format!("{place}{age}{}", line.words))
     });
     let conditions =
-        dynamic(move || session.model.with(|model| views::status::conditions(model, session::ahead_min())));
+        dynamic(move || session.model.with(|model| views::status::conditions(model, session::utc_offset_min())));
     let ledger = text(move || session.model.with(views::status::ledger));
     let age = move || {
         session.age_s.get().map(|age_s| match age_s {
@@ -47,7 +47,7 @@ pub fn Header(session: Session) -> impl IntoView {
         })
     };
     let switch = Callback::new(move |text: String| {
-        if let Some(user) = user_named(&text) {
+        if let Some(user) = parse_user(&text) {
             session.switch_user(user);
         } else {
             session.say("User names must be 1 to 128 printable ASCII characters.".to_owned());
@@ -92,7 +92,7 @@ fn Stale(session: Session) -> impl IntoView {
     let waits = memo(move || matches!(session.connection.get(), Connection::Waiting { .. }));
     let words = move || match (session.heard_ms(), session.age_s.get()) {
         (Some(heard_ms), Some(age_s)) => {
-            let (clock, ago) = (format::clock(heard_ms, session::ahead_min()), format::seconds(age_s));
+            let (clock, ago) = (format::clock(heard_ms, session::utc_offset_min()), format::seconds(age_s));
             format!("Connection lost. Showing data from {}, {ago} ago.", format::whole_seconds(&clock))
         }
         _ => "Cannot reach the server.".to_owned(),
@@ -102,7 +102,7 @@ fn Stale(session: Session) -> impl IntoView {
     effect(move || {
         if !session.stale.get() && hurried.get_value() {
             hurried.set_value(false);
-            focus::when_lost(|| focus::named("content"));
+            focus::when_lost(|| focus::by_id("content"));
         }
     });
     let hurry = move |_| {
@@ -132,13 +132,13 @@ fn Stale(session: Session) -> impl IntoView {
 
 /// Renders a button for each active condition that the server can repair on request.
 fn remedies(session: Session) -> impl IntoView {
-    let calls = Calls::new();
+    let calls = RequestScope::new();
     let remedy = move |is_needed: fn(&Model) -> bool, path: &'static str, name: &'static str, done: &'static str| {
         let is_needed = memo(move || session.model.with(is_needed));
         let mend = move |_| {
             if session.may_act() {
                 calls.run(async move {
-                    session.report(rest::mend(path, &session.user.get_untracked()).await, done.to_owned());
+                    session.report(rest::repair(path, &session.user.get_untracked()).await, done.to_owned());
                 });
             }
         };
@@ -149,23 +149,23 @@ fn remedies(session: Session) -> impl IntoView {
             is_needed.get().then(button)
         })
     };
-    let back = "Recovered this server's files from peers.";
+    let recovered = "Recovered this server's files from peers.";
     (
         remedy(has_dead_letters, "/requeue", "Requeue dead letters", "Requeued."),
-        remedy(is_behind, "/recover", "Recover files from peers", back),
+        remedy(is_behind, "/recover", "Recover files from peers", recovered),
     )
 }
 
 /// Whether the outbox or RabbitMQ holds dead letters.
 fn has_dead_letters(model: &Model) -> bool {
-    model.outbox().is_some_and(|outbox| outbox.set_aside > 0) || is_told(model, Condition::DeadLetters)
+    model.outbox().is_some_and(|outbox| outbox.set_aside > 0) || has_condition(model, Condition::DeadLetters)
 }
 
 /// Whether peers have changes from this server that are missing from its catalogue.
 fn is_behind(model: &Model) -> bool {
-    is_told(model, Condition::CatalogueBehind)
+    has_condition(model, Condition::CatalogueBehind)
 }
 
-fn is_told(model: &Model, condition: Condition) -> bool {
+fn has_condition(model: &Model, condition: Condition) -> bool {
     model.overview().is_some_and(|overview| overview.conditions.contains_key(&condition))
 }

@@ -2,48 +2,48 @@
 
 use std::time::Duration;
 
-use dashboard::layout::scene::Pointed;
+use dashboard::layout::scene::SelectionKind;
 use dashboard::picture;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use dashboard::views::{self, inspector};
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::Entry;
 use shared::wire::rest::PeerSaysOut;
 
-use crate::components::changing::{dynamic, effect, flag, memo, news_at, part, text};
-use crate::pages::calls::{Calls, Pace};
+use crate::components::changing::{dynamic, effect, flag, frames_while_visible, memo, part, text};
+use crate::pages::calls::{RequestScope, Throttle};
 use crate::rest;
 use crate::session::{self, Session};
 
 /// Minimum interval between refreshes. Matches the event stream's heartbeat.
-const PAUSE: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of recent events shown.
 const EVENTS: usize = 20;
 
 /// The data fetched for the selected peer. Copies share state.
 #[derive(Debug, Clone, Copy)]
-struct Known {
+struct PeerDetails {
     session: Session,
-    calls: Calls,
+    calls: RequestScope,
     /// The only selected peer, or one end of the selected link.
     peer: Memo<Option<PeerId>>,
     /// The other end of the selected link.
     other: Memo<Option<PeerId>>,
     /// `None` if the peer has not responded.
-    says: RwSignal<Option<PeerSaysOut>>,
+    report: RwSignal<Option<PeerSaysOut>>,
     log: RwSignal<Vec<Entry>>,
 }
 
-impl Known {
-    fn ask(self) {
+impl PeerDetails {
+    fn refresh(self) {
         let Some(peer) = self.peer.get_untracked() else { return };
         let user = self.session.user.get_untracked();
         self.calls.run(async move {
-            let said = rest::peer_says(&user, peer).await;
+            let response = rest::peer_report(&user, peer).await;
             let events = rest::events(&user, &format!("limit={EVENTS}&peer={peer}")).await;
             if self.peer.get_untracked() == Some(peer) {
-                self.says.set(said.ok().flatten());
+                self.report.set(response.ok().flatten());
                 self.log.set(events.unwrap_or_default());
             }
         });
@@ -54,7 +54,7 @@ impl Known {
         let Self { session, log, .. } = self;
         let name = |file: &FileId| session.called(file);
         session.model.with_untracked(|model| {
-            log.with(|log| views::events::log(model, log.iter(), &name, session::ahead_min(), true))
+            log.with(|log| views::events::log(model, log.iter(), &name, session::utc_offset_min(), true))
         })
     }
 
@@ -62,7 +62,7 @@ impl Known {
     fn files(self) -> Option<AnyView> {
         let peer = self.peer.get()?;
         let name = |file: &FileId| self.session.called(file);
-        self.says.with(|_| self.session.model.with_untracked(|model| Some(inspector::files(model, &peer, &name))))
+        self.report.with(|_| self.session.model.with_untracked(|model| Some(inspector::files(model, &peer, &name))))
     }
 
     fn name(self) -> String {
@@ -76,8 +76,10 @@ impl Known {
 #[component]
 pub fn ServerPart(session: Session) -> impl IntoView {
     let selected = memo(move || match session.pointed.get() {
-        Pointed::Part(index) => session.model.with(|model| index < picture::parts(model, None).len()).then_some(index),
-        Pointed::Peers | Pointed::Link => None,
+        SelectionKind::Part(index) => {
+            session.model.with(|model| index < picture::server_components(model, None).len()).then_some(index)
+        }
+        SelectionKind::Peers | SelectionKind::Link => None,
     });
     let details = part(move || {
         selected.get().and_then(|index| session.model.with(|model| inspector::server_component(model, index)))
@@ -93,45 +95,45 @@ pub fn ServerPart(session: Session) -> impl IntoView {
 /// Shows details of the selected peer or link, if any.
 #[component]
 pub fn Inspector(session: Session) -> impl IntoView {
-    let is_link = move || session.pointed.get() == Pointed::Link;
+    let is_link = move || session.pointed.get() == SelectionKind::Link;
     let other =
         memo(move || session.chosen.with(|chosen| chosen.last().copied().filter(|_| chosen.len() == 2 && is_link())));
     let peer = memo(move || {
         session.chosen.with(|chosen| chosen.first().copied().filter(|_| chosen.len() == 1 || other.get().is_some()))
     });
     let (says, log) = (RwSignal::new(None), RwSignal::new(Vec::new()));
-    let known = Known { session, calls: Calls::new(), peer, other, says, log };
-    let (pace, news) = (Pace::new(PAUSE), news_at(session, Place::Live));
+    let known = PeerDetails { session, calls: RequestScope::new(), peer, other, report: says, log };
+    let (pace, news) = (Throttle::new(REFRESH_INTERVAL), frames_while_visible(session, Tab::Live));
     effect(move || {
         peer.get();
         says.set(None);
         log.set(Vec::new());
-        known.ask();
+        known.refresh();
     });
     effect(move || {
         news.get();
-        pace.run(move || known.ask());
+        pace.run(move || known.refresh());
     });
     view! {
         <section aria-labelledby="peer-title" data-testid="inspector" hidden=flag(move || peer.get().is_none())>
             <h2 id="peer-title">{text(move || known.name())}</h2>
-            <Told known=known />
+            <DetailTables known=known />
         </section>
     }
 }
 
 #[component]
-fn Told(known: Known) -> impl IntoView {
-    let is_silent = move || known.says.with(Option::is_none);
+fn DetailTables(known: PeerDetails) -> impl IntoView {
+    let is_silent = move || known.report.with(Option::is_none);
     let addresses = text(move || {
-        let count = known.says.with(|says| says.as_ref().map(|says| says.known_addresses));
+        let count = known.report.with(|says| says.as_ref().map(|says| says.known_addresses));
         count.map(|count| format!("Known addresses: {count}")).unwrap_or_default()
     });
     let links = part(move || {
-        let (other, says) = (known.other.get(), known.says.get()?);
+        let (other, says) = (known.other.get(), known.report.get()?);
         Some(known.session.model.with_untracked(|model| inspector::links(model, &says, other.as_ref())))
     });
-    let counters = part(move || known.says.with(|says| says.as_ref().map(inspector::counters)));
+    let counters = part(move || known.report.with(|says| says.as_ref().map(inspector::counters)));
     // Hide the peer's other details when a link is selected.
     let is_link = move || flag(move || known.other.get().is_some());
     view! {

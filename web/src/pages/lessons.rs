@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use dashboard::lessons::{LESSONS, Lesson, Progress, Seen, Step, still_down};
+use dashboard::lessons::{LESSONS, Lesson, LessonContext, Progress, Step, restart_hint};
 use leptos::prelude::*;
 
 use crate::components::changing::{click, effect, part, text};
@@ -15,8 +15,9 @@ pub fn Lessons(session: Session) -> impl IntoView {
     effect(move || {
         let lesson = LESSONS.get(chosen.get());
         let has_rings = session.view().has_rings;
-        let go_on =
-            |lesson| session.model.with(|model| progress.get_untracked().go_on(lesson, &Seen { model, has_rings }));
+        let go_on = |lesson| {
+            session.model.with(|model| progress.get_untracked().go_on(lesson, &LessonContext { model, has_rings }))
+        };
         let now = lesson.map(go_on);
         if let Some(now) = now.filter(|now| *now != progress.get_untracked()) {
             progress.set(now);
@@ -42,12 +43,12 @@ pub fn Lessons(session: Session) -> impl IntoView {
     let lacking = text(move || {
         let lesson = LESSONS.get(chosen.get());
         lesson
-            .and_then(|lesson| session.model.with(|model| still_down(progress.get(), lesson, model)))
+            .and_then(|lesson| session.model.with(|model| restart_hint(progress.get(), lesson, model)))
             .unwrap_or_default()
     });
     // Move focus here, since the button that opened the panel is far away in the tab order.
     effect(|| {
-        focus::named("lessons").as_ref().map(focus::focus);
+        focus::by_id("lessons").as_ref().map(focus::focus);
     });
     view! {
         <div class="title">

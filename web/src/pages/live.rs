@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use dashboard::layout::scene::Pointed;
+use dashboard::layout::scene::SelectionKind;
 use dashboard::model::Model;
-use dashboard::place::{HOPS, Place, RIPPLE, Ripple, View};
+use dashboard::place::{HOPS, RIPPLE, Ripple, Tab, View};
 use dashboard::views;
 use leptos::prelude::*;
 use shared::ids::FileId;
 
 use crate::components::changing::{click, dynamic, effect, flag, memo, part, text};
-use crate::components::later::{Fetch, Later};
+use crate::components::later::{Later, Loader};
 use crate::components::peer_graph::PeerGraph;
 use crate::pages::network::Peers;
 use crate::pages::uploads::{Uploading, Uploads};
@@ -21,36 +21,37 @@ pub fn Live(
     session: Session,
     uploads: Uploads,
     /// Loads the fault injection and inspector panels.
-    faults: Fetch,
+    faults: Loader,
 ) -> impl IntoView {
-    let has_trace =
-        move || shown(session).is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)));
+    let has_trace = move || {
+        traced_file(session).is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)))
+    };
     let trace = part(move || {
-        let file = shown(session)?;
+        let file = traced_file(session)?;
         let name = session.names.with(|names| names.get(&file.to_string()).cloned());
         session.model.with(|model| views::trace::summary(model, &file, name.as_deref().unwrap_or(file.as_str()), true))
     });
     let ripple = memo(move || {
         let View { has_rings, is_by_hops, .. } = session.view();
-        has_rings.then(|| shown(session).map(|file| Ripple { file, is_by_hops })).flatten()
+        has_rings.then(|| traced_file(session).map(|file| Ripple { file, is_by_hops })).flatten()
     });
     // Open the tray when something is selected or a fault is active.
     let has_faults = memo(move || {
         let is_made = session.model.with(|model| model.overview().is_some_and(|known| !known.faults.is_empty()));
         let may_act = !session.model.with(Model::is_a_peers);
-        let is_part = matches!(session.pointed.get(), Pointed::Part(_));
+        let is_part = matches!(session.pointed.get(), SelectionKind::Part(_));
         may_act && (is_made || is_part || session.chosen.with(|chosen| !chosen.is_empty()))
     });
     // Changing the selection in the peer table deselects a link or server component.
     effect(move || {
         let count = session.chosen.with(BTreeSet::len);
         let is_meant = match session.pointed.get_untracked() {
-            Pointed::Peers => true,
-            Pointed::Link => count == 2,
-            Pointed::Part(_) => count == 0,
+            SelectionKind::Peers => true,
+            SelectionKind::Link => count == 2,
+            SelectionKind::Part(_) => count == 0,
         };
         if !is_meant {
-            session.pointed.set(Pointed::Peers);
+            session.pointed.set(SelectionKind::Peers);
         }
     });
     let pipeline = dynamic(move || session.model.with(views::status::pipeline));
@@ -103,7 +104,7 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
         let why = |ripple: &Ripple| session.model.with(|model| views::trace::unavailable_notice(model, ripple));
         ripple.with(|ripple| ripple.as_ref().map(why).unwrap_or_default())
     });
-    let has_none = move || flag(move || shown(session).is_none());
+    let has_none = move || flag(move || traced_file(session).is_none());
     let is_current = move |rings: Option<bool>| {
         text(move || {
             let View { has_rings, is_by_hops, .. } = session.view();
@@ -112,9 +113,9 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
     };
     view! {
         <div class="modes" role="group" aria-label="Graph mode">
-            <a href=Place::Live.address() aria-current=is_current(None)>"Map"</a>
+            <a href=Tab::Live.address() aria-current=is_current(None)>"Map"</a>
             <a
-                href=leads_to(RIPPLE, Place::Live.address())
+                href=leads_to(RIPPLE, Tab::Live.address())
                 aria-current=is_current(Some(false))
                 hidden=has_none()
                 data-testid="ripple"
@@ -130,6 +131,6 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
 }
 
 /// Returns the selected file, or else the most recently changed one.
-fn shown(session: Session) -> Option<FileId> {
+fn traced_file(session: Session) -> Option<FileId> {
     session.view().file.or_else(|| session.model.with(|model| model.latest_file().cloned()))
 }

@@ -1,7 +1,7 @@
 //! The peer table and its actions. It is also the text alternative to the topology graph.
 
 use dashboard::model::Model;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use dashboard::views;
 use leptos::callback::Callback;
 use leptos::ev::PointerEvent;
@@ -13,10 +13,10 @@ use wasm_bindgen::JsCast;
 use web_sys::Element;
 
 use crate::address;
-use crate::components::changing::{click, effect, flag, memo, news_at, part, rows, text};
+use crate::components::changing::{click, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::components::commands::Curl;
 use crate::components::peer_row::{PeerActions, PeerRow};
-use crate::pages::calls::Calls;
+use crate::pages::calls::RequestScope;
 use crate::rest;
 use crate::session::Session;
 
@@ -25,7 +25,7 @@ const PAGE: usize = 50;
 
 #[component]
 pub fn Peers(session: Session) -> impl IntoView {
-    let calls = Calls::new();
+    let calls = RequestScope::new();
     let limit = RwSignal::new(PAGE);
     let changes = memo(move || session.model.with(Model::peer_changes));
     let peers = memo(move || {
@@ -40,7 +40,7 @@ pub fn Peers(session: Session) -> impl IntoView {
             session.chosen.update(|chosen| chosen.retain(exists));
         }
     });
-    let (news, actions) = (news_at(session, Place::Live), actions(session, calls));
+    let (news, actions) = (frames_while_visible(session, Tab::Live), actions(session, calls));
     let start = move |_| {
         if !session.may_act() {
             return;
@@ -59,8 +59,8 @@ pub fn Peers(session: Session) -> impl IntoView {
     view! {
         <section
             aria-labelledby="network-title"
-            on:pointerenter=|event| hold_still(&event, true)
-            on:pointerleave=|event| hold_still(&event, false)
+            on:pointerenter=|event| pin_layout(&event, true)
+            on:pointerleave=|event| pin_layout(&event, false)
         >
             <div class="title">
                 <h2 id="network-title">"Peers"</h2>
@@ -98,7 +98,7 @@ pub fn Peers(session: Session) -> impl IntoView {
 
 /// Stops the section above the table from shrinking during a hover, which could move another peer's "Kill" button under
 /// the pointer.
-fn hold_still(event: &PointerEvent, holds: bool) {
+fn pin_layout(event: &PointerEvent, holds: bool) {
     let list = event.current_target().and_then(|list| list.dyn_into::<Element>().ok());
     if let Some(above) = list.and_then(|list| list.previous_element_sibling()) {
         let style = if holds { format!("min-height:{}px", above.client_height()) } else { String::new() };
@@ -107,9 +107,9 @@ fn hold_still(event: &PointerEvent, holds: bool) {
     }
 }
 
-fn row(session: Session, peer: PeerId, news: Memo<u64>, actions: PeerActions) -> impl IntoView {
+fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) -> impl IntoView {
     let facts = part(move || {
-        news.get();
+        frames.get();
         session.model.with_untracked(|model| views::status::peer(model, &peer))
     });
     // Memoised so that other changes to the peer do not recreate a focused button. A row briefly outlives its peer.
@@ -131,7 +131,7 @@ fn row(session: Session, peer: PeerId, news: Memo<u64>, actions: PeerActions) ->
     }
 }
 
-fn actions(session: Session, calls: Calls) -> PeerActions {
+fn actions(session: Session, calls: RequestScope) -> PeerActions {
     let name = move |peer: PeerId| session.model.with(|model| model.peer_label(&peer));
     let act = move |action: PeerAction, done: &'static str| {
         Callback::new(move |peer: PeerId| {

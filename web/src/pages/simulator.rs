@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use dashboard::model::Model;
-use dashboard::place::Place;
-use dashboard::simulation::{Deed, PEERS, Setting, Simulation};
+use dashboard::place::Tab;
+use dashboard::simulation::{ManualAction, PEERS, Simulation, SimulationParams};
 use dashboard::{format, views};
 use leptos::callback::Callback;
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
-use shared::sim::scenario::Name;
+use shared::sim::scenario::ScenarioName;
 use shared::wire::event::PeerState;
 
 use crate::components::changing::{click, effect, flag, memo, part, text};
 use crate::components::commands::Commands;
-use crate::components::peer_graph::Chosen;
+use crate::components::peer_graph::SelectedPeers;
 use crate::components::player::{AtEnd, Controls, Player};
 use crate::components::screen::Screen;
 use crate::session::Session;
@@ -22,18 +22,18 @@ use crate::session::Session;
 /// The Simulator view. The URL fragment holds its settings.
 #[component]
 pub fn Simulator(session: Session) -> impl IntoView {
-    let is_seen = memo(move || session.view().place == Place::Simulator);
+    let is_seen = memo(move || session.view().place == Tab::Simulator);
     // Keep the run when the user navigates away and back.
-    let setting = RwSignal::new(session.address.with(|address| Setting::at(address)));
+    let setting = RwSignal::new(session.address.with(|address| SimulationParams::at(address)));
     let player = Player::new(Simulation::new(setting.get_untracked()), is_seen.into(), AtEnd::Again(Duration::MAX));
     effect(move || {
-        let wanted = session.address.with(|address| address.contains('/').then(|| Setting::at(address)));
+        let wanted = session.address.with(|address| address.contains('/').then(|| SimulationParams::at(address)));
         if let Some(wanted) = wanted.filter(|wanted| is_seen.get() && *wanted != setting.get_untracked()) {
             setting.set(wanted);
             player.begin(Simulation::new(wanted));
         }
     });
-    let chosen = Chosen::default();
+    let chosen = SelectedPeers::default();
     // Trace the file that the user published, even if the scenario publishes others later.
     let published = memo(move || {
         player.controls.now.get();
@@ -56,8 +56,8 @@ pub fn Simulator(session: Session) -> impl IntoView {
             chosen=chosen
         />
         <div class="side">
-            <Choice setting=setting.into() />
-            <Deeds player=player chosen=chosen setting=setting.into() />
+            <SettingsForm setting=setting.into() />
+            <ActionPanel player=player chosen=chosen setting=setting.into() />
             <Outcome player=player />
         </div>
     }
@@ -65,8 +65,8 @@ pub fn Simulator(session: Session) -> impl IntoView {
 
 /// The form for the scenario, peer count and seed.
 #[component]
-fn Choice(setting: Signal<Setting>) -> impl IntoView {
-    let go = move |change: &dyn Fn(&mut Setting)| {
+fn SettingsForm(setting: Signal<SimulationParams>) -> impl IntoView {
+    let go = move |change: &dyn Fn(&mut SimulationParams)| {
         let mut setting = setting.get_untracked();
         change(&mut setting);
         let moved = web_sys::window().map(|window| window.location().set_hash(&setting.address()));
@@ -97,7 +97,7 @@ fn Choice(setting: Signal<Setting>) -> impl IntoView {
                 <label>
                     "Scenario"
                     <select data-testid="scenario" prop:value=move || setting.get().scenario.to_string() on:change=scenario>
-                        {Name::ALL.map(|name| view! { <option value=name.to_string()>{name.to_string()}</option> }).collect_view()}
+                        {ScenarioName::ALL.map(|name| view! { <option value=name.to_string()>{name.to_string()}</option> }).collect_view()}
                     </select>
                 </label>
                 <label>
@@ -123,17 +123,17 @@ fn Choice(setting: Signal<Setting>) -> impl IntoView {
 
 /// The controls for publishing files and injecting faults.
 #[component]
-fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -> impl IntoView {
+fn ActionPanel(player: Player<Simulation>, chosen: SelectedPeers, setting: Signal<SimulationParams>) -> impl IntoView {
     let controls = player.controls;
     let is_over = move || controls.now.get() >= controls.end.get();
-    let button = move |name: &'static str, deed: Deed| {
+    let button = move |name: &'static str, deed: ManualAction| {
         let act = move |_| player.update(|run| run.act(deed));
         view! {
             <button type="button" aria-disabled=text(move || is_over().to_string()) on:click=click(act)>{name}</button>
         }
     };
     let share = RwSignal::new(30_u32);
-    let of_share = move |name: fn(u32) -> String, deed: fn(u32) -> Deed| {
+    let of_share = move |name: fn(u32) -> String, deed: fn(u32) -> ManualAction| {
         let act = move |_| player.update(|run| run.act(deed(share.get_untracked())));
         let name = text(move || name(share.get()));
         view! {
@@ -147,9 +147,9 @@ fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -
             |model: &Model, peer: &PeerId| model.overview()?.peers.get(peer).map(|view| view.state == PeerState::Up);
         chosen.with(|chosen| controls.model.with(|model| chosen.iter().any(|peer| is_up(model, peer) == Some(true))))
     });
-    let for_each = move |name: &'static str, deed: fn(PeerId) -> Deed| {
+    let for_each = move |name: &'static str, deed: fn(PeerId) -> ManualAction| {
         let act = move |_| player.update(|run| chosen.get_untracked().into_iter().for_each(|peer| run.act(deed(peer))));
-        let publishes = matches!(deed(PeerId([0; 32])), Deed::Publish(_));
+        let publishes = matches!(deed(PeerId([0; 32])), ManualAction::Publish(_));
         let is_off = text(move || (is_over() || publishes && !is_any_up.get()).to_string());
         view! { <button type="button" aria-disabled=is_off on:click=click(act)>{name}</button> }
     };
@@ -160,11 +160,11 @@ fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -
             view! {
                 <div class="deeds">
                     <strong>{names.join(", ")}</strong>
-                    {for_each("Publish here", |peer| Deed::Publish(Some(peer)))}
-                    {for_each("Isolate", Deed::CutOff)}
-                    {for_each("Freeze", Deed::Freeze)}
-                    {for_each("Slow down", Deed::Slow)}
-                    {for_each("Kill", Deed::Kill)}
+                    {for_each("Publish here", |peer| ManualAction::Publish(Some(peer)))}
+                    {for_each("Isolate", ManualAction::CutOff)}
+                    {for_each("Freeze", ManualAction::Freeze)}
+                    {for_each("Slow down", ManualAction::Slow)}
+                    {for_each("Kill", ManualAction::Kill)}
                 </div>
             }
         })
@@ -192,21 +192,21 @@ fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -
         <section aria-labelledby="deeds-title">
             <div class="title">
                 <h2 id="deeds-title">"Actions"</h2>
-                <span class="muted" data-testid="peers-up">{text(move || controls.model.with(|model| up(model, setting.get().peers)))}</span>
+                <span class="muted" data-testid="peers-up">{text(move || controls.model.with(|model| peers_up(model, setting.get().peers)))}</span>
             </div>
             <p data-tone="wait" data-testid="sim-faults">{faults}</p>
             <div class="deeds">
-                {button("Publish a file", Deed::Publish(None))}
+                {button("Publish a file", ManualAction::Publish(None))}
                 <label>
                     "Percentage "
                     <input type="number" min="0" max="100" prop:value=move || share.get().to_string() on:change=change />
                 </label>
-                {of_share(|share| format!("Kill {share} %"), Deed::KillSome)}
-                {button("Restart killed peers", Deed::StartAll)}
-                {button("Partition into halves", Deed::Part)}
-                {button("Heal the partition", Deed::Heal)}
-                {of_share(|share| format!("Drop {share} % of messages"), |share| Deed::Lose(u64::from(share) * 10))}
-                {button("Stop dropping messages", Deed::Lose(0))}
+                {of_share(|share| format!("Kill {share} %"), ManualAction::KillSome)}
+                {button("Restart killed peers", ManualAction::StartAll)}
+                {button("Partition into halves", ManualAction::Part)}
+                {button("Heal the partition", ManualAction::Heal)}
+                {of_share(|share| format!("Drop {share} % of messages"), |share| ManualAction::Lose(u64::from(share) * 10))}
+                {button("Stop dropping messages", ManualAction::Lose(0))}
             </div>
             {to_the_chosen}
             {anew}
@@ -218,7 +218,7 @@ fn Deeds(player: Player<Simulation>, chosen: Chosen, setting: Signal<Setting>) -
 }
 
 /// Describes how many peers are up and how many of `all` have yet to join.
-fn up(model: &Model, all: usize) -> String {
+fn peers_up(model: &Model, all: usize) -> String {
     let peers = || model.overview().into_iter().flat_map(|overview| overview.peers.values());
     let (up, known) = (peers().filter(|peer| peer.state == PeerState::Up).count(), peers().count());
     match all.saturating_sub(known) {
@@ -248,7 +248,7 @@ fn Outcome(player: Player<Simulation>) -> impl IntoView {
         digest.track();
         Some(match player.read(views::simulation::outcome) {
             None => view! {
-                <section aria-label="Finish the run"><RunOn controls=controls /></section>
+                <section aria-label="Finish the run"><FastForward controls=controls /></section>
             }
             .into_any(),
             Some(rows) => view! {
@@ -273,7 +273,7 @@ fn Outcome(player: Player<Simulation>) -> impl IntoView {
 
 /// A button that fast-forwards to the end of the run, with a progress message.
 #[component]
-fn RunOn(controls: Controls) -> impl IntoView {
+fn FastForward(controls: Controls) -> impl IntoView {
     let Controls { now, end, goal, .. } = controls;
     let runs = memo(move || goal.get() == Some(end.get()));
     let progress = text(move || match end.get().saturating_sub(now.get()) {

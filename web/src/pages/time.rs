@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dashboard::model::Model;
-use dashboard::place::Place;
+use dashboard::place::Tab;
 use dashboard::replay::Replay;
 use dashboard::{format, views};
 use leptos::callback::Callback;
@@ -22,45 +22,45 @@ use crate::components::choice::Choice;
 use crate::components::commands::Curl;
 use crate::components::player::Controls;
 use crate::components::screen::Screen;
-use crate::pages::calls::Pace;
-use crate::pages::time::past::Past;
+use crate::pages::calls::Throttle;
+use crate::pages::time::past::History;
 use crate::session::{self, Session};
 
 /// Minimum interval between requests for file names.
-const PAUSE: Duration = Duration::from_secs(3);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 /// The number of buckets in the activity histogram.
-const PARTS: usize = 200;
+const BUCKETS: usize = 200;
 /// Maximum number of events listed.
-const LISTED: usize = 200;
+const MAX_EVENTS: usize = 200;
 /// The number of recent files offered in the file filter.
-const FILES: usize = 50;
+const MAX_FILES: usize = 50;
 
 #[component]
 pub fn Time(session: Session) -> impl IntoView {
-    let is_seen = memo(move || session.view().place == Place::Time);
-    let past = Past::new(session, is_seen.into());
+    let is_seen = memo(move || session.view().place == Tab::Time);
+    let past = History::new(session, is_seen.into());
     let controls = past.player.controls;
     let led_to = StoredValue::new(None);
     effect(move || {
         let view = session.view();
         // Keep the playback position when the user navigates away and back.
-        if view.place == Place::Time && led_to.get_value().as_ref() != Some(&view) {
+        if view.place == Tab::Time && led_to.get_value().as_ref() != Some(&view) {
             led_to.set_value(Some(view.clone()));
-            past.lead_to(view);
+            past.navigate(view);
         }
     });
     let was_live = StoredValue::new(false);
     effect(move || {
         let is_live = is_seen.get() && controls.is_live.get() && session.model.with(|model| model.place().is_some());
         if is_live {
-            past.go_on(was_live.get_value());
+            past.catch_up(was_live.get_value());
         }
         was_live.set_value(is_live);
     });
-    let (changes, pace) = (memo(move || session.model.with(Model::file_changes)), Pace::new(PAUSE));
+    let (changes, pace) = (memo(move || session.model.with(Model::file_changes)), Throttle::new(REFRESH_INTERVAL));
     effect(move || {
         if is_seen.get() && changes.get() > 0 {
-            pace.run(move || past.ask_names());
+            pace.run(move || past.fetch_names());
         }
     });
     let name = Callback::new(move |file: FileId| session.called(&file));
@@ -68,13 +68,13 @@ pub fn Time(session: Session) -> impl IntoView {
     let length = memo(move || (controls.end.get(), controls.model.with(|_| past.player.read(Replay::seq))));
     let strip = dynamic(move || {
         length.get();
-        past.player.read(strip)
+        past.player.read(histogram)
     });
     let clock = text(move || {
         controls.now.get();
         match past.player.read(Replay::clock_ms) {
             0 => String::new(), // no recording loaded yet
-            at_ms => format::clock(at_ms, session::ahead_min()),
+            at_ms => format::clock(at_ms, session::utc_offset_min()),
         }
     });
     view! {
@@ -86,31 +86,31 @@ pub fn Time(session: Session) -> impl IntoView {
                 file=Signal::derive(move || past.file.get().parse().ok())
                 clock=clock
                 strip=strip
-                more=past.more().into_any()
+                more=past.recording_controls().into_any()
                 chosen=past.peers
             />
             <section class="side" aria-labelledby="events-title">
                 <div class="title">
                     <h2 id="events-title">"Events"</h2>
-                    {past.choices()}
+                    {past.filters()}
                 </div>
                 // Not a live region: events arrive too fast for a screen reader.
                 <ol
                     class="events"
                     aria-label="Events"
                     data-testid="past-events"
-                    on:click=click(move |event| past.lead_again(&event))
+                    on:click=click(move |event| past.handle_link_click(&event))
                 >
-                    {dynamic(move || past.lines())}
+                    {dynamic(move || past.event_rows())}
                 </ol>
             </section>
         </div>
     }
 }
 
-impl Past {
+impl History {
     /// Renders the filtered events up to the playback position.
-    fn lines(self) -> AnyView {
+    fn event_rows(self) -> AnyView {
         let (topic, file, peers) = (self.topic.get(), self.file.get(), self.peers.get());
         let is_wanted = |event: &Event| {
             (topic.is_empty() || event.topic() == topic)
@@ -118,17 +118,17 @@ impl Past {
                 && (peers.is_empty() || peers.iter().any(|peer| event.is_about(peer)))
         };
         let name = |file: &FileId| self.session.called(file);
-        let has_links = self.is_of_server.get();
+        let has_links = self.is_from_server.get();
         self.player.controls.model.with(|model| {
-            self.player.read(|film| {
-                let newest = film.newest_first(is_wanted).take(LISTED);
-                views::events::log(model, newest, &name, session::ahead_min(), has_links)
+            self.player.read(|replay| {
+                let newest = replay.newest_first(is_wanted).take(MAX_EVENTS);
+                views::events::log(model, newest, &name, session::utc_offset_min(), has_links)
             })
         })
     }
 
     /// Renders the controls to go live and to link to, save or open a recording.
-    fn more(self) -> impl IntoView {
+    fn recording_controls(self) -> impl IntoView {
         let Controls { is_live, now, .. } = self.player.controls;
         let words = text(move || {
             let new = self.session.model.with(Model::told).saturating_sub(self.seen.get());
@@ -143,7 +143,7 @@ impl Past {
         };
         let address = text(move || {
             now.get();
-            Place::moment(self.player.read(Replay::clock_ms), self.file.get().parse().ok().as_ref())
+            Tab::moment(self.player.read(Replay::clock_ms), self.file.get().parse().ok().as_ref())
         });
         let day = text(move || {
             now.get();
@@ -158,14 +158,14 @@ impl Past {
             <span class="muted" data-testid="past-day">{day}</span>
             <a
                 class="button"
-                href=Place::Time.address()
+                href=Tab::Time.address()
                 aria-current=text(move || is_live.get().to_string())
                 data-testid="live"
-                on:click=click(move |_| self.watch())
+                on:click=click(move |_| self.go_live())
             >
                 {words}
             </a>
-            <a class="button quiet" href=address data-testid="moment-link" hidden=flag(move || !self.is_of_server.get())>
+            <a class="button quiet" href=address data-testid="moment-link" hidden=flag(move || !self.is_from_server.get())>
                 "Link to this moment"
             </a>
             <a class="button quiet" href=recording download="recording.json">"Save"</a>
@@ -178,7 +178,7 @@ impl Past {
     }
 
     /// Renders the topic, peer and file filters.
-    fn choices(self) -> impl IntoView {
+    fn filters(self) -> impl IntoView {
         let Self { topic, file, peers, player, .. } = self;
         let model = player.controls.model;
         let topics = memo(|| TOPICS.map(|topic| (topic.to_owned(), topic.to_owned())).to_vec());
@@ -194,7 +194,7 @@ impl Past {
             let chosen = file.get().parse().ok();
             let newest = model.with_untracked(|model| {
                 let files = model.overview().into_iter().flat_map(|overview| overview.files.keys().rev());
-                files.filter(|file| Some(*file) != chosen.as_ref()).take(FILES).cloned().collect::<Vec<FileId>>()
+                files.filter(|file| Some(*file) != chosen.as_ref()).take(MAX_FILES).cloned().collect::<Vec<FileId>>()
             });
             chosen
                 .clone()
@@ -221,11 +221,11 @@ impl Past {
 }
 
 /// Renders a histogram of all events, with failures highlighted.
-fn strip(film: &Replay) -> AnyView {
-    views::events::histogram(&[("idle", film.counts(PARTS, |_| true)), ("bad", film.counts(PARTS, is_bad))])
+fn histogram(replay: &Replay) -> AnyView {
+    views::events::histogram(&[("idle", replay.counts(BUCKETS, |_| true)), ("bad", replay.counts(BUCKETS, is_failure))])
 }
 
-fn is_bad(event: &Event) -> bool {
+fn is_failure(event: &Event) -> bool {
     match event {
         Event::PeerStopped { state, .. } => *state == PeerState::Killed,
         Event::Broker { state } => matches!(state, PartState::Down { .. }),

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dashboard::api::RestError;
-use dashboard::lane::Lane;
-use dashboard::model::upload::{Meter, UploadPhase};
-use dashboard::model::way::Way;
-use dashboard::place::Place;
+use dashboard::lane::Timeline;
+use dashboard::model::upload::{SpeedMeter, UploadPhase};
+use dashboard::model::way::Trace;
+use dashboard::place::Tab;
 use dashboard::views;
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::leptos_dom::helpers::{set_timeout, window_event_listener_untyped};
@@ -25,17 +25,17 @@ use crate::components::commands::Curl;
 use crate::components::focus;
 use crate::components::upload::{UploadActions, UploadItem, UploadList, UploadPicker};
 use crate::heard::now_ms;
-use crate::rest::upload::{self, Progress, Running, Target, whole};
+use crate::rest::upload::{self, Progress, Running, Target, byte_count};
 use crate::session::Session;
 use crate::tasks;
-use crate::user::curl_who;
+use crate::user::curl_auth;
 
 /// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
-const AT_ONCE: usize = 3;
+const MAX_CONCURRENT: usize = 3;
 /// The list length above which the oldest completed uploads are removed.
-const SHOWN: usize = 50;
+const MAX_LISTED: usize = 50;
 /// Delay before the next upload after a network error, long enough to detect a lost connection.
-const PAUSE: Duration = Duration::from_secs(1);
+const ERROR_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The data needed to send or retry an unacknowledged upload.
 #[derive(Clone)]
@@ -76,7 +76,7 @@ pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
         }
     });
     let command = Signal::derive(move || {
-        let who = curl_who(&session.user.get());
+        let who = curl_auth(&session.user.get());
         vec![format!("curl {who} -F uploaded=@FILE {}/files", address::api())]
     });
     view! {
@@ -97,18 +97,18 @@ fn actions(session: Session, uploads: Uploads) -> UploadActions {
         retry: Callback::new(move |id| {
             if session.may_act() {
                 uploads.retry(id);
-                focus::when_lost(|| focus::named("upload-input"));
+                focus::when_lost(|| focus::by_id("upload-input"));
             }
         }),
         keep_both: Callback::new(move |id| {
             if session.may_act() {
                 uploads.keep_both(id);
-                focus::when_lost(|| focus::named("upload-input"));
+                focus::when_lost(|| focus::by_id("upload-input"));
             }
         }),
         dismiss: Callback::new(move |id| {
             uploads.dismiss(id);
-            focus::when_lost(|| focus::named("upload-input"));
+            focus::when_lost(|| focus::by_id("upload-input"));
         }),
         off: session.stale.into(),
     }
@@ -138,14 +138,14 @@ impl Uploads {
             }
         });
         // Ask for confirmation before leaving the page with unfinished uploads.
-        let asked = window_event_listener_untyped("beforeunload", move |event| {
+        let unload_listener = window_event_listener_untyped("beforeunload", move |event| {
             let is_wanted =
                 |job: &Job| !job.phase.with_untracked(|phase| matches!(phase, UploadPhase::Cancelled { .. }));
             if uploads.jobs.with_value(|jobs| jobs.values().any(is_wanted)) {
                 event.prevent_default();
             }
         });
-        on_cleanup(move || asked.remove());
+        on_cleanup(move || unload_listener.remove());
         uploads
     }
 
@@ -159,16 +159,16 @@ impl Uploads {
             *last
         });
         let Some(id) = id else { return };
-        let size = whole(file.size());
+        let size = byte_count(file.size());
         let phase = ArcRwSignal::new(UploadPhase::Waiting);
-        let way = way_of(self.session, phase.clone());
+        let way = track_propagation(self.session, phase.clone());
         let replaces = if let Target::Replace { id, .. } = &target { Some(id.clone()) } else { None };
         let item = UploadItem { id, title: title.clone(), size, replaces, phase: phase.clone(), way };
         let job = Job { target, user: self.session.user.get_untracked(), file, title, phase, has_begun: false };
         self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
         self.list.update(|list| {
             list.insert(0, item);
-            if list.len() > SHOWN
+            if list.len() > MAX_LISTED
                 && let Some(oldest) = list.iter().rposition(|item| item.phase.with_untracked(UploadPhase::is_stored))
             {
                 let gone = list.remove(oldest);
@@ -221,7 +221,7 @@ impl Uploads {
             }
             *version = latest;
         }
-        if self.session.view().place != Place::Live {
+        if self.session.view().place != Tab::Live {
             self.session.report(
                 Err::<(), _>(RestError::File(format!("Could not upload {}: {error}", job.title))),
                 String::new(),
@@ -253,7 +253,7 @@ impl Uploads {
     }
 
     fn start_next(self) {
-        while !self.session.stale.get_untracked() && self.running.with_value(BTreeMap::len) < AT_ONCE {
+        while !self.session.stale.get_untracked() && self.running.with_value(BTreeMap::len) < MAX_CONCURRENT {
             let Some(id) = self.waiting.try_update_value(VecDeque::pop_front).flatten() else { return };
             let Some(mut job) = self.job(id) else { continue };
             match upload::start(
@@ -264,7 +264,7 @@ impl Uploads {
             ) {
                 Ok(running) => {
                     job.has_begun = true;
-                    job.phase.set(UploadPhase::Sending { sent: 0, total: whole(job.file.size()), speed: None });
+                    job.phase.set(UploadPhase::Sending { sent: 0, total: byte_count(job.file.size()), speed: None });
                     self.running.update_value(|all| drop(all.insert(id, running)));
                     self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
                 }
@@ -275,7 +275,7 @@ impl Uploads {
 
     /// Returns the progress callback that updates an upload's phase.
     fn reporter(self, id: u32, phase: ArcRwSignal<UploadPhase>, file: File) -> impl Fn(Progress) + Clone + 'static {
-        let meter = Rc::new(RefCell::new(Meter::new(now_ms())));
+        let meter = Rc::new(RefCell::new(SpeedMeter::new(now_ms())));
         move |progress| match progress {
             Progress::Sent { sent, total } => {
                 let speed = meter.borrow_mut().note(now_ms(), sent);
@@ -284,7 +284,7 @@ impl Uploads {
             Progress::AllSent => phase.set(UploadPhase::Storing),
             Progress::Ended(result) => {
                 let is_cut_off = matches!(result, Err(RestError::Unreachable));
-                let pause = if is_cut_off { PAUSE } else { Duration::ZERO };
+                let pause = if is_cut_off { ERROR_BACKOFF } else { Duration::ZERO };
                 match result {
                     Ok(file) => {
                         self.jobs.update_value(|jobs| drop(jobs.remove(&id)));
@@ -294,7 +294,7 @@ impl Uploads {
                     Err(error) => self.fail(id, &error),
                 }
                 if is_cut_off {
-                    tasks::spawn(blame_file(file.clone(), phase.clone()));
+                    tasks::spawn(check_file_readable(file.clone(), phase.clone()));
                 }
                 // Defer the drop, because the upload owns this closure.
                 set_timeout(move || drop(self.running.try_update_value(|running| running.remove(&id))), Duration::ZERO);
@@ -305,7 +305,7 @@ impl Uploads {
 }
 
 /// Corrects the error message if the local file has become unreadable, which browsers report as a network error.
-async fn blame_file(file: File, phase: ArcRwSignal<UploadPhase>) {
+async fn check_file_readable(file: File, phase: ArcRwSignal<UploadPhase>) {
     let first_byte = file.slice_with_f64_and_f64(0.0, 1.0).map(|first| JsFuture::from(first.array_buffer()));
     let is_readable = match first_byte {
         Ok(read) => read.await.is_ok(),
@@ -331,11 +331,11 @@ fn failed(error: &RestError) -> UploadPhase {
 }
 
 /// Tracks the stored version's propagation, keeping the last known state once a newer version supersedes it.
-fn way_of(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMemo<(Way, Option<Lane>)> {
-    ArcMemo::new(move |before: Option<&(Way, Option<Lane>)>| {
+fn track_propagation(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMemo<(Trace, Option<Timeline>)> {
+    ArcMemo::new(move |before: Option<&(Trace, Option<Timeline>)>| {
         let Some((file, version)) = phase.with(UploadPhase::stored) else { return Default::default() };
         session.model.with(|model| {
-            let way = model.overview().map(|overview| Way::of(overview, &file, version)).unwrap_or_default();
+            let way = model.overview().map(|overview| Trace::of(overview, &file, version)).unwrap_or_default();
             let lane =
                 views::trace::timeline_of(model, &file, version).or_else(|| before.and_then(|(_, lane)| lane.clone()));
             (way.after(before.map(|(way, _)| way)), lane)

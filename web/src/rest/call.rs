@@ -1,6 +1,6 @@
 //! HTTP requests through the browser's `fetch`.
 
-use dashboard::api::{RestError, refusal};
+use dashboard::api::{RestError, response_error};
 use dashboard::json;
 use gloo_timers::future::TimeoutFuture;
 use serde::Serialize;
@@ -11,25 +11,25 @@ use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{Headers, Request, RequestInit, Response};
 
-use crate::rest::browser;
+use crate::rest::browser_error;
 
 use crate::address;
 
 /// Retry count and delay for GET requests. Longer outages are handled by refreshing after the event stream reconnects.
-const ASKED_AGAIN: u8 = 4;
-const PAUSE_MS: u32 = 1000;
+const MAX_RETRIES: u8 = 4;
+const RETRY_DELAY_MS: u32 = 1000;
 
 /// A request builder.
 #[derive(Debug)]
-pub(super) struct Call {
+pub(super) struct ApiRequest {
     path: String,
     init: RequestInit,
     headers: Vec<(&'static str, String)>,
     /// Whether the request is read-only and therefore safe to retry.
-    is_question: bool,
+    is_retryable: bool,
 }
 
-impl Call {
+impl ApiRequest {
     pub(super) fn new(method: &str, path: &str, user: &UserId) -> Self {
         let init = RequestInit::new();
         init.set_method(method);
@@ -37,11 +37,11 @@ impl Call {
             path: path.to_owned(),
             init,
             headers: vec![(USER_HEADER, user.to_string())],
-            is_question: method == "GET",
+            is_retryable: method == "GET",
         }
     }
 
-    pub(super) fn with(mut self, name: &'static str, value: String) -> Self {
+    pub(super) fn with_header(mut self, name: &'static str, value: String) -> Self {
         self.headers.push((name, value));
         self
     }
@@ -49,31 +49,31 @@ impl Call {
     pub(super) fn with_json(self, body: &impl Serialize) -> Self {
         // Serialising these plain structs cannot fail.
         self.init.set_body(&JsValue::from_str(&serde_json::to_string(body).unwrap_or_default()));
-        self.with("content-type", "application/json".to_owned())
+        self.with_header("content-type", "application/json".to_owned())
     }
 
     /// Sends the request, treating any status but 2xx as an error. GET requests are retried after network errors.
     pub(super) async fn send(self) -> Result<Response, RestError> {
-        let mut answer = self.send_once().await;
-        let mut left = if self.is_question { ASKED_AGAIN } else { 0 };
-        while left > 0 && matches!(answer, Err(RestError::Unreachable)) {
+        let mut response = self.send_once().await;
+        let mut left = if self.is_retryable { MAX_RETRIES } else { 0 };
+        while left > 0 && matches!(response, Err(RestError::Unreachable)) {
             left -= 1;
-            TimeoutFuture::new(PAUSE_MS).await;
-            answer = self.send_once().await;
+            TimeoutFuture::new(RETRY_DELAY_MS).await;
+            response = self.send_once().await;
         }
-        let answer = answer?;
-        if answer.ok() {
-            return Ok(answer);
+        let response = response?;
+        if response.ok() {
+            return Ok(response);
         }
-        let status = answer.status();
-        Err(refusal(status, &text(&answer).await.unwrap_or_default()))
+        let status = response.status();
+        Err(response_error(status, &text(&response).await.unwrap_or_default()))
     }
 
     async fn send_once(&self) -> Result<Response, RestError> {
-        let request = self.request().map_err(|error| browser(&error))?;
+        let request = self.request().map_err(|error| browser_error(&error))?;
         let window = web_sys::window().ok_or_else(|| RestError::Browser("no window".to_owned()))?;
-        let answer = JsFuture::from(window.fetch_with_request(&request)).await.map_err(unreachable_server)?;
-        Ok(answer.unchecked_into())
+        let response = JsFuture::from(window.fetch_with_request(&request)).await.map_err(unreachable_server)?;
+        Ok(response.unchecked_into())
     }
 
     fn request(&self) -> Result<Request, JsValue> {
@@ -87,17 +87,17 @@ impl Call {
 }
 
 /// Parses a response body as JSON.
-pub(super) async fn decode<T: DeserializeOwned>(answer: &Response) -> Result<T, RestError> {
-    let text = text(answer).await?;
+pub(super) async fn decode<T: DeserializeOwned>(response: &Response) -> Result<T, RestError> {
+    let text = text(response).await?;
     json::read(&text).map_err(|error| RestError::Answer(error.to_string()))
 }
 
 /// Reads a response body as text.
-pub(super) async fn text(answer: &Response) -> Result<String, RestError> {
-    let text = answer.text().map_err(unreachable_server)?;
+pub(super) async fn text(response: &Response) -> Result<String, RestError> {
+    let text = response.text().map_err(unreachable_server)?;
     Ok(JsFuture::from(text).await.map_err(unreachable_server)?.as_string().unwrap_or_default())
 }
 
-fn unreachable_server(_why: JsValue) -> RestError {
+fn unreachable_server(_cause: JsValue) -> RestError {
     RestError::Unreachable // browsers do not expose the cause
 }

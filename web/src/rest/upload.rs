@@ -1,6 +1,6 @@
 //! Uploads through `XMLHttpRequest`, the only browser API that reports upload progress.
 
-use dashboard::api::{RestError, refusal};
+use dashboard::api::{RestError, response_error};
 use dashboard::json;
 use shared::ids::{UserId, Version};
 use shared::wire::rest::{FileOut, USER_HEADER};
@@ -8,7 +8,7 @@ use wasm_bindgen::prelude::Closure;
 use wasm_bindgen::{JsCast, JsValue};
 use web_sys::{File, FormData, ProgressEvent, XmlHttpRequest};
 
-use crate::rest::{browser, file_path};
+use crate::rest::{browser_error, file_path};
 
 use crate::address;
 
@@ -72,7 +72,7 @@ pub fn start(
     file: &File,
     report: impl Fn(Progress) + Clone + 'static,
 ) -> Result<Running, RestError> {
-    open(target, user, file, report).map_err(|error| browser(&error))
+    open(target, user, file, report).map_err(|error| browser_error(&error))
 }
 
 fn open(
@@ -96,7 +96,7 @@ fn open(
 
     let progress = report.clone();
     let on_progress = Closure::<dyn FnMut(ProgressEvent)>::new(move |event: ProgressEvent| {
-        progress(Progress::Sent { sent: whole(event.loaded()), total: whole(event.total()) });
+        progress(Progress::Sent { sent: byte_count(event.loaded()), total: byte_count(event.total()) });
     });
     let sent = report.clone();
     let on_sent = Closure::<dyn FnMut()>::new(move || sent(Progress::AllSent));
@@ -125,12 +125,16 @@ fn outcome(xhr: &XmlHttpRequest) -> Progress {
     Progress::Ended(match status {
         0 => Err(RestError::Unreachable),
         200..300 => json::read(&body).map(Box::new).map_err(|error| RestError::Answer(error.to_string())),
-        _ => Err(refusal(status, &body)),
+        _ => Err(response_error(status, &body)),
     })
 }
 
 /// Converts a JavaScript byte count, which is exact below 2^53, to an integer.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a non-negative integer below 2^53")]
-pub fn whole(count: f64) -> u64 {
+pub fn byte_count(count: f64) -> u64 {
     count as u64
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::byte_count as whole;

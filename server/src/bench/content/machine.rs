@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
-const BLOCK: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// Wall-clock and CPU time, in seconds.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
@@ -28,7 +28,7 @@ impl Cost {
     }
 
     /// Divides each field by the same field of `other`.
-    pub(super) fn by(&self, other: &Self) -> Self {
+    pub(super) fn ratio_to(&self, other: &Self) -> Self {
         Self { wall: self.wall / other.wall, cpu: self.cpu / other.cpu }
     }
 }
@@ -39,15 +39,15 @@ pub(super) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// Measures the `floor` and `ideal` baselines of [`ContentFigures`](super::ContentFigures).
+/// Measures the `floor` and `ideal` baselines of [`ContentReport`](super::ContentReport).
 ///
 /// # Errors
 /// Fails on a disk or socket error.
 pub(super) async fn measure(source: PathBuf, dir: PathBuf, nodes: usize) -> io::Result<(Cost, Cost)> {
     let measured = move || {
         let copies: Vec<PathBuf> = (0..nodes).map(|node| dir.join(format!("copy-{node}"))).collect();
-        let floor = together(copies.iter().map(|to| job(|| copy(File::open(&source)?, to, |_| ()))).collect())?;
-        let ideal = sent(&source, &copies)?;
+        let floor = time_parallel(copies.iter().map(|to| job(|| copy(File::open(&source)?, to, |_| ()))).collect())?;
+        let ideal = measure_sendfile(&source, &copies)?;
         copies.iter().try_for_each(std::fs::remove_file)?;
         Ok((floor, ideal))
     };
@@ -61,7 +61,7 @@ fn job<'a>(work: impl FnOnce() -> io::Result<()> + Send + 'a) -> Job<'a> {
 }
 
 /// Runs the jobs in parallel and times them, excluding thread creation.
-fn together(jobs: Vec<Job<'_>>) -> io::Result<Cost> {
+fn time_parallel(jobs: Vec<Job<'_>>) -> io::Result<Cost> {
     let ready = Barrier::new(jobs.len() + 1);
     thread::scope(|scope| {
         let ready = &ready;
@@ -70,31 +70,31 @@ fn together(jobs: Vec<Job<'_>>) -> io::Result<Cost> {
             job()
         };
         let threads: Vec<_> = jobs.into_iter().map(|job| scope.spawn(move || start(job))).collect();
-        let (begun, cpu) = (Instant::now(), own_cpu());
+        let (started, cpu) = (Instant::now(), process_cpu_time());
         ready.wait();
         for thread in threads {
             thread.join().map_err(|_panicked| io::Error::other("a thread panicked"))??;
         }
-        Ok(Cost { wall: begun.elapsed().as_secs_f64(), cpu: own_cpu().saturating_sub(cpu).as_secs_f64() })
+        Ok(Cost { wall: started.elapsed().as_secs_f64(), cpu: process_cpu_time().saturating_sub(cpu).as_secs_f64() })
     })
 }
 
-fn own_cpu() -> Duration {
+fn process_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or_default())
 }
 
-fn copy(mut from: impl Read, to: &Path, mut seen: impl FnMut(&[u8])) -> io::Result<()> {
-    let (mut to, mut block) = (File::create(to)?, vec![0; BLOCK]);
+fn copy(mut from: impl Read, to: &Path, mut inspect: impl FnMut(&[u8])) -> io::Result<()> {
+    let (mut to, mut block) = (File::create(to)?, vec![0; BUFFER_BYTES]);
     loop {
         let count = from.read(&mut block)?;
         let Some(bytes) = block.get(..count).filter(|bytes| !bytes.is_empty()) else { return Ok(()) };
-        seen(bytes);
+        inspect(bytes);
         to.write_all(bytes)?;
     }
 }
 
-fn sent(source: &Path, copies: &[PathBuf]) -> io::Result<Cost> {
+fn measure_sendfile(source: &Path, copies: &[PathBuf]) -> io::Result<Cost> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let mut jobs = Vec::new();
     for to in copies {
@@ -107,15 +107,15 @@ fn sent(source: &Path, copies: &[PathBuf]) -> io::Result<Cost> {
             Ok(())
         }));
     }
-    together(jobs)
+    time_parallel(jobs)
 }
 
 fn send(file: &File, to: &TcpStream) -> io::Result<()> {
-    let mut rest = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-    while rest > 0 {
-        match rustix::fs::sendfile(to, file, None, rest)? {
+    let mut remaining = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    while remaining > 0 {
+        match rustix::fs::sendfile(to, file, None, remaining)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            count => rest = rest.saturating_sub(count),
+            count => remaining = remaining.saturating_sub(count),
         }
     }
     Ok(())

@@ -30,13 +30,13 @@ use crate::log_lines::{HOLDS, LISTENING, READY};
 use crate::shutdown::Tasks;
 
 /// Maximum wait for a startup log line or the next completed download.
-const PATIENCE: Duration = Duration::from_mins(2);
+const STALL_TIMEOUT: Duration = Duration::from_mins(2);
 /// Number of concurrent small-file uploads.
 const CONNECTIONS: usize = 32;
 /// Capacity of the channel of completed downloads.
-const LINES: usize = 1024;
-const BLOCK: usize = 256 << 10;
-const BOUNDARY: &str = "grapevine-bench";
+const CHANNEL_CAPACITY: usize = 1024;
+const READ_BUFFER_BYTES: usize = 256 << 10;
+const MULTIPART_BOUNDARY: &str = "grapevine-bench";
 
 /// A file to upload.
 pub(super) struct Upload(NamedTempFile);
@@ -55,7 +55,7 @@ impl Upload {
 }
 
 /// A completed download, parsed from a peer's log.
-struct Held {
+struct Download {
     file: FileId,
     version: Version,
     fetched_bytes: u64,
@@ -67,7 +67,7 @@ pub(super) struct Network {
     dir: TempDir,
     api: SocketAddr,
     processes: Vec<Child>,
-    held: mpsc::Receiver<Held>,
+    held: mpsc::Receiver<Download>,
     /// Tasks that read the processes' logs.
     _readers: Tasks,
 }
@@ -76,14 +76,14 @@ impl Network {
     /// Starts a server and `nodes` peers connected to it.
     pub(super) async fn start(nodes: usize) -> Result<Self, BenchError> {
         let dir = tempfile::Builder::new().prefix("grapevine-bench").tempdir()?;
-        let ((tell, held), readers) = (mpsc::channel(LINES), Tasks::default());
+        let ((sender, held), readers) = (mpsc::channel(CHANNEL_CAPACITY), Tasks::default());
         let args = ["serve", "--port", "0", "--peers", "0", "--peer-port", "0", "--keep-versions", "2"];
-        let (server, said) = start(&args, &dir.path().join("server"), None, [LISTENING, READY], &readers).await?;
-        let [origin, api] = said;
+        let (server, addrs) = start(&args, &dir.path().join("server"), None, [LISTENING, READY], &readers).await?;
+        let [origin, api] = addrs;
         let mut processes = vec![server];
         for node in 0..nodes {
             let args = ["peer", "--port", "0", "--peer", &origin.to_string()];
-            let to = Some(tell.clone());
+            let to = Some(sender.clone());
             processes.push(start(&args, &dir.path().join(format!("peer-{node}")), to, [LISTENING], &readers).await?.0);
         }
         Ok(Self { dir, api, processes, held, _readers: readers })
@@ -101,21 +101,21 @@ impl Network {
 
     /// Uploads a file, waits until all peers have it, then deletes it. Returns the replication cost, counted from the
     /// upload response, and the duration of the upload.
-    pub(super) async fn spread(&mut self, upload: &Upload) -> Result<(Cost, Duration), BenchError> {
-        let begun = Instant::now();
+    pub(super) async fn replicate(&mut self, upload: &Upload) -> Result<(Cost, Duration), BenchError> {
+        let started = Instant::now();
         let file = send(self.api, None, upload.path().to_owned()).await?;
-        let (answered, cpu_us) = (Instant::now(), self.cpu_us());
-        let (last, _) = self.held_by_all([file.id.clone()].into(), Version(1)).await?;
+        let (uploaded, cpu_us) = (Instant::now(), self.cpu_us());
+        let (last, _) = self.wait_replicated([file.id.clone()].into(), Version(1)).await?;
         let cpu = Duration::from_micros(self.cpu_us().saturating_sub(cpu_us)).as_secs_f64();
         call(self.api, request(Method::DELETE, Some((&file.id, Version(1))), Body::empty())?).await?;
-        Ok((Cost { wall: last.saturating_duration_since(answered).as_secs_f64(), cpu }, answered - begun))
+        Ok((Cost { wall: last.saturating_duration_since(uploaded).as_secs_f64(), cpu }, uploaded - started))
     }
 
     /// Uploads files concurrently. Returns the time until every peer has all of them.
-    pub(super) async fn spread_many(&mut self, files: Vec<Vec<u8>>) -> Result<Duration, BenchError> {
+    pub(super) async fn replicate_many(&mut self, files: Vec<Vec<u8>>) -> Result<Duration, BenchError> {
         let uploads: Vec<Upload> =
             files.into_iter().map(|file| Upload::new(self.dir(), &file)).collect::<Result<_, _>>()?;
-        let (begun, api) = (Instant::now(), self.api);
+        let (started, api) = (Instant::now(), self.api);
         let sent = stream::iter(uploads.iter().map(|upload| send(api, None, upload.path().to_owned())));
         let files = sent.buffer_unordered(CONNECTIONS).map_ok(|file| file.id).try_collect();
         // Drain the peers' logs while uploading, or their pipes would fill up.
@@ -130,25 +130,29 @@ impl Network {
             }
         };
         let missing = files.len() * self.peers() - early.len();
-        let mut last = early.iter().map(|held| held.at).max().unwrap_or(begun);
+        let mut last = early.iter().map(|held| held.at).max().unwrap_or(started);
         for _ in 0..missing {
-            last = last.max(self.next_held().await?.at);
+            last = last.max(self.next_download().await?.at);
         }
-        Ok(last - begun)
+        Ok(last - started)
     }
 
     /// Uploads a file, or a new version of one, and waits until all peers hold it. Returns its id.
-    pub(super) async fn put(&mut self, former: Option<(&str, Version)>, upload: &Upload) -> Result<String, BenchError> {
-        let file = send(self.api, former, upload.path().to_owned()).await?;
-        self.held_by_all([file.id.clone()].into(), Version(file.version)).await?;
+    pub(super) async fn put(
+        &mut self,
+        previous: Option<(&str, Version)>,
+        upload: &Upload,
+    ) -> Result<String, BenchError> {
+        let file = send(self.api, previous, upload.path().to_owned()).await?;
+        self.wait_replicated([file.id.clone()].into(), Version(file.version)).await?;
         Ok(file.id)
     }
 
     /// Uploads a new version of a file. Returns the most bytes that any peer downloaded.
-    pub(super) async fn update(&mut self, file: &str, former: Version, bytes: &[u8]) -> Result<u64, BenchError> {
+    pub(super) async fn update(&mut self, file: &str, previous: Version, bytes: &[u8]) -> Result<u64, BenchError> {
         let upload = Upload::new(self.dir(), bytes)?;
-        let file = send(self.api, Some((file, former)), upload.path().to_owned()).await?;
-        Ok(self.held_by_all([file.id].into(), Version(file.version)).await?.1)
+        let file = send(self.api, Some((file, previous)), upload.path().to_owned()).await?;
+        Ok(self.wait_replicated([file.id].into(), Version(file.version)).await?.1)
     }
 
     fn peers(&self) -> usize {
@@ -161,10 +165,14 @@ impl Network {
 
     /// Waits until all peers have `version` of `files`. Returns the time of the last download and the size of the
     /// largest.
-    async fn held_by_all(&mut self, files: BTreeSet<String>, version: Version) -> Result<(Instant, u64), BenchError> {
+    async fn wait_replicated(
+        &mut self,
+        files: BTreeSet<String>,
+        version: Version,
+    ) -> Result<(Instant, u64), BenchError> {
         let (mut missing, mut last, mut most) = (files.len() * self.peers(), Instant::now(), 0);
         while missing > 0 {
-            let held = self.next_held().await?;
+            let held = self.next_download().await?;
             if files.contains(held.file.as_str()) && held.version == version {
                 missing -= 1;
                 last = held.at;
@@ -174,8 +182,8 @@ impl Network {
         Ok((last, most))
     }
 
-    async fn next_held(&mut self) -> Result<Held, BenchError> {
-        timeout(PATIENCE, self.held.recv()).await.ok().flatten().ok_or(BenchError::NotHeld)
+    async fn next_download(&mut self) -> Result<Download, BenchError> {
+        timeout(STALL_TIMEOUT, self.held.recv()).await.ok().flatten().ok_or(BenchError::NotHeld)
     }
 }
 
@@ -184,8 +192,8 @@ impl Network {
 async fn start<const N: usize>(
     args: &[&str],
     dir: &Path,
-    held: Option<mpsc::Sender<Held>>,
-    first: [&str; N],
+    held: Option<mpsc::Sender<Download>>,
+    markers: [&str; N],
     readers: &Tasks,
 ) -> Result<(Child, [SocketAddr; N]), BenchError> {
     let mut command = Command::new(std::env::current_exe()?);
@@ -195,15 +203,16 @@ async fn start<const N: usize>(
     let mut lines = BufReader::new(log).lines();
     let mut addrs = [None; N];
     while addrs.iter().any(Option::is_none) {
-        let line = timeout(PATIENCE, lines.next_line()).await.map_err(io::Error::from)??.ok_or(BenchError::NotHeld)?;
-        for (addr, marker) in addrs.iter_mut().zip(first) {
-            *addr = addr.or_else(|| said_addr(&line, marker));
+        let line =
+            timeout(STALL_TIMEOUT, lines.next_line()).await.map_err(io::Error::from)??.ok_or(BenchError::NotHeld)?;
+        for (addr, marker) in addrs.iter_mut().zip(markers) {
+            *addr = addr.or_else(|| parse_addr(&line, marker));
         }
     }
     readers.spawn(async move {
         while let Ok(Some(line)) = lines.next_line().await {
-            if let Some((held, told)) = held.as_ref().zip(said_held(&line))
-                && held.send(told).await.is_err()
+            if let Some((held, download)) = held.as_ref().zip(parse_download(&line))
+                && held.send(download).await.is_err()
             {
                 break;
             }
@@ -212,32 +221,34 @@ async fn start<const N: usize>(
     Ok((process, addrs.map(|addr| addr.unwrap_or_else(|| SocketAddr::from(([0; 4], 0))))))
 }
 
-fn said_addr(line: &str, marker: &str) -> Option<SocketAddr> {
+fn parse_addr(line: &str, marker: &str) -> Option<SocketAddr> {
     let (_, rest) = line.split_once(marker)?;
     rest.split([' ', '/']).find_map(|word| word.parse().ok())
 }
 
-fn said_held(line: &str) -> Option<Held> {
+fn parse_download(line: &str) -> Option<Download> {
     let mut words = line.split_once(HOLDS)?.1.split_whitespace();
     let (file, version) = (words.next()?.parse().ok()?, words.next()?.strip_prefix('v')?.parse().ok()?);
     let fetched_bytes = words.find_map(|word| word.strip_prefix("fetched_bytes="))?.parse().ok()?;
-    Some(Held { file, version, fetched_bytes, at: Instant::now() })
+    Some(Download { file, version, fetched_bytes, at: Instant::now() })
 }
 
-async fn send(api: SocketAddr, former: Option<(&str, Version)>, path: PathBuf) -> Result<FileOut, BenchError> {
-    let head = format!("--{BOUNDARY}\r\nContent-Disposition: form-data; name=\"uploaded\"; filename=\"bench\"\r\n\r\n");
-    let (head, tail) = (head.into_bytes().into(), format!("\r\n--{BOUNDARY}--\r\n").into_bytes().into());
-    let file = ReaderStream::with_capacity(tokio::fs::File::open(path).await?, BLOCK);
+async fn send(api: SocketAddr, previous: Option<(&str, Version)>, path: PathBuf) -> Result<FileOut, BenchError> {
+    let head = format!(
+        "--{MULTIPART_BOUNDARY}\r\nContent-Disposition: form-data; name=\"uploaded\"; filename=\"bench\"\r\n\r\n"
+    );
+    let (head, tail) = (head.into_bytes().into(), format!("\r\n--{MULTIPART_BOUNDARY}--\r\n").into_bytes().into());
+    let file = ReaderStream::with_capacity(tokio::fs::File::open(path).await?, READ_BUFFER_BYTES);
     let body = stream::iter([Ok(head)]).chain(file).chain(stream::iter([Ok(tail)]));
-    let method = if former.is_some() { Method::PUT } else { Method::POST };
-    let answer = call(api, request(method, former, Body::from_stream(body))?).await?;
-    Ok(serde_json::from_slice(&answer)?)
+    let method = if previous.is_some() { Method::PUT } else { Method::POST };
+    let reply = call(api, request(method, previous, Body::from_stream(body))?).await?;
+    Ok(serde_json::from_slice(&reply)?)
 }
 
 /// Builds a request for one file, conditional on its version, or for `/files`.
 fn request(method: Method, file: Option<(&str, Version)>, body: Body) -> Result<Request<Body>, BenchError> {
     let mut request = Request::builder().method(method).header(header::HOST, "localhost").header("X-User-Id", "bench");
-    request = request.header(header::CONTENT_TYPE, format!("multipart/form-data; boundary={BOUNDARY}"));
+    request = request.header(header::CONTENT_TYPE, format!("multipart/form-data; boundary={MULTIPART_BOUNDARY}"));
     request = match file {
         Some((file, version)) => {
             request.uri(format!("/files/{file}")).header(header::IF_MATCH, format!("\"{version}\""))
@@ -257,8 +268,8 @@ async fn call(api: SocketAddr, request: Request<Body>) -> Result<Vec<u8>, BenchE
         Ok::<_, io::Error>((status, body))
     };
     // The connection future completes when the sender is dropped.
-    let (answer, _ended) = tokio::join!(exchange, connection);
-    let (status, body) = answer?;
+    let (reply, _ended) = tokio::join!(exchange, connection);
+    let (status, body) = reply?;
     if status.is_success() {
         Ok(body.into())
     } else {

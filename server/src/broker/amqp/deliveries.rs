@@ -7,7 +7,7 @@ use futures_util::stream::StreamExt as _;
 use lapin::options::{BasicAckOptions, BasicNackOptions};
 use lapin::{Acker, Connection, Consumer};
 
-use crate::broker::amqp::{answer, failed, id_of_body, named_id};
+use crate::broker::amqp::{failed, id_of_body, parse_message_id, request};
 use crate::broker::{BrokerError, Deliveries, Delivery};
 
 /// A RabbitMQ consumer.
@@ -37,20 +37,20 @@ impl Deliveries for AmqpDeliveries {
         let delivery = self.consumer.next().await.ok_or(BrokerError::Cancelled)?;
         let delivery = delivery.map_err(|error| failed("receiving a message", error))?;
         let tag = delivery.delivery_tag;
-        let id = named_id(&delivery.properties).unwrap_or_else(|| id_of_body(&delivery.data));
+        let id = parse_message_id(&delivery.properties).unwrap_or_else(|| id_of_body(&delivery.data));
         self.unacked.insert(tag, delivery.acker);
         Ok(Delivery { id, body: delivery.data, tag, redelivered: delivery.redelivered })
     }
 
     async fn ack(&mut self, tag: u64) -> Result<(), BrokerError> {
         let Some(acker) = self.unacked.remove(&tag) else { return Ok(()) };
-        answer("acknowledging a message", acker.ack(BasicAckOptions::default())).await.map(drop)
+        request("acknowledging a message", acker.ack(BasicAckOptions::default())).await.map(drop)
     }
 
     /// Ignores the reason, because AMQP cannot carry one.
     async fn reject(&mut self, tag: u64, _reason: &str) -> Result<(), BrokerError> {
         let Some(acker) = self.unacked.remove(&tag) else { return Ok(()) };
-        let set_aside = BasicNackOptions { multiple: false, requeue: false };
-        answer("rejecting a message", acker.nack(set_aside)).await.map(drop)
+        let options = BasicNackOptions { multiple: false, requeue: false };
+        request("rejecting a message", acker.nack(options)).await.map(drop)
     }
 }

@@ -5,10 +5,10 @@ use lapin::types::{FieldTable, ShortString};
 use lapin::{Channel, Connection};
 
 use crate::broker::BrokerError;
-use crate::broker::amqp::answer;
+use crate::broker::amqp::request;
 use crate::broker::amqp::topology::{DEAD_QUEUE, NOT_FOUND, refusal};
 
-const ASKING: &str = "querying queue depth";
+const QUERYING: &str = "querying queue depth";
 
 /// Message and consumer counts of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,8 +48,8 @@ impl Inspector {
     /// # Errors
     /// Fails if the broker is unreachable or a queue is missing. Reconnecting declares it again.
     pub async fn depths(&self) -> Result<Depths, BrokerError> {
-        let bridge = self.ask(self.queue.clone()).await?;
-        let dead_letters = self.ask(DEAD_QUEUE.into()).await?.messages;
+        let bridge = self.query(self.queue.clone()).await?;
+        let dead_letters = self.query(DEAD_QUEUE.into()).await?.messages;
         Ok(Depths { bridge, dead_letters })
     }
 
@@ -58,17 +58,17 @@ impl Inspector {
     /// # Errors
     /// Fails if the broker is unreachable.
     pub async fn depth(&mut self, queue: &str) -> Result<Option<Depth>, BrokerError> {
-        match self.ask(queue.into()).await {
+        match self.query(queue.into()).await {
             Ok(depth) => Ok(Some(depth)),
             Err(error) if refusal(&error).is_some_and(|(code, _)| code == NOT_FOUND) => {
-                self.channel = answer(ASKING, self.connection.create_channel()).await?;
+                self.channel = request(QUERYING, self.connection.create_channel()).await?;
                 Ok(None)
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn ask(&self, queue: ShortString) -> Result<Depth, BrokerError> {
+    async fn query(&self, queue: ShortString) -> Result<Depth, BrokerError> {
         depth(&self.channel, queue).await
     }
 }
@@ -76,6 +76,6 @@ impl Inspector {
 /// Returns the depth of an existing queue.
 pub(super) async fn depth(channel: &Channel, queue: ShortString) -> Result<Depth, BrokerError> {
     let options = QueueDeclareOptions::durable().passive();
-    let there = answer(ASKING, channel.queue_declare(queue, options, FieldTable::default())).await?;
-    Ok(Depth { messages: there.message_count().into(), consumers: there.consumer_count() })
+    let declared = request(QUERYING, channel.queue_declare(queue, options, FieldTable::default())).await?;
+    Ok(Depth { messages: declared.message_count().into(), consumers: declared.consumer_count() })
 }

@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::broker::amqp::copies::Copies;
+use crate::broker::amqp::copies::Mirror;
 use crate::broker::amqp::message::{PUBLISHING, key, properties};
-use crate::broker::amqp::{ANSWER_LIMIT, Amqp, failed, named_id};
+use crate::broker::amqp::{Amqp, RESPONSE_TIMEOUT, failed, parse_message_id};
 use crate::broker::{BrokerError, Message, Outcome, Publisher};
 use crate::deadline::at;
 
@@ -30,9 +30,9 @@ pub struct AmqpPublisher {
     events: Pin<Box<dyn Stream<Item = Event> + Send>>,
     alarm: Arc<watch::Sender<Option<String>>>,
     batch: Batch,
-    copies: Copies,
+    mirror: Mirror,
     /// Deadline for the next confirm.
-    limit: Instant,
+    deadline: Instant,
 }
 
 /// Messages sent since nothing was last in flight. lapin attaches a returned message to an arbitrary confirm in the
@@ -54,7 +54,7 @@ impl fmt::Debug for AmqpPublisher {
 }
 
 impl Batch {
-    fn take(&mut self, (id, confirmed): Confirmed) -> Result<(), BrokerError> {
+    fn record(&mut self, (id, confirmed): Confirmed) -> Result<(), BrokerError> {
         let confirmation = confirmed.map_err(|error| failed(PUBLISHING, error))?;
         let outcome = match &confirmation {
             Confirmation::Ack(_) => Outcome::Taken,
@@ -63,7 +63,7 @@ impl Batch {
         };
         self.outcomes.push((id, outcome));
         let returned = confirmation.take_message();
-        self.returned.extend(returned.and_then(|returned| named_id(&returned.delivery.properties)));
+        self.returned.extend(returned.and_then(|returned| parse_message_id(&returned.delivery.properties)));
         Ok(())
     }
 
@@ -86,8 +86,8 @@ impl AmqpPublisher {
     pub(super) fn new(broker: Amqp, connection: Connection, channel: Channel) -> Self {
         let events = Box::pin(connection.events_listener());
         let (queue, alarm) = (broker.queue.clone(), broker.alarm.clone());
-        let (batch, copies, limit) = (Batch::default(), Copies::new(broker), Instant::now());
-        Self { _connection: connection, channel, queue, events, alarm, batch, copies, limit }
+        let (batch, mirror, deadline) = (Batch::default(), Mirror::new(broker), Instant::now());
+        Self { _connection: connection, channel, queue, events, alarm, batch, mirror, deadline }
     }
 
     /// Starts a mandatory publish to the bridge queue, and queues a best-effort copy for the mirror.
@@ -103,7 +103,7 @@ impl AmqpPublisher {
             };
             (id, confirmed)
         }));
-        self.copies.add(message);
+        self.mirror.add(message);
         Ok(())
     }
 
@@ -113,7 +113,7 @@ impl AmqpPublisher {
             Some(Event::ConnectionBlocked(reason)) => drop(self.alarm.send_replace(Some(reason))),
             Some(Event::ConnectionUnblocked) => {
                 self.alarm.send_replace(None);
-                self.limit = Instant::now() + ANSWER_LIMIT;
+                self.deadline = Instant::now() + RESPONSE_TIMEOUT;
             }
             Some(_) => {}
             None => return Err(BrokerError::Closed),
@@ -122,35 +122,35 @@ impl AmqpPublisher {
     }
 
     /// Returns the confirm deadline, or `None` if nothing is in flight or a resource alarm is blocking publishers.
-    fn limit(&self) -> Option<Instant> {
-        (!self.batch.confirming.is_empty() && self.alarm.borrow().is_none()).then_some(self.limit)
+    fn deadline(&self) -> Option<Instant> {
+        (!self.batch.confirming.is_empty() && self.alarm.borrow().is_none()).then_some(self.deadline)
     }
 }
 
 impl Publisher for AmqpPublisher {
     async fn send(&mut self, messages: Vec<Message>) -> Result<(), BrokerError> {
-        self.limit = Instant::now() + ANSWER_LIMIT;
+        self.deadline = Instant::now() + RESPONSE_TIMEOUT;
         messages.into_iter().try_for_each(|message| self.start(message))?;
         // Poll now, so that publishing starts even if the caller never awaits the outcomes.
         while let Some(Some(confirmed)) = self.batch.confirming.next().now_or_never() {
-            self.batch.take(confirmed)?;
+            self.batch.record(confirmed)?;
         }
         Ok(())
     }
 
     async fn settled(&mut self) -> Result<Vec<(Uuid, Outcome)>, BrokerError> {
         while !self.batch.confirming.is_empty() || self.batch.outcomes.is_empty() {
-            let limit = self.limit();
+            let deadline = self.deadline();
             tokio::select! {
                 // Drive the mirror while waiting for confirms.
                 biased;
-                never = self.copies.sent() => match never {},
+                never = self.mirror.run() => match never {},
                 Some(confirmed) = self.batch.confirming.next() => {
-                    self.batch.take(confirmed)?;
-                    self.limit = Instant::now() + ANSWER_LIMIT;
+                    self.batch.record(confirmed)?;
+                    self.deadline = Instant::now() + RESPONSE_TIMEOUT;
                 }
                 event = self.events.next() => self.on_event(event)?,
-                () = at(limit) => return Err(BrokerError::TimedOut { doing: PUBLISHING }),
+                () = at(deadline) => return Err(BrokerError::TimedOut { doing: PUBLISHING }),
             }
         }
         Ok(self.batch.finish())

@@ -18,15 +18,15 @@ use lapin::types::{AMQPValue, FieldTable, ShortString};
 use lapin::{Channel, Connection, ErrorKind, ExchangeKind};
 use tracing::{info, warn};
 
-use crate::broker::amqp::answer;
+use crate::broker::amqp::request;
 use crate::broker::{BrokerError, REDELIVERY_LIMIT};
 
 /// Topic exchange that mirrors events for third-party consumers.
-pub(super) const FILES: &str = "grapevine.files";
+pub(super) const FILES_EXCHANGE: &str = "grapevine.files";
 /// Binding key that matches every file event.
-const EVERY_KEY: &str = "file.#";
+const ALL_FILE_EVENTS: &str = "file.#";
 /// Exchange and queue in which earlier releases collected unroutable messages.
-pub(super) const FORMER_UNROUTED: &str = "grapevine.unrouted";
+pub(super) const LEGACY_UNROUTED: &str = "grapevine.unrouted";
 const DEAD_EXCHANGE: &str = "grapevine.dlx";
 pub(super) const DEAD_QUEUE: &str = "grapevine.dead";
 
@@ -42,10 +42,11 @@ const DECLARING: &str = "declaring exchanges and queues";
 /// # Errors
 /// Returns [`BrokerError::Taken`] if one already exists with different settings.
 pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost: &str) -> Result<(), BrokerError> {
-    let channel = answer(DECLARING, connection.create_channel()).await?;
+    let channel = request(DECLARING, connection.create_channel()).await?;
     declare_exchange(&channel, DEAD_EXCHANGE, ExchangeKind::Fanout).await?;
     let dead_letters = declare_queue(&channel, &DEAD_QUEUE.into(), quorum()).await;
-    dead_letters.map_err(|error| taken(error, format!("the queue {DEAD_QUEUE}"), removal(DEAD_QUEUE, vhost)))?;
+    dead_letters
+        .map_err(|error| map_conflict(error, format!("the queue {DEAD_QUEUE}"), delete_command(DEAD_QUEUE, vhost)))?;
     bind(&channel, &DEAD_QUEUE.into(), DEAD_EXCHANGE, "").await?;
     let mut arguments = quorum();
     arguments.insert("x-delivery-limit".into(), AMQPValue::LongLongInt(REDELIVERY_LIMIT.into()));
@@ -54,12 +55,13 @@ pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost:
     insert(&mut arguments, "x-dead-letter-strategy", "at-least-once");
     insert(&mut arguments, "x-overflow", "reject-publish");
     let declared = declare_queue(&channel, queue, arguments).await;
-    declared.map_err(|error| taken(error, format!("the queue {queue}"), removal(queue.as_str(), vhost)))?;
-    match declare_exchange(&channel, FILES, ExchangeKind::Topic).await {
+    declared
+        .map_err(|error| map_conflict(error, format!("the queue {queue}"), delete_command(queue.as_str(), vhost)))?;
+    match declare_exchange(&channel, FILES_EXCHANGE, ExchangeKind::Topic).await {
         // Remove the binding made by earlier releases, which would duplicate every event.
-        Ok(()) => unbind(&channel, queue, FILES, EVERY_KEY).await,
+        Ok(()) => unbind(&channel, queue, FILES_EXCHANGE, ALL_FILE_EVENTS).await,
         Err(BrokerError::Taken { reason, .. }) if reason.contains("alternate-exchange") => {
-            replace_files(connection, queue).await
+            recreate_files_exchange(connection, queue).await
         }
         Err(error) => Err(error),
     }
@@ -68,36 +70,36 @@ pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost:
 /// Recreates `grapevine.files` without the alternate exchange that earlier releases set, since exchange arguments are
 /// immutable. Skipped if third-party queues are bound. During the migration, unroutable messages go to the bridge
 /// queue.
-async fn replace_files(connection: &Connection, queue: &ShortString) -> Result<(), BrokerError> {
-    let channel = answer(DECLARING, connection.create_channel()).await?;
-    declare_exchange(&channel, FORMER_UNROUTED, ExchangeKind::Fanout).await?;
-    bind(&channel, queue, FORMER_UNROUTED, "").await?;
-    unbind(&channel, queue, FILES, EVERY_KEY).await?;
+async fn recreate_files_exchange(connection: &Connection, queue: &ShortString) -> Result<(), BrokerError> {
+    let channel = request(DECLARING, connection.create_channel()).await?;
+    declare_exchange(&channel, LEGACY_UNROUTED, ExchangeKind::Fanout).await?;
+    bind(&channel, queue, LEGACY_UNROUTED, "").await?;
+    unbind(&channel, queue, FILES_EXCHANGE, ALL_FILE_EVENTS).await?;
     let unused = ExchangeDeleteOptions { if_unused: true, ..ExchangeDeleteOptions::default() };
-    let deleting = answer(DECLARING, channel.exchange_delete(FILES.into(), unused)).await;
-    let channel = answer(DECLARING, connection.create_channel()).await?;
+    let deleting = request(DECLARING, channel.exchange_delete(FILES_EXCHANGE.into(), unused)).await;
+    let channel = request(DECLARING, connection.create_channel()).await?;
     if deleting.is_err() {
         // Rebind so that the alternate exchange receives nothing. The bridge drops the resulting duplicates.
-        bind(&channel, queue, FILES, EVERY_KEY).await?;
+        bind(&channel, queue, FILES_EXCHANGE, ALL_FILE_EVENTS).await?;
         warn!(
-            "[Broker] cannot migrate the legacy exchange {FILES} because other queues are bound to it; the \
+            "[Broker] cannot migrate the legacy exchange {FILES_EXCHANGE} because other queues are bound to it; the \
              bridge will receive each change twice until the exchange is deleted"
         );
         return Ok(());
     }
-    declare_exchange(&channel, FILES, ExchangeKind::Topic).await?;
-    answer(DECLARING, channel.exchange_delete(FORMER_UNROUTED.into(), ExchangeDeleteOptions::default())).await?;
-    info!("[Broker] recreated the legacy exchange {FILES} without an alternate exchange");
-    remove_empty(&channel, FORMER_UNROUTED).await
+    declare_exchange(&channel, FILES_EXCHANGE, ExchangeKind::Topic).await?;
+    request(DECLARING, channel.exchange_delete(LEGACY_UNROUTED.into(), ExchangeDeleteOptions::default())).await?;
+    info!("[Broker] recreated the legacy exchange {FILES_EXCHANGE} without an alternate exchange");
+    delete_if_empty(&channel, LEGACY_UNROUTED).await
 }
 
 /// Deletes a retired queue if it is empty. Otherwise the queue monitor reports it.
-async fn remove_empty(channel: &Channel, queue: &str) -> Result<(), BrokerError> {
-    let asked = channel.queue_declare(queue.into(), QueueDeclareOptions::durable().passive(), FieldTable::default());
-    match answer(DECLARING, asked).await {
-        Ok(there) if there.message_count() == 0 => {
+async fn delete_if_empty(channel: &Channel, queue: &str) -> Result<(), BrokerError> {
+    let query = channel.queue_declare(queue.into(), QueueDeclareOptions::durable().passive(), FieldTable::default());
+    match request(DECLARING, query).await {
+        Ok(declared) if declared.message_count() == 0 => {
             let deleting = channel.queue_delete(queue.into(), QueueDeleteOptions::default());
-            answer(DECLARING, deleting).await.map(drop)
+            request(DECLARING, deleting).await.map(drop)
         }
         // Not empty, or already deleted.
         Ok(_) | Err(_) => Ok(()),
@@ -106,23 +108,25 @@ async fn remove_empty(channel: &Channel, queue: &str) -> Result<(), BrokerError>
 
 async fn declare_exchange(channel: &Channel, name: &str, kind: ExchangeKind) -> Result<(), BrokerError> {
     let options = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
-    let declared = answer(DECLARING, channel.exchange_declare(name.into(), kind, options, FieldTable::default())).await;
-    declared.map_err(|error| taken(error, format!("the exchange {name}"), "the RabbitMQ management UI".to_owned()))
+    let declared =
+        request(DECLARING, channel.exchange_declare(name.into(), kind, options, FieldTable::default())).await;
+    declared
+        .map_err(|error| map_conflict(error, format!("the exchange {name}"), "the RabbitMQ management UI".to_owned()))
 }
 
 async fn declare_queue(channel: &Channel, name: &ShortString, arguments: FieldTable) -> Result<(), BrokerError> {
     let declaring = channel.queue_declare(name.clone(), QueueDeclareOptions::durable(), arguments);
-    answer(DECLARING, declaring).await.map(drop)
+    request(DECLARING, declaring).await.map(drop)
 }
 
 /// Returns the `rabbitmqctl` command that deletes a queue.
-pub(super) fn removal(queue: &str, vhost: &str) -> String {
-    let elsewhere = if vhost == "/" { String::new() } else { format!(" --vhost {vhost}") };
-    format!("`rabbitmqctl delete_queue {queue}{elsewhere}`")
+pub(super) fn delete_command(queue: &str, vhost: &str) -> String {
+    let vhost_flag = if vhost == "/" { String::new() } else { format!(" --vhost {vhost}") };
+    format!("`rabbitmqctl delete_queue {queue}{vhost_flag}`")
 }
 
 /// Converts a declaration conflict to [`BrokerError::Taken`] and passes other errors through.
-fn taken(error: BrokerError, what: String, removed_by: String) -> BrokerError {
+fn map_conflict(error: BrokerError, what: String, removed_by: String) -> BrokerError {
     match refusal(&error) {
         Some((PRECONDITION_FAILED | RESOURCE_LOCKED, reason)) => BrokerError::Taken { what, reason, removed_by },
         Some(_) | None => error,
@@ -140,12 +144,12 @@ pub(super) fn refusal(error: &BrokerError) -> Option<(u16, String)> {
 
 async fn bind(channel: &Channel, queue: &ShortString, exchange: &str, key: &str) -> Result<(), BrokerError> {
     let (options, none) = (QueueBindOptions::default(), FieldTable::default());
-    answer(DECLARING, channel.queue_bind(queue.clone(), exchange.into(), key.into(), options, none)).await
+    request(DECLARING, channel.queue_bind(queue.clone(), exchange.into(), key.into(), options, none)).await
 }
 
 async fn unbind(channel: &Channel, queue: &ShortString, exchange: &str, key: &str) -> Result<(), BrokerError> {
     let none = FieldTable::default();
-    answer(DECLARING, channel.queue_unbind(queue.clone(), exchange.into(), key.into(), none)).await
+    request(DECLARING, channel.queue_unbind(queue.clone(), exchange.into(), key.into(), none)).await
 }
 
 fn quorum() -> FieldTable {

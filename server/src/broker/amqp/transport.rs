@@ -7,7 +7,7 @@ use lapin::tcp::RustlsConnector;
 use lapin::uri::{AMQPScheme, AMQPUri};
 use lapin::{AsyncTcpStream, Connection, ConnectionProperties};
 
-use crate::broker::amqp::CONNECT_LIMIT;
+use crate::broker::amqp::CONNECT_TIMEOUT;
 use crate::dial::{self, HostPort, Resolver};
 use crate::tls::{self, Trust};
 
@@ -27,9 +27,9 @@ pub(super) async fn connect(
     let reach = async move |uri: AMQPUri, _runtime| {
         let stream = AsyncTcpStream::Plain(Compat::new(dial(&uri).await?));
         let Some(connector) = &connector else { return Ok(stream) };
-        let host = tls::bare(&uri.authority.host);
+        let host = tls::strip_brackets(&uri.authority.host);
         let encrypted = stream.into_rustls(connector, host).await;
-        Ok(encrypted.map_err(|error| tls::refused(host, &error))?)
+        Ok(encrypted.map_err(|error| tls::handshake_error(host, &error))?)
     };
     Connection::connector(uri, lapin::runtime::default_runtime()?, reach, properties).await
 }
@@ -37,9 +37,9 @@ pub(super) async fn connect(
 /// Opens a plain TCP connection to the broker at `uri`.
 pub(super) async fn dial(uri: &AMQPUri) -> io::Result<tokio::net::TcpStream> {
     let authority = &uri.authority;
-    let broker = HostPort::new(tls::bare(&authority.host), authority.port);
+    let broker = HostPort::new(tls::strip_brackets(&authority.host), authority.port);
     let broker = broker.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-    let (stream, _addr) = dial::connect(&broker, &Resolver::System, CONNECT_LIMIT).await?;
+    let (stream, _addr) = dial::connect(&broker, &Resolver::System, CONNECT_TIMEOUT).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::http::error::{ApiError, PROBLEM_JSON};
 
 /// Returns a problem response if `bytes` is one of hyper's empty error responses.
-pub(super) fn instead_of(bytes: &[u8]) -> Option<Bytes> {
+pub(super) fn replacement_for(bytes: &[u8]) -> Option<Bytes> {
     let head = std::str::from_utf8(bytes).ok()?.strip_suffix("\r\n\r\n")?;
     let (first, headers) = head.split_once("\r\n")?;
     let status = StatusCode::from_bytes(first.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.as_bytes()).ok()?;
@@ -16,13 +16,13 @@ pub(super) fn instead_of(bytes: &[u8]) -> Option<Bytes> {
     {
         return None;
     }
-    let why = match status {
+    let detail = match status {
         StatusCode::BAD_REQUEST => "malformed HTTP/1.1 request",
         StatusCode::URI_TOO_LONG => "the request URI is too long",
         StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => "the request headers are too large or too numerous",
         _ => return None,
     };
-    let problem = serde_json::to_vec(&ApiError::Rejected(status, why.to_owned()).problem()).ok()?;
+    let problem = serde_json::to_vec(&ApiError::Rejected(status, detail.to_owned()).problem()).ok()?;
     let head = format!(
         "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM_JSON}\r\ncontent-length: {}\r\ncache-control: no-store\r\n\
          connection: close\r\n\r\n",
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn only_hyper_errors_are_replaced() {
-        let of = |head: &str| instead_of(head.as_bytes());
+        let of = |head: &str| replacement_for(head.as_bytes());
         let bare =
             "HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\ncontent-length: 0\r\ndate: x\r\n\r\n";
         let problem = of(bare).unwrap();

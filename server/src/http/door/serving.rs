@@ -19,85 +19,85 @@ use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 
-use crate::http::door::visitors::Visitor;
+use crate::http::door::visitors::ConnectionSlot;
 use crate::http::error::ApiError;
 
 /// Request bodies up to this size are assumed to arrive with the headers, so hyper drains them even after an error.
-const SHORT_BYTES: u64 = 4096;
+const SMALL_BODY_BYTES: u64 = 4096;
 
 /// The hyper service for one connection.
-pub(super) struct Desk {
+pub(super) struct ConnectionService {
     router: TowerToHyperService<Router>,
-    visitor: Arc<Visitor>,
+    slot: Arc<ConnectionSlot>,
     from: SocketAddr,
 }
 
-impl Desk {
-    pub(super) fn new(router: Router, visitor: Arc<Visitor>, from: SocketAddr) -> Self {
-        Self { router: TowerToHyperService::new(router), visitor, from }
+impl ConnectionService {
+    pub(super) fn new(router: Router, slot: Arc<ConnectionSlot>, from: SocketAddr) -> Self {
+        Self { router: TowerToHyperService::new(router), slot, from }
     }
 }
 
-impl Service<Request<Incoming>> for Desk {
-    type Response = Response<Answer>;
+impl Service<Request<Incoming>> for ConnectionService {
+    type Response = Response<TrackedBody>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
-        let mut served = Served::new(Arc::clone(&self.visitor));
-        if self.visitor.is_in_the_lobby() && !is_about_health(request.uri().path()) {
-            let crowded = ApiError::Crowded.into_response().map(|body| Answer { body, _served: served });
+        let mut guard = RequestGuard::new(Arc::clone(&self.slot));
+        if self.slot.is_health_only() && !is_health_check(request.uri().path()) {
+            let crowded = ApiError::Crowded.into_response().map(|body| TrackedBody { body, _guard: guard });
             return Box::pin(async { Ok(crowded) });
         }
         request.extensions_mut().insert(ConnectInfo(self.from));
-        let is_long = request.body().size_hint().upper().is_none_or(|length| length > SHORT_BYTES);
-        let answer = self.router.call(request);
+        let is_long = request.body().size_hint().upper().is_none_or(|length| length > SMALL_BODY_BYTES);
+        let response = self.router.call(request);
         Box::pin(async move {
-            let mut answer = answer.await?;
-            if is_long && (answer.status().is_client_error() || answer.status().is_server_error()) {
+            let mut response = response.await?;
+            if is_long && (response.status().is_client_error() || response.status().is_server_error()) {
                 // An unread body closes the connection, so the client must not reuse it.
-                answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             // After an upgrade, the WebSocket handler manages the connection's timeouts.
-            served.ends = answer.status() != StatusCode::SWITCHING_PROTOCOLS;
-            Ok(answer.map(|body| Answer { body, _served: served }))
+            guard.release_on_drop = response.status() != StatusCode::SWITCHING_PROTOCOLS;
+            Ok(response.map(|body| TrackedBody { body, _guard: guard }))
         })
     }
 }
 
 /// Matches the health routes under any base path.
-fn is_about_health(path: &str) -> bool {
+fn is_health_check(path: &str) -> bool {
     path.ends_with("/health") || path.ends_with("/ready")
 }
 
 /// Marks a connection as busy until the whole response has been passed to hyper.
-struct Served {
-    visitor: Arc<Visitor>,
-    ends: bool,
+struct RequestGuard {
+    slot: Arc<ConnectionSlot>,
+    release_on_drop: bool,
 }
 
-impl Served {
-    fn new(visitor: Arc<Visitor>) -> Self {
-        visitor.on_request();
-        Self { visitor, ends: true }
+impl RequestGuard {
+    fn new(slot: Arc<ConnectionSlot>) -> Self {
+        slot.on_request();
+        Self { slot, release_on_drop: true }
     }
 }
 
-impl Drop for Served {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
-        if self.ends {
-            self.visitor.on_answered();
+        if self.release_on_drop {
+            self.slot.on_response();
         }
     }
 }
 
 /// A response body that keeps its connection marked as busy until dropped.
-pub(super) struct Answer {
+pub(super) struct TrackedBody {
     body: Body,
-    _served: Served,
+    _guard: RequestGuard,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for TrackedBody {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -10,44 +10,48 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::http::door::refusal;
-use crate::http::door::visitors::Visitor;
-use crate::http::pace::Pace;
+use crate::http::door::visitors::ConnectionSlot;
+use crate::http::pace::MinRate;
 use crate::tls::Stream;
 
 #[derive(Debug)]
 pub(super) struct Socket {
     tcp: Stream,
-    visitor: Arc<Visitor>,
+    slot: Arc<ConnectionSlot>,
     /// Enforces the minimum rate at which the client must read.
-    pace: Pace,
+    min_rate: MinRate,
     stuck_since: Option<Instant>,
     /// Write timeout, allocated on the first stall.
-    alarm: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
     /// Unsent part of the problem response that replaces hyper's own error.
     refusal: Bytes,
 }
 
 impl Socket {
-    pub(super) fn new(tcp: Stream, visitor: Arc<Visitor>, pace: Pace) -> Self {
-        Self { tcp, visitor, pace, stuck_since: None, alarm: None, refusal: Bytes::new() }
+    pub(super) fn new(tcp: Stream, slot: Arc<ConnectionSlot>, min_rate: MinRate) -> Self {
+        Self { tcp, slot, min_rate, stuck_since: None, timer: None, refusal: Bytes::new() }
     }
 
     /// Tracks how long a write has stalled and fails it with `TimedOut` if the client reads too slowly.
-    fn patiently(&mut self, written: Poll<io::Result<usize>>, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn with_stall_timeout(
+        &mut self,
+        written: Poll<io::Result<usize>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
         let Poll::Ready(written) = written else {
-            return self.poll_alarm(context).map(|()| Err(ErrorKind::TimedOut.into()));
+            return self.poll_timer(context).map(|()| Err(ErrorKind::TimedOut.into()));
         };
         if let Some(since) = self.stuck_since.take() {
-            self.pace.count(since.elapsed());
+            self.min_rate.count(since.elapsed());
         }
-        self.pace.pay_back(written.as_ref().copied().unwrap_or_default());
+        self.min_rate.pay_back(written.as_ref().copied().unwrap_or_default());
         Poll::Ready(written)
     }
 
     /// Queues a problem response and returns `true` if `bytes` is hyper's response to a malformed request. Unlike API
     /// errors, that response has no body and is written in one call while no request is active.
-    fn replaces(&mut self, bytes: &[u8]) -> bool {
-        let refusal = if self.visitor.waits() { refusal::instead_of(bytes) } else { None };
+    fn intercept_error(&mut self, bytes: &[u8]) -> bool {
+        let refusal = if self.slot.is_waiting() { refusal::replacement_for(bytes) } else { None };
         refusal.is_some_and(|refusal| {
             self.refusal = refusal;
             true
@@ -57,19 +61,19 @@ impl Socket {
     fn poll_refusal(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.refusal.is_empty() {
             let written = Pin::new(&mut self.tcp).poll_write(context, &self.refusal);
-            let written = ready!(self.patiently(written, context))?;
+            let written = ready!(self.with_stall_timeout(written, context))?;
             self.refusal.advance(written);
         }
         Poll::Ready(Ok(()))
     }
 
-    fn poll_alarm(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let deadline = *self.stuck_since.get_or_insert_with(Instant::now) + self.pace.left();
-        let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
-        if alarm.deadline() != deadline {
-            alarm.as_mut().reset(deadline);
+    fn poll_timer(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let deadline = *self.stuck_since.get_or_insert_with(Instant::now) + self.min_rate.left();
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        if timer.deadline() != deadline {
+            timer.as_mut().reset(deadline);
         }
-        alarm.as_mut().poll(context)
+        timer.as_mut().poll(context)
     }
 }
 
@@ -82,7 +86,7 @@ impl AsyncRead for Socket {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.tcp).poll_read(context, buffer);
         if buffer.filled().len() > before {
-            self.visitor.on_bytes();
+            self.slot.on_bytes();
         }
         read
     }
@@ -90,11 +94,11 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.replaces(bytes) {
+        if self.intercept_error(bytes) {
             return Poll::Ready(Ok(bytes.len()));
         }
         let written = Pin::new(&mut self.tcp).poll_write(context, bytes);
-        self.patiently(written, context)
+        self.with_stall_timeout(written, context)
     }
 
     fn poll_write_vectored(
@@ -103,12 +107,12 @@ impl AsyncWrite for Socket {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if let [only] = pieces
-            && self.replaces(only)
+            && self.intercept_error(only)
         {
             return Poll::Ready(Ok(only.len()));
         }
         let written = Pin::new(&mut self.tcp).poll_write_vectored(context, pieces);
-        self.patiently(written, context)
+        self.with_stall_timeout(written, context)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -120,11 +124,11 @@ impl AsyncWrite for Socket {
         let mut flushed = Pin::new(&mut self.tcp).poll_flush(context);
         // TLS buffers writes, so a stall shows up in the flush.
         if matches!(self.tcp, Stream::Encrypted(_)) {
-            flushed = self.patiently(flushed.map_ok(|()| 0), context).map_ok(drop);
+            flushed = self.with_stall_timeout(flushed.map_ok(|()| 0), context).map_ok(drop);
         }
         // hyper flushes once it has nothing left to write.
         if let Poll::Ready(Ok(())) = flushed {
-            self.visitor.on_written();
+            self.slot.on_written();
         }
         flushed
     }

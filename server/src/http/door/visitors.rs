@@ -12,41 +12,41 @@ use crate::dial::network;
 use crate::http::limits::Limits;
 
 /// Extra connections reserved for health checks. Assumed to exceed the number of health checkers.
-const LOBBY: usize = 16;
+const HEALTH_RESERVE: usize = 16;
 /// Accepting pauses while more than this many evicted connections are still open. Not tuned.
-const LEAVING: usize = 16;
+const MAX_PENDING_EVICTIONS: usize = 16;
 
 /// Tracks all client connections. Clones share state.
 #[derive(Debug, Clone)]
-pub(super) struct Visitors {
+pub(super) struct ConnectionTracker {
     limits: Limits,
-    book: Arc<Mutex<Book>>,
+    table: Arc<Mutex<Table>>,
     /// Notified when an evicted connection closes.
     gone: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct Table {
     next: u64,
     entries: HashMap<u64, Entry>,
     addresses: HashMap<IpAddr, usize>,
-    inside: Room,
-    lobby: Room,
+    regular: Pool,
+    reserve: Pool,
     /// Number of evicted connections that are still open.
-    leaving: usize,
+    evicted: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
     address: IpAddr,
-    in_the_lobby: bool,
+    health_only: bool,
     /// Whether the connection was evicted and no longer counts towards the limits.
-    is_leaving: bool,
-    leave: CancellationToken,
+    is_evicted: bool,
+    cancel: CancellationToken,
 }
 
 #[derive(Debug, Default)]
-struct Room {
+struct Pool {
     count: usize,
     /// Connections waiting for a request, oldest first.
     waiting: BTreeMap<(Instant, u64), IpAddr>,
@@ -60,20 +60,20 @@ enum Phase {
     /// Reading request headers, timed from their first byte or from the accept.
     Head(Instant),
     /// A request is being served.
-    Served,
+    Serving,
     /// The rest of the response is being flushed.
-    Leftover,
+    Flushing,
 }
 
 /// A tracked connection, which counts towards the limits until dropped.
 #[derive(Debug)]
-pub(super) struct Visitor {
+pub(super) struct ConnectionSlot {
     id: u64,
-    in_the_lobby: bool,
+    health_only: bool,
     /// Cancelled on eviction or server shutdown.
-    pub(super) leave: CancellationToken,
+    pub(super) cancel: CancellationToken,
     state: Mutex<State>,
-    visitors: Visitors,
+    tracker: ConnectionTracker,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -83,51 +83,51 @@ struct State {
     waits_since: Instant,
 }
 
-impl Visitors {
+impl ConnectionTracker {
     pub(super) fn new(limits: Limits) -> Self {
-        Self { limits, book: Arc::default(), gone: Arc::default() }
+        Self { limits, table: Arc::default(), gone: Arc::default() }
     }
 
     /// Registers a connection from `address`. Returns `None` if even the health check reserve is full.
-    pub(super) fn admit(&self, address: IpAddr, leave: CancellationToken) -> Option<Arc<Visitor>> {
+    pub(super) fn admit(&self, address: IpAddr, cancel: CancellationToken) -> Option<Arc<ConnectionSlot>> {
         let (address, now) = (network(address), Instant::now());
-        let mut book = self.lock();
-        let in_the_lobby = !book.make_room_inside(address, &self.limits);
-        if in_the_lobby && book.lobby.count >= LOBBY && !book.close_longest_waiting(true, |_address| true) {
+        let mut table = self.lock();
+        let health_only = !table.ensure_capacity(address, &self.limits);
+        if health_only && table.reserve.count >= HEALTH_RESERVE && !table.close_longest_waiting(true, |_address| true) {
             return None;
         }
-        let id = book.next;
-        book.next += 1;
-        book.count_in(address, in_the_lobby);
-        book.room(in_the_lobby).waiting.insert((now, id), address);
-        book.entries.insert(id, Entry { address, in_the_lobby, is_leaving: false, leave: leave.clone() });
+        let id = table.next;
+        table.next += 1;
+        table.count_in(address, health_only);
+        table.pool(health_only).waiting.insert((now, id), address);
+        table.entries.insert(id, Entry { address, health_only, is_evicted: false, cancel: cancel.clone() });
         let state = Mutex::new(State { phase: Phase::Head(now), waits_since: now });
-        Some(Arc::new(Visitor { id, in_the_lobby, leave, state, visitors: self.clone() }))
+        Some(Arc::new(ConnectionSlot { id, health_only, cancel, state, tracker: self.clone() }))
     }
 
     /// Evicts the longest-idle connection from any address.
-    pub(super) fn make_room(&self) {
+    pub(super) fn evict_idle(&self) {
         self.lock().close_longest_waiting(false, |_address| true);
     }
 
-    /// Waits until at most [`LEAVING`] evicted connections are still open.
-    pub(super) async fn settled(&self) {
-        while self.lock().leaving > LEAVING {
+    /// Waits until at most [`MAX_PENDING_EVICTIONS`] evicted connections are still open.
+    pub(super) async fn wait_for_evictions(&self) {
+        while self.lock().evicted > MAX_PENDING_EVICTIONS {
             self.gone.notified().await;
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Book {
+impl Table {
     /// Returns whether another connection from `address` fits, evicting an idle one if necessary.
-    fn make_room_inside(&mut self, address: IpAddr, limits: &Limits) -> bool {
+    fn ensure_capacity(&mut self, address: IpAddr, limits: &Limits) -> bool {
         if self.addresses.get(&address).is_some_and(|count| *count >= limits.connections_per_address) {
             self.close_longest_waiting(false, |other| other == address)
-        } else if self.inside.count >= limits.connections {
+        } else if self.regular.count >= limits.connections {
             self.close_longest_waiting(false, |_address| true)
         } else {
             true
@@ -135,56 +135,56 @@ impl Book {
     }
 
     /// Evicts the longest-idle connection whose address matches the predicate. Returns whether there was one.
-    fn close_longest_waiting(&mut self, in_the_lobby: bool, counts: impl Fn(IpAddr) -> bool) -> bool {
-        let room = self.room(in_the_lobby);
-        let Some(&(since, id)) = room.waiting.iter().find(|(_, address)| counts(**address)).map(|(key, _)| key) else {
+    fn close_longest_waiting(&mut self, health_only: bool, counts: impl Fn(IpAddr) -> bool) -> bool {
+        let pool = self.pool(health_only);
+        let Some(&(since, id)) = pool.waiting.iter().find(|(_, address)| counts(**address)).map(|(key, _)| key) else {
             return false;
         };
-        room.waiting.remove(&(since, id));
-        self.send_away(id);
+        pool.waiting.remove(&(since, id));
+        self.evict(id);
         true
     }
 
-    fn send_away(&mut self, id: u64) {
+    fn evict(&mut self, id: u64) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
-        entry.is_leaving = true;
-        entry.leave.cancel();
-        let (address, in_the_lobby) = (entry.address, entry.in_the_lobby);
-        self.count_out(address, in_the_lobby);
-        self.leaving += 1;
+        entry.is_evicted = true;
+        entry.cancel.cancel();
+        let (address, health_only) = (entry.address, entry.health_only);
+        self.count_out(address, health_only);
+        self.evicted += 1;
     }
 
     /// Counts an evicted connection again because a request arrived before it closed.
-    fn keep(&mut self, id: u64) {
-        let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.is_leaving) else { return };
-        entry.is_leaving = false;
-        let (address, in_the_lobby) = (entry.address, entry.in_the_lobby);
-        self.leaving -= 1;
-        self.count_in(address, in_the_lobby);
+    fn reinstate(&mut self, id: u64) {
+        let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.is_evicted) else { return };
+        entry.is_evicted = false;
+        let (address, health_only) = (entry.address, entry.health_only);
+        self.evicted -= 1;
+        self.count_in(address, health_only);
     }
 
     /// Removes a closed connection and returns whether it had been evicted.
-    fn forget(&mut self, id: u64) -> bool {
-        let Some(Entry { address, in_the_lobby, is_leaving, .. }) = self.entries.remove(&id) else { return false };
-        if is_leaving {
-            self.leaving -= 1;
+    fn remove(&mut self, id: u64) -> bool {
+        let Some(Entry { address, health_only, is_evicted, .. }) = self.entries.remove(&id) else { return false };
+        if is_evicted {
+            self.evicted -= 1;
         } else {
-            self.count_out(address, in_the_lobby);
+            self.count_out(address, health_only);
         }
-        is_leaving
+        is_evicted
     }
 
-    fn count_in(&mut self, address: IpAddr, in_the_lobby: bool) {
-        self.room(in_the_lobby).count += 1;
-        if !in_the_lobby {
+    fn count_in(&mut self, address: IpAddr, health_only: bool) {
+        self.pool(health_only).count += 1;
+        if !health_only {
             *self.addresses.entry(address).or_default() += 1;
         }
     }
 
-    fn count_out(&mut self, address: IpAddr, in_the_lobby: bool) {
-        let room = self.room(in_the_lobby);
-        room.count = room.count.saturating_sub(1);
-        if !in_the_lobby && let Some(count) = self.addresses.get_mut(&address) {
+    fn count_out(&mut self, address: IpAddr, health_only: bool) {
+        let pool = self.pool(health_only);
+        pool.count = pool.count.saturating_sub(1);
+        if !health_only && let Some(count) = self.addresses.get_mut(&address) {
             *count = count.saturating_sub(1);
             if *count == 0 {
                 self.addresses.remove(&address);
@@ -192,19 +192,19 @@ impl Book {
         }
     }
 
-    fn room(&mut self, in_the_lobby: bool) -> &mut Room {
-        if in_the_lobby { &mut self.lobby } else { &mut self.inside }
+    fn pool(&mut self, health_only: bool) -> &mut Pool {
+        if health_only { &mut self.reserve } else { &mut self.regular }
     }
 }
 
-impl Visitor {
+impl ConnectionSlot {
     /// Returns whether the connection is restricted to health checks.
-    pub(super) fn is_in_the_lobby(&self) -> bool {
-        self.in_the_lobby
+    pub(super) fn is_health_only(&self) -> bool {
+        self.health_only
     }
 
     /// Returns whether the connection is waiting for a request.
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn is_waiting(&self) -> bool {
         matches!(self.lock().phase, Phase::Idle(_) | Phase::Head(_))
     }
 
@@ -213,7 +213,7 @@ impl Visitor {
         match self.lock().phase {
             Phase::Idle(since) => Some(since + limits.idle_time),
             Phase::Head(since) => Some(since + limits.head_time),
-            Phase::Served | Phase::Leftover => None,
+            Phase::Serving | Phase::Flushing => None,
         }
     }
 
@@ -227,33 +227,33 @@ impl Visitor {
 
     /// Marks the connection as busy once the request headers are complete.
     pub(super) fn on_request(&self) {
-        let former = std::mem::replace(&mut self.lock().phase, Phase::Served);
+        let former = std::mem::replace(&mut self.lock().phase, Phase::Serving);
         if let Phase::Idle(_) | Phase::Head(_) = former {
             let key = (self.lock().waits_since, self.id);
-            let mut book = self.visitors.lock();
-            book.room(self.in_the_lobby).waiting.remove(&key);
-            book.keep(self.id);
+            let mut table = self.tracker.lock();
+            table.pool(self.health_only).waiting.remove(&key);
+            table.reinstate(self.id);
         }
     }
 
     /// Records that hyper has the whole response, although it may not be flushed yet.
-    pub(super) fn on_answered(&self) {
-        self.lock().phase = Phase::Leftover;
+    pub(super) fn on_response(&self) {
+        self.lock().phase = Phase::Flushing;
     }
 
     /// Marks the connection as idle once the response is flushed.
     pub(super) fn on_written(&self) {
         let now = Instant::now();
         let mut state = self.lock();
-        if state.phase != Phase::Leftover {
+        if state.phase != Phase::Flushing {
             return;
         }
         *state = State { phase: Phase::Idle(now), waits_since: now };
         drop(state);
-        let mut book = self.visitors.lock();
-        if let Some(Entry { address, .. }) = book.entries.get(&self.id) {
+        let mut table = self.tracker.lock();
+        if let Some(Entry { address, .. }) = table.entries.get(&self.id) {
             let address = *address;
-            book.room(self.in_the_lobby).waiting.insert((now, self.id), address);
+            table.pool(self.health_only).waiting.insert((now, self.id), address);
         }
     }
 
@@ -262,13 +262,13 @@ impl Visitor {
     }
 }
 
-impl Drop for Visitor {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let key = (self.lock().waits_since, self.id);
-        let mut book = self.visitors.lock();
-        book.room(self.in_the_lobby).waiting.remove(&key);
-        if book.forget(self.id) {
-            self.visitors.gone.notify_one();
+        let mut table = self.tracker.lock();
+        table.pool(self.health_only).waiting.remove(&key);
+        if table.remove(self.id) {
+            self.tracker.gone.notify_one();
         }
     }
 }
@@ -277,76 +277,79 @@ impl Drop for Visitor {
 mod tests {
     use super::*;
 
-    fn visitors(connections: usize, connections_per_address: usize) -> Visitors {
-        Visitors::new(Limits { connections, connections_per_address, ..Limits::default() })
+    fn tracker(connections: usize, connections_per_address: usize) -> ConnectionTracker {
+        ConnectionTracker::new(Limits { connections, connections_per_address, ..Limits::default() })
     }
 
-    fn admit(visitors: &Visitors, address: &str) -> Arc<Visitor> {
-        visitors.admit(address.parse().unwrap(), CancellationToken::new()).unwrap()
+    fn admit(tracker: &ConnectionTracker, address: &str) -> Arc<ConnectionSlot> {
+        tracker.admit(address.parse().unwrap(), CancellationToken::new()).unwrap()
     }
 
     #[tokio::test]
     async fn longest_idle_connection_is_evicted() {
-        let visitors = visitors(3, 3);
+        let visitors = tracker(3, 3);
         let (served, first, second) =
             (admit(&visitors, "10.0.0.1"), admit(&visitors, "10.0.0.2"), admit(&visitors, "10.0.0.3"));
         served.on_request();
         let third = admit(&visitors, "10.0.0.4");
-        assert!(first.leave.is_cancelled() && !served.leave.is_cancelled() && !second.leave.is_cancelled());
+        assert!(first.cancel.is_cancelled() && !served.cancel.is_cancelled() && !second.cancel.is_cancelled());
         // After its response, this connection is the most recently idle.
-        served.on_answered();
+        served.on_response();
         served.on_written();
         let _fourth = admit(&visitors, "10.0.0.5");
-        assert!(second.leave.is_cancelled() && !served.leave.is_cancelled() && !third.leave.is_cancelled());
+        assert!(second.cancel.is_cancelled() && !served.cancel.is_cancelled() && !third.cancel.is_cancelled());
     }
 
     #[tokio::test]
     async fn per_address_limit_evicts_from_the_same_address() {
-        let visitors = visitors(10, 2);
+        let visitors = tracker(10, 2);
         let other = admit(&visitors, "10.0.0.1");
         let (first, second) = (admit(&visitors, "10.0.0.2"), admit(&visitors, "::ffff:10.0.0.2"));
         let _third = admit(&visitors, "10.0.0.2");
-        assert!(first.leave.is_cancelled() && !second.leave.is_cancelled() && !other.leave.is_cancelled());
+        assert!(first.cancel.is_cancelled() && !second.cancel.is_cancelled() && !other.cancel.is_cancelled());
         let (first, second) = (admit(&visitors, "fd00::1"), admit(&visitors, "fd00::2"));
         let _third = admit(&visitors, "fd00::3");
-        assert!(first.leave.is_cancelled() && !second.leave.is_cancelled(), "an IPv6 /64 counts as one address");
-        assert!(!admit(&visitors, "fd00:0:0:1::1").in_the_lobby);
-        assert!(!second.leave.is_cancelled());
+        assert!(first.cancel.is_cancelled() && !second.cancel.is_cancelled(), "an IPv6 /64 counts as one address");
+        assert!(!admit(&visitors, "fd00:0:0:1::1").health_only);
+        assert!(!second.cancel.is_cancelled());
     }
 
     #[tokio::test]
     async fn busy_server_admits_limited_health_connections() {
-        let visitors = visitors(2, 2);
+        let visitors = tracker(2, 2);
         let inside = [admit(&visitors, "10.0.0.1"), admit(&visitors, "10.0.0.2")];
-        for visitor in &inside {
-            visitor.on_request();
+        for slot in &inside {
+            slot.on_request();
         }
-        let lobby: Vec<_> = (0..LOBBY).map(|_| admit(&visitors, "10.0.0.3")).collect();
-        assert!(lobby.iter().all(|visitor| visitor.is_in_the_lobby()));
+        let reserve: Vec<_> = (0..HEALTH_RESERVE).map(|_| admit(&visitors, "10.0.0.3")).collect();
+        assert!(reserve.iter().all(|slot| slot.is_health_only()));
         let newest = admit(&visitors, "10.0.0.3");
-        assert!(lobby[0].leave.is_cancelled() && !lobby[1].leave.is_cancelled(), "the reserve also evicts the oldest");
-        for visitor in &lobby {
-            visitor.on_request();
+        assert!(
+            reserve[0].cancel.is_cancelled() && !reserve[1].cancel.is_cancelled(),
+            "the reserve also evicts the oldest"
+        );
+        for slot in &reserve {
+            slot.on_request();
         }
         newest.on_request();
         assert!(visitors.admit("10.0.0.4".parse().unwrap(), CancellationToken::new()).is_none());
         drop(inside);
-        assert!(!admit(&visitors, "10.0.0.4").is_in_the_lobby(), "closed connections must free capacity");
+        assert!(!admit(&visitors, "10.0.0.4").is_health_only(), "closed connections must free capacity");
     }
 
     #[tokio::test]
     async fn counts_stay_consistent_when_eviction_races_a_request() {
-        let visitors = visitors(2, 2);
+        let visitors = tracker(2, 2);
         let evicted = admit(&visitors, "10.0.0.1");
         let others = [admit(&visitors, "10.0.0.1"), admit(&visitors, "10.0.0.1")];
-        assert!(evicted.leave.is_cancelled());
+        assert!(evicted.cancel.is_cancelled());
         // A request arrives just after the eviction.
         evicted.on_request();
-        evicted.on_answered();
+        evicted.on_response();
         evicted.on_written();
         let counts = || {
-            let book = visitors.lock();
-            (book.inside.count, book.leaving)
+            let table = visitors.lock();
+            (table.regular.count, table.evicted)
         };
         assert_eq!(counts(), (3, 0), "the evicted connection must be counted again");
         let other = admit(&visitors, "10.0.0.1");
@@ -354,9 +357,12 @@ mod tests {
         drop(evicted);
         drop(others);
         drop(other);
-        let book = visitors.lock();
-        assert_eq!((book.inside.count, book.lobby.count, book.entries.len(), book.addresses.len()), (0, 0, 0, 0));
-        assert_eq!(book.leaving, 0);
-        assert!(book.inside.waiting.is_empty() && book.lobby.waiting.is_empty());
+        let table = visitors.lock();
+        assert_eq!(
+            (table.regular.count, table.reserve.count, table.entries.len(), table.addresses.len()),
+            (0, 0, 0, 0)
+        );
+        assert_eq!(table.evicted, 0);
+        assert!(table.regular.waiting.is_empty() && table.reserve.waiting.is_empty());
     }
 }

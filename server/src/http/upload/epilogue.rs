@@ -13,45 +13,45 @@ pub(super) struct Epilogue {
     /// The closing boundary, including the preceding line break.
     end: Vec<u8>,
     /// The last `end.len() - 1` bytes seen, for matching a boundary that spans chunks.
-    before: Vec<u8>,
-    is_over: bool,
-    has_more: bool,
+    tail: Vec<u8>,
+    found_end: bool,
+    has_trailing_data: bool,
 }
 
 impl Epilogue {
     pub(super) fn new(boundary: &str) -> Self {
         let end = [LINE_BREAK, b"--", boundary.as_bytes(), b"--"].concat();
         // A body may start with the closing boundary.
-        Self { end, before: LINE_BREAK.to_owned(), is_over: false, has_more: false }
+        Self { end, tail: LINE_BREAK.to_owned(), found_end: false, has_trailing_data: false }
     }
 
     /// Scans the next chunk of the body.
-    pub(super) fn pass(&mut self, piece: &[u8]) {
-        let more = if self.is_over { Some(piece) } else { self.after_end(piece) };
+    pub(super) fn feed(&mut self, piece: &[u8]) {
+        let more = if self.found_end { Some(piece) } else { self.after_end(piece) };
         if let Some(more) = more {
-            self.is_over = true;
-            self.has_more |= !more.trim_ascii().is_empty();
+            self.found_end = true;
+            self.has_trailing_data |= !more.trim_ascii().is_empty();
         }
     }
 
     /// Returns whether anything but whitespace followed the closing boundary.
-    pub(super) fn has_more(&self) -> bool {
-        self.has_more
+    pub(super) fn has_trailing_data(&self) -> bool {
+        self.has_trailing_data
     }
 
     /// Returns the bytes after the closing boundary, if the boundary ends in this chunk.
     fn after_end<'a>(&mut self, piece: &'a [u8]) -> Option<&'a [u8]> {
         let kept = self.end.len() - 1;
         let (head, _) = piece.split_at(kept.min(piece.len()));
-        let seam = [self.before.as_slice(), head].concat();
+        let seam = [self.tail.as_slice(), head].concat();
         if let Some(at) = memmem::find(&seam, &self.end) {
-            return piece.get(at + self.end.len() - self.before.len()..);
+            return piece.get(at + self.end.len() - self.tail.len()..);
         }
         if let Some(at) = memmem::find(piece, &self.end) {
             return piece.get(at + self.end.len()..);
         }
         let last = if piece.len() >= kept { piece } else { &seam };
-        last.get(last.len().saturating_sub(kept)..).unwrap_or_default().clone_into(&mut self.before);
+        last.get(last.len().saturating_sub(kept)..).unwrap_or_default().clone_into(&mut self.tail);
         None
     }
 }
@@ -74,9 +74,9 @@ mod tests {
             for length in 1..=body.len() {
                 let mut epilogue = Epilogue::new("b");
                 for piece in body.as_bytes().chunks(length) {
-                    epilogue.pass(piece);
+                    epilogue.feed(piece);
                 }
-                assert_eq!(epilogue.has_more(), expected, "{body:?} in pieces of {length}");
+                assert_eq!(epilogue.has_trailing_data(), expected, "{body:?} in pieces of {length}");
             }
         }
     }

@@ -8,51 +8,51 @@ use tracing::warn;
 
 use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
-use crate::transfer::actor::contents::Done;
+use crate::transfer::actor::contents::JobResult;
 
 impl Actor {
     /// Cancels and deletes a blob unless a file still refers to it.
-    pub(super) fn drop_content(&mut self, name: ManifestHash) {
-        if self.files.with(name).next().is_some() {
+    pub(super) fn release_blob(&mut self, name: ManifestHash) {
+        if self.files.referring_to(name).next().is_some() {
             return;
         }
-        self.lacking.remove(&name);
+        self.missing.remove(&name);
         self.feed(Input::Forget { manifest: name });
-        self.stops(name);
-        for former in self.former.remove(&name).unwrap_or_default() {
-            self.drop_content(former);
+        self.clear_download_state(name);
+        for previous in self.previous.remove(&name).unwrap_or_default() {
+            self.release_blob(previous);
         }
-        let whole = self.holdings.remove(name);
-        for source in self.telling.ended(name) {
-            self.say(source, ContentMessage::Gone { manifest: name });
+        let whole = self.inventory.remove(name);
+        for source in self.announcer.finish(name) {
+            self.send(source, ContentMessage::Gone { manifest: name });
         }
-        self.take_out(name, whole.map(|whole| whole.content));
+        self.delete_files(name, whole.map(|whole| whole.content));
     }
 
     /// Deletes a blob's complete and partial files.
-    pub(super) fn take_out(&mut self, name: ManifestHash, content: Option<ContentHash>) {
+    pub(super) fn delete_files(&mut self, name: ManifestHash, content: Option<ContentHash>) {
         // The server's store owns the origin peer's blobs.
-        if self.rules.follow == Follow::Origin {
+        if self.policy.follow == Follow::Origin {
             return;
         }
-        match self.holdings.shelf.take_out(name, content) {
-            Ok(gone) if gone.is_empty() => {}
-            Ok(gone) => self.run_aside(move |_shelf| {
+        match self.inventory.blob_dir.stage_removal(name, content) {
+            Ok(trash) if trash.is_empty() => {}
+            Ok(trash) => self.spawn_disk_job(move |_blob_dir| {
                 // Leftovers are removed at the next start.
-                for path in gone {
+                for path in trash {
                     drop(std::fs::remove_file(path));
                 }
-                Done::Removed
+                JobResult::Removed
             }),
             Err(error) => warn!(%error, manifest = %name, "failed to remove an unreferenced blob"),
         }
     }
 
     /// Clears a blob's progress, retry and pending commit state.
-    pub(super) fn stops(&mut self, name: ManifestHash) {
-        self.waiting.remove(&name);
-        self.again.remove(&name);
-        self.to_keep.retain(|other| *other != name);
+    pub(super) fn clear_download_state(&mut self, name: ManifestHash) {
+        self.stalled.remove(&name);
+        self.retry_at.remove(&name);
+        self.commit_queue.retain(|other| *other != name);
         self.progress.end(name, Instant::now());
     }
 }

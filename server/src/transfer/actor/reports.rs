@@ -6,22 +6,22 @@ use shared::ids::{ManifestHash, PeerId};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
-use crate::transfer::actor::{Actor, WAITS_AFTER};
-use crate::transfer::news::{ContentEvent, Step};
+use crate::transfer::actor::{Actor, STALL_REPORT_DELAY};
+use crate::transfer::news::{ContentEvent, ProgressReport};
 
 impl Actor {
     /// Emits the progress events that are due and reports stalled downloads.
     pub(super) fn report_progress(&mut self, now: Instant) {
-        for Step { manifest, bytes_per_second, from } in self.progress.due(now) {
+        for ProgressReport { manifest, bytes_per_second, from } in self.progress.due(now) {
             self.report_step(manifest, bytes_per_second, &from);
         }
-        let mut late = Vec::new();
-        for (name, (since, reason)) in &mut self.waiting {
-            if since.take_if(|since| *since + WAITS_AFTER <= now).is_some() {
-                late.push((*name, reason.clone()));
+        let mut stalled = Vec::new();
+        for (name, (since, reason)) in &mut self.stalled {
+            if since.take_if(|since| *since + STALL_REPORT_DELAY <= now).is_some() {
+                stalled.push((*name, reason.clone()));
             }
         }
-        for (name, reason) in late {
+        for (name, reason) in stalled {
             self.report_files(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
         }
     }
@@ -36,7 +36,7 @@ impl Actor {
 
     /// Emits an event for each file that refers to the blob.
     pub(super) fn report_files(&self, name: ManifestHash, event: impl Fn(Arc<FileUpdate>) -> ContentEvent) {
-        self.files.with(name).for_each(|update| self.report(event(Arc::clone(update))));
+        self.files.referring_to(name).for_each(|update| self.report(event(Arc::clone(update))));
     }
 
     pub(super) fn report(&self, event: ContentEvent) {

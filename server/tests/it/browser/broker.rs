@@ -14,29 +14,30 @@ async fn broker_outage_lesson_and_dead_letter_requeue() {
     let rabbit = Rabbit::start().await;
     let server = Server::start(5, &["--amqp-url", &rabbit.url()]);
     let browser = Browser::open(&format!("{}/ui/", server.url)).await;
-    browser.counts("[data-testid='peer-row'][data-state='up']", 5).await;
-    browser.clicks("[data-testid='learn']").await;
-    browser.presses("The broker dies in mid-upload (needs RabbitMQ)").await;
-    browser.has("[data-testid='lesson']", "data-done", "0").await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
+    browser.click("[data-testid='learn']").await;
+    browser.click_button("The broker dies in mid-upload (needs RabbitMQ)").await;
+    browser.wait_for_attribute("[data-testid='lesson']", "data-done", "0").await;
     rabbit.ctl(&["stop_app"]).await;
-    browser.has("[data-testid='lesson']", "data-done", "1").await;
-    browser.sees("headline", "Broker away for ").await;
+    browser.wait_for_attribute("[data-testid='lesson']", "data-done", "1").await;
+    browser.wait_for_text("headline", "Broker away for ").await;
     let (song, name) = file("song", b"la la");
-    browser.chooses("[data-testid='upload-input']", song.path()).await;
-    browser.has("[data-testid='lesson']", "data-done", "2").await;
+    browser.select_file("[data-testid='upload-input']", song.path()).await;
+    browser.wait_for_attribute("[data-testid='lesson']", "data-done", "2").await;
     rabbit.ctl(&["start_app"]).await;
-    browser.sees("lesson-done", "Done").await;
-    browser.sees("file-way", &name).await;
-    browser.presses("Close").await;
+    browser.wait_for_text("lesson-done", "Done").await;
+    browser.wait_for_text("file-way", &name).await;
+    browser.click_button("Close").await;
 
     // This message is invalid, so it is dead-lettered again after a requeue.
     let mut publisher = rabbit.broker().publisher().await.unwrap();
     let nonsense = Message { id: Uuid::now_v7(), routing_key: "file.uploaded".to_owned(), body: b"nonsense".to_vec() };
     publisher.send(vec![nonsense]).await.unwrap();
     publisher.settled().await.unwrap();
-    browser.sees("conditions", "dead letters").await;
-    browser.clicks("[data-testid='/requeue']").await;
-    browser.sees("notice", "They go their way again").await;
-    let told = async || server.call("/events?topic=broker").await.text().await.unwrap();
-    eventually("the message is dead-lettered again", async || told().await.matches("dead_lettered").count() == 2).await;
+    browser.wait_for_text("conditions", "dead letters").await;
+    browser.click("[data-testid='/requeue']").await;
+    browser.wait_for_text("notice", "They go their way again").await;
+    let events = async || server.get_response("/events?topic=broker").await.text().await.unwrap();
+    eventually("the message is dead-lettered again", async || events().await.matches("dead_lettered").count() == 2)
+        .await;
 }

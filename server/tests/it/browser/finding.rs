@@ -7,24 +7,24 @@ use reqwest::multipart::{Form, Part};
 use serde_json::json;
 use server::log_lines::Line;
 
-use crate::browser::{by_alice, serve};
+use crate::browser::{request_as_alice, serve};
 use crate::support::browser::Browser;
 use crate::support::ports::free_ports;
 use crate::support::process::Process;
 
 async fn upload(port: u16, name: &str, size: usize) {
     let form = Form::new().part("uploaded", Part::bytes(vec![b'x'; size]).file_name(name.to_owned()));
-    assert_eq!(by_alice(Method::POST, port, "/files").multipart(form).send().await.unwrap().status(), 201);
+    assert_eq!(request_as_alice(Method::POST, port, "/files").multipart(form).send().await.unwrap().status(), 201);
 }
 
 /// Sets the value of the input or select with the given `data-testid` or ARIA label.
-async fn sets(browser: &Browser, name: &str, value: &str) {
+async fn set_field(browser: &Browser, name: &str, value: &str) {
     let field = format!("document.querySelector(`[data-testid='{name}'], select[aria-label='{name}']`)");
     let set = format!(
         "{field}.value = {}; {field}.dispatchEvent(new Event({field}.tagName == 'INPUT' ? 'input' : 'change', {{ bubbles: true }}))",
         json!(value)
     );
-    browser.runs(&set).await.unwrap();
+    browser.eval(&set).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,25 +35,27 @@ async fn files_can_be_searched_and_sorted() {
         upload(port, name, size).await;
     }
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files")).await;
-    let are = async |names: &[&str]| {
+    let expect_rows = async |names: &[&str]| {
         let shown = "[...document.querySelectorAll(`[data-testid='file-row'] .name`)].map(name => name.textContent)";
-        browser.is_so(&format!("return JSON.stringify({shown}) == {}", json!(json!(names).to_string()))).await;
+        browser.wait_until(&format!("return JSON.stringify({shown}) == {}", json!(json!(names).to_string()))).await;
     };
-    are(&["Notes of old", "song.ogg", "notes.txt"]).await;
-    sets(&browser, "order", "largest").await;
-    are(&["song.ogg", "Notes of old", "notes.txt"]).await;
-    sets(&browser, "find", "notes").await;
-    are(&["Notes of old", "notes.txt"]).await;
-    sets(&browser, "find", "nothing").await;
-    browser.is_so("return document.body.innerText.includes('No file\\'s name has “nothing” in it.')").await;
-    sets(&browser, "find", "").await;
-    sets(&browser, "order", "name").await;
-    are(&["Notes of old", "notes.txt", "song.ogg"]).await;
+    expect_rows(&["Notes of old", "song.ogg", "notes.txt"]).await;
+    set_field(&browser, "order", "largest").await;
+    expect_rows(&["song.ogg", "Notes of old", "notes.txt"]).await;
+    set_field(&browser, "find", "notes").await;
+    expect_rows(&["Notes of old", "notes.txt"]).await;
+    set_field(&browser, "find", "nothing").await;
+    browser.wait_until("return document.body.innerText.includes('No file\\'s name has “nothing” in it.')").await;
+    set_field(&browser, "find", "").await;
+    set_field(&browser, "order", "name").await;
+    expect_rows(&["Notes of old", "notes.txt", "song.ogg"]).await;
 
     // A file's page lists only its own events.
-    browser.clicks("[data-testid='file-row'] .name").await;
-    browser.sees("event-row", "Notes of old uploaded as v1").await;
-    browser.is_so("return !document.querySelector(`[data-testid='file-events']`).textContent.includes('song')").await;
+    browser.click("[data-testid='file-row'] .name").await;
+    browser.wait_for_text("event-row", "Notes of old uploaded as v1").await;
+    browser
+        .wait_until("return !document.querySelector(`[data-testid='file-events']`).textContent.includes('song')")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,55 +65,55 @@ async fn events_can_be_filtered_paused_and_linked() {
     upload(port, "song.ogg", 9).await;
     upload(port, "other.ogg", 9).await;
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#time")).await;
-    browser.sees("event-row", "song.ogg").await;
-    sets(&browser, "Topic", "peer").await;
+    browser.wait_for_text("event-row", "song.ogg").await;
+    set_field(&browser, "Topic", "peer").await;
     let all = |what: &str| {
         format!(
             "const rows = [...document.querySelectorAll(`[data-testid='event-row']`)]; return rows.length > 0 && rows.every(row => {what})"
         )
     };
-    browser.is_so(&all("row.dataset.topic == 'peer'")).await;
-    sets(&browser, "Topic", "gossip").await;
-    browser.is_so(&all("row.dataset.topic == 'gossip'")).await;
+    browser.wait_until(&all("row.dataset.topic == 'peer'")).await;
+    set_field(&browser, "Topic", "gossip").await;
+    browser.wait_until(&all("row.dataset.topic == 'gossip'")).await;
     let choose = async |what: &str, index: u8| {
         let list = format!("document.querySelector(`select[aria-label='{what}']`)");
         browser
-            .runs(&format!("{list}.selectedIndex = {index}; {list}.dispatchEvent(new Event('change'))"))
+            .eval(&format!("{list}.selectedIndex = {index}; {list}.dispatchEvent(new Event('change'))"))
             .await
             .unwrap();
         list
     };
     let peer = choose("Peer", 2).await;
-    browser.is_so(&all(&format!("row.textContent.includes({peer}.selectedOptions[0].textContent)"))).await;
+    browser.wait_until(&all(&format!("row.textContent.includes({peer}.selectedOptions[0].textContent)"))).await;
     for what in ["Topic", "Peer"] {
         choose(what, 0).await;
     }
     // Filtering by file also shows its propagation trace.
     choose("File", 2).await;
-    browser.is_so(&all("row.textContent.includes('song.ogg')")).await;
-    browser.sees("shown-way", "song.ogg").await;
+    browser.wait_until(&all("row.textContent.includes('song.ogg')")).await;
+    browser.wait_for_text("shown-way", "song.ogg").await;
     choose("File", 0).await;
-    browser.sees("shown-way", "other.ogg").await;
+    browser.wait_for_text("shown-way", "other.ogg").await;
 
-    browser.presses("Pause").await;
+    browser.click_button("Pause").await;
     let rows = "return document.querySelector('ol.events').textContent";
-    let before = browser.runs(rows).await.unwrap();
+    let before = browser.eval(rows).await.unwrap();
     upload(port, "later.ogg", 9).await;
-    browser.sees("live", " new").await;
-    assert_eq!(browser.runs(rows).await.unwrap(), before);
+    browser.wait_for_text("live", " new").await;
+    assert_eq!(browser.eval(rows).await.unwrap(), before);
     // Playback catches up and goes live.
-    browser.presses("Play").await;
-    browser.has("[data-testid='live']", "aria-current", "true").await;
-    browser.sees("event-row", "later.ogg").await;
-    browser.presses("Pause").await;
-    browser.clicks("[data-testid='live']").await;
-    browser.has("[data-testid='live']", "aria-current", "true").await;
+    browser.click_button("Play").await;
+    browser.wait_for_attribute("[data-testid='live']", "aria-current", "true").await;
+    browser.wait_for_text("event-row", "later.ogg").await;
+    browser.click_button("Pause").await;
+    browser.click("[data-testid='live']").await;
+    browser.wait_for_attribute("[data-testid='live']", "aria-current", "true").await;
 
     // An event's link selects both its time and its file.
-    browser.clicks("[data-testid='event-row'][data-topic='content'] a").await;
-    browser.has("[data-testid='live']", "aria-current", "false").await;
-    browser.is_so("return /^#time\\/\\d+\\/[-\\w]+$/.test(location.hash)").await;
-    browser.is_so(&all("row.textContent.includes('later.ogg')")).await;
+    browser.click("[data-testid='event-row'][data-topic='content'] a").await;
+    browser.wait_for_attribute("[data-testid='live']", "aria-current", "false").await;
+    browser.wait_until("return /^#time\\/\\d+\\/[-\\w]+$/.test(location.hash)").await;
+    browser.wait_until(&all("row.textContent.includes('later.ogg')")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,17 +124,17 @@ async fn long_peer_list_is_paginated() {
         ["serve", "--port", &port_text, "--peer-port", "0", "--max-peers", "320", "--peers", "320", "--data-dir"];
     let server = Process::start(&[&arguments[..], &[dir.path().to_str().unwrap()]].concat());
     // Each peer creates its own files, which takes almost a minute in a debug build, and longer under load.
-    server.says_times(Line::Ready(None), 1, Duration::from_mins(4));
+    server.wait_for_log_count(Line::Ready(None), 1, Duration::from_mins(4));
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
-    browser.has("[data-testid='topology']", "data-peers", "321").await;
-    browser.counts("[data-testid='peer-row']", 50).await;
+    browser.wait_for_attribute("[data-testid='topology']", "data-peers", "321").await;
+    browser.wait_for_count("[data-testid='peer-row']", 50).await;
     for shown in [100, 150, 200, 250, 300, 321] {
-        browser.presses("More").await;
-        browser.counts("[data-testid='peer-row']", shown).await;
+        browser.click_button("More").await;
+        browser.wait_for_count("[data-testid='peer-row']", shown).await;
     }
-    browser.counts("[data-testid='more-peers']", 0).await;
+    browser.wait_for_count("[data-testid='more-peers']", 0).await;
     upload(port, "everywhere.txt", 9).await;
-    browser.sees("file-way", "bytes: 320 of 320 peers").await;
+    browser.wait_for_text("file-way", "bytes: 320 of 320 peers").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,27 +142,27 @@ async fn lasso_selects_peers_and_shortcut_toggles_presentation_mode() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
-    browser.counts("[data-testid='peer-row'][data-state='up']", 5).await;
+    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     let around = "const canvas = document.querySelector(`[data-testid='topology']`), box = canvas.getBoundingClientRect();
         const at = (type, x, y) => canvas.dispatchEvent(new MouseEvent(type,
             { buttons: type == 'click' ? 0 : 1, clientX: box.x + 1 + x * (box.width - 2), clientY: box.y + 1 + y * (box.height - 2), bubbles: true }));
         for (const [x, y] of [[0, 0], [.5, 0], [1, 0], [1, .5], [1, 1], [.5, 1], [0, 1], [0, .5]]) at('mousemove', x, y);
         at('click', 0, 0)";
-    browser.runs(around).await.unwrap();
+    browser.eval(around).await.unwrap();
     // The selection includes the origin peer.
-    browser.counts("[data-testid='peer-row'] input:checked", 6).await;
-    browser.presses("Cut off").await;
-    browser.sees("faults", "cut off").await;
-    browser.presses("Heal").await;
+    browser.wait_for_count("[data-testid='peer-row'] input:checked", 6).await;
+    browser.click_button("Cut off").await;
+    browser.wait_for_text("faults", "cut off").await;
+    browser.click_button("Heal").await;
 
     let size = "return parseFloat(getComputedStyle(document.querySelector('h1')).fontSize)";
-    let before = browser.runs(size).await.unwrap().as_f64().unwrap();
+    let before = browser.eval(size).await.unwrap().as_f64().unwrap();
     let press = "document.dispatchEvent(new KeyboardEvent('keydown', { key: 'p', bubbles: true }))";
     // The shortcut is ignored while an input has the focus.
-    browser.runs(&format!("document.querySelector('.user input').focus(); {press}")).await.unwrap();
-    assert_eq!(browser.runs(size).await.unwrap().as_f64(), Some(before));
-    browser.runs(&format!("document.activeElement.blur(); {press}")).await.unwrap();
-    browser.is_so(&format!("{} == {}", size, before * 1.5)).await;
-    browser.presses("Present").await;
-    browser.is_so(&format!("{size} == {before}")).await;
+    browser.eval(&format!("document.querySelector('.user input').focus(); {press}")).await.unwrap();
+    assert_eq!(browser.eval(size).await.unwrap().as_f64(), Some(before));
+    browser.eval(&format!("document.activeElement.blur(); {press}")).await.unwrap();
+    browser.wait_until(&format!("{} == {}", size, before * 1.5)).await;
+    browser.click_button("Present").await;
+    browser.wait_until(&format!("{size} == {before}")).await;
 }

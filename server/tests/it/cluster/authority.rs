@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
-use server::cluster::certificates::Speaker;
+use server::cluster::certificates::LeafKind;
 use server::cluster::{self, admin, succession};
 use server::connection::Connection;
 use server::dial::Resolver;
@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use crate::cluster::{CLUSTER, HOUR, first_member, member, path, path_of, run, upload};
 use crate::pipeline::Server;
 use crate::support::ports::free_ports;
-use crate::support::process::{PATIENCE, Process};
+use crate::support::process::{Process, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ca_can_be_restored_on_another_machine() {
@@ -34,25 +34,25 @@ async fn ca_can_be_restored_on_another_machine() {
 
     let second = tempfile::tempdir().unwrap();
     let restore = |key: &str| run(&["restore", path_of(&file), "--recovery-key", key, "--data-dir", path(&second)]);
-    let (code, said) = restore(&format!("gvk1.{}", "A".repeat(43)));
-    assert!(code == 2 && said.contains("doesn't open"), "{said}");
-    let (code, said) = restore(&key);
-    assert!(code == 0 && said.contains("can let others into the cluster home now"), "{said}");
-    let server = Server::at(second, 1, &[]);
+    let (code, output) = restore(&format!("gvk1.{}", "A".repeat(43)));
+    assert!(code == 2 && output.contains("doesn't open"), "{output}");
+    let (code, output) = restore(&key);
+    assert!(code == 0 && output.contains("can let others into the cluster home now"), "{output}");
+    let server = Server::start_in(second, 1, &[]);
     let file = upload(&server, "plan.txt", b"plan").await;
     let newcomer = member(&server, Role::Peer).await;
-    let place = format!("127.0.0.1:{}", server.peer_port().await);
+    let address = format!("127.0.0.1:{}", server.peer_port().await);
     for dir in [&peer, &later, &newcomer] {
         let [port] = free_ports();
         let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(dir)]);
-        let (code, said) = run(&["renew", &place, "--data-dir", path(dir)]);
-        assert_eq!(code, 0, "{said}");
-        peer.says(Line::Holds(&file.id.parse().unwrap(), Version(1)));
+        let (code, output) = run(&["renew", &address, "--data-dir", path(dir)]);
+        assert_eq!(code, 0, "{output}");
+        peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
     }
     let stranger = tempfile::tempdir().unwrap();
-    cluster::begin(stranger.path(), &CLUSTER.parse().unwrap()).unwrap();
-    let (code, said) = run(&["renew", &place, "--data-dir", path(&stranger)]);
-    assert!(code == 1 && said.contains("no peer of this cluster's authority"), "{said}");
+    cluster::init(stranger.path(), &CLUSTER.parse().unwrap()).unwrap();
+    let (code, output) = run(&["renew", &address, "--data-dir", path(&stranger)]);
+    assert!(code == 1 && output.contains("no peer of this cluster's authority"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,17 +64,17 @@ async fn members_reconnect_without_the_ca_machine() {
         |dir: &TempDir, port: u16| Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(dir)]);
     let (stays, goes) = (starts(&one, ports[0]), starts(&two, ports[1]));
     let linked = Line::Connected(([127, 0, 0, 1], ports[1]).into()).to_string();
-    stays.says(&linked);
+    stays.wait_for_log(&linked);
     first.kill();
     assert!(goes.terminate().success());
     let _back = starts(&two, ports[1]);
-    stays.says_times(linked, 2, PATIENCE);
+    stays.wait_for_log_count(linked, 2, TIMEOUT);
 }
 
 #[test]
 fn new_ca_discards_old_members_and_invitations() {
     let dir = tempfile::tempdir().unwrap();
-    let begin = || cluster::begin(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
+    let begin = || cluster::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let (former, folder) = (begin(), dir.path().join("cluster"));
     admin::invite(dir.path(), &"127.0.0.1:9".parse().unwrap(), Role::Peer, 1, HOUR).unwrap();
     for file in ["member.json", "authority.key", "../identity.key"] {
@@ -89,7 +89,7 @@ fn new_ca_discards_old_members_and_invitations() {
 #[test]
 fn revocations_survive_restoring_a_rotated_key() {
     let [first, second, files] = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let own = cluster::begin(first.path(), &CLUSTER.parse().unwrap()).unwrap().to_string();
+    let own = cluster::init(first.path(), &CLUSTER.parse().unwrap()).unwrap().to_string();
     let hand_on = |name: &str| {
         let file = files.path().join(name);
         let key = cluster::backup::save(first.path(), &file).unwrap();
@@ -116,10 +116,10 @@ async fn certificate_is_reloaded_without_restart() {
     let server = first_member();
     let dir = member(&server, Role::Peer).await;
     let member = cluster::Cluster::of(dir.path()).unwrap().unwrap();
-    let shows = member.passing(Speaker::Peer).unwrap();
-    let place = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)).into();
-    let is_let_in = async || Connection::dial(&place, &Resolver::System, &shows).await.map(drop);
-    is_let_in().await.unwrap();
+    let credentials = member.passing(LeafKind::Peer).unwrap();
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)).into();
+    let try_dial = async || Connection::dial(&address, &Resolver::System, &credentials).await.map(drop);
+    try_dial().await.unwrap();
     // Trusting another CA makes the dial fail, which proves that the credentials were reloaded.
     let file = dir.path().join("cluster/member.json");
     let kept = std::fs::read(&file).unwrap();
@@ -131,23 +131,23 @@ async fn certificate_is_reloaded_without_restart() {
     wrong.authority = foreign.authority;
     std::fs::write(&file, serde_json::to_vec(&wrong).unwrap()).unwrap();
     member.refresh(dir.path()).unwrap();
-    assert!(is_let_in().await.is_err(), "the old CA is still trusted");
+    assert!(try_dial().await.is_err(), "the old CA is still trusted");
     std::fs::write(&file, kept).unwrap();
     member.refresh(dir.path()).unwrap();
-    is_let_in().await.unwrap();
+    try_dial().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_follow_key_rotation_without_losing_updates() {
     let server = first_member();
-    let place = format!("127.0.0.1:{}", server.peer_port().await);
+    let address = format!("127.0.0.1:{}", server.peer_port().await);
     let (follows, away, files) =
         (member(&server, Role::Peer).await, member(&server, Role::Peer).await, tempfile::tempdir().unwrap());
     let starts = |dir: &TempDir| {
         let [port] = free_ports();
-        let words = ["peer", "--port", &port.to_string(), "--data-dir", path(dir), "--peer", &place];
-        let peer = Process::start(&words);
-        peer.says("[P2P] connected ");
+        let args = ["peer", "--port", &port.to_string(), "--data-dir", path(dir), "--peer", &address];
+        let peer = Process::start(&args);
+        peer.wait_for_log("[P2P] connected ");
         peer
     };
     // An attacker enrols a machine with a stolen CA key.
@@ -155,7 +155,7 @@ async fn members_follow_key_rotation_without_losing_updates() {
     let first_key = cluster::backup::save(server.dir(), &backup).unwrap();
     cluster::backup::restore(thiefs.path(), &backup, &first_key).unwrap();
     let (peer, thief) = (starts(&follows), starts(&thiefs));
-    let renews = || run(&["renew", &place, "--data-dir", path(&thiefs)]);
+    let renews = || run(&["renew", &address, "--data-dir", path(&thiefs)]);
     assert_eq!(renews().0, 0, "a certificate signed by the current CA key must be renewable");
     let id = cluster::status(thiefs.path()).unwrap().machine.short();
 
@@ -169,79 +169,80 @@ async fn members_follow_key_rotation_without_losing_updates() {
         uploaded
     };
     let (rotated, uploaded) = tokio::join!(rotated, uploaded);
-    let (code, said) = rotated.unwrap();
-    let (followers, others) = said.split_once("These don't belong").unwrap();
-    assert!(code == 0 && !followers.contains(&id) && others.contains(&id), "{said}");
-    peer.says("the authority has another key");
+    let (code, output) = rotated.unwrap();
+    let (followers, others) = output.split_once("These don't belong").unwrap();
+    assert!(code == 0 && !followers.contains(&id) && others.contains(&id), "{output}");
+    peer.wait_for_log("the authority has another key");
     for file in &uploaded {
-        peer.says(Line::Holds(file, Version(1)));
+        peer.wait_for_log(Line::Holds(file, Version(1)));
     }
     let last = upload(&server, "secret.txt", b"secret").await.id.parse().unwrap();
-    peer.says(Line::Holds(&last, Version(1)));
+    peer.wait_for_log(Line::Holds(&last, Version(1)));
     assert_eq!(thief.count(&last), 0, "the holder of the old key still receives updates");
 
     // An offline member catches up across several rotations.
     for _ in 1..4 {
         assert_eq!(run(&["rotate", "--data-dir", path_of(server.dir())]).0, 0);
     }
-    starts(&away).says(Line::Holds(&last, Version(1)));
+    starts(&away).wait_for_log(Line::Holds(&last, Version(1)));
     let again = cluster::backup::restore(server.dir(), &backup, &first_key);
     assert!(again.is_err(), "a backup of the old key was restored");
-    let (code, said) = renews();
-    assert!(code == 1 && said.contains("isn't known as a member"), "{said}");
+    let (code, output) = renews();
+    assert!(code == 1 && output.contains("isn't known as a member"), "{output}");
     drop(thief);
-    let anew = files.path().join("new");
-    let key = cluster::backup::save(server.dir(), &anew).unwrap();
-    cluster::backup::restore(thiefs.path(), &anew, &key).unwrap();
-    starts(&thiefs).says(Line::Holds(&last, Version(1)));
+    let new_backup = files.path().join("new");
+    let key = cluster::backup::save(server.dir(), &new_backup).unwrap();
+    cluster::backup::restore(thiefs.path(), &new_backup, &key).unwrap();
+    starts(&thiefs).wait_for_log(Line::Holds(&last, Version(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_ca_machine_reports_superseded_key() {
     let (first, files, dir) = (first_member(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (file, place) = (files.path().join("backup"), format!("127.0.0.1:{}", first.peer_port().await));
+    let (file, address) = (files.path().join("backup"), format!("127.0.0.1:{}", first.peer_port().await));
     let key = cluster::backup::save(first.dir(), &file).unwrap();
     cluster::backup::restore(dir.path(), &file, &key).unwrap();
-    let second = Server::at(dir, 1, &["--peer", &place]);
-    second.process().says("[P2P] connected ");
+    let second = Server::start_in(dir, 1, &["--peer", &address]);
+    second.process().wait_for_log("[P2P] connected ");
     let member = member(&second, Role::Peer).await;
 
     assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
-    second.process().says("superseded authority: ");
-    let ready = second.call("/ready").await.text().await.unwrap();
+    second.process().wait_for_log("superseded authority: ");
+    let ready = second.get_response("/ready").await.text().await.unwrap();
     assert!(ready.contains("authority_superseded"), "{ready}");
     let on_second = |command: &str| run(&[command, "--data-dir", path_of(second.dir())]);
     for command in ["invite", "status"] {
-        let (_code, said) = on_second(command);
-        assert!(said.contains("got another key on another machine"), "{said}");
+        let (_code, output) = on_second(command);
+        assert!(output.contains("got another key on another machine"), "{output}");
     }
-    let (code, said) = run(&["renew", &format!("127.0.0.1:{}", second.peer_port().await), "--data-dir", path(&member)]);
-    assert!(code == 1 && said.contains("got another key on another machine"), "{said}");
+    let (code, output) =
+        run(&["renew", &format!("127.0.0.1:{}", second.peer_port().await), "--data-dir", path(&member)]);
+    assert!(code == 1 && output.contains("got another key on another machine"), "{output}");
     // If an attacker did the rotation, this machine can rotate again.
     assert_eq!(on_second("rotate").0, 0);
-    second.process().says("no more superseded authority");
+    second.process().wait_for_log("no more superseded authority");
     assert_eq!(on_second("invite").0, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_ca_is_reported_until_renewal() {
     let first = first_member();
-    let (dir, place) = (member(&first, Role::Api).await, format!("127.0.0.1:{}", first.peer_port().await));
+    let (dir, address) = (member(&first, Role::Api).await, format!("127.0.0.1:{}", first.peer_port().await));
     // Simulate a CA that has changed its address.
     let (file, [gone]) = (dir.path().join("cluster/member.json"), free_ports());
     let mut admission: Admission = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     admission.peers = vec![format!("127.0.0.1:{gone}")];
     std::fs::write(&file, serde_json::to_vec(&admission).unwrap()).unwrap();
-    let second = Server::at(dir, 1, &["--peer", &place]);
-    second.process().says("[P2P] connected ");
+    let second = Server::start_in(dir, 1, &["--peer", &address]);
+    second.process().wait_for_log("[P2P] connected ");
 
     assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
-    second.process().says("unheard authority: ");
-    let ready = second.call("/ready").await.text().await.unwrap();
+    second.process().wait_for_log("unheard authority: ");
+    let ready = second.get_response("/ready").await.text().await.unwrap();
     assert!(ready.contains("authority_unheard"), "{ready}");
-    let (code, said) = run(&["renew", &place, "--data-dir", path_of(second.dir())]);
-    assert_eq!(code, 0, "{said}");
-    second.process().says("no more unheard authority");
+    let (code, output) = run(&["renew", &address, "--data-dir", path_of(second.dir())]);
+    assert_eq!(code, 0, "{output}");
+    second.process().wait_for_log("no more unheard authority");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -250,28 +251,28 @@ async fn superseded_ca_machine_becomes_an_ordinary_member() {
     let (dir, file) = (member(&first, Role::Peer).await, files.path().join("backup"));
     let key = cluster::backup::save(first.dir(), &file).unwrap();
     cluster::backup::restore(dir.path(), &file, &key).unwrap();
-    let (place, [port]) = (format!("127.0.0.1:{}", first.peer_port().await), free_ports());
-    let second = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir), "--peer", &place]);
-    second.says("[P2P] connected ");
+    let (address, [port]) = (format!("127.0.0.1:{}", first.peer_port().await), free_ports());
+    let second = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir), "--peer", &address]);
+    second.wait_for_log("[P2P] connected ");
 
     let rotate = || assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
     rotate();
-    second.says("got another key on another machine");
+    second.wait_for_log("got another key on another machine");
     let outdated = cluster::backup::restore(dir.path(), &file, &key).unwrap_err().to_string();
     assert!(outdated.contains("was made before"), "{outdated}");
-    let (code, said) = run(&["renew", &place, "--data-dir", path(&dir)]);
-    assert!(code == 0 && said.contains("can't let others in any more"), "{said}");
+    let (code, output) = run(&["renew", &address, "--data-dir", path(&dir)]);
+    assert!(code == 0 && output.contains("can't let others in any more"), "{output}");
     // The machine follows the next rotation like any member.
     rotate();
     let plan = upload(&first, "plan.txt", b"plan").await;
-    second.says(Line::Holds(&plan.id.parse().unwrap(), Version(1)));
+    second.wait_for_log(Line::Holds(&plan.id.parse().unwrap(), Version(1)));
     // Once for the manual renewal and once automatically.
-    second.says_times("the authority has another key", 2, PATIENCE);
+    second.wait_for_log_count("the authority has another key", 2, TIMEOUT);
 
     // Replication does not need the CA key.
     first.kill();
     std::fs::remove_file(first.dir().join("cluster/authority.key")).unwrap();
     first.restart();
     let after = upload(&first, "after.txt", b"after").await;
-    second.says(Line::Holds(&after.id.parse().unwrap(), Version(1)));
+    second.wait_for_log(Line::Holds(&after.id.parse().unwrap(), Version(1)));
 }

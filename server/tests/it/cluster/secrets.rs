@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use server::accounts::{add_user, create_token};
-use server::cluster::invitation::Word;
+use server::cluster::invitation::EncodedInvitation;
 use server::cluster::{self, admin};
 use shared::wire::accounts::UserRole;
 use shared::wire::joining::Role;
@@ -23,40 +23,40 @@ fn pem_lines(file: &Path) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_never_appear_in_logs_errors_or_responses() {
     let dir = tempfile::tempdir().unwrap();
-    cluster::begin(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
+    cluster::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let ann = "ann".parse().unwrap();
     add_user(dir.path(), &ann, UserRole::Admin).unwrap();
     let token = create_token(dir.path(), &ann, false, None).unwrap();
-    let mut server = Server::at(dir, 1, &["--log-format", "json"]);
+    let mut server = Server::start_in(dir, 1, &["--log-format", "json"]);
     let data = server.dir().to_owned();
-    let place = "127.0.0.1:9".parse().unwrap();
-    let word = Word(admin::invite(&data, &place, Role::Peer, 2, HOUR).unwrap()).to_string();
-    let mut secrets = vec![secret_of(&token).to_owned(), word.clone()];
+    let address = "127.0.0.1:9".parse().unwrap();
+    let invitation = EncodedInvitation(admin::invite(&data, &address, Role::Peer, 2, HOUR).unwrap()).to_string();
+    let mut secrets = vec![secret_of(&token).to_owned(), invitation.clone()];
     secrets.extend(pem_lines(&data.join("identity.key")));
     secrets.extend(pem_lines(&data.join("cluster/authority.key")));
 
-    let mut told = Vec::new();
+    let mut outputs = Vec::new();
     let client = reqwest::Client::new();
     for path in ["/tokens", "/users", "/topology", "/recording", "/events", "/ready", "/openapi.json", "/nowhere"] {
-        let answer = client.get(format!("{}{path}", server.url)).bearer_auth(&token).send().await.unwrap();
-        told.push(format!("{:?} {}", answer.headers().clone(), answer.text().await.unwrap()));
+        let response = client.get(format!("{}{path}", server.url)).bearer_auth(&token).send().await.unwrap();
+        outputs.push(format!("{:?} {}", response.headers().clone(), response.text().await.unwrap()));
     }
     // Errors must not echo an almost valid secret.
-    let almost = &word[..word.len() - 4];
-    told.push(run(&["join", almost, "--data-dir", path_of(&data)]).1);
-    told.push(run(&["join", &word, "--data-dir", path_of(&data)]).1);
+    let almost = &invitation[..invitation.len() - 4];
+    outputs.push(run(&["join", almost, "--data-dir", path_of(&data)]).1);
+    outputs.push(run(&["join", &invitation, "--data-dir", path_of(&data)]).1);
     secrets.push(almost.to_owned());
     let help = Command::new(env!("CARGO_BIN_EXE_grapevine"))
         .args(["cluster", "join", "--help"])
-        .env("GRAPEVINE_CLUSTER_INVITATION", &word)
+        .env("GRAPEVINE_CLUSTER_INVITATION", &invitation)
         .output();
-    told.push(String::from_utf8(help.unwrap().stdout).unwrap());
+    outputs.push(String::from_utf8(help.unwrap().stdout).unwrap());
     let wrong = client.get(format!("{}/files", server.url)).bearer_auth(format!("{token}x")).send().await.unwrap();
-    told.push(wrong.text().await.unwrap());
-    told.push(server.stop().join("\n"));
-    told.push(std::fs::read_to_string(data.join("audit.log")).unwrap());
+    outputs.push(wrong.text().await.unwrap());
+    outputs.push(server.stop().join("\n"));
+    outputs.push(std::fs::read_to_string(data.join("audit.log")).unwrap());
     for secret in &secrets {
-        let found = told.iter().find(|text| text.contains(secret.as_str()));
+        let found = outputs.iter().find(|text| text.contains(secret.as_str()));
         assert!(found.is_none(), "{secret} leaked in {found:?}");
     }
 }
@@ -65,33 +65,33 @@ async fn secrets_never_appear_in_logs_errors_or_responses() {
 async fn openssl_client_without_certificate_is_rejected() {
     let server = first_member();
     let port = server.peer_port().await;
-    let words = ["s_client", "-connect", &format!("127.0.0.1:{port}"), "-alpn", "grapevine/2", "-ign_eof"];
-    let said = tokio::task::spawn_blocking({
-        let words = words.map(str::to_owned);
-        move || Command::new("timeout").arg("20").arg("openssl").args(words).output().unwrap()
+    let args = ["s_client", "-connect", &format!("127.0.0.1:{port}"), "-alpn", "grapevine/2", "-ign_eof"];
+    let output = tokio::task::spawn_blocking({
+        let args = args.map(str::to_owned);
+        move || Command::new("timeout").arg("20").arg("openssl").args(args).output().unwrap()
     });
-    let said = said.await.unwrap();
-    let text = String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).into_owned();
+    let output = output.await.unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(text.contains("TLSv1.3") && text.contains("certificate required"), "{text}");
-    server.process().says("it shows no certificate");
+    server.process().wait_for_log("it shows no certificate");
 }
 
 #[test]
 fn root_refuses_another_users_data_directory() {
-    const SOMEBODY: u32 = 54_321;
+    const OTHER_UID: u32 = 54_321;
     let dir = tempfile::tempdir().unwrap();
     let [own, theirs, link] = ["own", "theirs", "link"].map(|name| dir.path().join(name));
     assert_eq!(run(&["init", "--data-dir", path_of(&own)]).0, 0);
     assert_eq!(std::fs::metadata(&own).unwrap().mode() & 0o777, 0o700, "other users could lock the directory");
     std::fs::create_dir(&theirs).unwrap();
     symlink(&own, &link).unwrap();
-    if chown(&theirs, Some(SOMEBODY), None).is_err() {
+    if chown(&theirs, Some(OTHER_UID), None).is_err() {
         return; // `chown` requires root
     }
-    lchown(&link, Some(SOMEBODY), None).unwrap();
+    lchown(&link, Some(OTHER_UID), None).unwrap();
     for path in [&theirs, &link, &link.join("")] {
-        let (code, said) = run(&["init", "--data-dir", path_of(path)]);
-        assert!(code == 2 && said.contains("belongs to another user"), "{said}");
+        let (code, output) = run(&["init", "--data-dir", path_of(path)]);
+        assert!(code == 2 && output.contains("belongs to another user"), "{output}");
     }
     assert_eq!(std::fs::read_dir(&theirs).unwrap().count(), 0);
 }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::cluster::{HOUR, first_member, member, path};
 use crate::support::ports::free_ports;
-use crate::support::process::{PATIENCE, Process};
+use crate::support::process::{Process, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_handshakes_do_not_lock_out_members() {
@@ -37,10 +37,10 @@ async fn stalled_handshakes_do_not_lock_out_members() {
             }
         }));
     }
-    server.process().says("no hello");
+    server.process().wait_for_log("no hello");
     let [own] = free_ports();
     let peer = Process::start(&["peer", "--port", &own.to_string(), "--data-dir", path(&dir)]);
-    peer.says("[P2P] connected ");
+    peer.wait_for_log("[P2P] connected ");
     tasks.shut_down(HOUR).await;
 }
 
@@ -66,7 +66,7 @@ async fn is_answered(host: u8, peer: SocketAddr, hello: &[u8]) -> bool {
         stream.write_all(hello).await?;
         stream.read(&mut [0; 64]).await
     };
-    let count: io::Result<usize> = timeout(PATIENCE, answered).await.expect("the peer neither responded nor closed");
+    let count: io::Result<usize> = timeout(TIMEOUT, answered).await.expect("the peer neither responded nor closed");
     count.is_ok_and(|count| count > 0)
 }
 
@@ -80,5 +80,5 @@ async fn failed_handshakes_are_rate_limited_per_address() {
     assert!((100..400).contains(&answers), "{answers}");
     assert!(is_answered(10, peer, &hello).await, "another address was rate-limited");
     let forgiven = async { while !is_answered(9, peer, &hello).await {} };
-    timeout(PATIENCE, forgiven).await.expect("the rate limit never expired");
+    timeout(TIMEOUT, forgiven).await.expect("the rate limit never expired");
 }

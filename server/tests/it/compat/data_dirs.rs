@@ -11,7 +11,7 @@ use server::log_lines::{LISTENING, READY};
 use tempfile::TempDir;
 
 use super::{assert_contains, fixture_path, read_fixture};
-use crate::support::app::{PATIENCE, eventually, form};
+use crate::support::app::{TIMEOUT, eventually, form};
 use crate::support::process::Process;
 
 const EXPORTED_FILES: [&str; 2] = ["alice/notes.txt", "bob/large.txt"];
@@ -49,13 +49,13 @@ impl Deployment {
     }
 
     fn start(&self, args: &str) -> Process {
-        Process::start_by(self.command(), &args.split(' ').collect::<Vec<_>>())
+        Process::start_via(self.command(), &args.split(' ').collect::<Vec<_>>())
     }
 
     fn serve(&self) -> (Process, ApiClient) {
         let process = self.start("serve --port 0 --peer-port 0 --peers 1 --disk-reserve-bytes 0 --data-dir server");
         let address = logged_address(&process, READY);
-        let http = Client::builder().timeout(PATIENCE).build().unwrap();
+        let http = Client::builder().timeout(TIMEOUT).build().unwrap();
         (process, ApiClient { http, address, tokens: self.expected["tokens"].clone() })
     }
 
@@ -114,7 +114,7 @@ fn copy_tree(from: &Path, to: &Path) {
 
 /// Waits for a log line that contains `marker`, and returns the loopback address in that line.
 fn logged_address(process: &Process, marker: &str) -> String {
-    let line = process.says(marker);
+    let line = process.wait_for_log(marker);
     let (_, tail) = line.split_once("127.0.0.1:").unwrap();
     let port: String = tail.chars().take_while(char::is_ascii_digit).collect();
     format!("127.0.0.1:{port}")

@@ -126,7 +126,7 @@ fn operation_items(operation: &Value) -> Vec<String> {
 #[tokio::test]
 async fn openapi_operations_and_schemas_remain() {
     let app = App::start().await;
-    let document: Value = app.call(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
+    let document: Value = app.request(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
     let mut current = Surface::new();
     for (path, operations) in fields(&document["paths"]) {
         for (method, operation) in fields(operations) {
@@ -143,7 +143,7 @@ async fn openapi_operations_and_schemas_remain() {
 async fn routes_outside_openapi_remain() {
     let app = App::start().await;
     for (method, path) in released("routes.txt") {
-        let status = app.call(method.parse().unwrap(), &path).send().await.unwrap().status();
+        let status = app.request(method.parse().unwrap(), &path).send().await.unwrap().status();
         assert!(!matches!(status.as_u16(), 404 | 405), "{method} {path}: {status}");
     }
 }

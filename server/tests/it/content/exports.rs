@@ -20,7 +20,7 @@ async fn exporting(server: &Server) -> (Peer, TempDir) {
     (peer, dir)
 }
 
-async fn has(path: &Path, bytes: &[u8]) {
+async fn wait_for_content(path: &Path, bytes: &[u8]) {
     let what = format!("{} has the expected content", path.display());
     eventually(&what, async || fs::read(path).is_ok_and(|found| found == bytes)).await;
 }
@@ -31,16 +31,16 @@ async fn export_tracks_versions_and_preserves_local_edits() {
     let (_peer, dir) = exporting(&server).await;
     let path = dir.path().join("alice/a");
     let file = server.upload("a".to_owned(), b"one".to_vec()).await.unwrap();
-    has(&path, b"one").await;
+    wait_for_content(&path, b"one").await;
     server.put(&file.id, 1, b"two".to_vec()).await;
-    has(&path, b"two").await;
+    wait_for_content(&path, b"two").await;
     fs::write(&path, b"a person's").unwrap();
     server.put(&file.id, 2, b"three".to_vec()).await;
-    has(&path, b"three").await;
-    has(&dir.path().join("alice/a.mine"), b"a person's").await;
+    wait_for_content(&path, b"three").await;
+    wait_for_content(&dir.path().join("alice/a.mine"), b"a person's").await;
     server.delete(&file.id, 3).await;
     eventually("the deleted file leaves the export directory", async || !path.exists()).await;
-    has(&dir.path().join("alice/a.mine"), b"a person's").await;
+    wait_for_content(&dir.path().join("alice/a.mine"), b"a person's").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,11 +50,11 @@ async fn each_file_is_exported_once_with_several_local_peers() {
     let bytes = b"the same".to_vec();
     for name in ["a", "b"] {
         server.upload(name.to_owned(), bytes.clone()).await.unwrap();
-        has(&dir.path().join("alice").join(name), &bytes).await;
+        wait_for_content(&dir.path().join("alice").join(name), &bytes).await;
     }
     // A rejoining peer that still holds the old version must not export it.
     let file = server.upload("c".to_owned(), b"one".to_vec()).await.unwrap();
-    super::held_by_all(&server, 3, &file.id).await;
+    super::wait_for_replicas(&server, 3, &file.id).await;
     let topology: TopologyOut = server.get("/topology").await;
     let peer = topology.peers.into_iter().find(|peer| peer.state == PeerState::Up).unwrap().id;
     server.act(&peer, "kill").await;
@@ -67,7 +67,7 @@ async fn each_file_is_exported_once_with_several_local_peers() {
     };
     eventually("the new version is exported", async || exported().contains(&b"two".to_vec())).await;
     server.act(&peer, "rejoin").await;
-    super::held_by_all(&server, 3, &file.id).await;
+    super::wait_for_replicas(&server, 3, &file.id).await;
     assert!(!exported().contains(&b"one".to_vec()), "the old version was exported again");
 }
 
@@ -78,7 +78,7 @@ async fn export_directory_is_locked() {
     let data = tempfile::tempdir().unwrap();
     let [data, dir] = [&data, &dir].map(|dir| dir.path().to_str().unwrap());
     let other = Process::start(&["peer", "--port", "0", "--data-dir", data, "--export", dir]);
-    other.says("another grapevine exports there");
+    other.wait_for_log("another grapevine exports there");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,13 +86,13 @@ async fn corrupt_blob_is_refetched_before_export() {
     let server = Server::start(0, &[]);
     let (mut peer, dir) = exporting(&server).await;
     let file = server.upload("a".to_owned(), b"one".to_vec()).await.unwrap();
-    has(&dir.path().join("alice/a"), b"one").await;
+    wait_for_content(&dir.path().join("alice/a"), b"one").await;
     peer.kill();
-    fs::write(peer.content(&file), b"two").unwrap();
+    fs::write(peer.blob_path(&file), b"two").unwrap();
     fs::remove_dir_all(dir.path().join("alice")).unwrap();
     peer.restart();
-    peer.process().says("was damaged; it is fetched again");
-    has(&dir.path().join("alice/a"), b"one").await;
+    peer.process().wait_for_log("was damaged; it is fetched again");
+    wait_for_content(&dir.path().join("alice/a"), b"one").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,13 +103,13 @@ async fn export_does_not_follow_symlinks_and_disambiguates_names() {
     std::os::unix::fs::symlink(outside.path(), dir.path().join("alice")).unwrap();
     server.upload("Notes.txt".to_owned(), b"one".to_vec()).await.unwrap();
     // The symlink counts as a local edit: it is renamed and never followed.
-    has(&dir.path().join("alice/Notes.txt"), b"one").await;
+    wait_for_content(&dir.path().join("alice/Notes.txt"), b"one").await;
     assert_eq!(fs::read_link(dir.path().join("alice.mine")).unwrap(), outside.path());
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     let second = server.upload("notes.txt".to_owned(), b"two".to_vec()).await.unwrap();
     let tail = |file: &FileOut| file.id[file.id.len() - 12..].to_owned();
-    has(&dir.path().join(format!("alice/notes ({}).txt", tail(&second))), b"two").await;
-    has(&dir.path().join("alice/Notes.txt"), b"one").await;
+    wait_for_content(&dir.path().join(format!("alice/notes ({}).txt", tail(&second))), b"two").await;
+    wait_for_content(&dir.path().join("alice/Notes.txt"), b"one").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,10 +129,10 @@ async fn hook_runs_once_per_version_and_retries_on_failure() {
     let name = "$(reboot); a";
     let file = server.upload(name.to_owned(), b"one".to_vec()).await.unwrap();
     let first = format!("1|{name}|one\n").repeat(2);
-    has(&log, first.as_bytes()).await;
-    peer.process().says("has run for");
+    wait_for_content(&log, first.as_bytes()).await;
+    peer.process().wait_for_log("has run for");
     peer.kill();
     peer.restart();
     server.put(&file.id, 1, b"two".to_vec()).await;
-    has(&log, format!("{first}2|a|two\n").as_bytes()).await;
+    wait_for_content(&log, format!("{first}2|a|two\n").as_bytes()).await;
 }

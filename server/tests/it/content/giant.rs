@@ -11,8 +11,8 @@ use shared::wire::peer::PeerMessage;
 use shared::wire::update::FileUpdate;
 
 use crate::content::Peer;
-use crate::content::strangers::Guest;
-use crate::support::stranger::Stranger;
+use crate::content::strangers::ContentClient;
+use crate::support::stranger::PeerClient;
 
 /// Number of chunks that the mock source can serve.
 const HELD: u32 = 1000;
@@ -20,7 +20,7 @@ const HELD: u32 = 1000;
 const CHUNK: u32 = 1024;
 
 /// A mock source that holds the first chunks of the blob.
-struct Giver {
+struct MockSource {
     name: ManifestHash,
     root: Vec<u8>,
     pages: Vec<Vec<u8>>,
@@ -30,7 +30,7 @@ fn chunk(number: u32) -> Vec<u8> {
     number.to_be_bytes().repeat(CHUNK as usize / 4)
 }
 
-impl Giver {
+impl MockSource {
     fn new() -> Self {
         let hash = |number| ChunkHash(*blake3::hash(&chunk(number)).as_bytes());
         let chunks: Vec<_> = (0..MAX_CHUNKS).map(|number| Chunk { hash: hash(number), len_bytes: CHUNK }).collect();
@@ -49,31 +49,31 @@ impl Giver {
     }
 
     /// Serves requests until every held chunk has been sent.
-    async fn gives(&self, guest: &mut Guest) {
+    async fn serve(&self, guest: &mut ContentClient) {
         let mut left = HELD;
         while left > 0 {
-            match guest.hears().await.expect("the peer closed the connection") {
+            match guest.receive().await.expect("the peer closed the connection") {
                 ContentMessage::Interest { manifest } if manifest == self.name => {
                     let held = Held::Runs(vec![Run { first: 0, count: HELD }]);
-                    guest.say(&ContentMessage::Have { manifest, held }).await;
+                    guest.send(&ContentMessage::Have { manifest, held }).await;
                 }
                 ContentMessage::AskRoot { request, .. } => {
-                    guest.say(&ContentMessage::Root { request, bytes: Blob(self.root.clone()) }).await;
+                    guest.send(&ContentMessage::Root { request, bytes: Blob(self.root.clone()) }).await;
                 }
                 ContentMessage::AskPages { request, pages, .. } => {
                     for number in pages.first..pages.end() {
                         let bytes = Blob(self.pages[number as usize].clone());
-                        guest.say(&ContentMessage::Page { request, number, bytes }).await;
+                        guest.send(&ContentMessage::Page { request, number, bytes }).await;
                     }
                 }
                 ContentMessage::AskChunks { request, chunks, .. } if chunks.end() <= HELD => {
                     let len_bytes = chunks.count * CHUNK;
-                    guest.say(&ContentMessage::Chunks { len_bytes, request, chunks }).await;
+                    guest.send(&ContentMessage::Chunks { len_bytes, request, chunks }).await;
                     guest.write(&(chunks.first..chunks.end()).flat_map(chunk).collect::<Vec<_>>()).await;
                     left -= chunks.count;
                 }
                 ContentMessage::AskChunks { request, .. } => {
-                    guest.say(&ContentMessage::Refused { request, why: Refusal::Lacks }).await;
+                    guest.send(&ContentMessage::Refused { request, why: Refusal::Lacks }).await;
                 }
                 _ => {}
             }
@@ -85,14 +85,14 @@ impl Giver {
 async fn maximum_chunk_count_uses_bounded_memory() {
     let peer = Peer::start(&[]);
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, peer.port));
-    let giver = Giver::new();
+    let source = MockSource::new();
     let before = peer.process().memory_kib();
-    let mut guest = Guest::enter(addr).await;
-    let mut client = Stranger::client(addr).await;
-    let update = giver.update().into();
-    client.say(&PeerMessage::Submit { request: 0, update, content_at: None }).await;
-    client.is_accepted(1).await;
-    giver.gives(&mut guest).await;
+    let mut guest = ContentClient::connect(addr).await;
+    let mut client = PeerClient::client(addr).await;
+    let update = source.update().into();
+    client.send(&PeerMessage::Submit { request: 0, update, content_at: None }).await;
+    client.wait_for_accepted(1).await;
+    source.serve(&mut guest).await;
     let rise = peer.process().memory_kib() - before;
     println!("{MAX_CHUNKS} chunks: memory grew by {rise} KiB");
     assert!(rise < 64 * 1024, "{rise} KiB");

@@ -7,16 +7,16 @@ use std::time::Duration;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::Value;
-use server::accounts::Register;
+use server::accounts::AccountRegistry;
 use server::cluster::Cluster;
 use server::concurrency::Lab;
-use server::http::idempotency::KeysAtWork;
+use server::http::idempotency::InFlightKeys;
 use server::http::limits::Limits;
 use server::http::{AppState, HttpConfig, door, router};
 use server::hub::Hub;
 use server::shutdown::Tasks;
 use server::store::{Store, StoreConfig};
-use server::swarm::{Swarm, SwarmConfig};
+use server::swarm::{Supervisor, SupervisorConfig};
 use shared::gossip::config::Config;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 /// Default upload size limit, in bytes.
 pub(crate) const UPLOAD_MAX: u64 = 1 << 20;
 /// Hang timeout, generous enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// An in-process API server. Stops when dropped.
 pub(crate) struct App {
@@ -80,7 +80,7 @@ impl App {
         let hub = Hub::new(1000, true);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let peers = SwarmConfig {
+        let peers = SupervisorConfig {
             host: address.ip(),
             first_port: 0,
             limit: 2,
@@ -93,12 +93,12 @@ impl App {
         };
         let state = AppState {
             store: Store::open(dir, config, hub.clone()).await.unwrap(),
-            swarm: Swarm::new(peers, None, hub.clone(), &tasks),
+            swarm: Supervisor::new(peers, None, hub.clone(), &tasks),
             lab: Lab::new(hub.clone()),
             rabbit: None,
             depths: None,
-            keys: KeysAtWork::default(),
-            accounts: Register::at(dir),
+            keys: InFlightKeys::default(),
+            accounts: AccountRegistry::at(dir),
             config: HttpConfig::new(upload_max, address.ip(), vec!["friend.example".parse().unwrap()])
                 .under(base_path.parse().unwrap())
                 .with_limits(limits),
@@ -107,7 +107,7 @@ impl App {
         };
         state.store.start_upkeep(&tasks);
         tasks.spawn(door::serve(listener, router(state.clone()), limits, None, tasks.clone()));
-        let client = Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(PATIENCE).build().unwrap();
+        let client = Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT).build().unwrap();
         Self { address, client, state, dir: dir.to_owned(), own_dir: None }
     }
 
@@ -116,35 +116,35 @@ impl App {
     }
 
     /// Builds an anonymous request.
-    pub(crate) fn call(&self, method: Method, path: &str) -> RequestBuilder {
+    pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
         self.client.request(method, self.url(path))
     }
 
     /// Builds a request with `X-User-Id` set to `user`.
-    pub(crate) fn by(&self, user: &str, method: Method, path: &str) -> RequestBuilder {
-        self.call(method, path).header("x-user-id", user)
+    pub(crate) fn request_as(&self, user: &str, method: Method, path: &str) -> RequestBuilder {
+        self.request(method, path).header("x-user-id", user)
     }
 
     pub(crate) async fn get(&self, user: &str, path: &str) -> Response {
-        self.by(user, Method::GET, path).send().await.unwrap()
+        self.request_as(user, Method::GET, path).send().await.unwrap()
     }
 
     /// Uploads a file as `user` and returns its metadata.
     pub(crate) async fn upload(&self, user: &str, name: &str, bytes: impl Into<Vec<u8>>) -> FileOut {
         let form = form("uploaded", name, bytes);
-        let answer = self.by(user, Method::POST, "/files").multipart(form).send().await.unwrap();
-        assert_eq!(answer.status(), 201);
-        answer.json().await.unwrap()
+        let response = self.request_as(user, Method::POST, "/files").multipart(form).send().await.unwrap();
+        assert_eq!(response.status(), 201);
+        response.json().await.unwrap()
     }
 
     pub(crate) fn put(&self, user: &str, id: &str, if_match: &str, bytes: &str) -> RequestBuilder {
         let form = form("uploaded", "new.txt", bytes);
-        self.by(user, Method::PUT, &format!("/files/{id}")).header("if-match", if_match).multipart(form)
+        self.request_as(user, Method::PUT, &format!("/files/{id}")).header("if-match", if_match).multipart(form)
     }
 
     pub(crate) async fn share(&self, user: &str, id: &str, target: &str) -> Response {
         let body = serde_json::json!({ "target_user_id": target });
-        self.by(user, Method::POST, &format!("/shares/{id}")).json(&body).send().await.unwrap()
+        self.request_as(user, Method::POST, &format!("/shares/{id}")).json(&body).send().await.unwrap()
     }
 
     /// Returns the names of the stored blobs and the number of temporary upload files.
@@ -161,7 +161,7 @@ impl App {
     }
 
     /// Asserts that there are no blobs, temporary files, outbox rows or listed files.
-    pub(crate) async fn assert_no_trace(&self) {
+    pub(crate) async fn assert_store_empty(&self) {
         eventually("no temporary file is left", async || self.contents().1 == 0).await;
         assert_eq!(self.contents(), (vec![], 0));
         assert_eq!(self.state.store.outbox_counts().await.unwrap(), (0, 0));
@@ -181,23 +181,23 @@ pub(crate) fn form(field: &str, name: &str, bytes: impl Into<Vec<u8>>) -> Form {
 }
 
 /// Asserts that a response is an RFC 9457 problem with the given status and type.
-pub(crate) async fn assert_problem(answer: Response, status: u16, kind: &str) {
-    assert_eq!(answer.status().as_u16(), status, "{}", answer.url());
-    assert_eq!(answer.headers()["content-type"], "application/problem+json");
-    let problem: Value = answer.json().await.unwrap();
+pub(crate) async fn assert_problem(response: Response, status: u16, kind: &str) {
+    assert_eq!(response.status().as_u16(), status, "{}", response.url());
+    assert_eq!(response.headers()["content-type"], "application/problem+json");
+    let problem: Value = response.json().await.unwrap();
     assert_eq!(problem["type"], format!("urn:grapevine:problem:{kind}"), "{problem}");
     assert_eq!(problem["status"], status);
     assert!(problem["detail"].as_str().is_some_and(|detail| !detail.is_empty()));
 }
 
-/// Polls `condition` until it is true. Panics after [`PATIENCE`].
+/// Polls `condition` until it is true. Panics after [`TIMEOUT`].
 pub(crate) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
     let wait = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait)
+    tokio::time::timeout(TIMEOUT, wait)
         .await
-        .unwrap_or_else(|_elapsed| panic!("timed out after {PATIENCE:?} waiting until {what}"));
+        .unwrap_or_else(|_elapsed| panic!("timed out after {TIMEOUT:?} waiting until {what}"));
 }

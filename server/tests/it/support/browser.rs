@@ -13,7 +13,7 @@ use thirtyfour::{
 };
 
 use crate::support::ports::free_ports;
-use crate::support::process::PATIENCE;
+use crate::support::process::TIMEOUT;
 
 /// A browser window. Closes when dropped.
 pub(crate) struct Browser {
@@ -52,8 +52,8 @@ impl Browser {
     }
 
     /// Waits for an element with this `data-testid` that contains `text`.
-    pub(crate) async fn sees(&self, testid: &str, text: &str) -> WebElement {
-        let end = Instant::now() + PATIENCE;
+    pub(crate) async fn wait_for_text(&self, testid: &str, text: &str) -> WebElement {
+        let end = Instant::now() + TIMEOUT;
         let selector = format!("[data-testid='{testid}']");
         loop {
             for element in self.driver.find_all(By::Css(selector.as_str())).await.unwrap() {
@@ -68,21 +68,21 @@ impl Browser {
     }
 
     /// Navigates to a dashboard view.
-    pub(crate) async fn goes_to(&self, place: &str) {
-        self.clicks(&format!("nav [href='#{place}']")).await;
-        self.has(&format!("nav [href='#{place}']"), "aria-current", "page").await;
+    pub(crate) async fn open_view(&self, view: &str) {
+        self.click(&format!("nav [href='#{view}']")).await;
+        self.wait_for_attribute(&format!("nav [href='#{view}']"), "aria-current", "page").await;
     }
 
-    /// Runs [`Self::sees`] in the Files view, then returns to the current view.
-    pub(crate) async fn knows(&self, testid: &str, text: &str) {
-        let before = self.runs("const before = location.hash; location.hash = '#files'; return before").await.unwrap();
-        self.sees(testid, text).await;
-        self.runs(&format!("location.hash = {before}")).await.unwrap();
+    /// Runs [`Self::wait_for_text`] in the Files view, then returns to the current view.
+    pub(crate) async fn wait_in_files_view(&self, testid: &str, text: &str) {
+        let before = self.eval("const before = location.hash; location.hash = '#files'; return before").await.unwrap();
+        self.wait_for_text(testid, text).await;
+        self.eval(&format!("location.hash = {before}")).await.unwrap();
     }
 
     /// Waits until exactly `count` elements match.
-    pub(crate) async fn counts(&self, selector: &str, count: usize) -> Vec<WebElement> {
-        let end = Instant::now() + PATIENCE;
+    pub(crate) async fn wait_for_count(&self, selector: &str, count: usize) -> Vec<WebElement> {
+        let end = Instant::now() + TIMEOUT;
         loop {
             let found = self.driver.find_all(By::Css(selector)).await.unwrap();
             if found.len() == count {
@@ -94,16 +94,16 @@ impl Browser {
     }
 
     /// Waits for a matching element and returns the first.
-    pub(crate) async fn finds(&self, selector: &str) -> WebElement {
-        let query = self.driver.query(By::Css(selector)).wait(PATIENCE, Duration::from_millis(100));
+    pub(crate) async fn find(&self, selector: &str) -> WebElement {
+        let query = self.driver.query(By::Css(selector)).wait(TIMEOUT, Duration::from_millis(100));
         query.first().await.unwrap_or_else(|error| panic!("no {selector:?}: {error}"))
     }
 
     /// Waits until `attribute` of the first matching element equals `value`.
-    pub(crate) async fn has(&self, selector: &str, attribute: &str, value: &str) {
-        let end = Instant::now() + PATIENCE;
+    pub(crate) async fn wait_for_attribute(&self, selector: &str, attribute: &str, value: &str) {
+        let end = Instant::now() + TIMEOUT;
         loop {
-            let now = self.finds(selector).await.attr(attribute).await.ok().flatten();
+            let now = self.find(selector).await.attr(attribute).await.ok().flatten();
             if now.as_deref() == Some(value) {
                 return;
             }
@@ -113,24 +113,24 @@ impl Browser {
     }
 
     /// Runs `body` as an async JavaScript function in the page and returns its result.
-    pub(crate) async fn runs(&self, body: &str) -> Result<serde_json::Value, String> {
+    pub(crate) async fn eval(&self, body: &str) -> Result<serde_json::Value, String> {
         let script = format!(
             "const done = arguments[0];
              (async () => {{ {body} }})().then(value => done({{value}}), error => done({{error: String(error)}}));"
         );
-        self.driver.set_script_timeout(PATIENCE).await.unwrap();
+        self.driver.set_script_timeout(TIMEOUT).await.unwrap();
         // This fails if the page navigates away during the script.
-        let answer = self.driver.execute_async(script, []).await.map_err(|error| error.to_string())?;
-        let mut answer: serde_json::Value = answer.convert().unwrap();
-        match answer.get("error").and_then(serde_json::Value::as_str) {
+        let response = self.driver.execute_async(script, []).await.map_err(|error| error.to_string())?;
+        let mut response: serde_json::Value = response.convert().unwrap();
+        match response.get("error").and_then(serde_json::Value::as_str) {
             Some(error) => Err(error.to_owned()),
-            None => Ok(answer["value"].take()),
+            None => Ok(response["value"].take()),
         }
     }
 
     /// Switches the dashboard to another user.
-    pub(crate) async fn becomes(&self, user: &str) {
-        self.is_so(&format!(
+    pub(crate) async fn switch_user(&self, user: &str) {
+        self.wait_until(&format!(
             "const field = document.querySelector(`[data-testid='user']`);
              if (field) {{ field.value = '{user}'; field.dispatchEvent(new Event('change')); }}
              return Boolean(field)"
@@ -139,28 +139,28 @@ impl Browser {
     }
 
     /// Waits for a matching element and clicks it.
-    pub(crate) async fn clicks(&self, selector: &str) {
-        let end = Instant::now() + PATIENCE;
+    pub(crate) async fn click(&self, selector: &str) {
+        let end = Instant::now() + TIMEOUT;
         // Retry, because the element may be replaced or briefly covered.
-        while let Err(error) = self.finds(selector).await.click().await {
+        while let Err(error) = self.find(selector).await.click().await {
             assert!(Instant::now() < end, "{selector:?} can't be clicked: {error}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
     /// Waits for a visible button with exactly this label and clicks it.
-    pub(crate) async fn presses(&self, words: &str) {
+    pub(crate) async fn click_button(&self, label: &str) {
         let buttons = "[...document.querySelectorAll('button')]";
-        let is_meant = format!("button.checkVisibility() && button.textContent === {}", json!(words));
-        self.is_so(&format!(
+        let is_meant = format!("button.checkVisibility() && button.textContent === {}", json!(label));
+        self.wait_until(&format!(
             "const button = {buttons}.find(button => {is_meant}); button?.click(); return Boolean(button)"
         ))
         .await;
     }
 
     /// Clicks across the canvas until the JavaScript expression `chosen` is true. Node positions are not in the DOM.
-    pub(crate) async fn points_at(&self, chosen: &str) {
-        self.is_so(&format!(
+    pub(crate) async fn click_canvas_until(&self, chosen: &str) {
+        self.wait_until(&format!(
             "const canvas = document.querySelector('main > :not([hidden]) canvas'), box = canvas.getBoundingClientRect();
              for (let x = 0; x < box.width; x += 10) for (let y = 0; y < box.height; y += 10) {{
                  canvas.dispatchEvent(new MouseEvent('click', {{ clientX: box.x + x, clientY: box.y + y, bubbles: true }}));
@@ -172,68 +172,68 @@ impl Browser {
     }
 
     /// Selects a file in the matching file input.
-    pub(crate) async fn chooses(&self, selector: &str, file: &Path) {
-        self.finds(selector).await.send_keys(file.to_str().unwrap()).await.unwrap();
+    pub(crate) async fn select_file(&self, selector: &str, file: &Path) {
+        self.find(selector).await.send_keys(file.to_str().unwrap()).await.unwrap();
     }
 
     /// Waits until `condition`, the body of an async JavaScript function, returns true.
-    pub(crate) async fn is_so(&self, condition: &str) {
-        let end = Instant::now() + PATIENCE;
-        while self.runs(condition).await != Ok(json!(true)) {
+    pub(crate) async fn wait_until(&self, condition: &str) {
+        let end = Instant::now() + TIMEOUT;
+        while self.eval(condition).await != Ok(json!(true)) {
             assert!(Instant::now() < end, "script never returned true: {condition}; page text:\n{}", self.text().await);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    pub(crate) async fn has_focus(&self, selector: &str) {
-        self.is_so(&format!("return document.activeElement.matches({})", json!(selector))).await;
+    pub(crate) async fn wait_for_focus(&self, selector: &str) {
+        self.wait_until(&format!("return document.activeElement.matches({})", json!(selector))).await;
     }
 
     /// Sends a command of the Chrome `DevTools` protocol.
-    pub(crate) async fn commands(&self, command: &str, params: serde_json::Value) {
+    pub(crate) async fn devtools(&self, command: &str, params: serde_json::Value) {
         let address = format!("{}/session/{}/goog/cdp/execute", self.url, self.driver.session_id());
         let body = json!({"cmd": command, "params": params});
-        let answer = reqwest::Client::new().post(address).json(&body).send().await.unwrap();
-        assert!(answer.status().is_success(), "{command}: {}", answer.text().await.unwrap());
+        let response = reqwest::Client::new().post(address).json(&body).send().await.unwrap();
+        assert!(response.status().is_success(), "{command}: {}", response.text().await.unwrap());
     }
 
     /// Emulates `prefers-color-scheme`: `light` or `dark`.
-    pub(crate) async fn prefers(&self, scheme: &str) {
+    pub(crate) async fn set_color_scheme(&self, scheme: &str) {
         let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-        self.commands("Emulation.setEmulatedMedia", features).await;
+        self.devtools("Emulation.setEmulatedMedia", features).await;
     }
 
     /// Limits upload throughput. `None` removes the limit.
-    pub(crate) async fn sends_slowly(&self, bytes_a_second: Option<u32>) {
+    pub(crate) async fn throttle_uploads(&self, bytes_a_second: Option<u32>) {
         let upload = bytes_a_second.map_or(-1, i64::from);
         let conditions = json!({"offline": false, "latency": 0, "downloadThroughput": -1, "uploadThroughput": upload});
-        self.commands("Network.enable", json!({})).await;
-        self.commands("Network.emulateNetworkConditions", conditions).await;
+        self.devtools("Network.enable", json!({})).await;
+        self.devtools("Network.emulateNetworkConditions", conditions).await;
     }
 
     /// Saves a screenshot under `target/tmp/pictures` for manual review.
-    pub(crate) async fn is_pictured(&self, name: &str) {
+    pub(crate) async fn screenshot(&self, name: &str) {
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pictures");
         fs::create_dir_all(&folder).unwrap();
         self.driver.screenshot(&folder.join(name.replace(' ', "-"))).await.unwrap();
     }
 
     /// Runs axe-core and returns each violation with its element and explanation.
-    pub(crate) async fn accessibility_faults(&self) -> Vec<String> {
+    pub(crate) async fn accessibility_violations(&self) -> Vec<String> {
         let axe = Path::new(env!("CARGO_TARGET_TMPDIR")).join("axe/node_modules/axe-core/axe.min.js");
         let source = fs::read_to_string(&axe).expect("failed to read axe-core; scripts/test-setup.sh installs it");
         let run = "const result = await axe.run(document, { resultTypes: ['violations'] });
             return result.violations.flatMap(fault => fault.nodes.map(node =>
                 `${fault.id}: ${node.html.slice(0, 200)} ${node.failureSummary}`));";
-        let faults = self.runs(&format!("if (!globalThis.axe) {{ {source} }}\n{run}")).await.unwrap();
+        let faults = self.eval(&format!("if (!globalThis.axe) {{ {source} }}\n{run}")).await.unwrap();
         serde_json::from_value(faults).unwrap()
     }
 
     /// Returns the errors logged to the browser console.
     pub(crate) async fn console_errors(&self) -> Vec<String> {
         let address = format!("{}/session/{}/se/log", self.url, self.driver.session_id());
-        let answer = reqwest::Client::new().post(address).json(&json!({"type": "browser"})).send().await.unwrap();
-        let log: serde_json::Value = answer.json().await.unwrap();
+        let response = reqwest::Client::new().post(address).json(&json!({"type": "browser"})).send().await.unwrap();
+        let log: serde_json::Value = response.json().await.unwrap();
         let entries = log["value"].as_array().unwrap().iter();
         entries.filter(|entry| entry["level"] == "SEVERE").map(|entry| entry["message"].to_string()).collect()
     }
@@ -247,7 +247,7 @@ impl Browser {
 }
 
 async fn session(driver_url: &str, profile: &str) -> WebDriver {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         match WebDriver::new(driver_url, capabilities(profile).unwrap()).await {
             Ok(driver) => return driver,

@@ -4,11 +4,11 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::support::app::PATIENCE;
+use crate::support::app::TIMEOUT;
 
 /// Keeps a paused clock from auto-advancing while the test waits for I/O, so only `tokio::time::advance` fires timers.
 ///
-/// Tokio does not auto-advance while a blocking task runs. That task ends after [`PATIENCE`], so a test cannot hang.
+/// Tokio does not auto-advance while a blocking task runs. That task ends after [`TIMEOUT`], so a test cannot hang.
 pub(crate) struct ManualClock {
     release: Sender<()>,
     timed_out: JoinHandle<bool>,
@@ -18,7 +18,7 @@ impl ManualClock {
     /// Requires `#[tokio::test(start_paused = true)]`.
     pub(crate) fn start() -> Self {
         let (release, released) = mpsc::channel();
-        let timed_out = spawn_blocking(move || released.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout));
+        let timed_out = spawn_blocking(move || released.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout));
         Self { release, timed_out }
     }
 

@@ -1,4 +1,4 @@
-//! Storage backends for the store conformance suite. Implement [`Place`] to run the suite against a new backend.
+//! Storage backends for the store conformance suite. Implement [`Backend`] to run the suite against a new backend.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -12,15 +12,15 @@ use shared::ids::ContentHash;
 use tempfile::TempDir;
 
 /// Environment variable that passes the store's location to the writer process.
-const PLACE: &str = "GRAPEVINE_TEST_STORE";
+const STORE_VAR: &str = "GRAPEVINE_TEST_STORE";
 /// Prefix that separates the writer's acknowledgements from test harness output.
-const SAYS: &str = "done: ";
+const ACK_PREFIX: &str = "done: ";
 
 /// Number of versions retained per file.
 pub(crate) const KEPT_VERSIONS: usize = 3;
 
 /// The storage behind one store, with hooks to inspect and damage it.
-pub(crate) trait Place {
+pub(crate) trait Backend {
     /// Creates empty storage.
     fn new() -> Self;
 
@@ -34,32 +34,32 @@ pub(crate) trait Place {
     async fn open(&self) -> Store;
 
     /// Whether the blob is stored and not quarantined.
-    fn holds(&self, content: ContentHash) -> bool;
+    fn has_blob(&self, content: ContentHash) -> bool;
 
     /// Number of incomplete uploads.
-    fn on_their_way(&self) -> usize;
+    fn incomplete_uploads(&self) -> usize;
 
     /// Writes an unreferenced blob, as a crash before the commit would leave it.
     fn put(&self, bytes: &[u8]);
 
     /// Deletes a blob.
-    fn lose(&self, content: ContentHash);
+    fn remove_blob(&self, content: ContentHash);
 
     /// Truncates a blob to half its length.
-    fn cut(&self, content: ContentHash);
+    fn truncate_blob(&self, content: ContentHash);
 
     /// Flips a bit in a blob.
-    fn damage(&self, content: ContentHash);
+    fn corrupt_blob(&self, content: ContentHash);
 }
 
 /// A local directory with an `SQLite` catalogue and blob files.
-pub(crate) struct Folder {
+pub(crate) struct DirectoryBackend {
     dir: PathBuf,
     /// Deletes the directory on drop, in the process that created it.
     _own: Option<TempDir>,
 }
 
-impl Folder {
+impl DirectoryBackend {
     fn path(&self, content: ContentHash) -> PathBuf {
         self.dir.join("contents").join(content.to_string())
     }
@@ -71,7 +71,7 @@ impl Folder {
     }
 }
 
-impl Place for Folder {
+impl Backend for DirectoryBackend {
     fn new() -> Self {
         let own = tempfile::tempdir().unwrap();
         Self { dir: own.path().to_owned(), _own: Some(own) }
@@ -90,11 +90,11 @@ impl Place for Folder {
         Store::open(&self.dir, config, Hub::new(10, true)).await.unwrap()
     }
 
-    fn holds(&self, content: ContentHash) -> bool {
+    fn has_blob(&self, content: ContentHash) -> bool {
         self.path(content).exists()
     }
 
-    fn on_their_way(&self) -> usize {
+    fn incomplete_uploads(&self) -> usize {
         fs::read_dir(self.dir.join("contents/tmp")).unwrap().count()
     }
 
@@ -102,43 +102,43 @@ impl Place for Folder {
         fs::write(self.path(ContentHash(*blake3::hash(bytes).as_bytes())), bytes).unwrap();
     }
 
-    fn lose(&self, content: ContentHash) {
+    fn remove_blob(&self, content: ContentHash) {
         fs::remove_file(self.path(content)).unwrap();
     }
 
-    fn cut(&self, content: ContentHash) {
+    fn truncate_blob(&self, content: ContentHash) {
         self.change(content, |bytes| bytes.truncate(bytes.len() / 2));
     }
 
-    fn damage(&self, content: ContentHash) {
+    fn corrupt_blob(&self, content: ContentHash) {
         self.change(content, |bytes| bytes[0] ^= 1);
     }
 }
 
 /// Returns the storage to write to if this is the writer process.
-pub(crate) fn to_write_to<P: Place>() -> Option<P> {
-    std::env::var_os(PLACE).map(P::named)
+pub(crate) fn writer_backend<P: Backend>() -> Option<P> {
+    std::env::var_os(STORE_VAR).map(P::named)
 }
 
 /// Reports an acknowledged change from the writer process to its parent.
-pub(crate) fn say(done: &str) {
+pub(crate) fn report_ack(done: &str) {
     // One write per line, so that SIGKILL cannot truncate it.
-    println!("\n{SAYS}{done}");
+    println!("\n{ACK_PREFIX}{done}");
 }
 
 /// Reruns the current test as a writer process and kills it after `count` acknowledgements. Returns all that it
 /// reported.
-pub(crate) fn write_and_be_killed(place: &impl Place, count: usize) -> Vec<String> {
+pub(crate) fn run_and_kill_writer(backend: &impl Backend, count: usize) -> Vec<String> {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", &super::rerun::current_test(), "--nocapture"])
-        .env(PLACE, place.name())
+        .env(STORE_VAR, backend.name())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
     let mut done = Vec::new();
     for line in lines {
-        done.extend(line.strip_prefix(SAYS).map(str::to_owned));
+        done.extend(line.strip_prefix(ACK_PREFIX).map(str::to_owned));
         if done.len() == count {
             child.kill().unwrap();
         }

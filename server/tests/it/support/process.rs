@@ -11,36 +11,36 @@ use server::log_lines::Line;
 use shared::ids::Version;
 
 /// Hang timeout for a log line or an exit, generous enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A running `grapevine`. Killed when dropped.
 pub(crate) struct Process {
     name: String,
     child: Child,
-    said: Arc<Said>,
+    log: Arc<SharedLog>,
 }
 
 #[derive(Default)]
-struct Said {
-    speech: Mutex<Speech>,
-    more: Condvar,
+struct SharedLog {
+    buffer: Mutex<LogBuffer>,
+    changed: Condvar,
 }
 
 #[derive(Default)]
-struct Speech {
+struct LogBuffer {
     lines: Vec<String>,
     /// Whether standard error has been closed.
     ended: bool,
 }
 
 impl Process {
-    pub(crate) fn start(words: &[&str]) -> Self {
-        Self::spawn(Command::new(env!("CARGO_BIN_EXE_grapevine")).args(words), words.join(" "))
+    pub(crate) fn start(args: &[&str]) -> Self {
+        Self::spawn(Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args), args.join(" "))
     }
 
     /// Starts `grapevine` through a wrapper command that `exec`s it.
-    pub(crate) fn start_by(mut command: Command, words: &[&str]) -> Self {
-        Self::spawn(command.args(words), words.join(" "))
+    pub(crate) fn start_via(mut command: Command, args: &[&str]) -> Self {
+        Self::spawn(command.args(args), args.join(" "))
     }
 
     /// Runs a command line with `sh -c`.
@@ -56,68 +56,72 @@ impl Process {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let said = Arc::new(Said::default());
-        let (heard, stderr) = (Arc::clone(&said), child.stderr.take().unwrap());
+        let log = Arc::new(SharedLog::default());
+        let (writer, stderr) = (Arc::clone(&log), child.stderr.take().unwrap());
         std::thread::spawn(move || {
             for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                heard.speech.lock().unwrap().lines.push(line);
-                heard.more.notify_all();
+                writer.buffer.lock().unwrap().lines.push(line);
+                writer.changed.notify_all();
             }
-            heard.speech.lock().unwrap().ended = true;
-            heard.more.notify_all();
+            writer.buffer.lock().unwrap().ended = true;
+            writer.changed.notify_all();
         });
-        Self { name, child, said }
+        Self { name, child, log }
     }
 
     /// Waits for a log line that contains `text` and returns the first match.
-    pub(crate) fn says(&self, text: impl Display) -> String {
-        self.says_all(&[text.to_string()]).pop().unwrap()
+    pub(crate) fn wait_for_log(&self, text: impl Display) -> String {
+        self.wait_for_logs(&[text.to_string()]).pop().unwrap()
     }
 
     /// Waits until each of `texts` has been logged and returns their first matches.
-    pub(crate) fn says_all(&self, texts: &[impl AsRef<str>]) -> Vec<String> {
-        let speech = self.hear(PATIENCE, |lines| {
+    pub(crate) fn wait_for_logs(&self, texts: &[impl AsRef<str>]) -> Vec<String> {
+        let buffer = self.wait_until(TIMEOUT, |lines| {
             let texts = texts.iter().map(AsRef::as_ref);
             let missing: Vec<&str> = texts.filter(|text| !lines.iter().any(|line| line.contains(text))).collect();
             (!missing.is_empty()).then_some(missing)
         });
-        let first = |text: &str| speech.lines.iter().find(|line| line.contains(text)).cloned();
+        let first = |text: &str| buffer.lines.iter().find(|line| line.contains(text)).cloned();
         texts.iter().filter_map(|text| first(text.as_ref())).collect()
     }
 
     /// Waits until at least `times` log lines contain `text`.
-    pub(crate) fn says_times(&self, text: impl Display, times: usize, limit: Duration) {
+    pub(crate) fn wait_for_log_count(&self, text: impl Display, times: usize, limit: Duration) {
         let text = text.to_string();
-        drop(self.hear(limit, |lines| {
-            let said = lines.iter().filter(|line| line.contains(&text)).count();
-            (said < times).then(|| (text.clone(), times))
+        drop(self.wait_until(limit, |lines| {
+            let log = lines.iter().filter(|line| line.contains(&text)).count();
+            (log < times).then(|| (text.clone(), times))
         }));
     }
 
     /// Waits until `missing` returns `None`. Panics on timeout or if the process exits first.
-    fn hear<T: Debug>(&self, limit: Duration, missing: impl Fn(&[String]) -> Option<T>) -> MutexGuard<'_, Speech> {
+    fn wait_until<T: Debug>(
+        &self,
+        limit: Duration,
+        missing: impl Fn(&[String]) -> Option<T>,
+    ) -> MutexGuard<'_, LogBuffer> {
         let end = Instant::now() + limit;
-        let mut speech = self.said.speech.lock().unwrap();
-        while let Some(missing) = missing(&speech.lines) {
+        let mut buffer = self.log.buffer.lock().unwrap();
+        while let Some(missing) = missing(&buffer.lines) {
             let left = end.saturating_duration_since(Instant::now());
-            let why = if speech.ended { "exited and" } else { "" };
-            let said = || speech.lines.join("\n");
+            let state = if buffer.ended { "exited and" } else { "" };
+            let log = || buffer.lines.join("\n");
             assert!(
-                !left.is_zero() && !speech.ended,
-                "`{}` {why} did not log {missing:?}; log:\n{}",
+                !left.is_zero() && !buffer.ended,
+                "`{}` {state} did not log {missing:?}; log:\n{}",
                 self.name,
-                said()
+                log()
             );
-            speech = self.said.more.wait_timeout(speech, left).unwrap().0;
+            buffer = self.log.changed.wait_timeout(buffer, left).unwrap().0;
         }
-        speech
+        buffer
     }
 
     /// Number of open sockets.
     pub(crate) fn sockets(&self) -> usize {
         let files = std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap();
         let leads_to = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
-        leads_to.filter(|place| place.to_string_lossy().starts_with("socket:")).count()
+        leads_to.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
     }
 
     /// Resident anonymous memory, in KiB.
@@ -130,7 +134,7 @@ impl Process {
     /// Number of log lines so far that contain `text`.
     pub(crate) fn count(&self, text: impl Display) -> usize {
         let text = text.to_string();
-        self.said.speech.lock().unwrap().lines.iter().filter(|line| line.contains(&text)).count()
+        self.log.buffer.lock().unwrap().lines.iter().filter(|line| line.contains(&text)).count()
     }
 
     /// Suspends the process with SIGSTOP. Its connections stay open.
@@ -155,24 +159,24 @@ impl Process {
     /// Like [`Self::terminate`], but also returns the log.
     pub(crate) fn stop(self) -> (ExitStatus, Vec<String>) {
         self.signal(Signal::TERM);
-        self.end()
+        self.wait_with_log()
     }
 
     /// Waits for the process to exit.
-    pub(crate) fn ends(self) -> ExitStatus {
-        self.end().0
+    pub(crate) fn wait(self) -> ExitStatus {
+        self.wait_with_log().0
     }
 
-    fn end(mut self) -> (ExitStatus, Vec<String>) {
-        let end = Instant::now() + PATIENCE;
-        let mut speech = self.said.speech.lock().unwrap();
-        while !speech.ended {
+    fn wait_with_log(mut self) -> (ExitStatus, Vec<String>) {
+        let end = Instant::now() + TIMEOUT;
+        let mut buffer = self.log.buffer.lock().unwrap();
+        while !buffer.ended {
             let left = end.saturating_duration_since(Instant::now());
-            assert!(!left.is_zero(), "`{}` did not exit; log:\n{}", self.name, speech.lines.join("\n"));
-            speech = self.said.more.wait_timeout(speech, left).unwrap().0;
+            assert!(!left.is_zero(), "`{}` did not exit; log:\n{}", self.name, buffer.lines.join("\n"));
+            buffer = self.log.changed.wait_timeout(buffer, left).unwrap().0;
         }
-        let lines = speech.lines.clone();
-        drop(speech);
+        let lines = buffer.lines.clone();
+        drop(buffer);
         (self.child.wait().unwrap(), lines)
     }
 
@@ -189,8 +193,8 @@ impl Drop for Process {
         drop(self.child.kill());
         drop(self.child.wait());
         if std::thread::panicking() {
-            let speech = self.said.speech.lock().unwrap_or_else(PoisonError::into_inner);
-            println!("log of `{}`:\n{}", self.name, speech.lines.join("\n"));
+            let buffer = self.log.buffer.lock().unwrap_or_else(PoisonError::into_inner);
+            println!("log of `{}`:\n{}", self.name, buffer.lines.join("\n"));
         }
     }
 }

@@ -30,7 +30,7 @@ const CTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
 const START_LIMIT: Duration = Duration::from_mins(2);
 
 /// Watchdog script: runs its arguments in a new process group and kills the group when standard input closes.
-const GUARDIAN: &str = r#"
+const WATCHDOG: &str = r#"
 set -m
 "$@" </dev/null >>"$LOG" 2>&1 &
 group=$!
@@ -41,17 +41,17 @@ wait "$group" 2>/dev/null
 "#;
 
 /// A process group that is killed on drop or when the test process dies.
-struct Guarded {
-    guardian: Child,
+struct ProcessGroup {
+    watchdog: Child,
     /// Closing this pipe makes the watchdog kill the group.
     lifeline: Option<ChildStdin>,
     group: Pid,
 }
 
-impl Guarded {
+impl ProcessGroup {
     fn spawn(command: &[&str], log: &Path, environment: &[(&str, String)]) -> Self {
-        let mut guardian = Command::new("bash")
-            .args(["-c", GUARDIAN, "guardian"])
+        let mut watchdog = Command::new("bash")
+            .args(["-c", WATCHDOG, "guardian"])
             .args(command)
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .env("LOG", log)
@@ -63,9 +63,9 @@ impl Guarded {
             .spawn()
             .unwrap();
         let mut group = String::new();
-        BufReader::new(guardian.stdout.take().unwrap()).read_line(&mut group).unwrap();
+        BufReader::new(watchdog.stdout.take().unwrap()).read_line(&mut group).unwrap();
         let group = Pid::from_raw(group.trim().parse().unwrap()).unwrap();
-        Self { lifeline: guardian.stdin.take(), guardian, group }
+        Self { lifeline: watchdog.stdin.take(), watchdog, group }
     }
 
     fn signal(&self, signal: Signal) {
@@ -73,17 +73,17 @@ impl Guarded {
     }
 }
 
-impl Drop for Guarded {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         drop(self.lifeline.take());
-        self.guardian.wait().unwrap();
+        self.watchdog.wait().unwrap();
     }
 }
 
 /// A RabbitMQ node. Field order matters: the processes must stop before the directory is deleted.
 pub(crate) struct Rabbit {
-    node: Option<Guarded>,
-    _names: Guarded,
+    node: Option<ProcessGroup>,
+    _epmd: ProcessGroup,
     port: u16,
     encrypted_port: u16,
     environment: Vec<(&'static str, String)>,
@@ -107,9 +107,9 @@ impl Rabbit {
         std::fs::write(dir.path().join("enabled_plugins"), "[].").unwrap();
         let environment = environment(dir.path(), [port, distribution, names]);
         let daemon = ["epmd", "-port", &names.to_string(), "-address", "127.0.0.1"];
-        let name_server = Guarded::spawn(&daemon, &dir.path().join("epmd.log"), &environment);
+        let name_server = ProcessGroup::spawn(&daemon, &dir.path().join("epmd.log"), &environment);
         wait_for("the name server", async || TcpStream::connect((Ipv4Addr::LOCALHOST, names)).is_ok()).await;
-        Self { node: None, _names: name_server, port, encrypted_port, environment, dir }
+        Self { node: None, _epmd: name_server, port, encrypted_port, environment, dir }
     }
 
     /// Starts a node that also has a TLS listener with the given certificate.
@@ -161,18 +161,18 @@ impl Rabbit {
     }
 
     /// Runs `rabbitmqctl`, which takes seconds.
-    pub(crate) async fn ctl(&self, words: &[&str]) {
+    pub(crate) async fn ctl(&self, args: &[&str]) {
         let mut command = tokio::process::Command::new(CTL);
-        command.args(["-q"]).args(words).envs(self.environment.iter().map(|(name, value)| (name, value)));
+        command.args(["-q"]).args(args).envs(self.environment.iter().map(|(name, value)| (name, value)));
         let done = command.output().await.unwrap();
-        assert!(done.status.success(), "{words:?}: {done:?}");
+        assert!(done.status.success(), "{args:?}: {done:?}");
     }
 
     /// Starts or restarts the node and waits until it is ready.
     pub(crate) async fn restart(&mut self) {
         self.kill().await;
         let (log, environment) = (self.dir.path().join("rabbit.log"), self.environment.clone());
-        let spawned = spawn_blocking(move || Guarded::spawn(&[SERVER], &log, &environment));
+        let spawned = spawn_blocking(move || ProcessGroup::spawn(&[SERVER], &log, &environment));
         self.node = Some(spawned.await.unwrap());
         let broker = self.broker();
         wait_for("RabbitMQ", async || broker.dead_letters().await.is_ok()).await;

@@ -8,19 +8,19 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::app::PATIENCE;
+use crate::support::app::TIMEOUT;
 
-pub(crate) struct Raw(pub(crate) TcpStream);
+pub(crate) struct RawClient(pub(crate) TcpStream);
 
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct RawResponse {
     pub(crate) status: u16,
     /// The status line and headers, in lower case.
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
 
-impl Raw {
+impl RawClient {
     pub(crate) async fn connect(addr: SocketAddr) -> Self {
         Self(TcpStream::connect(addr).await.unwrap())
     }
@@ -30,14 +30,14 @@ impl Raw {
     }
 
     /// Reads one response, using `Content-Length` to find its end.
-    pub(crate) async fn answer(&mut self) -> Answer {
-        timeout(PATIENCE, self.read_answer())
+    pub(crate) async fn response(&mut self) -> RawResponse {
+        timeout(TIMEOUT, self.read_response())
             .await
             .expect("no response")
             .expect("the connection closed without a response")
     }
 
-    async fn read_answer(&mut self) -> Option<Answer> {
+    async fn read_response(&mut self) -> Option<RawResponse> {
         let mut bytes = Vec::new();
         let end = loop {
             if let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") {
@@ -57,11 +57,11 @@ impl Raw {
                 return None;
             }
         }
-        Some(Answer { status, head, body })
+        Some(RawResponse { status, head, body })
     }
 
     /// Waits up to `limit` for the server to close the connection and returns the bytes received.
-    pub(crate) async fn closed(&mut self, limit: Duration) -> Vec<u8> {
+    pub(crate) async fn wait_for_close(&mut self, limit: Duration) -> Vec<u8> {
         let mut rest = Vec::new();
         let read = async { while !matches!(self.0.read_buf(&mut rest).await, Ok(0) | Err(_)) {} };
         timeout(limit, read).await.expect("the connection is still open");
@@ -69,7 +69,7 @@ impl Raw {
     }
 }
 
-impl Answer {
+impl RawResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }

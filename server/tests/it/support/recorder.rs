@@ -9,13 +9,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 /// A TCP proxy to a local port that records the traffic in both directions.
-pub(crate) struct Recorder {
+pub(crate) struct RecordingProxy {
     port: u16,
     record: Arc<Mutex<Vec<u8>>>,
 }
 
-impl Recorder {
-    pub(crate) async fn before(port: u16, tasks: &Tasks) -> Self {
+impl RecordingProxy {
+    pub(crate) async fn start(port: u16, tasks: &Tasks) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let recorder = Self { port: listener.local_addr().unwrap().port(), record: Arc::default() };
         let (record, group) = (recorder.record.clone(), tasks.clone());
@@ -25,11 +25,19 @@ impl Recorder {
                 let (client, _) = listener.accept().await.unwrap();
                 let server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
                 let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
-                for way in [
-                    group.spawn(token.clone().run_until_cancelled_owned(carry(from_client, to_server, record.clone()))),
-                    group.spawn(token.clone().run_until_cancelled_owned(carry(from_server, to_client, record.clone()))),
+                for task in [
+                    group.spawn(token.clone().run_until_cancelled_owned(copy_and_record(
+                        from_client,
+                        to_server,
+                        record.clone(),
+                    ))),
+                    group.spawn(token.clone().run_until_cancelled_owned(copy_and_record(
+                        from_server,
+                        to_client,
+                        record.clone(),
+                    ))),
                 ] {
-                    drop(way);
+                    drop(task);
                 }
             }
         }));
@@ -45,12 +53,12 @@ impl Recorder {
         self.record.lock().unwrap().len()
     }
 
-    pub(crate) fn heard(&self, text: &str) -> bool {
+    pub(crate) fn contains(&self, text: &str) -> bool {
         self.record.lock().unwrap().windows(text.len()).any(|window| window == text.as_bytes())
     }
 }
 
-async fn carry(
+async fn copy_and_record(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     record: Arc<Mutex<Vec<u8>>>,

@@ -11,17 +11,17 @@ use shared::wire::update::FileUpdate;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::process::PATIENCE;
+use crate::support::process::TIMEOUT;
 
 const ID: PeerId = PeerId([7; 32]);
 
 /// A connection to a peer on which a test sends arbitrary messages or bytes.
-pub(crate) struct Stranger {
+pub(crate) struct PeerClient {
     stream: TcpStream,
     decoder: Decoder,
 }
 
-impl Stranger {
+impl PeerClient {
     pub(crate) async fn connect(addr: SocketAddr) -> Self {
         Self { stream: TcpStream::connect(addr).await.unwrap(), decoder: Decoder::default() }
     }
@@ -29,7 +29,7 @@ impl Stranger {
     /// Connects and sends a client `Hello`.
     pub(crate) async fn client(addr: SocketAddr) -> Self {
         let mut client = Self::connect(addr).await;
-        client.say(&hello(MAJOR, "grapevine")).await;
+        client.send(&hello(MAJOR, "grapevine")).await;
         client
     }
 
@@ -42,17 +42,17 @@ impl Stranger {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    pub(crate) async fn say(&mut self, message: &PeerMessage) {
+    pub(crate) async fn send(&mut self, message: &PeerMessage) {
         self.write(&frame::encode(message).unwrap()).await;
     }
 
-    /// Returns the first message that satisfies `enough`, or `None` if the peer closes the connection.
-    pub(crate) async fn hear(&mut self, enough: impl Fn(&PeerMessage) -> bool) -> Option<PeerMessage> {
-        let hearing = async {
+    /// Returns the first message that satisfies `is_match`, or `None` if the peer closes the connection.
+    pub(crate) async fn receive_until(&mut self, is_match: impl Fn(&PeerMessage) -> bool) -> Option<PeerMessage> {
+        let receiving = async {
             let mut bytes = [0; 4096];
             loop {
                 while let Some(message) = self.decoder.next_message().unwrap() {
-                    if enough(&message) {
+                    if is_match(&message) {
                         return Some(message);
                     }
                 }
@@ -62,40 +62,40 @@ impl Stranger {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, hearing).await.expect("the peer neither responded nor closed")
+        tokio::time::timeout(TIMEOUT, receiving).await.expect("the peer neither responded nor closed")
     }
 
-    pub(crate) async fn hears_goodbye(&mut self) -> String {
-        match self.hear(|message| matches!(message, PeerMessage::Goodbye { .. })).await {
+    pub(crate) async fn goodbye_reason(&mut self) -> String {
+        match self.receive_until(|message| matches!(message, PeerMessage::Goodbye { .. })).await {
             Some(PeerMessage::Goodbye { reason, .. }) => reason,
             _ => panic!("the connection closed without a Goodbye"),
         }
     }
 
     /// Submits version 1 of each file without waiting for responses.
-    pub(crate) async fn submits(&mut self, files: &[String]) {
+    pub(crate) async fn submit(&mut self, files: &[String]) {
         let mut clock = Clock::default();
         for (request, file) in (0..).zip(files) {
             let stamp = clock.tick(wall::now_ms());
             let update = FileUpdate::injected(file.parse().unwrap(), Version::FIRST, stamp, ID);
-            self.say(&PeerMessage::Submit { request, update: update.into(), content_at: None }).await;
+            self.send(&PeerMessage::Submit { request, update: update.into(), content_at: None }).await;
         }
     }
 
     /// Waits for `count` acceptances, which mean that the peer has persisted these and all earlier updates.
-    pub(crate) async fn is_accepted(&mut self, count: usize) {
+    pub(crate) async fn wait_for_accepted(&mut self, count: usize) {
         for _ in 0..count {
             let is_answer =
-                |said: &PeerMessage| matches!(said, PeerMessage::Accepted { .. } | PeerMessage::Refused { .. });
-            let answer = self.hear(is_answer).await;
-            assert!(matches!(answer, Some(PeerMessage::Accepted { .. })), "{answer:?}");
+                |message: &PeerMessage| matches!(message, PeerMessage::Accepted { .. } | PeerMessage::Refused { .. });
+            let response = self.receive_until(is_answer).await;
+            assert!(matches!(response, Some(PeerMessage::Accepted { .. })), "{response:?}");
         }
     }
 
     /// Fetches the peer's catalogue fingerprint.
-    pub(crate) async fn hears_the_catalogue(&mut self) -> Fingerprint {
-        self.say(&PeerMessage::Ping { nonce: 1, catalogue: Fingerprint::default(), partner: Partner::You }).await;
-        match self.hear(|message| matches!(message, PeerMessage::Pong { .. })).await {
+    pub(crate) async fn catalogue_fingerprint(&mut self) -> Fingerprint {
+        self.send(&PeerMessage::Ping { nonce: 1, catalogue: Fingerprint::default(), partner: Partner::You }).await;
+        match self.receive_until(|message| matches!(message, PeerMessage::Pong { .. })).await {
             Some(PeerMessage::Pong { catalogue, .. }) => catalogue,
             _ => panic!("the connection closed without a Pong"),
         }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::content::fetch::Fetcher;
-use crate::content::fetch::choice::{Step, View};
+use crate::content::fetch::choice::{NextRequest, PickContext};
 use crate::content::fetch::source::Source;
-use crate::content::fetch::sources::SLOW_PART;
+use crate::content::fetch::sources::SLOW_FACTOR;
 use crate::content::fetch::transfer::{Phase, Transfer};
 use crate::content::io::{Output, RequestId, SourceId};
 use crate::ids::ManifestHash;
@@ -15,15 +15,15 @@ use crate::time::Instant;
 use crate::wire::content::Run;
 
 /// Each transfer is guaranteed 1/16 of the requested bytes, or half its equal share if that is less.
-const LEAST_SHARE: u64 = 16;
+const MIN_SHARE_DIVISOR: u64 = 16;
 /// How far a transfer must fall behind its guaranteed share to get priority: one full request.
-const OWED_BYTES: u64 = 512 << 10;
+const MIN_DEFICIT_BYTES: u64 = 512 << 10;
 /// Age at which a request may be duplicated in the endgame or moved to a faster source. Not tuned.
-const LAST_CHANCE: Duration = Duration::from_millis(500);
+const OVERDUE_AFTER: Duration = Duration::from_millis(500);
 /// Delay before retrying scheduling for a source with spare capacity.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const RESCHEDULE_DELAY: Duration = Duration::from_millis(100);
 /// A source whose backlog takes this long to deliver may lose requests to a faster one. Not tuned.
-const LONG: Duration = Duration::from_secs(2);
+const MAX_BACKLOG: Duration = Duration::from_secs(2);
 
 /// An outstanding request to a source.
 #[derive(Debug)]
@@ -31,12 +31,12 @@ pub(super) struct Request {
     pub(super) source: SourceId,
     pub(super) manifest: ManifestHash,
     pub(super) at: Instant,
-    pub(super) asked: Asked,
+    pub(super) asked: RequestKind,
 }
 
 /// The data a request covers.
 #[derive(Debug)]
-pub(super) enum Asked {
+pub(super) enum RequestKind {
     Root,
     /// Manifest pages not yet received.
     Pages(BTreeSet<u32>),
@@ -51,7 +51,7 @@ pub(super) enum Asked {
     },
 }
 
-impl Asked {
+impl RequestKind {
     /// Iterates over the outstanding chunks.
     pub(super) fn chunks(&self) -> impl Iterator<Item = u32> + use<> {
         let (first, left) = match self {
@@ -82,34 +82,34 @@ impl Fetcher {
     pub(super) fn fill(&mut self, source: SourceId) {
         loop {
             while let Some((name, step)) = self.next_step(source) {
-                self.ask(source, name, step);
+                self.send_request(source, name, step);
             }
-            let Some((request, manifest)) = self.held_up(source) else { return };
+            let Some((request, manifest)) = self.request_to_steal(source) else { return };
             self.cancel(request);
             if let Some(transfer) = self.transfers.get_mut(&manifest) {
-                transfer.impatient = true;
+                transfer.bypass_relays = true;
             }
         }
     }
 
     /// Finds the newest overdue request that the idle `source` can take over from a much slower one. A source of
     /// unknown throughput qualifies, so that it gets measured.
-    fn held_up(&self, source: SourceId) -> Option<(RequestId, ManifestHash)> {
+    fn request_to_steal(&self, source: SourceId) -> Option<(RequestId, ManifestHash)> {
         let idle = self.sources.get(&source).filter(|idle| idle.open.is_empty())?;
-        if idle.rests_until(self.now).is_some() {
+        if idle.backoff_until(self.now).is_some() {
             return None;
         }
         let is_slower = |other: &Source| {
-            let (pace, own) = (other.pace.rate(), idle.pace.rate());
-            pace > 0 && other.rest_time() >= LONG && (own == 0 || own / SLOW_PART >= pace)
+            let (rate, own) = (other.throughput.rate(), idle.throughput.rate());
+            rate > 0 && other.backlog() >= MAX_BACKLOG && (own == 0 || own / SLOW_FACTOR >= rate)
         };
         let has_all = |request: &Request| {
             let transfer = self.transfers.get(&request.manifest);
             transfer.is_some_and(|transfer| request.asked.chunks().all(|chunk| transfer.has(source, chunk)))
         };
         let is_late = |(_, request): &(&RequestId, &Request)| {
-            matches!(request.asked, Asked::Chunks { .. })
-                && self.now - request.at >= LAST_CHANCE
+            matches!(request.asked, RequestKind::Chunks { .. })
+                && self.now - request.at >= OVERDUE_AFTER
                 && self.sources.get(&request.source).is_some_and(is_slower)
                 && has_all(request)
         };
@@ -117,93 +117,98 @@ impl Fetcher {
     }
 
     /// Chooses the next request for `source` across all transfers.
-    fn next_step(&mut self, source: SourceId) -> Option<(ManifestHash, Step)> {
-        let in_order = self.in_order(source);
+    fn next_step(&mut self, source: SourceId) -> Option<(ManifestHash, NextRequest)> {
+        let in_order = self.by_priority(source);
         if in_order.is_empty() {
             return None;
         }
         let (sources, now) = (&self.sources, self.now);
         let asked = sources.get(&source)?;
-        let view = View { me: self.me, now, rate: &|source| sources.get(&source).map_or(0, |one| one.pace.rate()) };
+        let view = PickContext {
+            me: self.me,
+            now,
+            rate: &|source| sources.get(&source).map_or(0, |one| one.throughput.rate()),
+        };
         let mut is_stalled = false;
         for name in &in_order {
             let Some(transfer) = self.transfers.get_mut(name) else { continue };
-            let room = asked.room_bytes(transfer.is_swarm(now), now);
-            let step = if room > 0 { transfer.step(source, room, &view) } else { None };
+            let capacity = asked.available_window(transfer.is_swarm(now), now);
+            let step = if capacity > 0 { transfer.next_request(source, capacity, &view) } else { None };
             if let Some(step) = step {
                 return Some((*name, step));
             }
-            is_stalled |= room > 0 && transfer.waits_for_others(source, now);
+            is_stalled |= capacity > 0 && transfer.waits_for_others(source, now);
         }
         if !is_stalled {
             return None;
         }
-        let again = in_order.iter().find_map(|name| Some((*name, Step::Chunks(self.last_chance(source, *name)?))));
+        let again =
+            in_order.iter().find_map(|name| Some((*name, NextRequest::Chunks(self.endgame_chunk(source, *name)?))));
         if again.is_none() {
-            self.look_at.get_or_insert(now + LOOK_AGAIN);
+            self.reschedule_at.get_or_insert(now + RESCHEDULE_DELAY);
         }
         again
     }
 
     /// Orders the transfers for `source`: those furthest behind their guaranteed share first, then by fewest missing
     /// bytes.
-    fn in_order(&self, source: SourceId) -> Vec<ManifestHash> {
+    fn by_priority(&self, source: SourceId) -> Vec<ManifestHash> {
         let active = self.active.iter().filter_map(|name| Some((name, self.transfers.get(name)?)));
-        let asked = active.filter(|(_, transfer)| transfer.holdings.contains_key(&source));
-        let mut all: Vec<_> = asked.map(|(name, transfer)| (self.place(transfer), *name)).collect();
+        let asked = active.filter(|(_, transfer)| transfer.availability.contains_key(&source));
+        let mut all: Vec<_> = asked.map(|(name, transfer)| (self.priority(transfer), *name)).collect();
         all.sort_unstable();
         all.into_iter().map(|(_, name)| name).collect()
     }
 
-    fn place(&self, transfer: &Transfer) -> (Reverse<u64>, u64) {
-        let parts = LEAST_SHARE.max(2 * u64::try_from(self.active.len()).unwrap_or(u64::MAX));
-        let share = (self.asked_bytes - transfer.began_at) / parts;
-        let owed = share.saturating_sub(transfer.asked_bytes);
-        (Reverse(if owed < OWED_BYTES { 0 } else { owed }), transfer.rest_bytes)
+    fn priority(&self, transfer: &Transfer) -> (Reverse<u64>, u64) {
+        let parts = MIN_SHARE_DIVISOR.max(2 * u64::try_from(self.active.len()).unwrap_or(u64::MAX));
+        let share = (self.requested_bytes - transfer.requested_at_start) / parts;
+        let owed = share.saturating_sub(transfer.requested_bytes);
+        (Reverse(if owed < MIN_DEFICIT_BYTES { 0 } else { owed }), transfer.missing_bytes)
     }
 
     /// In the endgame, picks a chunk that is overdue from another source to request from `source` as well.
-    fn last_chance(&self, source: SourceId, name: ManifestHash) -> Option<Run> {
+    fn endgame_chunk(&self, source: SourceId, name: ManifestHash) -> Option<Run> {
         let transfer = self.transfers.get(&name)?;
-        if transfer.phase != Phase::Chunks || !transfer.is_last() {
+        if transfer.phase != Phase::Chunks || !transfer.is_endgame() {
             return None;
         }
         let late = self.requests.values().filter(|request| {
-            request.manifest == name && request.source != source && self.now - request.at >= LAST_CHANCE
+            request.manifest == name && request.source != source && self.now - request.at >= OVERDUE_AFTER
         });
-        let is_free = |chunk: &u32| transfer.has(source, *chunk) && !transfer.twice.contains(*chunk);
+        let is_free = |chunk: &u32| transfer.has(source, *chunk) && !transfer.requested_twice.contains(*chunk);
         late.flat_map(|request| request.asked.chunks()).find(is_free).map(|first| Run { first, count: 1 })
     }
 
-    fn ask(&mut self, source: SourceId, manifest: ManifestHash, step: Step) {
+    fn send_request(&mut self, source: SourceId, manifest: ManifestHash, step: NextRequest) {
         let Some(transfer) = self.transfers.get_mut(&manifest) else { return };
-        let Some(somebody) = self.sources.get_mut(&source) else { return };
+        let Some(connection) = self.sources.get_mut(&source) else { return };
         self.last_request = self.last_request.wrapping_add(1);
         let request = RequestId(self.last_request);
         let (asked, bytes, output) = match step {
-            Step::Root => (Asked::Root, 0, Output::AskRoot { source, request, manifest }),
-            Step::Pages(pages) => {
-                let asked = Asked::Pages((pages.first..pages.end()).collect());
+            NextRequest::Root => (RequestKind::Root, 0, Output::AskRoot { source, request, manifest }),
+            NextRequest::Pages(pages) => {
+                let asked = RequestKind::Pages((pages.first..pages.end()).collect());
                 (asked, 0, Output::AskPages { source, request, manifest, pages })
             }
-            Step::Chunks(chunks) => {
-                transfer.ask(source, chunks, self.now);
+            NextRequest::Chunks(chunks) => {
+                transfer.mark_requested(source, chunks, self.now);
                 let left_bytes = (chunks.first..chunks.end()).map(|chunk| transfer.len_bytes(chunk)).sum();
                 let left = u64::MAX >> (u64::BITS - chunks.count.clamp(1, u64::BITS));
-                let asked = Asked::Chunks { first: chunks.first, count: chunks.count, left, left_bytes };
+                let asked = RequestKind::Chunks { first: chunks.first, count: chunks.count, left, left_bytes };
                 (asked, left_bytes, Output::AskChunks { source, request, manifest, chunks })
             }
         };
         transfer.open += 1;
-        transfer.asked_bytes += bytes;
-        self.asked_bytes += bytes;
-        somebody.asked(request, bytes, self.now);
+        transfer.requested_bytes += bytes;
+        self.requested_bytes += bytes;
+        connection.on_request(request, bytes, self.now);
         self.requests.insert(request, Request { source, manifest, at: self.now, asked });
         self.outputs.push_back(output);
     }
 
     /// Cancels all requests of a transfer.
-    pub(super) fn stop(&mut self, manifest: ManifestHash) {
+    pub(super) fn cancel_all(&mut self, manifest: ManifestHash) {
         let open = self.requests.iter().filter(|(_, request)| request.manifest == manifest);
         for name in open.map(|(name, _)| *name).collect::<Vec<_>>() {
             self.cancel(name);
@@ -212,24 +217,24 @@ impl Fetcher {
 
     /// Ends a request and notifies its source.
     pub(super) fn cancel(&mut self, request: RequestId) {
-        if let Some(source) = self.end(request) {
+        if let Some(source) = self.end_request(request) {
             self.outputs.push_back(Output::Cancel { source, request });
         }
     }
 
     /// Removes a request, releases its outstanding chunks for reassignment and returns its source.
-    pub(super) fn end(&mut self, name: RequestId) -> Option<SourceId> {
+    pub(super) fn end_request(&mut self, name: RequestId) -> Option<SourceId> {
         let Request { source, manifest, asked, .. } = self.requests.remove(&name)?;
         if let Some(transfer) = self.transfers.get_mut(&manifest) {
             transfer.open -= 1;
             asked.chunks().for_each(|chunk| transfer.release(chunk));
         }
         let left_bytes = match asked {
-            Asked::Root | Asked::Pages(_) => 0,
-            Asked::Chunks { left_bytes, .. } => left_bytes,
+            RequestKind::Root | RequestKind::Pages(_) => 0,
+            RequestKind::Chunks { left_bytes, .. } => left_bytes,
         };
         if let Some(source) = self.sources.get_mut(&source) {
-            source.is_over(name, left_bytes, self.now);
+            source.end_request(name, left_bytes, self.now);
         }
         Some(source)
     }

@@ -3,7 +3,7 @@
 //! Each block of chunks is assigned to one downloader by rendezvous hashing (Thaler and Ravishankar, "Using Name-Based
 //! Mappings to Increase Hit Rates", 1998). Peers that know the same downloaders agree without coordination.
 
-use crate::content::bits::Bits;
+use crate::content::bits::BitSet;
 use crate::ids::PeerId;
 use crate::wire::content::Run;
 
@@ -13,40 +13,40 @@ const BLOCK_CHUNKS: u32 = 8;
 const WORD_BLOCKS: u32 = u64::BITS / BLOCK_CHUNKS;
 
 /// A peer's last blocks are not stolen, because it has already requested them. One more than the minimum window holds.
-const LEFT_TO_IT: u32 = 3;
+const RESERVED_BLOCKS: u32 = 3;
 
 /// Assigns each block of a blob to the downloader responsible for fetching it from a seed.
 #[derive(Debug, Default)]
-pub(super) struct Homes {
+pub(super) struct Assignment {
     others: Vec<PeerId>,
     chunks: u32,
     /// Chunks assigned to this peer.
-    mine: Bits,
+    mine: BitSet,
     /// Owner and runner-up of each block, as indices into `others`. `others.len()` means this peer.
     blocks: Vec<(usize, usize)>,
     /// This peer's rendezvous hash key.
     key: u64,
 }
 
-impl Homes {
+impl Assignment {
     /// Recomputes the assignment if the downloaders or the chunk count changed.
     pub(super) fn update(&mut self, me: PeerId, others: Vec<PeerId>, chunks: u32) {
         if (&self.others, self.chunks) == (&others, chunks) {
             return;
         }
         let keys: Vec<_> = others.iter().copied().chain([me]).map(key).collect();
-        let my_place = others.len();
-        (self.others, self.chunks, self.mine, self.key) = (others, chunks, Bits::default(), key(me));
-        self.blocks = (0..chunks.div_ceil(BLOCK_CHUNKS)).map(|block| first_two(&keys, block)).collect();
-        for (block, (home, _)) in (0..).zip(&self.blocks) {
-            if *home == my_place {
+        let my_index = others.len();
+        (self.others, self.chunks, self.mine, self.key) = (others, chunks, BitSet::default(), key(me));
+        self.blocks = (0..chunks.div_ceil(BLOCK_CHUNKS)).map(|block| top_two(&keys, block)).collect();
+        for (block, (owner, _)) in (0..).zip(&self.blocks) {
+            if *owner == my_index {
                 self.mine.insert_run(run(block, chunks));
             }
         }
     }
 
     /// Returns the chunks assigned to this peer.
-    pub(super) fn mine(&self) -> &Bits {
+    pub(super) fn mine(&self) -> &BitSet {
         &self.mine
     }
 
@@ -54,21 +54,23 @@ impl Homes {
     ///
     /// Owners work from the front, so this prefers the last block for which this peer is runner-up. Otherwise it picks
     /// by peer key, so that different peers steal different blocks.
-    pub(super) fn to_help(&self, open: impl Fn(u32) -> u64) -> Option<u32> {
+    pub(super) fn steal(&self, open: impl Fn(u32) -> u64) -> Option<u32> {
         let in_block = |block: u32| {
             let bits = open(block / WORD_BLOCKS) >> (block % WORD_BLOCKS * BLOCK_CHUNKS)
                 & (u64::MAX >> (u64::BITS - BLOCK_CHUNKS));
             (bits != 0).then(|| block * BLOCK_CHUNKS + bits.trailing_zeros())
         };
         let blocks = self.blocks.iter().zip(0_u32..);
-        let open: Vec<_> = blocks.filter_map(|((home, next), block)| Some((*home, *next, in_block(block)?))).collect();
+        let open: Vec<_> =
+            blocks.filter_map(|((owner, next), block)| Some((*owner, *next, in_block(block)?))).collect();
         let mut left = vec![0; self.others.len() + 1];
-        for (home, ..) in &open {
-            if let Some(left) = left.get_mut(*home) {
+        for (owner, ..) in &open {
+            if let Some(left) = left.get_mut(*owner) {
                 *left += 1;
             }
         }
-        let is_helpful = |(home, ..): &&(usize, usize, u32)| left.get(*home).is_some_and(|left| *left > LEFT_TO_IT);
+        let is_helpful =
+            |(owner, ..): &&(usize, usize, u32)| left.get(*owner).is_some_and(|left| *left > RESERVED_BLOCKS);
         let helpful: Vec<_> = open.iter().filter(is_helpful).collect();
         let mine = helpful.iter().rfind(|(_, next, _)| *next == self.others.len());
         let anywhere = usize::try_from(self.key % u64::try_from(helpful.len()).ok()?.max(1)).ok()?;
@@ -77,15 +79,15 @@ impl Homes {
 }
 
 /// Returns the indices of the two keys with the highest weight for `block`.
-fn first_two(keys: &[u64], block: u32) -> (usize, usize) {
+fn top_two(keys: &[u64], block: u32) -> (usize, usize) {
     let mut all = [(0, 0); 2];
-    for (place, key) in keys.iter().enumerate() {
+    for (index, key) in keys.iter().enumerate() {
         let weight = weight(*key, block);
         let [first, second] = all;
         if weight >= first.0 {
-            all = [(weight, place), first];
+            all = [(weight, index), first];
         } else if weight >= second.0 {
-            all = [first, (weight, place)];
+            all = [first, (weight, index)];
         }
     }
     let [(_, first), (_, second)] = all;
@@ -115,28 +117,28 @@ mod tests {
     #[test]
     fn chunks_are_partitioned_evenly() {
         let peers: Vec<_> = (0_u8..8).map(|number| PeerId(*blake3::hash(&[number]).as_bytes())).collect();
-        let homes: Vec<_> = peers
+        let assignment: Vec<_> = peers
             .iter()
             .map(|me| {
-                let mut homes = Homes::default();
-                homes.update(*me, peers.iter().copied().filter(|peer| peer != me).collect(), 8001);
-                homes
+                let mut assignment = Assignment::default();
+                assignment.update(*me, peers.iter().copied().filter(|peer| peer != me).collect(), 8001);
+                assignment
             })
             .collect();
         for chunk in 0..8001 {
-            assert_eq!(homes.iter().filter(|homes| homes.mine().contains(chunk)).count(), 1);
+            assert_eq!(assignment.iter().filter(|assignment| assignment.mine().contains(chunk)).count(), 1);
         }
-        assert!(homes.iter().all(|homes| (700..1300).contains(&homes.mine().count())));
+        assert!(assignment.iter().all(|assignment| (700..1300).contains(&assignment.mine().count())));
     }
 
     #[test]
     fn runner_up_steals_from_the_end_but_leaves_last_blocks() {
-        let mut homes = Homes::default();
-        homes.update(PeerId([1; 32]), vec![PeerId([2; 32])], 8 * 100);
-        let theirs: Vec<u32> = (0..100).filter(|block| !homes.mine().contains(block * 8)).collect();
+        let mut assignment = Assignment::default();
+        assignment.update(PeerId([1; 32]), vec![PeerId([2; 32])], 8 * 100);
+        let theirs: Vec<u32> = (0..100).filter(|block| !assignment.mine().contains(block * 8)).collect();
         let byte = |open: &[u32], block| if open.contains(&block) { 0xff << (block % 8 * 8) } else { 0 };
-        let word = |open: &[u32], place: u32| (place * 8..place * 8 + 8).map(|block| byte(open, block)).sum();
-        let help = |open: &[u32]| homes.to_help(|place| word(open, place));
+        let word = |open: &[u32], index: u32| (index * 8..index * 8 + 8).map(|block| byte(open, block)).sum();
+        let help = |open: &[u32]| assignment.steal(|index| word(open, index));
         assert_eq!(help(&theirs), theirs.last().map(|block| block * 8));
         assert_eq!(help(&theirs[..4]), Some(theirs[3] * 8));
         assert_eq!(help(&theirs[..3]), None);
@@ -144,8 +146,8 @@ mod tests {
 
     #[test]
     fn sole_downloader_is_assigned_all_chunks() {
-        let mut homes = Homes::default();
-        homes.update(PeerId([1; 32]), Vec::new(), 77);
-        assert_eq!(homes.mine().count(), 77);
+        let mut assignment = Assignment::default();
+        assignment.update(PeerId([1; 32]), Vec::new(), 77);
+        assert_eq!(assignment.mine().count(), 77);
     }
 }

@@ -7,11 +7,11 @@ use crate::time::Instant;
 /// Minimum sample duration, chosen to exceed scheduling delays on a busy machine. Not tuned.
 const WINDOW: Duration = Duration::from_millis(250);
 /// Samples required before a source can be classed as slow.
-const ENOUGH: u32 = 4;
+const MIN_SAMPLES: u32 = 4;
 
 /// A moving average of one source's throughput.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct Throughput {
     /// Start of the current sample; `None` while idle.
     since: Option<Instant>,
     bytes: u64,
@@ -19,14 +19,14 @@ pub(super) struct Pace {
     windows: u32,
 }
 
-impl Pace {
+impl Throughput {
     /// Starts a sample unless one is running.
-    pub(super) fn asked(&mut self, now: Instant) {
+    pub(super) fn start(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
 
     /// Records received bytes and returns whether the estimate was updated.
-    pub(super) fn came(&mut self, bytes: u32, now: Instant) -> bool {
+    pub(super) fn record(&mut self, bytes: u32, now: Instant) -> bool {
         let Some(since) = self.since else { return false };
         self.bytes += u64::from(bytes);
         let time = now - since;
@@ -57,8 +57,8 @@ impl Pace {
     }
 
     /// Returns bytes per second once there are enough samples to trust the estimate.
-    pub(super) fn sure(&self) -> Option<u64> {
-        (self.windows >= ENOUGH).then_some(self.rate)
+    pub(super) fn stable_rate(&self) -> Option<u64> {
+        (self.windows >= MIN_SAMPLES).then_some(self.rate)
     }
 }
 
@@ -78,24 +78,24 @@ mod tests {
 
     #[test]
     fn idle_time_is_excluded() {
-        let mut pace = Pace::default();
-        pace.asked(at(0));
-        assert!(!pace.came(1000, at(100)));
-        pace.idle(at(100));
-        assert_eq!((pace.rate(), pace.sure()), (10_000, None));
-        pace.asked(at(5000));
-        assert!(pace.came(2500, at(5250)));
-        assert_eq!(pace.rate(), 10_000);
+        let mut throughput = Throughput::default();
+        throughput.start(at(0));
+        assert!(!throughput.record(1000, at(100)));
+        throughput.idle(at(100));
+        assert_eq!((throughput.rate(), throughput.stable_rate()), (10_000, None));
+        throughput.start(at(5000));
+        assert!(throughput.record(2500, at(5250)));
+        assert_eq!(throughput.rate(), 10_000);
     }
 
     #[test]
     fn stable_rate_needs_four_samples() {
-        let mut pace = Pace::default();
-        pace.asked(at(0));
+        let mut throughput = Throughput::default();
+        throughput.start(at(0));
         for window in 1..=4 {
-            assert_eq!(pace.sure(), None);
-            assert!(pace.came(250, at(window * 250)));
+            assert_eq!(throughput.stable_rate(), None);
+            assert!(throughput.record(250, at(window * 250)));
         }
-        assert_eq!(pace.sure(), Some(1000));
+        assert_eq!(throughput.stable_rate(), Some(1000));
     }
 }

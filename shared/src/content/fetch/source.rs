@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
-use crate::content::fetch::pace::Pace;
+use crate::content::fetch::pace::Throughput;
 use crate::content::io::RequestId;
 use crate::ids::PeerId;
 use crate::rng::Rng;
@@ -13,16 +13,16 @@ use crate::wire::content::{MAX_OPEN_BYTES, MAX_OPEN_REQUESTS};
 
 /// Minimum request window in bytes. Also the maximum in a swarm, because a chunk requested from one source cannot be
 /// requested from another.
-const SMALLEST_WINDOW: u64 = 1 << 20;
+const MIN_WINDOW: u64 = 1 << 20;
 /// The request window holds this much time's worth of data, which keeps a source busy up to this round-trip time. Not
 /// tuned.
-const AHEAD_MS: u64 = 200;
+const WINDOW_MS: u64 = 200;
 /// A source with outstanding requests is disconnected after sending nothing for this long.
-pub(super) const SILENT: Duration = Duration::from_secs(2);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff for a slow source. Not tuned.
-const SLOW: Backoff = Backoff { first: Duration::from_secs(10), longest: Duration::from_mins(5) };
+const SLOW_BACKOFF: Backoff = Backoff { first: Duration::from_secs(10), longest: Duration::from_mins(5) };
 /// Backoff for a source that responds `Busy`. Not tuned.
-const BUSY: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
+const BUSY_BACKOFF: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
 /// A connection to a peer that may serve chunks.
 #[derive(Debug)]
@@ -32,11 +32,11 @@ pub(super) struct Source {
     pub(super) open: BTreeSet<RequestId>,
     /// Bytes requested but not yet received.
     open_bytes: u64,
-    pub(super) pace: Pace,
+    pub(super) throughput: Throughput,
     /// Start of the response timeout: the last response, or the first request after being idle.
-    heard: Instant,
+    last_activity: Instant,
     /// Reason and expiry of the current backoff.
-    rests: Option<(Rest, Instant)>,
+    backoff: Option<(BackoffReason, Instant)>,
     /// Backoff attempt counters, one per reason.
     slow: u32,
     busy: u32,
@@ -44,7 +44,7 @@ pub(super) struct Source {
 
 /// The reason a source is in backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rest {
+pub(super) enum BackoffReason {
     /// The source is much slower than the others. It is still used as a last resort.
     Slow,
     /// The source rejected a request as busy.
@@ -53,98 +53,98 @@ pub(super) enum Rest {
 
 impl Source {
     pub(super) fn new(peer: PeerId, now: Instant) -> Self {
-        let (open, pace) = (BTreeSet::new(), Pace::default());
-        Self { peer, open, open_bytes: 0, pace, heard: now, rests: None, slow: 0, busy: 0 }
+        let (open, throughput) = (BTreeSet::new(), Throughput::default());
+        Self { peer, open, open_bytes: 0, throughput, last_activity: now, backoff: None, slow: 0, busy: 0 }
     }
 
     /// Returns how many more bytes may be requested; 0 during backoff or while the window is over half full.
-    pub(super) fn room_bytes(&self, in_swarm: bool, now: Instant) -> u64 {
-        if self.rests.is_some_and(|(_, until)| until > now) || self.open.len() >= MAX_OPEN_REQUESTS {
+    pub(super) fn available_window(&self, in_swarm: bool, now: Instant) -> u64 {
+        if self.backoff.is_some_and(|(_, until)| until > now) || self.open.len() >= MAX_OPEN_REQUESTS {
             return 0;
         }
-        let window = if in_swarm { SMALLEST_WINDOW } else { self.pace.rate().saturating_mul(AHEAD_MS) / 1000 };
-        let window = window.clamp(SMALLEST_WINDOW, MAX_OPEN_BYTES);
+        let window = if in_swarm { MIN_WINDOW } else { self.throughput.rate().saturating_mul(WINDOW_MS) / 1000 };
+        let window = window.clamp(MIN_WINDOW, MAX_OPEN_BYTES);
         // A chunk can be as large as the window, so refill before the window drains.
         if self.open_bytes > window / 2 { 0 } else { window - self.open_bytes }
     }
 
     /// Records a new outstanding request.
-    pub(super) fn asked(&mut self, request: RequestId, bytes: u64, now: Instant) {
+    pub(super) fn on_request(&mut self, request: RequestId, bytes: u64, now: Instant) {
         if self.open.is_empty() {
-            self.heard = now;
+            self.last_activity = now;
         }
         self.open.insert(request);
         self.open_bytes += bytes;
         if bytes > 0 {
-            self.pace.asked(now);
+            self.throughput.start(now);
         }
     }
 
     /// Records received bytes and returns whether the throughput estimate was updated.
-    pub(super) fn brought(&mut self, bytes: u32, now: Instant) -> bool {
-        self.heard = now;
+    pub(super) fn on_bytes(&mut self, bytes: u32, now: Instant) -> bool {
+        self.last_activity = now;
         self.busy = 0;
         self.open_bytes = self.open_bytes.saturating_sub(bytes.into());
-        self.pace.came(bytes, now)
+        self.throughput.record(bytes, now)
     }
 
     /// Estimates the time needed to deliver the outstanding bytes.
-    pub(super) fn rest_time(&self) -> Duration {
-        Duration::from_secs(self.open_bytes / self.pace.rate().max(1))
+    pub(super) fn backlog(&self) -> Duration {
+        Duration::from_secs(self.open_bytes / self.throughput.rate().max(1))
     }
 
     /// Resets the response timeout.
-    pub(super) fn spoke(&mut self, now: Instant) {
-        self.heard = now;
+    pub(super) fn touch(&mut self, now: Instant) {
+        self.last_activity = now;
     }
 
     /// Removes a request, releasing its undelivered `left_bytes` from the window.
-    pub(super) fn is_over(&mut self, request: RequestId, left_bytes: u64, now: Instant) {
+    pub(super) fn end_request(&mut self, request: RequestId, left_bytes: u64, now: Instant) {
         if self.open.remove(&request) {
             self.open_bytes = self.open_bytes.saturating_sub(left_bytes);
             if self.open_bytes == 0 {
-                self.pace.idle(now);
+                self.throughput.idle(now);
             }
         }
     }
 
     /// Returns the response deadline, if any request is outstanding.
-    pub(super) fn is_silent_at(&self) -> Option<Instant> {
-        (!self.open.is_empty()).then_some(self.heard + SILENT)
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        (!self.open.is_empty()).then_some(self.last_activity + RESPONSE_TIMEOUT)
     }
 
     /// Starts a backoff and returns its duration.
-    pub(super) fn rest(&mut self, why: Rest, now: Instant, rng: &mut Rng) -> Duration {
-        let (backoff, times) = match why {
-            Rest::Slow => (SLOW, &mut self.slow),
-            Rest::Busy => (BUSY, &mut self.busy),
+    pub(super) fn back_off(&mut self, reason: BackoffReason, now: Instant, rng: &mut Rng) -> Duration {
+        let (backoff, times) = match reason {
+            BackoffReason::Slow => (SLOW_BACKOFF, &mut self.slow),
+            BackoffReason::Busy => (BUSY_BACKOFF, &mut self.busy),
         };
         let time = backoff.delay(*times, rng);
         *times += 1;
-        self.rests = Some((why, now + time));
-        if why == Rest::Slow {
-            self.pace = Pace::default();
+        self.backoff = Some((reason, now + time));
+        if reason == BackoffReason::Slow {
+            self.throughput = Throughput::default();
         }
         time
     }
 
     /// Returns when the current backoff expires.
-    pub(super) fn rests_until(&self, now: Instant) -> Option<Instant> {
-        self.rests.map(|(_, until)| until).filter(|until| *until > now)
+    pub(super) fn backoff_until(&self, now: Instant) -> Option<Instant> {
+        self.backoff.map(|(_, until)| until).filter(|until| *until > now)
     }
 
     /// Returns whether the source is in backoff for being slow.
-    pub(super) fn rests_as_slow(&self, now: Instant) -> bool {
-        self.rests.is_some_and(|(why, until)| why == Rest::Slow && until > now)
+    pub(super) fn in_slow_backoff(&self, now: Instant) -> bool {
+        self.backoff.is_some_and(|(reason, until)| reason == BackoffReason::Slow && until > now)
     }
 
     /// Ends the backoff early.
-    pub(super) fn wake(&mut self) {
-        self.rests = None;
+    pub(super) fn clear_backoff(&mut self) {
+        self.backoff = None;
     }
 
     /// Clears an expired backoff and returns whether there was one.
-    pub(super) fn wake_rested(&mut self, now: Instant) -> bool {
-        self.rests.take_if(|(_, until)| *until <= now).is_some()
+    pub(super) fn expire_backoff(&mut self, now: Instant) -> bool {
+        self.backoff.take_if(|(_, until)| *until <= now).is_some()
     }
 }

@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::content::fetch::Fetcher;
-use crate::content::fetch::source::{Rest, Source};
+use crate::content::fetch::source::{BackoffReason, Source};
 use crate::content::fetch::transfer::Phase;
-use crate::content::io::{Fault, Lack, Output, SourceId, State};
+use crate::content::io::{NoSourceReason, Output, SourceFault, SourceId, State};
 use crate::ids::{ManifestHash, PeerId};
 use crate::time::Instant;
 use crate::wire::content::Held;
 
 /// A source is slow if its throughput is below the median divided by this factor.
-pub(super) const SLOW_PART: u64 = 4;
+pub(super) const SLOW_FACTOR: u64 = 4;
 /// Ban duration for sending corrupt data. Starts short, because an honest peer with a damaged blob rechecks it when
 /// notified and can still serve other blobs. Not tuned.
-const LIAR: Backoff = Backoff { first: Duration::from_secs(4), longest: Duration::from_mins(10) };
+const BAN_BACKOFF: Backoff = Backoff { first: Duration::from_secs(4), longest: Duration::from_mins(10) };
 /// Caps the ban table at about 2 MiB. A larger one would not stop an attacker who can mint peer IDs.
-const MAX_LIARS: usize = 1 << 15;
+const MAX_BANS: usize = 1 << 15;
 /// Backoff between attempts to discover a source.
-const SEEK: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(1) };
+const DISCOVERY_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(1) };
 
 /// The temporary ban of a peer that sent corrupt data.
 #[derive(Debug)]
-pub(super) struct Liar {
+pub(super) struct Ban {
     until: Instant,
     /// Number of offences.
     times: u32,
@@ -32,13 +32,13 @@ pub(super) struct Liar {
 impl Fetcher {
     /// Returns whether `peer` is currently banned for sending corrupt data.
     pub fn avoids(&self, peer: PeerId) -> bool {
-        self.liars.get(&peer).is_some_and(|liar| liar.until > self.now)
+        self.bans.get(&peer).is_some_and(|ban| ban.until > self.now)
     }
 
     /// Registers a new connection. A banned peer stays connected so that it can still download from this peer.
     pub(super) fn source_up(&mut self, source: SourceId, peer: PeerId) {
         if self.avoids(peer) {
-            self.avoided.insert(source, peer);
+            self.banned_sources.insert(source, peer);
             return;
         }
         self.sources.insert(source, Source::new(peer, self.now));
@@ -51,21 +51,21 @@ impl Fetcher {
     }
 
     /// Records the chunks a source advertises and fills its request window.
-    pub(super) fn told(&mut self, source: SourceId, manifest: ManifestHash, held: &Held) {
+    pub(super) fn on_have(&mut self, source: SourceId, manifest: ManifestHash, held: &Held) {
         if let Some(transfer) = self.transfers.get_mut(&manifest) {
-            transfer.told(source, held, self.now);
+            transfer.on_have(source, held, self.now);
         }
         self.fill(source);
     }
 
     /// Handles a source announcing that it has discarded a blob.
-    pub(super) fn gone(&mut self, source: SourceId, manifest: ManifestHash) {
+    pub(super) fn on_gone(&mut self, source: SourceId, manifest: ManifestHash) {
         let open = self.requests.iter().filter(|(_, asked)| asked.source == source && asked.manifest == manifest);
         for name in open.map(|(name, _)| *name).collect::<Vec<_>>() {
-            self.end(name);
+            self.end_request(name);
         }
         if let Some(transfer) = self.transfers.get_mut(&manifest) {
-            transfer.lost(source);
+            transfer.remove_source(source);
             transfer.is_given_up = true;
         }
         self.fill_all();
@@ -73,63 +73,65 @@ impl Fetcher {
 
     /// Removes a source and reassigns its requests.
     pub(super) fn drop_source(&mut self, source: SourceId) {
-        self.avoided.remove(&source);
-        let Some(somebody) = self.sources.remove(&source) else { return };
-        for request in somebody.open {
-            self.end(request);
+        self.banned_sources.remove(&source);
+        let Some(connection) = self.sources.remove(&source) else { return };
+        for request in connection.open {
+            self.end_request(request);
         }
         for name in &self.active {
             if let Some(transfer) = self.transfers.get_mut(name) {
-                transfer.lost(source);
+                transfer.remove_source(source);
             }
         }
         self.fill_all();
     }
 
     /// Disconnects a faulty source, and bans its peer if it sent corrupt data.
-    pub(super) fn leave(&mut self, source: SourceId, fault: Fault) {
+    pub(super) fn disconnect(&mut self, source: SourceId, fault: SourceFault) {
         let Some(peer) = self.sources.get(&source).map(|source| source.peer) else { return };
-        if fault == Fault::Lied && !self.avoids(peer) {
-            self.has_lied(peer);
+        if fault == SourceFault::Lied && !self.avoids(peer) {
+            self.ban(peer);
         }
         self.outputs.push_back(Output::Leave { source, peer, fault });
         self.drop_source(source);
         // A ban covers every connection to the peer.
-        let others = self.sources.iter().filter(|(_, other)| fault == Fault::Lied && other.peer == peer);
+        let others = self.sources.iter().filter(|(_, other)| fault == SourceFault::Lied && other.peer == peer);
         if let Some(other) = others.map(|(other, _)| *other).next() {
-            self.leave(other, fault);
+            self.disconnect(other, fault);
         }
     }
 
-    fn has_lied(&mut self, peer: PeerId) {
+    fn ban(&mut self, peer: PeerId) {
         let now = self.now;
-        self.liars.retain(|_, liar| liar.until + LIAR.longest > now);
-        let times = self.liars.get(&peer).map_or(0, |liar| liar.times);
-        if times > 0 || self.liars.len() < MAX_LIARS {
-            let until = now + LIAR.delay(times, &mut self.rng);
-            self.liars.insert(peer, Liar { until, times: times + 1 });
+        self.bans.retain(|_, ban| ban.until + BAN_BACKOFF.longest > now);
+        let times = self.bans.get(&peer).map_or(0, |ban| ban.times);
+        if times > 0 || self.bans.len() < MAX_BANS {
+            let until = now + BAN_BACKOFF.delay(times, &mut self.rng);
+            self.bans.insert(peer, Ban { until, times: times + 1 });
         }
     }
 
     /// Returns the earliest ban expiry among connected peers.
-    pub(super) fn next_forgiven(&self) -> Option<Instant> {
-        self.avoided.values().filter_map(|peer| self.liars.get(peer)).map(|liar| liar.until).min()
+    pub(super) fn next_ban_expiry(&self) -> Option<Instant> {
+        self.banned_sources.values().filter_map(|peer| self.bans.get(peer)).map(|ban| ban.until).min()
     }
 
     /// Puts a source in backoff if it is far slower than the median and others can take over its requests.
-    pub(super) fn judge(&mut self, source: SourceId) {
-        let mut paces: Vec<u64> = self.sources.values().filter_map(|source| source.pace.sure()).collect();
-        paces.sort_unstable();
-        let Some(median) = paces.get(paces.len() / 2) else { return };
-        let Some(somebody) = self.sources.get(&source) else { return };
-        if somebody.pace.sure().is_none_or(|pace| pace >= median / SLOW_PART) || !self.is_replaceable(source) {
+    pub(super) fn back_off_if_slow(&mut self, source: SourceId) {
+        let mut rates: Vec<u64> = self.sources.values().filter_map(|source| source.throughput.stable_rate()).collect();
+        rates.sort_unstable();
+        let Some(median) = rates.get(rates.len() / 2) else { return };
+        let Some(connection) = self.sources.get(&source) else { return };
+        if connection.throughput.stable_rate().is_none_or(|rate| rate >= median / SLOW_FACTOR)
+            || !self.is_replaceable(source)
+        {
             return;
         }
-        for request in somebody.open.clone() {
+        for request in connection.open.clone() {
             self.cancel(request);
         }
-        if let Some(somebody) = self.sources.get_mut(&source) {
-            let time = somebody.rest(Rest::Slow, self.now, &mut self.rng);
+        if let Some(connection) = self.sources.get_mut(&source) {
+            let time = connection.back_off(BackoffReason::Slow, self.now, &mut self.rng);
             self.outputs.push_back(Output::Slow { source, time });
         }
         self.fill_all();
@@ -138,40 +140,40 @@ impl Fetcher {
     /// Returns whether other available sources have every chunk outstanding at `source`.
     fn is_replaceable(&self, source: SourceId) -> bool {
         let ready = |other: &SourceId| {
-            let somebody = self.sources.get(other);
-            *other != source && somebody.is_some_and(|somebody| somebody.rests_until(self.now).is_none())
+            let connection = self.sources.get(other);
+            *other != source && connection.is_some_and(|connection| connection.backoff_until(self.now).is_none())
         };
         let open = self.sources.get(&source).into_iter().flat_map(|source| &source.open);
         open.filter_map(|name| self.requests.get(name)).all(|request| {
             let Some(transfer) = self.transfers.get(&request.manifest) else { return true };
-            let others = || transfer.holdings.keys().filter(|other| ready(other));
+            let others = || transfer.availability.keys().filter(|other| ready(other));
             request.asked.chunks().all(|chunk| others().any(|other| transfer.has(*other, chunk)))
         })
     }
 
     /// Processes all expired timers.
-    pub(super) fn meet_deadlines(&mut self) {
+    pub(super) fn run_timers(&mut self) {
         let now = self.now;
-        let silent = |source: &Source| source.is_silent_at().is_some_and(|at| at <= now);
+        let silent = |source: &Source| source.deadline().is_some_and(|at| at <= now);
         while let Some(source) = self.sources.iter().find(|(_, source)| silent(source)).map(|(source, _)| *source) {
-            self.leave(source, Fault::Silent);
+            self.disconnect(source, SourceFault::Silent);
         }
-        let is_forgiven = |(source, peer): (&SourceId, &PeerId)| (!self.avoids(*peer)).then_some((*source, *peer));
-        for (source, peer) in self.avoided.iter().filter_map(is_forgiven).collect::<Vec<_>>() {
-            self.avoided.remove(&source);
+        let ban_expired = |(source, peer): (&SourceId, &PeerId)| (!self.avoids(*peer)).then_some((*source, *peer));
+        for (source, peer) in self.banned_sources.iter().filter_map(ban_expired).collect::<Vec<_>>() {
+            self.banned_sources.remove(&source);
             self.source_up(source, peer);
         }
-        let mut is_to_look = self.look_at.take_if(|at| *at <= now).is_some();
+        let mut reschedule = self.reschedule_at.take_if(|at| *at <= now).is_some();
         for source in self.sources.values_mut() {
-            is_to_look |= source.wake_rested(now);
+            reschedule |= source.expire_backoff(now);
         }
-        if is_to_look {
+        if reschedule {
             self.fill_all();
         }
         for name in self.active.iter().copied().collect::<Vec<_>>() {
             self.look_for_sources(name);
         }
-        if self.waiting.next_rested().is_some_and(|at| at <= now) {
+        if self.waiting.next_retry().is_some_and(|at| at <= now) {
             self.admit();
         }
     }
@@ -181,17 +183,18 @@ impl Fetcher {
         let Some(transfer) = self.transfers.get(&name) else { return };
         match transfer.phase {
             Phase::Root | Phase::Pages | Phase::Chunks => {}
-            Phase::Waiting | Phase::Looking | Phase::Checking => return,
+            Phase::Waiting | Phase::LocalLookup | Phase::Checking => return,
         }
         if transfer.open > 0 {
             return self.found(name);
         }
-        let feeding: Vec<_> = transfer.holdings.keys().copied().filter(|source| transfer.is_fed_by(*source)).collect();
-        if !feeding.is_empty() {
-            self.wake_slow(&feeding);
+        let usable: Vec<_> =
+            transfer.availability.keys().copied().filter(|source| transfer.can_fetch_from(*source)).collect();
+        if !usable.is_empty() {
+            self.resume_slow(&usable);
             return self.found(name);
         }
-        if transfer.hopes_until().is_none_or(|until| until <= self.now) {
+        if transfer.wait_deadline().is_none_or(|until| until <= self.now) {
             self.seek(name);
         }
     }
@@ -199,19 +202,19 @@ impl Fetcher {
     fn found(&mut self, name: ManifestHash) {
         if let Some(transfer) = self.transfers.get_mut(&name) {
             transfer.seek = None;
-            self.tell(name, State::Fetching);
+            self.set_state(name, State::Fetching);
         }
     }
 
     /// Ends the backoff of these sources if all of them are slow, since there is no alternative.
-    fn wake_slow(&mut self, feeding: &[SourceId]) {
-        let is_slow = |id: &SourceId| self.sources.get(id).is_some_and(|source| source.rests_as_slow(self.now));
-        if !feeding.iter().all(is_slow) {
+    fn resume_slow(&mut self, usable: &[SourceId]) {
+        let is_slow = |id: &SourceId| self.sources.get(id).is_some_and(|source| source.in_slow_backoff(self.now));
+        if !usable.iter().all(is_slow) {
             return;
         }
-        for id in feeding {
+        for id in usable {
             if let Some(source) = self.sources.get_mut(id) {
-                source.wake();
+                source.clear_backoff();
             }
             self.fill(*id);
         }
@@ -219,26 +222,26 @@ impl Fetcher {
 
     fn seek(&mut self, name: ManifestHash) {
         let Some(transfer) = self.transfers.get_mut(&name) else { return };
-        let lack = match (transfer.is_given_up, transfer.holdings.is_empty()) {
-            (true, _) => Lack::GivenUp,
-            (false, true) => Lack::Nobody,
-            (false, false) => Lack::Incomplete,
+        let lack = match (transfer.is_given_up, transfer.availability.is_empty()) {
+            (true, _) => NoSourceReason::GivenUp,
+            (false, true) => NoSourceReason::Nobody,
+            (false, false) => NoSourceReason::Incomplete,
         };
         let (at, times) = transfer.seek.unwrap_or((self.now, 0));
         if at <= self.now {
-            transfer.seek = Some((self.now + SEEK.delay(times, &mut self.rng), times + 1));
+            transfer.seek = Some((self.now + DISCOVERY_BACKOFF.delay(times, &mut self.rng), times + 1));
             // Ask again: these sources may have acquired the missing chunks since.
-            for (source, somebody) in &self.sources {
-                if transfer.is_fed_by(*source) {
+            for (source, connection) in &self.sources {
+                if transfer.can_fetch_from(*source) {
                     continue;
                 }
-                if !transfer.holdings.contains_key(source) {
-                    transfer.interested(*source, somebody.peer, self.now);
+                if !transfer.availability.contains_key(source) {
+                    transfer.interested(*source, connection.peer, self.now);
                 }
                 self.outputs.push_back(Output::Interest { source: *source, manifest: name });
             }
             self.outputs.push_back(Output::Seek { manifest: name });
         }
-        self.tell(name, State::NoSource(lack));
+        self.set_state(name, State::NoSource(lack));
     }
 }

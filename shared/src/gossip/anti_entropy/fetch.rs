@@ -12,27 +12,27 @@ const WINDOW: usize = MAX_WANTED;
 /// Maximum queued requests. Any excess is dropped and found again by repeating the reconciliation.
 const MAX_REQUESTS: usize = 4096;
 /// A fetch that receives nothing for this long is abandoned. Equal to the handshake timeout.
-const STALLED: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum duration of a fetch while other neighbours are waiting. A heuristic: about 300,000 files on a 100 ms link.
-const TURN: Duration = Duration::from_secs(30);
+const TIME_SLICE: Duration = Duration::from_secs(30);
 
 /// The fetch in progress, if any, and the neighbours queued behind it.
 #[derive(Debug, Default)]
 pub struct Fetch {
-    current: Option<Current>,
+    current: Option<ActiveFetch>,
     /// Links that also offered missing entries. They are reconciled again after the current fetch.
     waiting: BTreeSet<(LinkId, Set)>,
 }
 
 /// A fetch in progress from one neighbour.
 #[derive(Debug)]
-struct Current {
+struct ActiveFetch {
     link: LinkId,
     requests: VecDeque<(Set, Wanted)>,
-    under_way: usize,
-    began: Instant,
+    in_flight: usize,
+    started: Instant,
     /// When the last page arrived.
-    progress: Instant,
+    last_progress: Instant,
     /// Whether any page held new entries that other neighbours may lack.
     news: bool,
 }
@@ -49,7 +49,7 @@ pub struct Page {
 
 /// The outcome of a completed or abandoned fetch.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FetchOutcome {
     pub link: LinkId,
     /// Whether the fetch brought new entries that other neighbours may lack.
     pub news: bool,
@@ -63,7 +63,7 @@ impl Fetch {
         if wanted.is_empty() {
             return;
         }
-        let current = self.current.get_or_insert_with(|| Current::new(link, now));
+        let current = self.current.get_or_insert_with(|| ActiveFetch::new(link, now));
         if current.link != link {
             self.waiting.insert((link, set));
             return;
@@ -79,27 +79,27 @@ impl Fetch {
 
     /// Returns the next request to send, unless the in-flight window is full.
     pub fn poll_request(&mut self) -> Option<(LinkId, Set, Wanted)> {
-        let current = self.current.as_mut().filter(|current| current.under_way < WINDOW)?;
+        let current = self.current.as_mut().filter(|current| current.in_flight < WINDOW)?;
         let (set, wanted) = current.requests.pop_front()?;
-        current.under_way += 1;
+        current.in_flight += 1;
         Some((current.link, set, wanted))
     }
 
     /// Records a received page. Returns the outcome if this completes the fetch.
-    pub fn came(&mut self, link: LinkId, page: Page, now: Instant) -> Option<Fetched> {
+    pub fn came(&mut self, link: LinkId, page: Page, now: Instant) -> Option<FetchOutcome> {
         let current = self.current.as_mut().filter(|current| current.link == link)?;
-        current.under_way = current.under_way.saturating_sub(1);
-        current.progress = now;
+        current.in_flight = current.in_flight.saturating_sub(1);
+        current.last_progress = now;
         current.news |= page.news;
         if let Some((range, from)) = page.rest {
             current.requests.push_front((page.set, Wanted::Range(range, from)));
         }
-        let is_over = current.under_way == 0 && current.requests.is_empty();
+        let is_over = current.in_flight == 0 && current.requests.is_empty();
         if is_over { self.end() } else { None }
     }
 
     /// Removes a closed or timed-out link. Returns the outcome if this ends the current fetch.
-    pub fn gone(&mut self, link: LinkId) -> Option<Fetched> {
+    pub fn gone(&mut self, link: LinkId) -> Option<FetchOutcome> {
         self.waiting.retain(|(waiting, _)| *waiting != link);
         self.current.as_ref().filter(|current| current.link == link)?;
         self.end()
@@ -109,27 +109,31 @@ impl Fetch {
     /// are waiting, the end of its time slice.
     pub fn until(&self) -> Option<(LinkId, Instant)> {
         let current = self.current.as_ref()?;
-        let stalled = current.progress + STALLED;
-        let until = if self.waiting.is_empty() { stalled } else { stalled.min(current.began + TURN) };
+        let stalled = current.last_progress + STALL_TIMEOUT;
+        let until = if self.waiting.is_empty() { stalled } else { stalled.min(current.started + TIME_SLICE) };
         Some((current.link, until))
     }
 
-    fn end(&mut self) -> Option<Fetched> {
-        let Current { link, news, .. } = self.current.take()?;
-        Some(Fetched { link, news, waiting: std::mem::take(&mut self.waiting) })
+    fn end(&mut self) -> Option<FetchOutcome> {
+        let ActiveFetch { link, news, .. } = self.current.take()?;
+        Some(FetchOutcome { link, news, waiting: std::mem::take(&mut self.waiting) })
     }
 }
 
-impl Current {
+impl ActiveFetch {
     fn new(link: LinkId, now: Instant) -> Self {
-        Self { link, requests: VecDeque::new(), under_way: 0, began: now, progress: now, news: false }
+        Self { link, requests: VecDeque::new(), in_flight: 0, started: now, last_progress: now, news: false }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::FetchOutcome as Fetched;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::ledger::EVERYTHING;
+    use crate::gossip::ledger::FULL_RANGE;
 
     const ONE: LinkId = LinkId(1);
     const OTHER: LinkId = LinkId(2);
@@ -140,7 +144,7 @@ mod tests {
     }
 
     fn all() -> Vec<Wanted> {
-        vec![Wanted::Range(EVERYTHING, Key(0))]
+        vec![Wanted::Range(FULL_RANGE, Key(0))]
     }
 
     #[test]
@@ -152,7 +156,7 @@ mod tests {
         assert_eq!(fetch.poll_request(), None);
         assert_eq!(fetch.came(OTHER, LAST, at(1)), None, "no request was sent on this link");
         let waiting = [(OTHER, Set::Census)].into();
-        assert_eq!(fetch.came(ONE, LAST, at(1)), Some(Fetched { link: ONE, news: true, waiting }));
+        assert_eq!(fetch.came(ONE, LAST, at(1)), Some(FetchOutcome { link: ONE, news: true, waiting }));
         assert_eq!(fetch.until(), None);
     }
 
@@ -161,9 +165,9 @@ mod tests {
         let mut fetch = Fetch::default();
         fetch.request(ONE, Set::Catalogue, all(), at(0));
         fetch.poll_request();
-        let page = Page { rest: Some((EVERYTHING, Key(9))), ..LAST };
+        let page = Page { rest: Some((FULL_RANGE, Key(9))), ..LAST };
         assert_eq!(fetch.came(ONE, page, at(1)), None);
-        assert_eq!(fetch.poll_request(), Some((ONE, Set::Catalogue, Wanted::Range(EVERYTHING, Key(9)))));
+        assert_eq!(fetch.poll_request(), Some((ONE, Set::Catalogue, Wanted::Range(FULL_RANGE, Key(9)))));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::wire::peer::Purpose;
 
 /// Whether the census places a candidate neighbour in this node's overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Overlay {
+pub enum Reachability {
     /// The candidate is reachable through existing links.
     Mine,
     /// The candidate is not reachable through existing links.
@@ -19,17 +19,17 @@ pub enum Overlay {
 
 /// Whether to admit a peer that dialled with `purpose` to an active view of size `active`. `overlay` is evaluated only
 /// for probes.
-pub fn takes(purpose: Purpose, active: usize, config: &Views, overlay: impl Fn() -> Overlay) -> bool {
-    let room = active < config.active_max;
+pub fn admits(purpose: Purpose, active: usize, config: &Views, overlay: impl Fn() -> Reachability) -> bool {
+    let has_capacity = active < config.active_max;
     match purpose {
         Purpose::Join => true,
         Purpose::Probe if active < config.active => true,
         Purpose::Probe => match overlay() {
-            Overlay::Unknown => room,
-            Overlay::Another => true,
-            Overlay::Mine => false,
+            Reachability::Unknown => has_capacity,
+            Reachability::Another => true,
+            Reachability::Mine => false,
         },
-        Purpose::Neighbour | Purpose::Answer | Purpose::Submit => room,
+        Purpose::Neighbour | Purpose::Answer | Purpose::Submit => has_capacity,
     }
 }
 
@@ -41,7 +41,7 @@ pub fn takes(purpose: Purpose, active: usize, config: &Views, overlay: impl Fn()
 /// A join evicts the newest neighbour, whose random walks have already started. Otherwise a contact node with many
 /// joins would have only recent joiners as neighbours, their walks would end among themselves, and the overlay's
 /// diameter would grow linearly.
-pub fn whom_to_drop(
+pub fn select_eviction(
     (newcomer, purpose): (LinkId, Purpose),
     links: &Links,
     config: &Views,
@@ -55,16 +55,20 @@ pub fn whom_to_drop(
     let lazy: Vec<LinkId> = others.iter().copied().filter(|id| !is_in_tree(*id)).collect();
     match purpose {
         Purpose::Probe if lazy.is_empty() => Some(newcomer),
-        Purpose::Join => youngest(if lazy.is_empty() { others } else { lazy }, links),
+        Purpose::Join => newest(if lazy.is_empty() { others } else { lazy }, links),
         Purpose::Probe | Purpose::Neighbour | Purpose::Answer | Purpose::Submit => {
             rng.pick(if lazy.is_empty() { others } else { lazy })
         }
     }
 }
 
-fn youngest(candidates: Vec<LinkId>, links: &Links) -> Option<LinkId> {
+fn newest(candidates: Vec<LinkId>, links: &Links) -> Option<LinkId> {
     candidates.into_iter().max_by_key(|id| links.get(*id).map(|link| link.opened))
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{Reachability as Overlay, admits as takes, select_eviction as whom_to_drop};
 
 #[cfg(test)]
 mod tests {
@@ -95,7 +99,7 @@ mod tests {
         let newcomer = LinkId(u64::from(count) - 1);
         let is_in_tree = |id: LinkId| tree.contains(&id.0);
         let mut rng = Rng::from_seed(1);
-        whom_to_drop((newcomer, purpose), &links(count), &config(), is_in_tree, &mut rng).map(|id| id.0)
+        select_eviction((newcomer, purpose), &links(count), &config(), is_in_tree, &mut rng).map(|id| id.0)
     }
 
     #[test]
@@ -123,11 +127,13 @@ mod tests {
 
     #[test]
     fn admission_depends_on_purpose_and_reachability() {
-        let takes = |purpose, active, overlay| takes(purpose, active, &config(), || overlay);
-        assert!(takes(Purpose::Join, 3, Overlay::Mine));
-        assert!(takes(Purpose::Neighbour, 2, Overlay::Mine) && !takes(Purpose::Neighbour, 3, Overlay::Another));
-        assert!(takes(Purpose::Probe, 3, Overlay::Another));
-        assert!(takes(Purpose::Probe, 1, Overlay::Mine) && !takes(Purpose::Probe, 2, Overlay::Mine));
-        assert!(takes(Purpose::Probe, 2, Overlay::Unknown) && !takes(Purpose::Probe, 3, Overlay::Unknown));
+        let takes = |purpose, active, overlay| admits(purpose, active, &config(), || overlay);
+        assert!(takes(Purpose::Join, 3, Reachability::Mine));
+        assert!(
+            takes(Purpose::Neighbour, 2, Reachability::Mine) && !takes(Purpose::Neighbour, 3, Reachability::Another)
+        );
+        assert!(takes(Purpose::Probe, 3, Reachability::Another));
+        assert!(takes(Purpose::Probe, 1, Reachability::Mine) && !takes(Purpose::Probe, 2, Reachability::Mine));
+        assert!(takes(Purpose::Probe, 2, Reachability::Unknown) && !takes(Purpose::Probe, 3, Reachability::Unknown));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::gossip::config::{Pause, Views};
+use crate::gossip::config::{IntervalBounds, Views};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::peer::Purpose;
@@ -33,17 +33,17 @@ struct Counts {
 
 #[derive(Debug, Clone, Copy)]
 struct Contact {
-    usage: Usage,
+    state: DialState,
     /// True if the peer is presumed alive; false if the address is in the reserve.
     in_passive_view: bool,
     /// Whether the operator configured this address as a seed. Seeds are never evicted.
-    named: bool,
+    is_seed: bool,
     failures: u32,
     not_before: Instant,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Usage {
+enum DialState {
     Idle,
     Dialling(Purpose),
     Linked,
@@ -51,7 +51,7 @@ enum Usage {
 
 /// Selects one of the address book's two pools.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum AddressPool {
     /// The passive view.
     Passive,
     /// Addresses that failed or were evicted from the passive view. A last resort after mass failure.
@@ -74,16 +74,17 @@ impl AddressBook {
             self.change(&addr, |contact| contact.in_passive_view = true);
             return false;
         }
-        self.make_room(Standing::Passive, self.views.passive, rng);
-        let contact = Contact { usage: Usage::Idle, in_passive_view: true, named: false, failures: 0, not_before: now };
+        self.evict_if_full(AddressPool::Passive, self.views.passive, rng);
+        let contact =
+            Contact { state: DialState::Idle, in_passive_view: true, is_seed: false, failures: 0, not_before: now };
         self.put(addr, contact);
         true
     }
 
     /// Whether `addr` is a valid unicast address other than this node's own.
     pub fn is_dialable(&self, addr: &SocketAddr) -> bool {
-        let nowhere = addr.port() == 0 || addr.ip().is_unspecified() || addr.ip().is_multicast();
-        !nowhere && !self.own.contains(addr)
+        let invalid = addr.port() == 0 || addr.ip().is_unspecified() || addr.ip().is_multicast();
+        !invalid && !self.own.contains(addr)
     }
 
     pub fn knows(&self, addr: &SocketAddr) -> bool {
@@ -92,7 +93,7 @@ impl AddressBook {
 
     /// Whether the operator configured `addr` as a seed.
     pub fn is_named(&self, addr: &SocketAddr) -> bool {
-        self.known.get(addr).is_some_and(|contact| contact.named)
+        self.known.get(addr).is_some_and(|contact| contact.is_seed)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -101,19 +102,19 @@ impl AddressBook {
 
     /// Whether an address is being dialled or linked.
     pub fn is_in_use(&self, addr: &SocketAddr) -> bool {
-        self.known.get(addr).is_some_and(|contact| contact.usage != Usage::Idle)
+        self.known.get(addr).is_some_and(|contact| contact.state != DialState::Idle)
     }
 
     /// Adds a configured seed address, which is never evicted.
     pub fn name(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         self.learn(addr, now, rng);
-        self.change(&addr, |contact| contact.named = true);
+        self.change(&addr, |contact| contact.is_seed = true);
     }
 
     /// Removes the address of a peer that left the overlay. A seed is only marked as failed, because any peer can claim
     /// an address as its own.
     pub fn left(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
-        if self.known.get(&addr).is_some_and(|contact| contact.named) {
+        if self.known.get(&addr).is_some_and(|contact| contact.is_seed) {
             return self.lost(addr, now, rng);
         }
         self.forget(&addr);
@@ -121,7 +122,7 @@ impl AddressBook {
 
     /// Removes an address. Returns whether it was a configured seed.
     pub fn forget(&mut self, addr: &SocketAddr) -> bool {
-        self.take(addr).is_some_and(|contact| contact.named)
+        self.take(addr).is_some_and(|contact| contact.is_seed)
     }
 
     /// Marks `addr` as this node's own, so that it is not dialled again.
@@ -138,25 +139,28 @@ impl AddressBook {
         if !self.is_dialable(&addr) {
             return;
         }
-        let named = self.take(&addr).is_some_and(|former| former.named);
-        self.put(addr, Contact { usage: Usage::Linked, in_passive_view: true, named, failures: 0, not_before: now });
+        let is_seed = self.take(&addr).is_some_and(|previous| previous.is_seed);
+        self.put(
+            addr,
+            Contact { state: DialState::Linked, in_passive_view: true, is_seed, failures: 0, not_before: now },
+        );
     }
 
     /// Marks `addr` as being dialled.
     pub fn dialling(&mut self, addr: SocketAddr, purpose: Purpose) {
-        self.change(&addr, |contact| contact.usage = Usage::Dialling(purpose));
+        self.change(&addr, |contact| contact.state = DialState::Dialling(purpose));
     }
 
     /// Whether `addr` is known and neither connected nor being dialled.
     pub fn is_idle(&self, addr: &SocketAddr) -> bool {
-        self.known.get(addr).is_some_and(|contact| contact.usage == Usage::Idle)
+        self.known.get(addr).is_some_and(|contact| contact.state == DialState::Idle)
     }
 
     /// Returns the purpose of the pending dial to `addr`.
     pub fn purpose(&self, addr: &SocketAddr) -> Option<Purpose> {
-        match self.known.get(addr)?.usage {
-            Usage::Dialling(purpose) => Some(purpose),
-            Usage::Idle | Usage::Linked => None,
+        match self.known.get(addr)?.state {
+            DialState::Dialling(purpose) => Some(purpose),
+            DialState::Idle | DialState::Linked => None,
         }
     }
 
@@ -167,7 +171,7 @@ impl AddressBook {
 
     /// Returns `addr` to the passive view after a graceful close or a rejection by a full peer.
     pub fn released(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
-        self.ended(addr, now, true, rng);
+        self.back_off(addr, now, true, rng);
     }
 
     /// Moves `addr` to the reserve after a failed dial or a broken link.
@@ -175,54 +179,57 @@ impl AddressBook {
         if self.known.get(&addr).is_some_and(|contact| contact.in_passive_view) {
             self.last_loss = Some(now);
         }
-        self.ended(addr, now, false, rng);
+        self.back_off(addr, now, false, rng);
     }
 
-    fn ended(&mut self, addr: SocketAddr, now: Instant, in_passive_view: bool, rng: &mut Rng) {
+    fn back_off(&mut self, addr: SocketAddr, now: Instant, in_passive_view: bool, rng: &mut Rng) {
         let Some(contact) = self.take(&addr) else { return };
-        let (standing, limit) = if in_passive_view {
-            (Standing::Passive, self.views.passive)
+        let (pool, limit) = if in_passive_view {
+            (AddressPool::Passive, self.views.passive)
         } else {
-            (Standing::Reserve, self.views.reserve)
+            (AddressPool::Reserve, self.views.reserve)
         };
-        self.make_room(standing, limit, rng);
-        let pause = if in_passive_view { self.views.redial } else { self.views.redial_lost };
-        let delay = pause.delay(contact.failures, rng);
+        self.evict_if_full(pool, limit, rng);
+        let backoff = if in_passive_view { self.views.redial } else { self.views.redial_lost };
+        let delay = backoff.delay(contact.failures, rng);
         let failures = contact.failures.saturating_add(1);
-        self.put(addr, Contact { usage: Usage::Idle, in_passive_view, failures, not_before: now + delay, ..contact });
+        self.put(
+            addr,
+            Contact { state: DialState::Idle, in_passive_view, failures, not_before: now + delay, ..contact },
+        );
     }
 
     /// Picks a random idle address whose backoff has expired.
-    pub fn pick(&self, standing: Standing, now: Instant, rng: &mut Rng) -> Option<SocketAddr> {
+    pub fn pick(&self, pool: AddressPool, now: Instant, rng: &mut Rng) -> Option<SocketAddr> {
         let due: Vec<SocketAddr> =
-            self.idle(standing).filter(|(_, contact)| contact.not_before <= now).map(|(addr, _)| addr).collect();
+            self.idle(pool).filter(|(_, contact)| contact.not_before <= now).map(|(addr, _)| addr).collect();
         rng.pick(due)
     }
 
     /// Returns the earliest time at which an address in the pool may be dialled.
-    pub fn next_due(&self, standing: Standing) -> Option<Instant> {
-        self.idle(standing).map(|(_, contact)| contact.not_before).min()
+    pub fn next_due(&self, pool: AddressPool) -> Option<Instant> {
+        self.idle(pool).map(|(_, contact)| contact.not_before).min()
     }
 
     /// Picks a random reserve address, ignoring backoff.
     pub fn pick_reserve(&self, rng: &mut Rng) -> Option<SocketAddr> {
-        rng.pick(self.idle(Standing::Reserve).map(|(addr, _)| addr).collect::<Vec<_>>())
+        rng.pick(self.idle(AddressPool::Reserve).map(|(addr, _)| addr).collect::<Vec<_>>())
     }
 
     /// Returns the interval between partition probes: 1/32 of the time since the last failure, within the configured
     /// bounds.
     pub fn probe_pause(&self, now: Instant) -> Duration {
-        let Pause { shortest, longest } = self.views.probe_every;
+        let IntervalBounds { shortest, longest } = self.views.probe_every;
         self.last_loss.map_or(longest, |at| ((now - at) / 32).clamp(shortest, longest))
     }
 
     /// Returns up to `limit` random addresses from the passive view.
     pub fn sample(&self, limit: usize, rng: &mut Rng) -> Vec<SocketAddr> {
-        rng.sample(self.idle(Standing::Passive).map(|(addr, _)| addr).collect(), limit)
+        rng.sample(self.idle(AddressPool::Passive).map(|(addr, _)| addr).collect(), limit)
     }
 
     pub fn passive_view(&self) -> impl Iterator<Item = SocketAddr> {
-        self.idle(Standing::Passive).map(|(addr, _)| addr)
+        self.idle(AddressPool::Passive).map(|(addr, _)| addr)
     }
 
     /// Returns the size of the passive view.
@@ -235,10 +242,10 @@ impl AddressBook {
         self.known.keys().copied()
     }
 
-    fn idle(&self, standing: Standing) -> impl Iterator<Item = (SocketAddr, &Contact)> {
-        let in_passive_view = standing == Standing::Passive;
+    fn idle(&self, pool: AddressPool) -> impl Iterator<Item = (SocketAddr, &Contact)> {
+        let in_passive_view = pool == AddressPool::Passive;
         let idle = move |(_, contact): &(&SocketAddr, &Contact)| {
-            contact.usage == Usage::Idle && contact.in_passive_view == in_passive_view
+            contact.state == DialState::Idle && contact.in_passive_view == in_passive_view
         };
         self.known.iter().filter(idle).map(|(addr, contact)| (*addr, contact))
     }
@@ -271,24 +278,24 @@ impl AddressBook {
 
     /// Evicts one address if the pool is full. The passive view moves a random address to the reserve; the reserve
     /// drops the non-seed address with the most failures.
-    fn make_room(&mut self, standing: Standing, limit: usize, rng: &mut Rng) {
-        match standing {
-            Standing::Passive if self.counts.passive >= limit => {
-                self.make_room(Standing::Reserve, self.views.reserve, rng);
-                let place = rng.pick(0..self.counts.passive).unwrap_or(0);
-                let gone = self.idle(standing).nth(place).map(|(addr, _)| addr);
-                if let Some(addr) = gone {
+    fn evict_if_full(&mut self, pool: AddressPool, limit: usize, rng: &mut Rng) {
+        match pool {
+            AddressPool::Passive if self.counts.passive >= limit => {
+                self.evict_if_full(AddressPool::Reserve, self.views.reserve, rng);
+                let index = rng.pick(0..self.counts.passive).unwrap_or(0);
+                let evicted = self.idle(pool).nth(index).map(|(addr, _)| addr);
+                if let Some(addr) = evicted {
                     self.change(&addr, |contact| contact.in_passive_view = false);
                 }
             }
-            Standing::Reserve if self.counts.reserve >= limit => {
-                let unnamed = self.idle(standing).filter(|(_, contact)| !contact.named);
-                let gone = unnamed.max_by_key(|(_, contact)| contact.failures).map(|(addr, _)| addr);
-                if let Some(addr) = gone {
+            AddressPool::Reserve if self.counts.reserve >= limit => {
+                let non_seeds = self.idle(pool).filter(|(_, contact)| !contact.is_seed);
+                let evicted = non_seeds.max_by_key(|(_, contact)| contact.failures).map(|(addr, _)| addr);
+                if let Some(addr) = evicted {
                     self.take(&addr);
                 }
             }
-            Standing::Passive | Standing::Reserve => {}
+            AddressPool::Passive | AddressPool::Reserve => {}
         }
     }
 }
@@ -296,11 +303,15 @@ impl AddressBook {
 impl Counts {
     /// Returns the counter that includes `contact`, if any.
     fn of(&mut self, contact: Contact) -> Option<&mut usize> {
-        match (contact.usage, contact.in_passive_view) {
-            (Usage::Idle, true) => Some(&mut self.passive),
-            (Usage::Idle, false) => Some(&mut self.reserve),
-            (Usage::Dialling(Purpose::Join | Purpose::Neighbour), _) => Some(&mut self.seeking),
-            (Usage::Dialling(Purpose::Answer | Purpose::Submit | Purpose::Probe) | Usage::Linked, _) => None,
+        match (contact.state, contact.in_passive_view) {
+            (DialState::Idle, true) => Some(&mut self.passive),
+            (DialState::Idle, false) => Some(&mut self.reserve),
+            (DialState::Dialling(Purpose::Join | Purpose::Neighbour), _) => Some(&mut self.seeking),
+            (DialState::Dialling(Purpose::Answer | Purpose::Submit | Purpose::Probe) | DialState::Linked, _) => None,
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::AddressPool as Standing;

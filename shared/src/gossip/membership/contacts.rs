@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use crate::gossip::census::Census;
-use crate::gossip::config::{Pause, Views};
+use crate::gossip::config::{IntervalBounds, Views};
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::io::{HostName, LinkId, NodeEvent, Output};
 use crate::gossip::links::Role;
-use crate::gossip::membership::address_book::{AddressBook, Standing};
-use crate::gossip::membership::names::Names;
-use crate::gossip::originals::Originals;
+use crate::gossip::membership::address_book::{AddressBook, AddressPool};
+use crate::gossip::membership::names::SeedHosts;
+use crate::gossip::originals::LegacyPeers;
 use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
 use crate::time::Instant;
@@ -23,14 +23,14 @@ const MAX_ALIASES: usize = 8;
 pub struct Contacts {
     config: Views,
     book: AddressBook,
-    names: Names,
+    names: SeedHosts,
     /// Consecutive failed attempts to find a neighbour.
     failed: u32,
 }
 
 /// How a link ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum CloseKind {
     /// Closed gracefully, for example because an active view was full or the link was a duplicate.
     Peacefully,
     /// The remote peer failed or violated the protocol.
@@ -41,11 +41,11 @@ pub enum Ended {
 
 impl Contacts {
     pub fn new(config: Views, rt: &mut Runtime) -> Self {
-        let (now, Pause { shortest, longest }) = (rt.now, config.probe_every);
+        let (now, IntervalBounds { shortest, longest }) = (rt.now, config.probe_every);
         rt.deadlines.set(Deadline::Seek, now);
         rt.deadlines.set(Deadline::Probe, now + rt.rng.duration(shortest, longest));
         let book = AddressBook::new(rt.me.listen, config.clone());
-        Self { config, book, names: Names::default(), failed: 0 }
+        Self { config, book, names: SeedHosts::default(), failed: 0 }
     }
 
     pub fn book(&self) -> &AddressBook {
@@ -58,9 +58,9 @@ impl Contacts {
     }
 
     /// Adds addresses to the passive view, skipping those of legacy peers.
-    pub fn learn(&mut self, addrs: Vec<SocketAddr>, originals: &Originals, rt: &mut Runtime) {
+    pub fn learn(&mut self, addrs: Vec<SocketAddr>, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         for addr in addrs {
-            if !originals.knows(&addr) && self.book.learn(addr, rt.now, &mut rt.rng) {
+            if !legacy_peers.knows(&addr) && self.book.learn(addr, rt.now, &mut rt.rng) {
                 rt.event(NodeEvent::Learned { addr });
                 if rt.links.active() < self.config.active {
                     self.seek_soon(rt);
@@ -105,38 +105,37 @@ impl Contacts {
     }
 
     /// Learns `addr` and probes it, unless it is already connected or being dialled.
-    pub fn look_up(&mut self, addr: SocketAddr, originals: &Originals, rt: &mut Runtime) {
+    pub fn look_up(&mut self, addr: SocketAddr, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         self.book.learn(addr, rt.now, &mut rt.rng);
         if self.book.is_idle(&addr) {
-            self.dial(addr, Purpose::Probe, originals, rt);
+            self.dial(addr, Purpose::Probe, legacy_peers, rt);
         }
     }
 
     /// Dials peers until neighbours and pending dials reach the target size of the active view.
-    pub fn seek(&mut self, originals: &Originals, rt: &mut Runtime) {
+    pub fn seek(&mut self, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         let now = rt.now;
         // An isolated node rejoins through one contact at a time.
         let (purpose, wanted) =
             if rt.links.active() == 0 { (Purpose::Join, 1) } else { (Purpose::Neighbour, self.config.active) };
-        let mut under_way = self.under_way(rt);
-        while under_way < wanted && !rt.leaving {
-            if let Some(addr) = self.book.pick(Standing::Passive, now, &mut rt.rng) {
-                self.dial(addr, purpose, originals, rt);
-            } else if let Some(name) = self.names.pick(now, |addr| self.is_talked_to(addr, originals)) {
+        let mut active_or_pending = self.under_way(rt);
+        while active_or_pending < wanted && !rt.leaving {
+            if let Some(addr) = self.book.pick(AddressPool::Passive, now, &mut rt.rng) {
+                self.dial(addr, purpose, legacy_peers, rt);
+            } else if let Some(name) = self.names.pick(now, |addr| self.is_in_use(addr, legacy_peers)) {
                 self.dial_name(name, purpose, rt);
-            } else if let Some(addr) = self.book.pick(Standing::Reserve, now, &mut rt.rng) {
-                self.dial(addr, purpose, originals, rt);
+            } else if let Some(addr) = self.book.pick(AddressPool::Reserve, now, &mut rt.rng) {
+                self.dial(addr, purpose, legacy_peers, rt);
             } else {
                 break;
             }
-            under_way += 1;
+            active_or_pending += 1;
         }
-        let due =
-            [Standing::Passive, Standing::Reserve].into_iter().filter_map(|standing| self.book.next_due(standing));
-        let due = due.chain(self.names.next_due(|addr| self.is_talked_to(addr, originals)));
-        let pause = self.config.seek.delay(self.failed, &mut rt.rng);
+        let due = [AddressPool::Passive, AddressPool::Reserve].into_iter().filter_map(|pool| self.book.next_due(pool));
+        let due = due.chain(self.names.next_due(|addr| self.is_in_use(addr, legacy_peers)));
+        let delay = self.config.seek.delay(self.failed, &mut rt.rng);
         let again_at = match due.min() {
-            Some(due) if rt.links.active() < self.config.active => due.max(now + pause),
+            Some(due) if rt.links.active() < self.config.active => due.max(now + delay),
             _ => now + self.config.seek.longest,
         };
         rt.deadlines.set(Deadline::Seek, again_at);
@@ -144,27 +143,27 @@ impl Contacts {
 
     /// Returns the number of neighbours plus pending neighbour requests.
     pub fn under_way(&self, rt: &Runtime) -> usize {
-        rt.links.active() + self.sought_now(rt)
+        rt.links.active() + self.pending_requests(rt)
     }
 
     /// Counts the pending dials and handshakes that could add a neighbour.
-    fn sought_now(&self, rt: &Runtime) -> usize {
+    fn pending_requests(&self, rt: &Runtime) -> usize {
         let asked = rt.links.iter().filter(|(_, link)| matches!(link.role, Role::Stranger | Role::Asked { .. }));
         let awaited = asked.filter(|(_, link)| link.purpose().is_some_and(|purpose| purpose != Purpose::Probe)).count();
         awaited.max(self.book.seeking()) + self.names.seeking()
     }
 
     fn seek_soon(&self, rt: &mut Runtime) {
-        let pause = self.config.seek.delay(self.failed, &mut rt.rng);
-        rt.deadlines.hasten(Deadline::Seek, rt.now + pause);
+        let delay = self.config.seek.delay(self.failed, &mut rt.rng);
+        rt.deadlines.hasten(Deadline::Seek, rt.now + delay);
     }
 
     /// Schedules a prompt join attempt if the node is isolated. Called when a legacy peer, possibly its only source of
     /// addresses, supplies new ones.
     pub fn seek_alone(&self, rt: &mut Runtime) {
         if rt.links.active() == 0 {
-            let pause = self.config.redial.delay(0, &mut rt.rng);
-            rt.deadlines.hasten(Deadline::Seek, rt.now + pause);
+            let delay = self.config.redial.delay(0, &mut rt.rng);
+            rt.deadlines.hasten(Deadline::Seek, rt.now + delay);
         }
     }
 
@@ -177,8 +176,8 @@ impl Contacts {
     /// Backs off after a failed attempt to find a neighbour.
     pub fn seek_later(&mut self, rt: &mut Runtime) {
         self.failed = self.failed.saturating_add(1);
-        let pause = self.config.seek.delay(self.failed, &mut rt.rng) / 4;
-        rt.deadlines.set(Deadline::Seek, rt.now + pause);
+        let delay = self.config.seek.delay(self.failed, &mut rt.rng) / 4;
+        rt.deadlines.set(Deadline::Seek, rt.now + delay);
     }
 
     /// Tries the next candidate immediately after a dial reached a legacy peer.
@@ -193,9 +192,9 @@ impl Contacts {
         rt.deadlines.set(Deadline::Seek, rt.now.max(joined + self.config.join_patience));
     }
 
-    /// Dials `addr`, unless it belongs to a legacy peer: [`Originals`] dials those.
-    pub fn dial(&mut self, addr: SocketAddr, purpose: Purpose, originals: &Originals, rt: &mut Runtime) {
-        if originals.knows(&addr) {
+    /// Dials `addr`, unless it belongs to a legacy peer: [`LegacyPeers`] dials those.
+    pub fn dial(&mut self, addr: SocketAddr, purpose: Purpose, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
+        if legacy_peers.knows(&addr) {
             return;
         }
         self.book.dialling(addr, purpose);
@@ -225,9 +224,15 @@ impl Contacts {
 
     /// Handles a connection made through a seed host name. Returns whether to keep it: false if the resolved address is
     /// already in use or is this node's own.
-    pub fn name_reached(&mut self, name: &HostName, addr: SocketAddr, originals: &Originals, rt: &mut Runtime) -> bool {
+    pub fn name_reached(
+        &mut self,
+        name: &HostName,
+        addr: SocketAddr,
+        legacy_peers: &LegacyPeers,
+        rt: &mut Runtime,
+    ) -> bool {
         let purpose = self.names.reached(name, addr).unwrap_or(Purpose::Neighbour);
-        let is_wanted = !self.is_talked_to(&addr, originals) && self.book.is_dialable(&addr);
+        let is_wanted = !self.is_in_use(&addr, legacy_peers) && self.book.is_dialable(&addr);
         if is_wanted {
             self.book.learn(addr, rt.now, &mut rt.rng);
             self.book.dialling(addr, purpose);
@@ -243,8 +248,8 @@ impl Contacts {
     }
 
     /// Whether `addr` is connected, is being dialled or belongs to a legacy peer.
-    fn is_talked_to(&self, addr: &SocketAddr, originals: &Originals) -> bool {
-        self.book.is_in_use(addr) || originals.knows(addr)
+    fn is_in_use(&self, addr: &SocketAddr, legacy_peers: &LegacyPeers) -> bool {
+        self.book.is_in_use(addr) || legacy_peers.knows(addr)
     }
 
     /// Emits [`NodeEvent::Unreached`] for a failed or rejected dial, if the target is a seed or this node is isolated.
@@ -294,61 +299,65 @@ impl Contacts {
     }
 
     /// Updates the address book after the link to `addr` closes.
-    pub fn unlinked(&mut self, addr: SocketAddr, ended: Ended, rt: &mut Runtime) {
+    pub fn unlinked(&mut self, addr: SocketAddr, ended: CloseKind, rt: &mut Runtime) {
         match ended {
-            Ended::Peacefully => self.book.released(addr, rt.now, &mut rt.rng),
-            Ended::Broken => self.book.lost(addr, rt.now, &mut rt.rng),
-            Ended::Left => self.book.left(addr, rt.now, &mut rt.rng),
+            CloseKind::Peacefully => self.book.released(addr, rt.now, &mut rt.rng),
+            CloseKind::Broken => self.book.lost(addr, rt.now, &mut rt.rng),
+            CloseKind::Left => self.book.left(addr, rt.now, &mut rt.rng),
         }
     }
 
     /// Dials one peer outside the active view to heal a possible partition. Prefers the reserve, then seed host names,
     /// then the passive view.
-    pub fn probe(&mut self, census: &Census, originals: &Originals, rt: &mut Runtime) {
-        let (now, pause) = (rt.now, self.book.probe_pause(rt.now));
-        rt.deadlines.set(Deadline::Probe, now + rt.rng.duration(pause / 2, pause));
+    pub fn probe(&mut self, census: &Census, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
+        let (now, delay) = (rt.now, self.book.probe_pause(rt.now));
+        rt.deadlines.set(Deadline::Probe, now + rt.rng.duration(delay / 2, delay));
         if rt.leaving {
             return;
         }
         if rt.links.active() == 0 {
             // An isolated node keeps trying to join, ignoring backoff.
-            let idle = self.sought_now(rt) == 0;
-            if let Some(addr) = self.anybody(census, rt).filter(|_| idle) {
-                self.dial(addr, Purpose::Join, originals, rt);
+            let idle = self.pending_requests(rt) == 0;
+            if let Some(addr) = self.pick_join_candidate(census, rt).filter(|_| idle) {
+                self.dial(addr, Purpose::Join, legacy_peers, rt);
             }
             return;
         }
-        if let Some(addr) = self.book.pick(Standing::Reserve, now, &mut rt.rng) {
-            self.dial(addr, Purpose::Probe, originals, rt);
-        } else if let Some(name) = self.names.pick(now, |addr| self.is_talked_to(addr, originals)) {
+        if let Some(addr) = self.book.pick(AddressPool::Reserve, now, &mut rt.rng) {
+            self.dial(addr, Purpose::Probe, legacy_peers, rt);
+        } else if let Some(name) = self.names.pick(now, |addr| self.is_in_use(addr, legacy_peers)) {
             self.dial_name(name, Purpose::Probe, rt);
-        } else if let Some(addr) = self.book.pick(Standing::Passive, now, &mut rt.rng) {
-            self.dial(addr, Purpose::Probe, originals, rt);
+        } else if let Some(addr) = self.book.pick(AddressPool::Passive, now, &mut rt.rng) {
+            self.dial(addr, Purpose::Probe, legacy_peers, rt);
         }
     }
 
     /// Picks a random address from the reserve or the census for an isolated node to join through.
-    fn anybody(&mut self, census: &Census, rt: &mut Runtime) -> Option<SocketAddr> {
-        let beyond = self.book.pick_reserve(&mut rt.rng);
-        if beyond.is_some() && rt.rng.chance(1, 2) {
-            return beyond;
+    fn pick_join_candidate(&mut self, census: &Census, rt: &mut Runtime) -> Option<SocketAddr> {
+        let from_reserve = self.book.pick_reserve(&mut rt.rng);
+        if from_reserve.is_some() && rt.rng.chance(1, 2) {
+            return from_reserve;
         }
         let records = census.records().iter().map(|known| &known.record);
-        let counted = records.filter(|record| !record.left).map(|record| record.addr);
-        let counted = rt.rng.pick(counted.collect::<Vec<_>>());
-        if let Some(addr) = counted {
+        let from_census = records.filter(|record| !record.left).map(|record| record.addr);
+        let from_census = rt.rng.pick(from_census.collect::<Vec<_>>());
+        if let Some(addr) = from_census {
             self.book.learn(addr, rt.now, &mut rt.rng);
         }
-        counted.filter(|addr| self.book.is_idle(addr)).or(beyond)
+        from_census.filter(|addr| self.book.is_idle(addr)).or(from_reserve)
     }
 
     /// Brings the next partition probe forward after a peer failure.
     pub fn hasten_probe(&self, rt: &mut Runtime) {
-        let pause = self.book.probe_pause(rt.now);
-        let pause = rt.rng.duration(pause / 2, pause);
-        rt.deadlines.hasten(Deadline::Probe, rt.now + pause);
+        let delay = self.book.probe_pause(rt.now);
+        let delay = rt.rng.duration(delay / 2, delay);
+        rt.deadlines.hasten(Deadline::Probe, rt.now + delay);
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::CloseKind as Ended;
 
 #[cfg(test)]
 mod tests {
@@ -358,8 +367,8 @@ mod tests {
         SocketAddr::from(([10, 0, 0, host], 1))
     }
 
-    fn originals() -> Originals {
-        Originals::new(Views::default().redial_lost)
+    fn legacy_peers() -> LegacyPeers {
+        LegacyPeers::new(Views::default().redial_lost)
     }
 
     fn contacts(hosts: &[u8], rt: &mut Runtime) -> Contacts {
@@ -376,14 +385,14 @@ mod tests {
     fn seek_dials_one_contact_if_isolated_else_fills_view() {
         let mut rt = Runtime::with_neighbours(0);
         let mut alone = contacts(&[50, 51, 52], &mut rt);
-        alone.seek(&originals(), &mut rt);
+        alone.seek(&legacy_peers(), &mut rt);
         assert_eq!(dials(&mut rt), 1);
-        alone.seek(&originals(), &mut rt);
+        alone.seek(&legacy_peers(), &mut rt);
         assert_eq!(dials(&mut rt), 0, "a join is already pending");
 
         let mut rt = Runtime::with_neighbours(3);
         let mut some = contacts(&[50, 51, 52], &mut rt);
-        some.seek(&originals(), &mut rt);
+        some.seek(&legacy_peers(), &mut rt);
         assert_eq!(dials(&mut rt), Views::default().active - 3);
     }
 
@@ -391,13 +400,13 @@ mod tests {
     fn failed_dial_triggers_seek_unless_probing() {
         let mut rt = Runtime::with_neighbours(0);
         let mut contacts = contacts(&[50, 51], &mut rt);
-        contacts.seek(&originals(), &mut rt);
+        contacts.seek(&legacy_peers(), &mut rt);
         let Some(Output::Dial { addr }) = rt.poll_output() else { panic!("expected a dial") };
         contacts.dial_failed(addr, &mut rt);
         assert!(rt.deadlines.is_due(Deadline::Seek, rt.now));
-        contacts.seek(&originals(), &mut rt);
+        contacts.seek(&legacy_peers(), &mut rt);
         assert_eq!(dials(&mut rt), 1);
-        contacts.look_up(self::addr(60), &originals(), &mut rt);
+        contacts.look_up(self::addr(60), &legacy_peers(), &mut rt);
         contacts.dial_failed(self::addr(60), &mut rt);
         assert!(!rt.deadlines.is_due(Deadline::Seek, rt.now));
     }
@@ -409,17 +418,17 @@ mod tests {
         contacts.linked(addr(1), None, &mut rt);
         let name = HostName("seed:1".into());
         contacts.host_named(name.clone(), &mut rt);
-        contacts.seek(&originals(), &mut rt);
+        contacts.seek(&legacy_peers(), &mut rt);
         assert!(rt.outputs().contains(&Output::DialName { name: name.clone() }));
-        assert!(!contacts.name_reached(&name, addr(1), &originals(), &mut rt));
-        assert!(contacts.name_reached(&name, addr(2), &originals(), &mut rt));
+        assert!(!contacts.name_reached(&name, addr(1), &legacy_peers(), &mut rt));
+        assert!(contacts.name_reached(&name, addr(2), &legacy_peers(), &mut rt));
         assert_eq!(contacts.purpose(&addr(2)), Purpose::Neighbour);
     }
 
     #[test]
     fn passive_view_excludes_legacy_peers() {
         let mut rt = Runtime::with_neighbours(0);
-        let (mut contacts, mut originals) = (contacts(&[], &mut rt), originals());
+        let (mut contacts, mut originals) = (contacts(&[], &mut rt), legacy_peers());
         originals.learn(addr(50), false, rt.now);
         contacts.learn(vec![addr(50), addr(51)], &originals, &mut rt);
         assert!(!contacts.book().knows(&addr(50)) && contacts.book().knows(&addr(51)));

@@ -12,12 +12,12 @@ use crate::wire::peer::Purpose;
 
 /// Seed host names with their dial state and backoff.
 #[derive(Debug, Default)]
-pub struct Names {
-    known: BTreeMap<HostName, Name>,
+pub struct SeedHosts {
+    known: BTreeMap<HostName, SeedHost>,
 }
 
 #[derive(Debug, Default)]
-struct Name {
+struct SeedHost {
     /// Purpose of the pending dial, if any.
     dialling: Option<Purpose>,
     /// The address last reached through this name.
@@ -27,7 +27,7 @@ struct Name {
     not_before: Instant,
 }
 
-impl Names {
+impl SeedHosts {
     pub fn add(&mut self, name: HostName) {
         self.known.entry(name).or_default();
     }
@@ -47,16 +47,16 @@ impl Names {
         self.idle(in_use).map(|(_, name)| name.not_before).min()
     }
 
-    fn idle(&self, in_use: impl Fn(&SocketAddr) -> bool) -> impl Iterator<Item = (&HostName, &Name)> {
-        let idle = move |name: &Name| name.dialling.is_none() && !name.addr.is_some_and(|addr| in_use(&addr));
+    fn idle(&self, in_use: impl Fn(&SocketAddr) -> bool) -> impl Iterator<Item = (&HostName, &SeedHost)> {
+        let idle = move |name: &SeedHost| name.dialling.is_none() && !name.addr.is_some_and(|addr| in_use(&addr));
         self.known.iter().filter(move |(_, name)| idle(name))
     }
 
     /// Marks `name` as being dialled and advances its backoff.
-    pub fn dialling(&mut self, name: &HostName, purpose: Purpose, now: Instant, (pause, rng): (Backoff, &mut Rng)) {
+    pub fn dialling(&mut self, name: &HostName, purpose: Purpose, now: Instant, (backoff, rng): (Backoff, &mut Rng)) {
         if let Some(name) = self.known.get_mut(name) {
             name.dialling = Some(purpose);
-            name.not_before = now + pause.delay(name.failures, rng);
+            name.not_before = now + backoff.delay(name.failures, rng);
             name.failures = name.failures.saturating_add(1);
         }
     }
@@ -92,3 +92,7 @@ impl Names {
         self.known.values().filter(|name| name.dialling.is_some_and(|purpose| purpose != Purpose::Probe)).count()
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::SeedHosts as Names;

@@ -7,7 +7,7 @@ use crate::gossip::anti_entropy::Sets;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::io::{LinkId, NodeEvent, Output};
 use crate::gossip::links::Role;
-use crate::gossip::membership::contacts::Ended;
+use crate::gossip::membership::contacts::CloseKind;
 use crate::gossip::node::Node;
 use crate::gossip::reason::Reason;
 use crate::gossip::stats::count;
@@ -15,22 +15,22 @@ use crate::wire::peer::{MAX_REASON_BYTES, PeerMessage};
 
 /// How often a node on standby checks whether the older peer with its ID is alive. The check is cheap, and failover is
 /// faster than an operator would notice the outage.
-const STAYS_OUT_FOR: Duration = Duration::from_mins(1);
+const STANDBY_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a node on standby waits for the older peer to respond. Equal to the handshake timeout.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
-/// Silence after which a younger peer with this node's ID is presumed gone. That peer probes every [`STAYS_OUT_FOR`],
+const STANDBY_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Silence after which a younger peer with this node's ID is presumed gone. That peer probes every [`STANDBY_INTERVAL`],
 /// and one probe may be lost.
-pub(super) const TWIN_GONE_AFTER: Duration = Duration::from_mins(3);
+pub(super) const DUPLICATE_EXPIRY: Duration = Duration::from_mins(3);
 
 impl Node {
     /// Sends `Goodbye` with a sample of the passive view and closes the link.
-    pub(super) fn goodbye(&mut self, id: LinkId, reason: Reason, ended: Ended) {
+    pub(super) fn disconnect(&mut self, id: LinkId, reason: Reason, ended: CloseKind) {
         let others = self.membership.others_for_stranger(&mut self.rt);
-        self.goodbye_with(id, reason, ended, others);
+        self.disconnect_with(id, reason, ended, others);
     }
 
     /// Sends `Goodbye` with `others` as alternative contacts and closes the link.
-    pub(super) fn goodbye_with(&mut self, id: LinkId, reason: Reason, ended: Ended, others: Vec<SocketAddr>) {
+    pub(super) fn disconnect_with(&mut self, id: LinkId, reason: Reason, ended: CloseKind, others: Vec<SocketAddr>) {
         if let Some(Role::Expected { .. } | Role::Original { .. }) = self.rt.links.get(id).map(|link| link.role) {
             return self.close(id, reason);
         }
@@ -45,41 +45,41 @@ impl Node {
     /// Closes a link without sending `Goodbye`, which legacy peers cannot parse.
     pub(super) fn close(&mut self, id: LinkId, reason: Reason) {
         self.rt.push(Output::Close { link: id });
-        self.drop_link(id, reason, Ended::Broken);
+        self.drop_link(id, reason, CloseKind::Broken);
     }
 
     /// Reports a protocol violation and closes the link.
     pub(super) fn refuse(&mut self, id: LinkId, reason: Reason) {
-        self.misbehaved_on(id, &reason);
-        self.goodbye_with(id, reason, Ended::Broken, Vec::new());
+        self.report_link_violation(id, &reason);
+        self.disconnect_with(id, reason, CloseKind::Broken, Vec::new());
     }
 
     /// Reports malformed input on a link that the driver has already closed.
-    pub(super) fn unreadable(&mut self, id: LinkId, reason: Reason) {
-        self.misbehaved_on(id, &reason);
-        self.drop_link(id, reason, Ended::Broken);
+    pub(super) fn on_malformed_input(&mut self, id: LinkId, reason: Reason) {
+        self.report_link_violation(id, &reason);
+        self.drop_link(id, reason, CloseKind::Broken);
     }
 
-    fn misbehaved_on(&mut self, id: LinkId, reason: &Reason) {
+    fn report_link_violation(&mut self, id: LinkId, reason: &Reason) {
         if let Some(remote) = self.rt.links.get(id).map(|link| link.remote) {
-            self.misbehaved(remote, reason.clone());
+            self.report_violation(remote, reason.clone());
         }
     }
 
     /// Counts and reports a protocol violation.
-    pub(super) fn misbehaved(&mut self, remote: SocketAddr, reason: Reason) {
+    pub(super) fn report_violation(&mut self, remote: SocketAddr, reason: Reason) {
         count(&mut self.stats.offences, reason.name());
         let offences = self.stats.offences.values().sum();
         self.rt.event(NodeEvent::Misbehaved { remote, reason, offences });
     }
 
     /// Removes a closed link from every component.
-    pub(super) fn drop_link(&mut self, id: LinkId, reason: Reason, ended: Ended) {
+    pub(super) fn drop_link(&mut self, id: LinkId, reason: Reason, ended: CloseKind) {
         let Some(link) = self.rt.links.close(id) else { return };
         count(&mut self.stats.closed, reason.name());
         self.updates.gone(id);
         if let Role::Expected { .. } | Role::Original { .. } = link.role {
-            return self.original_gone(id, link.role);
+            return self.on_legacy_link_closed(id, link.role);
         }
         self.membership.closed(&link, reason, ended, &mut self.rt);
         if let Role::Neighbour { .. } = link.role {
@@ -87,7 +87,7 @@ impl Node {
         } else if link.dialled.is_some() {
             self.membership.contacts.seek_later(&mut self.rt);
         }
-        if ended == Ended::Broken {
+        if ended == CloseKind::Broken {
             self.membership.contacts.hasten_probe(&mut self.rt);
         }
     }
@@ -98,23 +98,23 @@ impl Node {
         // The neighbour may have been the heartbeat partner.
         rt.deadlines.set(Deadline::Links, rt.now);
         let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
-        for mended in self.tree.unlinked(id, rt.now) {
-            self.anti_entropy.compare_with(mended, sets.catalogue, rt);
+        for grafted in self.tree.unlinked(id, rt.now) {
+            self.anti_entropy.compare_with(grafted, sets.catalogue, rt);
         }
         self.anti_entropy.gone(id, sets, rt);
     }
 
     /// Handles a closed legacy link. A presumed legacy peer that never sent a line moves back to the address book.
-    fn original_gone(&mut self, id: LinkId, role: Role) {
+    fn on_legacy_link_closed(&mut self, id: LinkId, role: Role) {
         match role {
             Role::Original { dialled: Some(addr) } => {
-                self.originals.lost(addr, Some(id), self.rt.now, &mut self.rt.rng);
+                self.legacy_peers.lost(addr, Some(id), self.rt.now, &mut self.rt.rng);
             }
-            Role::Expected { addr } if self.originals.knows(&addr) => {
-                if self.originals.forget(&addr) {
+            Role::Expected { addr } if self.legacy_peers.knows(&addr) => {
+                if self.legacy_peers.forget(&addr) {
                     self.membership.contacts.named(addr, &mut self.rt);
                 } else {
-                    self.membership.contacts.learn(vec![addr], &self.originals, &mut self.rt);
+                    self.membership.contacts.learn(vec![addr], &self.legacy_peers, &mut self.rt);
                 }
             }
             Role::Expected { .. }
@@ -130,39 +130,39 @@ impl Node {
     pub(super) fn leave(&mut self) {
         self.rt.leaving = true;
         self.rt.deadlines.stop(Deadline::Return);
-        self.tell_that_i_leave();
+        self.publish_departure();
         self.flush_tree();
         self.close_all(&Reason::Leaving);
     }
 
-    /// Goes on standby because the peer at `older` has the same ID. No departure is broadcast, since the ID stays in
+    /// Goes on standby because the peer at `older_duplicate` has the same ID. No departure is broadcast, since the ID stays in
     /// use. Standby is temporary: the `Hello` could be forged, and the older peer may stop.
-    pub(super) fn stay_out(&mut self, older: SocketAddr) {
+    pub(super) fn enter_standby(&mut self, older: SocketAddr) {
         self.rt.leaving = true;
-        self.older = Some(older);
-        self.rt.deadlines.set(Deadline::Return, self.rt.now + STAYS_OUT_FOR);
+        self.older_duplicate = Some(older);
+        self.rt.deadlines.set(Deadline::Return, self.rt.now + STANDBY_INTERVAL);
         self.rt.deadlines.stop(Deadline::Twin);
         self.close_all(&Reason::StaysOut);
     }
 
     /// Probes the older peer with this node's ID, and rejoins the overlay unless it responds in time.
-    pub(super) fn come_back(&mut self) {
+    pub(super) fn try_rejoin(&mut self) {
         let rt = &mut self.rt;
         rt.leaving = false;
         rt.deadlines.stop(Deadline::Return);
-        let answered_by = rt.now + ANSWERS_WITHIN;
-        rt.deadlines.set(Deadline::Seek, answered_by);
-        rt.deadlines.set(Deadline::Probe, answered_by);
-        rt.deadlines.set(Deadline::Twin, answered_by);
+        let deadline = rt.now + STANDBY_PROBE_TIMEOUT;
+        rt.deadlines.set(Deadline::Seek, deadline);
+        rt.deadlines.set(Deadline::Probe, deadline);
+        rt.deadlines.set(Deadline::Twin, deadline);
         let contacts = &mut self.membership.contacts;
-        if let Some(older) = self.older.filter(|older| contacts.book().is_dialable(older)) {
-            contacts.look_up(older, &self.originals, rt);
+        if let Some(older) = self.older_duplicate.filter(|older| contacts.book().is_dialable(older)) {
+            contacts.look_up(older, &self.legacy_peers, rt);
         }
     }
 
     /// Clears the duplicate identity state once the other peer is presumed gone.
-    pub(super) fn no_twin(&mut self) {
-        self.older = None;
+    pub(super) fn clear_duplicate_identity(&mut self) {
+        self.older_duplicate = None;
         self.rt.deadlines.stop(Deadline::Twin);
         self.rt.event(NodeEvent::NoTwin);
     }
@@ -170,7 +170,7 @@ impl Node {
     fn close_all(&mut self, reason: &Reason) {
         let all: Vec<LinkId> = self.rt.links.iter().map(|(id, _)| id).collect();
         for id in all {
-            self.goodbye(id, reason.clone(), Ended::Left);
+            self.disconnect(id, reason.clone(), CloseKind::Left);
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::gossip::io::{LinkId, NodeEvent, Output};
 use crate::gossip::links::{Admission, Dialled, Role};
 use crate::gossip::node::Node;
 use crate::gossip::reason::Reason;
-use crate::gossip::whereabouts::meant;
+use crate::gossip::whereabouts::resolve_advertised;
 use crate::ids::{FileId, PeerId, Version};
 use crate::stamp::Stamp;
 use crate::wire::lines::{Line, LineMessage};
@@ -15,26 +15,26 @@ use crate::wire::update::FileUpdate;
 
 /// Timestamp given to legacy updates. It is fixed so that all peers derive the same update from a line, and zero so
 /// that a native update of the same version wins.
-const STAMP: Stamp = Stamp(0);
-const ORIGIN: PeerId = PeerId([0; 32]);
+const LEGACY_STAMP: Stamp = Stamp(0);
+const LEGACY_ORIGIN: PeerId = PeerId([0; 32]);
 
 /// Maximum peer addresses accepted from one line. Equal to the size of the address book's reserve.
 const MAX_PEERS: usize = 256;
 
 impl Node {
     /// Handles a batch of JSON lines received on a link.
-    pub(super) fn lines(&mut self, id: LinkId, lines: Vec<Line>) {
+    pub(super) fn on_lines(&mut self, id: LinkId, lines: Vec<Line>) {
         let Some((role, dialled, remote)) = self.rt.links.get(id).map(|link| (link.role, link.dialled, link.remote))
         else {
             return;
         };
         let mut found = None;
         match role {
-            Role::Stranger | Role::Expected { .. } | Role::Original { .. } if !self.takes_originals => {
+            Role::Stranger | Role::Expected { .. } | Role::Original { .. } if !self.accepts_legacy_peers => {
                 return self.refuse(id, Reason::LinesTurnedOff);
             }
             Role::Stranger => match dialled {
-                Some(Dialled { addr, .. }) => return self.is_an_original_after_all(id, addr),
+                Some(Dialled { addr, .. }) => return self.redial_as_legacy(id, addr),
                 None => self.rt.links.identify(id, Role::Original { dialled: None }),
             },
             Role::Expected { addr } => {
@@ -48,86 +48,86 @@ impl Node {
             match self.rt.links.heard(id, self.rt.now) {
                 Admission::Closed => return,
                 Admission::TooMany => return self.refuse(id, Reason::TooManyLines),
-                Admission::Admitted => self.line(remote, found.is_some() || is_dialled(role), line),
+                Admission::Admitted => self.on_line(remote, found.is_some() || is_dialled(role), line),
             }
         }
         if let Some(addr) = found {
-            self.originals.linked(addr, id, self.rt.now);
+            self.legacy_peers.linked(addr, id, self.rt.now);
             let own = self.handshake.own_addr_for(remote, &self.rt);
-            self.originals.introduce_myself(id, own, &mut self.rt);
+            self.legacy_peers.introduce_myself(id, own, &mut self.rt);
         }
     }
 
     /// Handles JSON lines from a connection that is not registered as a link.
-    pub(super) fn brought(&mut self, remote: SocketAddr, lines: Vec<Line>) {
-        if !self.takes_originals {
-            return self.misbehaved(remote, Reason::LinesTurnedOff);
+    pub(super) fn on_unlinked_lines(&mut self, remote: SocketAddr, lines: Vec<Line>) {
+        if !self.accepts_legacy_peers {
+            return self.report_violation(remote, Reason::LinesTurnedOff);
         }
         if self.rt.leaving {
             return;
         }
         for line in lines {
-            self.line(remote, false, line);
+            self.on_line(remote, false, line);
         }
     }
 
     /// Handles a dialled peer that responded with JSON lines. It cannot parse the binary `Hello`, so the link is closed
     /// and redialled as a legacy link.
-    fn is_an_original_after_all(&mut self, id: LinkId, addr: SocketAddr) {
+    fn redial_as_legacy(&mut self, id: LinkId, addr: SocketAddr) {
         self.rt.push(Output::Close { link: id });
         self.rt.links.close(id);
-        let named = self.membership.contacts.forget(&addr);
-        self.originals.learn(addr, named, self.rt.now);
+        let is_seed = self.membership.contacts.forget(&addr);
+        self.legacy_peers.learn(addr, is_seed, self.rt.now);
         self.membership.contacts.found_an_original(&mut self.rt);
     }
 
-    fn line(&mut self, remote: SocketAddr, is_dialled: bool, line: Line) {
-        self.originals.heard(line.ts);
+    fn on_line(&mut self, remote: SocketAddr, is_dialled: bool, line: Line) {
+        self.legacy_peers.heard(line.ts);
         match line.message {
             // A dialled peer is identified by the dialled address, not the one it advertises.
             LineMessage::Hello { .. } if is_dialled => {}
-            LineMessage::Hello { from } => self.said_to_be_original(meant(from, remote)),
+            LineMessage::Hello { from } => self.on_legacy_hello(resolve_advertised(from, remote)),
             LineMessage::State { from, files, peers } => {
-                self.told_files(from.map(|from| meant(from, remote)), files);
-                self.told_peers(peers.into_iter().map(|addr| meant(addr, remote)).collect());
+                self.merge_legacy_files(from.map(|from| resolve_advertised(from, remote)), files);
+                self.merge_legacy_peers(peers.into_iter().map(|addr| resolve_advertised(addr, remote)).collect());
             }
-            LineMessage::Event { file, version } => self.told_files(None, [(file, version)].into()),
-            LineMessage::NotUnderstood { why } => self.originals.not_understood(remote, why, &mut self.rt),
+            LineMessage::Event { file, version } => self.merge_legacy_files(None, [(file, version)].into()),
+            LineMessage::NotUnderstood { why } => self.legacy_peers.not_understood(remote, why, &mut self.rt),
         }
     }
 
     /// Registers the listen address advertised in a legacy peer's hello.
-    fn said_to_be_original(&mut self, addr: SocketAddr) {
+    fn on_legacy_hello(&mut self, addr: SocketAddr) {
         let book = self.membership.contacts.book();
         if !book.is_dialable(&addr) || book.is_in_use(&addr) || self.rt.leaving {
             return;
         }
-        let news = !self.originals.knows(&addr);
-        if self.originals.learn(addr, false, self.rt.now) && news {
+        let is_new = !self.legacy_peers.knows(&addr);
+        if self.legacy_peers.learn(addr, false, self.rt.now) && is_new {
             self.membership.contacts.forget(&addr);
             self.rt.event(NodeEvent::Learned { addr });
         }
     }
 
-    /// Publishes the file versions that are newer than the catalogue's, without echoing them back to `teller`.
-    fn told_files(&mut self, teller: Option<SocketAddr>, files: BTreeMap<FileId, Version>) {
-        self.originals.tell_changes(None, &mut self.rt);
+    /// Publishes the file versions that are newer than the catalogue's, without echoing them back to `sender`.
+    fn merge_legacy_files(&mut self, sender: Option<SocketAddr>, files: BTreeMap<FileId, Version>) {
+        self.legacy_peers.tell_changes(None, &mut self.rt);
         for (file, version) in files {
             if self.updates.catalogue().of_file(&file).is_none_or(|known| known.version < version) {
-                self.publish(&FileUpdate::injected(file, version, STAMP, ORIGIN).into());
+                self.publish(&FileUpdate::injected(file, version, LEGACY_STAMP, LEGACY_ORIGIN).into());
             }
         }
-        self.originals.tell_changes(teller, &mut self.rt);
+        self.legacy_peers.tell_changes(sender, &mut self.rt);
     }
 
     /// Learns the unknown addresses in a legacy peer list. Known ones are not refreshed, because legacy peers list dead
     /// peers forever.
-    fn told_peers(&mut self, mut peers: Vec<SocketAddr>) {
+    fn merge_legacy_peers(&mut self, mut peers: Vec<SocketAddr>) {
         peers.truncate(MAX_PEERS);
-        peers.retain(|addr| !self.membership.contacts.book().knows(addr) && !self.originals.knows(addr));
-        let news = !peers.is_empty();
-        self.membership.contacts.learn(peers, &self.originals, &mut self.rt);
-        if news {
+        peers.retain(|addr| !self.membership.contacts.book().knows(addr) && !self.legacy_peers.knows(addr));
+        let is_new = !peers.is_empty();
+        self.membership.contacts.learn(peers, &self.legacy_peers, &mut self.rt);
+        if is_new {
             self.membership.contacts.seek_alone(&mut self.rt);
         }
     }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use crate::gossip::anti_entropy::Sets;
 use crate::gossip::anti_entropy::fetch::Page;
-use crate::gossip::census::short_name;
+use crate::gossip::census::short_id;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::handshake::twins;
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::liveness;
 use crate::gossip::node::Node;
 use crate::gossip::recent::Pushed;
-use crate::gossip::updates::Taken;
+use crate::gossip::updates::UpdateOutcome;
 use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::broadcast::MessageId;
@@ -28,34 +28,34 @@ impl Node {
     }
 
     /// Applies an update that enters the overlay at this node, and broadcasts it if it is new.
-    pub(super) fn publish(&mut self, update: &Arc<FileUpdate>) -> Taken {
-        let taken = self.updates.publish(update, &mut self.rt);
-        if taken == Taken::Applied {
-            self.originals.changed(&update.file, update.version);
+    pub(super) fn publish(&mut self, update: &Arc<FileUpdate>) -> UpdateOutcome {
+        let outcome = self.updates.publish(update, &mut self.rt);
+        if outcome == UpdateOutcome::Applied {
+            self.legacy_peers.changed(&update.file, update.version);
             self.tree.publish(Payload::Update(update.clone()), self.rt.now, &mut self.rt.rng);
         }
-        taken
+        outcome
     }
 
     /// Applies an update from a neighbour. Returns whether it changed the catalogue.
-    fn received(&mut self, from: PeerId, update: &Arc<FileUpdate>, hops: Option<u16>) -> bool {
-        let is_news = self.updates.receive(from, update, hops, &mut self.rt) == Taken::Applied;
-        if is_news {
-            self.originals.changed(&update.file, update.version);
+    fn on_update(&mut self, from: PeerId, update: &Arc<FileUpdate>, hops: Option<u16>) -> bool {
+        let is_new = self.updates.receive(from, update, hops, &mut self.rt) == UpdateOutcome::Applied;
+        if is_new {
+            self.legacy_peers.changed(&update.file, update.version);
         }
-        is_news
+        is_new
     }
 
     /// Delivers a received broadcast and forwards it unless it is a duplicate.
-    pub(super) fn broadcast(&mut self, link: LinkId, from: PeerId, id: MessageId, pushed: Pushed) {
+    pub(super) fn on_broadcast(&mut self, link: LinkId, from: PeerId, id: MessageId, pushed: Pushed) {
         let hops = pushed.hops.saturating_add(1);
         let first_time = self.tree.note(id, self.rt.now);
         let news = match &pushed.payload {
-            Payload::Update(update) => self.received(from, update, Some(hops)),
-            Payload::Record(record) => first_time && self.take_record(record),
+            Payload::Update(update) => self.on_update(from, update, Some(hops)),
+            Payload::Record(record) => first_time && self.merge_record(record),
             Payload::Suspect(peer) => {
                 if first_time {
-                    liveness::accused(**peer, &mut self.rt);
+                    liveness::on_suspicion(**peer, &mut self.rt);
                 }
                 first_time
             }
@@ -76,38 +76,38 @@ impl Node {
     }
 
     /// Merges a page of catalogue entries fetched by anti-entropy.
-    pub(super) fn state(
+    pub(super) fn on_catalogue_page(
         &mut self,
         link: LinkId,
         from: PeerId,
         entries: &[Arc<FileUpdate>],
         rest: Option<(Prefix, Key)>,
     ) {
-        let (mut news, mut young) = (false, false);
+        let (mut news, mut has_recent) = (false, false);
         for update in entries {
-            if !self.received(from, update, None) {
+            if !self.on_update(from, update, None) {
                 continue;
             }
             // A recent update should still reach the other neighbours by broadcast.
             let is_settled = self.updates.is_settled(update, &self.rt);
             news |= is_settled;
-            young |= !is_settled;
+            has_recent |= !is_settled;
         }
-        if young {
+        if has_recent {
             self.anti_entropy.young_news_came(link, &mut self.rt);
         }
-        self.page_came(link, Page { set: Set::Catalogue, rest, news });
+        self.on_page_merged(link, Page { set: Set::Catalogue, rest, news });
     }
 
-    fn page_came(&mut self, link: LinkId, page: Page) {
+    fn on_page_merged(&mut self, link: LinkId, page: Page) {
         let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
         self.anti_entropy.came(link, page, sets, &mut self.rt);
     }
 
     /// Returns when to publish this node's census record.
     fn record_due(&self) -> Option<Instant> {
-        let is_heard = self.census.is_on() && !self.rt.leaving && self.rt.links.active() > 0;
-        self.census.next_due(self.updates.applied()).filter(|_| is_heard)
+        let can_publish = self.census.is_on() && !self.rt.leaving && self.rt.links.active() > 0;
+        self.census.next_due(self.updates.applied()).filter(|_| can_publish)
     }
 
     /// Publishes this node's census record if it is due, and schedules the next one.
@@ -124,7 +124,7 @@ impl Node {
     }
 
     /// Publishes a final census record that marks this node as having left.
-    pub(super) fn tell_that_i_leave(&mut self) {
+    pub(super) fn publish_departure(&mut self) {
         if self.census.is_on() {
             self.send_record();
         }
@@ -133,7 +133,7 @@ impl Node {
     fn send_record(&mut self) {
         let rt = &mut self.rt;
         let now = rt.now;
-        let active = rt.links.neighbours().map(|neighbour| short_name(neighbour.peer));
+        let active = rt.links.neighbours().map(|neighbour| short_id(neighbour.peer));
         let record = Arc::new(Record {
             peer: rt.me.peer,
             source: rt.life.source,
@@ -155,26 +155,28 @@ impl Node {
 
     /// Merges a census record and returns whether it was new. Rejects start times in the future, since later records
     /// could not supersede them.
-    fn take_record(&mut self, record: &Arc<Record>) -> bool {
+    fn merge_record(&mut self, record: &Arc<Record>) -> bool {
         if record.peer == self.rt.me.peer {
-            if twins::is_of_younger(record, &self.rt) && self.membership.contacts.book().is_dialable(&record.addr) {
-                self.membership.contacts.look_up(record.addr, &self.originals, &mut self.rt);
+            if twins::is_from_younger_duplicate(record, &self.rt)
+                && self.membership.contacts.book().is_dialable(&record.addr)
+            {
+                self.membership.contacts.look_up(record.addr, &self.legacy_peers, &mut self.rt);
             }
             return false;
         }
         let credible = !self.updates.is_future(record.started, &self.rt);
-        let is_news = self.census.is_on() && credible && self.census.merge(record.clone(), self.rt.now);
-        if is_news {
+        let is_new = self.census.is_on() && credible && self.census.merge(record.clone(), self.rt.now);
+        if is_new {
             self.rt.event(NodeEvent::Recorded { record: record.clone() });
         }
-        is_news
+        is_new
     }
 
     /// Merges a page of census records fetched by anti-entropy.
-    pub(super) fn records(&mut self, link: LinkId, entries: &[Arc<Record>], rest: Option<(Prefix, Key)>) {
+    pub(super) fn on_census_page(&mut self, link: LinkId, entries: &[Arc<Record>], rest: Option<(Prefix, Key)>) {
         for record in entries {
-            self.take_record(record);
+            self.merge_record(record);
         }
-        self.page_came(link, Page { set: Set::Census, rest, news: false });
+        self.on_page_merged(link, Page { set: Set::Census, rest, news: false });
     }
 }

@@ -7,9 +7,9 @@ use crate::gossip::io::{Identity, Input};
 use crate::gossip::node::Node;
 use crate::ids::Version;
 use crate::sim::check::Violation;
-use crate::sim::host::{Host, Life, addr as addr_of, file_id, peer_id};
+use crate::sim::host::{Host, HostIncarnation, addr as addr_of, file_id, peer_id};
 use crate::sim::scenario::Action;
-use crate::sim::world::{BEGAN_MS, Faults, World};
+use crate::sim::world::{Faults, START_UNIX_MS, World};
 use crate::stamp::Stamp;
 use crate::wire::event::PeerState;
 use crate::wire::update::FileUpdate;
@@ -24,8 +24,10 @@ impl World {
             Action::Start(host, contact) => self.start(host, contact)?,
             Action::Kill(host) => self.stop(host, PeerState::Killed),
             Action::Leave(host) => {
-                if let Some(life) = self.life(host).filter(|life| !self.is_paused(life.host)) {
-                    self.feed(life, Input::Leave)?;
+                if let Some(incarnation) =
+                    self.incarnation(host).filter(|incarnation| !self.is_paused(incarnation.host))
+                {
+                    self.feed(incarnation, Input::Leave)?;
                 }
                 self.stop(host, PeerState::Left);
             }
@@ -48,7 +50,7 @@ impl World {
 
     /// Summarizes the active faults.
     pub fn faults(&self) -> Faults {
-        let count = |is_it: fn(&Host) -> bool| self.hosts.iter().filter(|host| is_it(host)).count();
+        let count = |predicate: fn(&Host) -> bool| self.hosts.iter().filter(|host| predicate(host)).count();
         Faults {
             parted: count(|host| host.side != 0),
             slow: count(|host| !host.slow.is_zero()),
@@ -64,12 +66,12 @@ impl World {
         let at_ms = self.wall_ms();
         let Some(host) = self.hosts.get_mut(index).filter(|host| host.paused != paused) else { return };
         host.paused = paused;
-        if let Some(story) = &mut self.story {
-            story.paused(index, paused, at_ms);
+        if let Some(log) = &mut self.event_log {
+            log.paused(index, paused, at_ms);
         }
         if !paused {
-            for happening in self.waiting.remove(&index).unwrap_or_default() {
-                self.queue.push(self.now, happening);
+            for event in self.waiting.remove(&index).unwrap_or_default() {
+                self.queue.push(self.now, event);
             }
         }
     }
@@ -82,8 +84,8 @@ impl World {
         host.wake_at = None;
         host.applied = host.disk.iter().map(|update| (update.file.clone(), update.version)).collect();
         let peer = peer_id(index);
-        if let Some(story) = &mut self.story {
-            story.started(index, &host.disk, at_ms);
+        if let Some(log) = &mut self.event_log {
+            log.started(index, &host.disk, at_ms);
         }
         let me = Identity {
             peer,
@@ -94,20 +96,20 @@ impl World {
             version: String::new(),
         };
         host.node = Some(Box::new(Node::new(me, config, host.disk.clone(), seed, now)));
-        let life = Life { host: index, start: host.starts };
+        let incarnation = HostIncarnation { host: index, start: host.starts };
         if contact == index {
-            self.feed(life, Input::Wake)
+            self.feed(incarnation, Input::Wake)
         } else {
-            self.feed(life, Input::Contact { addr: addr_of(contact) })
+            self.feed(incarnation, Input::Contact { addr: addr_of(contact) })
         }
     }
 
     /// Stops a host's node, discards uncommitted updates and closes its links.
     fn stop(&mut self, index: usize, state: PeerState) {
-        let Some(life) = self.life(index) else { return };
+        let Some(incarnation) = self.incarnation(index) else { return };
         let at_ms = self.wall_ms();
-        if let Some(story) = &mut self.story {
-            story.stopped(index, state, at_ms);
+        if let Some(log) = &mut self.event_log {
+            log.stopped(index, state, at_ms);
         }
         self.waiting.remove(&index);
         self.pause(index, false);
@@ -118,24 +120,26 @@ impl World {
             links = std::mem::take(&mut host.links);
         }
         for link in links {
-            self.close(link, life);
+            self.close(link, incarnation);
         }
     }
 
     fn publish(&mut self, index: usize, file: u32) -> Result<(), Violation> {
-        let Some(life) = self.life(index).filter(|life| !self.is_paused(life.host)) else { return Ok(()) };
+        let Some(incarnation) = self.incarnation(index).filter(|incarnation| !self.is_paused(incarnation.host)) else {
+            return Ok(());
+        };
         let Some(file) = file_id(file) else { return Ok(()) };
         let node = self.hosts.get(index).and_then(|host| host.node.as_ref());
         let known = node.and_then(|node| node.catalogue().of_file(&file)).map(|known| known.version);
         let Some(version) = known.map_or(Some(Version::FIRST), Version::next) else { return Ok(()) };
-        let stamp = Stamp((BEGAN_MS << 16) + self.now.as_micros());
+        let stamp = Stamp((START_UNIX_MS << 16) + self.now.as_micros());
         let update = FileUpdate::injected(file.clone(), version, stamp, peer_id(index));
         self.published.entry((file, version)).or_default().push(update.clone());
-        self.tally.published(index, &update, self.now);
+        self.metrics.published(index, &update, self.now);
         let at_ms = self.wall_ms();
-        if let Some(story) = &mut self.story {
-            story.published(index, &update, at_ms);
+        if let Some(log) = &mut self.event_log {
+            log.published(index, &update, at_ms);
         }
-        self.feed(life, Input::Publish { update: update.into() })
+        self.feed(incarnation, Input::Publish { update: update.into() })
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::gossip::io::{Input, LinkId};
 use crate::sim::check::Violation;
-use crate::sim::host::{Life, addr as addr_of, host_at};
-use crate::sim::network::Wire;
+use crate::sim::host::{HostIncarnation, addr as addr_of, host_at};
+use crate::sim::network::Connection;
 use crate::sim::world::{Scheduled, World};
 use crate::wire::frame;
 use crate::wire::lines::{self, Line};
@@ -14,21 +14,22 @@ use crate::wire::peer::PeerMessage;
 
 impl World {
     /// Whether two hosts are in different groups of a partition.
-    pub(super) fn are_apart(&self, a: usize, b: usize) -> bool {
+    pub(super) fn are_partitioned(&self, a: usize, b: usize) -> bool {
         let side = |host: usize| self.hosts.get(host).map(|host| host.side);
         side(a) != side(b)
     }
 
     /// Completes a dial by opening a link or reporting the failure to the node.
-    pub(super) fn dialled(&mut self, from: Life, addr: SocketAddr) -> Result<(), Violation> {
-        if self.life(from.host) != Some(from) {
+    pub(super) fn finish_dial(&mut self, from: HostIncarnation, addr: SocketAddr) -> Result<(), Violation> {
+        if self.incarnation(from.host) != Some(from) {
             return Ok(());
         }
         let to = host_at(addr);
-        let Some(other) = self.life(to).filter(|_| !self.are_apart(from.host, to)) else {
+        let Some(other) = self.incarnation(to).filter(|_| !self.are_partitioned(from.host, to)) else {
             return self.feed(from, Input::DialFailed { addr, reason: "no answer".to_owned() });
         };
-        let link = self.wires.open(Wire::new([from, other], &self.scenario.network, &mut self.rng, self.now));
+        let link =
+            self.connections.open(Connection::new([from, other], &self.scenario.network, &mut self.rng, self.now));
         for end in [from, other] {
             if let Some(host) = self.hosts.get_mut(end.host) {
                 host.links.insert(link);
@@ -43,32 +44,39 @@ impl World {
     }
 
     /// Encodes a message and sends it on each link in `to`.
-    pub(super) fn send(&mut self, from: Life, to: &[LinkId], message: &PeerMessage) {
+    pub(super) fn send(&mut self, from: HostIncarnation, to: &[LinkId], message: &PeerMessage) {
         let Ok(frame) = frame::encode(message) else { return };
         let ordered = matches!(message, PeerMessage::Hello(_) | PeerMessage::Goodbye { .. });
         self.send_bytes(from, to, &frame.into(), message.kind().name, ordered);
     }
 
     /// Encodes legacy JSON lines and sends them on each link in `to`.
-    pub(super) fn send_lines(&mut self, from: Life, to: &[LinkId], lines: &[Line]) {
+    pub(super) fn send_lines(&mut self, from: HostIncarnation, to: &[LinkId], lines: &[Line]) {
         for line in lines {
             let Ok(bytes) = lines::encode(line) else { return };
             self.send_bytes(from, to, &bytes.into(), "line", true);
         }
     }
 
-    fn send_bytes(&mut self, from: Life, to: &[LinkId], frame: &Arc<[u8]>, kind: &'static str, ordered: bool) {
+    fn send_bytes(
+        &mut self,
+        from: HostIncarnation,
+        to: &[LinkId],
+        frame: &Arc<[u8]>,
+        kind: &'static str,
+        ordered: bool,
+    ) {
         for link in to {
-            let Some(wire) = self.wires.get(*link) else { continue };
+            let Some(wire) = self.connections.get(*link) else { continue };
             let Some(end) = wire.peer_end(from) else { continue };
             let Some(life) = wire.ends.get(end).copied() else { continue };
-            self.tally.sent(kind, frame.len(), self.now);
-            if self.are_apart(from.host, life.host) {
+            self.metrics.sent(kind, frame.len(), self.now);
+            if self.are_partitioned(from.host, life.host) {
                 continue;
             }
             let slow = [from.host, life.host].into_iter().filter_map(|host| self.hosts.get(host)).map(|host| host.slow);
             let message = (frame.len(), ordered, slow.sum());
-            let Some(wire) = self.wires.get_mut(*link) else { continue };
+            let Some(wire) = self.connections.get_mut(*link) else { continue };
             for at in wire.arrivals(end, message, &self.scenario.network, &mut self.rng, self.now) {
                 self.queue.push(at, Scheduled::Arrives { link: *link, to: life, frame: frame.clone() });
             }
@@ -76,11 +84,11 @@ impl World {
     }
 
     /// Decodes delivered bytes and passes them to the receiving node.
-    pub(super) fn arrives(&mut self, link: LinkId, to: Life, bytes: &[u8]) -> Result<(), Violation> {
-        let Some(wire) = self.wires.get(link) else { return Ok(()) };
+    pub(super) fn deliver(&mut self, link: LinkId, to: HostIncarnation, bytes: &[u8]) -> Result<(), Violation> {
+        let Some(wire) = self.connections.get(link) else { return Ok(()) };
         let Some(peer_end) = wire.peer_end(to) else { return Ok(()) };
         let Some(from) = wire.ends.get(peer_end).copied() else { return Ok(()) };
-        if self.are_apart(from.host, to.host) {
+        if self.are_partitioned(from.host, to.host) {
             return Ok(());
         }
         let is_open = wire.ends.into_iter().zip(wire.open).any(|(end, open)| end == to && open);
@@ -107,29 +115,29 @@ impl World {
     }
 
     /// Closes one end of a link and notifies the other unless they are partitioned.
-    pub(super) fn close(&mut self, link: LinkId, by: Life) {
+    pub(super) fn close(&mut self, link: LinkId, by: HostIncarnation) {
         if let Some(host) = self.hosts.get_mut(by.host) {
             host.links.remove(&link);
         }
-        let Some(wire) = self.wires.get_mut(link) else { return };
+        let Some(wire) = self.connections.get_mut(link) else { return };
         for (end, open) in wire.ends.into_iter().zip(&mut wire.open) {
             *open &= end != by;
         }
         if wire.open == [false; 2] {
-            self.wires.close(link);
+            self.connections.close(link);
             return;
         }
         let Some(end) = wire.peer_end(by) else { return };
         let (Some(to), at) = (wire.ends.get(end).copied(), wire.end_arrives(end, self.now)) else { return };
-        if !self.are_apart(by.host, to.host) {
+        if !self.are_partitioned(by.host, to.host) {
             self.queue.push(at, Scheduled::Closed { link, to });
         }
     }
 
     /// Handles a close by the remote end.
-    pub(super) fn closed(&mut self, link: LinkId, to: Life) -> Result<(), Violation> {
+    pub(super) fn on_remote_close(&mut self, link: LinkId, to: HostIncarnation) -> Result<(), Violation> {
         let open = self
-            .wires
+            .connections
             .get(link)
             .is_some_and(|wire| wire.ends.into_iter().zip(wire.open).any(|(end, open)| end == to && open));
         if !open {

@@ -12,15 +12,15 @@ use crate::wire::peer_view::PeerView;
 
 impl Overview {
     pub(super) fn started(&mut self, peer: PeerId, addr: SocketAddr, files: u32) {
-        let successor_of: Vec<PeerId> =
+        let replaced: Vec<PeerId> =
             self.peers.iter().filter(|(id, view)| view.addr == addr && **id != peer).map(|(id, _)| *id).collect();
-        for former in successor_of {
+        for former in replaced {
             self.remove(former);
         }
         let (files, slot) = (Some(files), self.slot(&peer));
         self.peers.insert(peer, PeerView { addr, state: PeerState::Up, files, neighbours: BTreeSet::new(), slot });
-        self.look_who_is_frozen();
-        self.count_up();
+        self.refresh_paused_peers();
+        self.recount_running();
     }
 
     /// Adds the server's origin peer.
@@ -32,10 +32,10 @@ impl Overview {
     pub(super) fn stopped(&mut self, peer: PeerId, state: PeerState) {
         self.unlink(peer);
         self.set_state(peer, state);
-        self.look_at_the_others();
+        self.refresh_remote_peers();
     }
 
-    pub(super) fn is_back(&mut self, peer: PeerId) {
+    pub(super) fn resumed(&mut self, peer: PeerId) {
         self.set_state(peer, PeerState::Up);
     }
 
@@ -45,10 +45,10 @@ impl Overview {
             Some(fault) => drop(self.faults.insert(number, fault.clone())),
             None => drop(self.faults.remove(&number)),
         }
-        self.look_who_is_frozen();
+        self.refresh_paused_peers();
     }
 
-    fn look_who_is_frozen(&mut self) {
+    fn refresh_paused_peers(&mut self) {
         for (peer, view) in self.peers.iter_mut().filter(|(_, view)| view.state.takes_part()) {
             let is_frozen = self.faults.values().any(|fault| fault.freezes(peer));
             view.state = if is_frozen { PeerState::Frozen } else { PeerState::Up };
@@ -57,7 +57,7 @@ impl Overview {
 
     pub(super) fn linked(&mut self, peer: PeerId, neighbour: PeerId, addr: SocketAddr) {
         let slot = self.slot(&neighbour);
-        let view = self.peers.entry(neighbour).or_insert_with(|| PeerView::elsewhere(addr, slot));
+        let view = self.peers.entry(neighbour).or_insert_with(|| PeerView::remote(addr, slot));
         if !view.state.is_ours() {
             view.state = PeerState::Remote;
             view.neighbours.insert(peer);
@@ -67,36 +67,42 @@ impl Overview {
 
     pub(super) fn unlinked(&mut self, peer: PeerId, neighbour: PeerId) {
         self.set_link(peer, neighbour, false);
-        if self.is_elsewhere(&neighbour) {
+        if self.is_remote(&neighbour) {
             self.set_link(neighbour, peer, false);
         }
-        self.look_at_the_others();
+        self.refresh_remote_peers();
     }
 
     fn set_state(&mut self, peer: PeerId, state: PeerState) {
         if let Some(view) = self.peers.get_mut(&peer) {
             view.state = state;
         }
-        self.count_up();
+        self.recount_running();
     }
 
-    fn count_up(&mut self) {
+    fn recount_running(&mut self) {
         let running = self.peers.values().filter(|view| view.state.takes_part());
         self.up = u32::try_from(running.count()).unwrap_or(u32::MAX);
     }
 
     /// Applies a remote peer's status report; reports about local peers are ignored. For a link between two remote
     /// peers, the latest report wins.
-    pub(super) fn told(&mut self, peer: PeerId, addr: SocketAddr, files: Option<u32>, neighbours: &BTreeSet<PeerId>) {
+    pub(super) fn reported(
+        &mut self,
+        peer: PeerId,
+        addr: SocketAddr,
+        files: Option<u32>,
+        neighbours: &BTreeSet<PeerId>,
+    ) {
         let slot = self.slot(&peer);
-        let view = self.peers.entry(peer).or_insert_with(|| PeerView::elsewhere(addr, slot));
+        let view = self.peers.entry(peer).or_insert_with(|| PeerView::remote(addr, slot));
         if view.state.is_ours() {
             return;
         }
         (view.addr, view.files) = (addr, files);
         let concerned: Vec<PeerId> = view.neighbours.iter().chain(neighbours).copied().collect();
         for other in concerned.into_iter().filter(|other| *other != peer) {
-            if self.is_elsewhere(&other) {
+            if self.is_remote(&other) {
                 let is_linked = neighbours.contains(&other);
                 self.set_link(peer, other, is_linked);
                 self.set_link(other, peer, is_linked);
@@ -107,27 +113,27 @@ impl Overview {
     /// Removes a local peer, or discards a remote peer's last status report.
     pub(super) fn forgotten(&mut self, peer: PeerId) {
         match self.peers.get(&peer).map(|view| (view.state.is_ours(), view.addr)) {
-            Some((false, addr)) => self.told(peer, addr, None, &BTreeSet::new()),
+            Some((false, addr)) => self.reported(peer, addr, None, &BTreeSet::new()),
             Some((true, _)) | None => self.remove(peer),
         }
-        self.look_at_the_others();
+        self.refresh_remote_peers();
     }
 
-    fn is_elsewhere(&self, peer: &PeerId) -> bool {
+    fn is_remote(&self, peer: &PeerId) -> bool {
         self.peers.get(peer).is_some_and(|view| !view.state.is_ours())
     }
 
     /// Updates the state of remote peers and removes stale ones. A remote peer is kept while it is linked to a local
     /// peer, or while it has a status report and any local peer is running.
-    fn look_at_the_others(&mut self) {
-        let hear = self.peers.values().any(|view| view.state.runs());
+    fn refresh_remote_peers(&mut self) {
+        let any_local_running = self.peers.values().any(|view| view.state.runs());
         let mut linked = BTreeSet::new();
-        let ours = self.peers.values().filter(|view| view.state.is_ours());
-        linked.extend(ours.flat_map(|view| &view.neighbours).copied());
+        let local = self.peers.values().filter(|view| view.state.is_ours());
+        linked.extend(local.flat_map(|view| &view.neighbours).copied());
         let mut gone = Vec::new();
         for (id, view) in self.peers.iter_mut().filter(|(_, view)| !view.state.is_ours()) {
             view.state = if linked.contains(id) { PeerState::Remote } else { PeerState::Unknown };
-            if view.state == PeerState::Unknown && !(hear && view.files.is_some()) {
+            if view.state == PeerState::Unknown && !(any_local_running && view.files.is_some()) {
                 gone.push(*id);
             }
         }
@@ -163,7 +169,7 @@ impl Overview {
     fn unlink(&mut self, peer: PeerId) {
         let neighbours = self.peers.get_mut(&peer).map(|view| std::mem::take(&mut view.neighbours));
         for neighbour in neighbours.into_iter().flatten() {
-            if self.is_elsewhere(&neighbour) {
+            if self.is_remote(&neighbour) {
                 self.set_link(neighbour, peer, false);
             }
         }
@@ -200,7 +206,7 @@ mod tests {
         Event::LinkDown { peer: peer(n), neighbour: peer(neighbour), reason: String::new() }
     }
 
-    fn told(n: u8, neighbours: &[u8]) -> Event {
+    fn reported(n: u8, neighbours: &[u8]) -> Event {
         let neighbours = neighbours.iter().map(|n| peer(*n)).collect();
         Event::PeerTold { peer: peer(n), addr: addr(n.into()), files: 7, neighbours }
     }
@@ -241,15 +247,15 @@ mod tests {
     #[test]
     fn status_reports_add_remote_peers_and_links() {
         let mut overview = Overview::new(10, true);
-        feed(&mut overview, [started(1), up(1, 9), told(8, &[9]), told(9, &[1, 8])]);
+        feed(&mut overview, [started(1), up(1, 9), reported(8, &[9]), reported(9, &[1, 8])]);
         assert_eq!(states(&overview), [(1, Up, Some(0)), (8, Unknown, Some(7)), (9, Remote, Some(7))]);
         assert_eq!(links(&overview), [(1, 9), (8, 9)]);
         feed(&mut overview, [down(1, 9)]);
         assert_eq!(states(&overview), [(1, Up, Some(0)), (8, Unknown, Some(7)), (9, Unknown, Some(7))]);
         assert_eq!(links(&overview), [(8, 9)], "the local peer's link state should win");
-        feed(&mut overview, [told(8, &[])]);
+        feed(&mut overview, [reported(8, &[])]);
         assert_eq!(links(&overview), []);
-        feed(&mut overview, [told(8, &[9]), Event::PeerForgotten { peer: peer(9) }]);
+        feed(&mut overview, [reported(8, &[9]), Event::PeerForgotten { peer: peer(9) }]);
         assert_eq!(states(&overview), [(1, Up, Some(0)), (8, Unknown, Some(7))]);
         assert_eq!(links(&overview), []);
         feed(&mut overview, [Event::PeerStopped { peer: peer(1), state: Left }]);
@@ -259,7 +265,7 @@ mod tests {
     #[test]
     fn linked_peer_outlives_its_status_report() {
         let mut overview = Overview::new(10, true);
-        feed(&mut overview, [started(1), told(9, &[1]), up(1, 9), Event::PeerForgotten { peer: peer(9) }]);
+        feed(&mut overview, [started(1), reported(9, &[1]), up(1, 9), Event::PeerForgotten { peer: peer(9) }]);
         assert_eq!(states(&overview), [(1, Up, Some(0)), (9, Remote, None)]);
         assert_eq!(links(&overview), [(1, 9)]);
     }
@@ -267,7 +273,7 @@ mod tests {
     #[test]
     fn status_reports_of_local_peers_are_ignored() {
         let mut overview = Overview::new(10, true);
-        feed(&mut overview, [started(1), told(1, &[5])]);
+        feed(&mut overview, [started(1), reported(1, &[5])]);
         assert_eq!(states(&overview), [(1, Up, Some(0))]);
     }
 

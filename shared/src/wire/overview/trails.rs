@@ -9,14 +9,14 @@ use crate::ids::{FileId, PeerId, Version};
 use crate::wire::overview::Overview;
 
 /// Maximum number of traces to retain.
-const KEPT: usize = 20;
+const MAX_TRACES: usize = 20;
 /// Maximum number of links across all traces, so that they do not dominate snapshots of large overlays. The newest
 /// trace is always kept.
-const LINKS_KEPT: usize = 2000;
+const MAX_TRACE_LINKS: usize = 2000;
 
 /// The propagation trace of one file version through the overlay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trail {
+pub struct PropagationTrace {
     pub file: FileId,
     pub version: Version,
     /// The `(sender, receiver)` links that carried the update, sorted by receiver.
@@ -25,40 +25,40 @@ pub struct Trail {
     pub entry: Option<PeerId>,
 }
 
-impl Trail {
+impl PropagationTrace {
     /// Returns the number of hops the update took to reach `peer`, or `None` if unknown.
     pub fn hops(&self, peer: PeerId) -> Option<u64> {
         let sender = |receiver: &PeerId| {
             let index = self.links.binary_search_by_key(receiver, |(_, receiver)| *receiver).ok()?;
             self.links.get(index).map(|(sender, _)| *sender)
         };
-        let way = successors(sender(&peer), sender).take(self.links.len()).count();
+        let hops = successors(sender(&peer), sender).take(self.links.len()).count();
         // Without a bridge, as in the simulator, the root is the peer that sent the update without receiving it.
         let passed_on = || self.links.iter().any(|(sender, _)| *sender == peer);
-        let began = || self.entry.map_or_else(passed_on, |entry| entry == peer);
-        u64::try_from(way).ok().filter(|way| *way > 0 || began())
+        let is_root = || self.entry.map_or_else(passed_on, |entry| entry == peer);
+        u64::try_from(hops).ok().filter(|hops| *hops > 0 || is_root())
     }
 }
 
 impl Overview {
     /// Returns the propagation trace of a file version, if still retained.
-    pub fn trail(&self, file: &FileId, version: Version) -> Option<&Trail> {
+    pub fn trail(&self, file: &FileId, version: Version) -> Option<&PropagationTrace> {
         self.trails.iter().find(|trail| trail.file == *file && trail.version == version)
     }
 
     /// Records that `peer` first received a version from `from`, or from the bridge if `None`. Only each file's latest
     /// version is traced.
-    pub(super) fn note_trail(&mut self, file: &FileId, version: Version, peer: PeerId, from: Option<PeerId>) {
+    pub(super) fn record_hop(&mut self, file: &FileId, version: Version, peer: PeerId, from: Option<PeerId>) {
         let known = self.trails.iter().position(|trail| trail.file == *file);
         let known = known.and_then(|known| self.trails.get_mut(known));
         let trail = match known {
             Some(trail) if trail.version > version => return,
             Some(trail) => trail,
             None => {
-                if self.trails.len() == KEPT {
+                if self.trails.len() == MAX_TRACES {
                     self.trails.remove(0);
                 }
-                self.trails.push(Trail { file: file.clone(), version, links: Vec::new(), entry: None });
+                self.trails.push(PropagationTrace { file: file.clone(), version, links: Vec::new(), entry: None });
                 let Some(trail) = self.trails.last_mut() else { return };
                 trail
             }
@@ -69,14 +69,14 @@ impl Overview {
         }
         match from {
             Some(from) => {
-                if let Err(place) = trail.links.binary_search_by_key(&peer, |(_, receiver)| *receiver) {
-                    trail.links.insert(place, (from, peer));
+                if let Err(index) = trail.links.binary_search_by_key(&peer, |(_, receiver)| *receiver) {
+                    trail.links.insert(index, (from, peer));
                 }
             }
             None => trail.entry = trail.entry.or(Some(peer)),
         }
         let links: usize = self.trails.iter().map(|trail| trail.links.len()).sum();
-        if links > LINKS_KEPT && self.trails.len() > 1 {
+        if links > MAX_TRACE_LINKS && self.trails.len() > 1 {
             self.trails.remove(0);
         }
     }
@@ -91,12 +91,12 @@ mod tests {
         let (mut known, file) = (Overview::new(10, true), "f".parse().unwrap());
         let [a, b, c] = [1, 2, 3].map(|n| PeerId([n; 32]));
         for (peer, from) in [(b, Some(a)), (b, Some(c)), (c, Some(b)), (a, None), (b, None)] {
-            known.note_trail(&file, Version(1), peer, from);
+            known.record_hop(&file, Version(1), peer, from);
         }
         let first = known.trail(&file, Version(1)).unwrap();
         assert_eq!((first.links.as_slice(), first.entry), ([(a, b), (b, c)].as_slice(), Some(a)));
-        known.note_trail(&file, Version(2), a, Some(c));
-        known.note_trail(&file, Version(1), a, Some(b));
+        known.record_hop(&file, Version(2), a, Some(c));
+        known.record_hop(&file, Version(1), a, Some(b));
         assert_eq!(known.trail(&file, Version(2)).unwrap().links, [(c, a)]);
         assert_eq!(known.trail(&file, Version(1)), None);
     }
@@ -105,9 +105,9 @@ mod tests {
     fn hops_are_counted_from_the_entry_peer() {
         let [a, b, c] = [1, 2, 3].map(|n| PeerId([n; 32]));
         let (file, links) = ("f".parse().unwrap(), vec![(a, b), (b, c)]);
-        let trail = Trail { file, version: Version(1), links, entry: None };
+        let trail = PropagationTrace { file, version: Version(1), links, entry: None };
         assert_eq!([a, b, c].map(|peer| trail.hops(peer)), [Some(0), Some(1), Some(2)]);
-        let trail = Trail { entry: Some(c), ..trail };
+        let trail = PropagationTrace { entry: Some(c), ..trail };
         assert_eq!(trail.hops(a), None, "a peer with no recorded sender should have no hop count");
     }
 
@@ -115,19 +115,19 @@ mod tests {
     fn oldest_traces_are_evicted() {
         let mut known = Overview::new(10, true);
         let [a, b] = [1, 2].map(|n| PeerId([n; 32]));
-        for number in 0..=KEPT {
-            known.note_trail(&number.to_string().parse().unwrap(), Version(1), a, Some(b));
+        for number in 0..=MAX_TRACES {
+            known.record_hop(&number.to_string().parse().unwrap(), Version(1), a, Some(b));
         }
         assert_eq!(known.trail(&"0".parse().unwrap(), Version(1)), None);
         assert!(known.trail(&"1".parse().unwrap(), Version(1)).is_some());
-        let last = KEPT.to_string().parse().unwrap();
-        for number in 0..=u16::try_from(LINKS_KEPT).unwrap() {
+        let last = MAX_TRACES.to_string().parse().unwrap();
+        for number in 0..=u16::try_from(MAX_TRACE_LINKS).unwrap() {
             let [high, low] = number.to_be_bytes();
             let mut receiver = [high; 32];
             receiver[31] = low;
-            known.note_trail(&last, Version(1), PeerId(receiver), Some(b));
+            known.record_hop(&last, Version(1), PeerId(receiver), Some(b));
         }
         let [only] = known.trails.as_slice() else { panic!("{} versions", known.trails.len()) };
-        assert_eq!((&only.file, only.links.len()), (&last, LINKS_KEPT + 1));
+        assert_eq!((&only.file, only.links.len()), (&last, MAX_TRACE_LINKS + 1));
     }
 }

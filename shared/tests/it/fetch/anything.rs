@@ -24,7 +24,7 @@ struct Script {
     contents: Vec<Content>,
     sources: u64,
     /// Requests the fetcher has issued.
-    asked: Vec<(SourceId, RequestId, ManifestHash, Run)>,
+    requests: Vec<(SourceId, RequestId, ManifestHash, Run)>,
 }
 
 impl Script {
@@ -47,15 +47,15 @@ impl Script {
     }
 
     /// Picks a request to respond to: usually a real one, sometimes an invented one.
-    fn answer(&mut self) -> (SourceId, RequestId, ManifestHash, Run) {
+    fn pick_request(&mut self) -> (SourceId, RequestId, ManifestHash, Run) {
         let any = (self.source(), RequestId(self.number(50)), self.name(), self.run());
-        let number = self.rng.below(self.asked.len() as u64 + 2);
-        self.asked.get(usize::try_from(number).unwrap()).copied().unwrap_or(any)
+        let number = self.rng.below(self.requests.len() as u64 + 2);
+        self.requests.get(usize::try_from(number).unwrap()).copied().unwrap_or(any)
     }
 
     fn input(&mut self) -> Input {
         let (source, manifest) = (self.source(), self.name());
-        let (asked_of, request, asked, run) = self.answer();
+        let (asked_of, request, asked, run) = self.pick_request();
         let content = self.contents.iter().find(|content| content.name == asked);
         let (root, pages) =
             content.map_or((vec![1, 1], Vec::new()), |content| (content.root.clone(), content.pages.clone()));
@@ -108,15 +108,15 @@ impl Script {
         for output in outputs {
             let none = Run { first: 0, count: 1 };
             match output {
-                Output::AskRoot { source, request, manifest } => self.asked.push((source, request, manifest, none)),
+                Output::AskRoot { source, request, manifest } => self.requests.push((source, request, manifest, none)),
                 Output::AskPages { source, request, manifest, pages } => {
-                    self.asked.push((source, request, manifest, pages));
+                    self.requests.push((source, request, manifest, pages));
                 }
                 Output::AskChunks { source, request, manifest, chunks } => {
                     assert!(chunks.count > 0);
-                    self.asked.push((source, request, manifest, chunks));
+                    self.requests.push((source, request, manifest, chunks));
                 }
-                Output::Cancel { request, .. } => self.asked.retain(|(_, asked, ..)| *asked != request),
+                Output::Cancel { request, .. } => self.requests.retain(|(_, asked, ..)| *asked != request),
                 Output::Interest { .. }
                 | Output::NoInterest { .. }
                 | Output::Leave { .. }
@@ -133,11 +133,11 @@ impl Script {
     }
 }
 
-fn anything(seed: u64) {
+fn run_random_inputs(seed: u64) {
     let fetcher = Fetcher::new(PeerId([0xee; 32]), seed, Instant::START);
     let contents = [1, 40, 200, 2500].map(|count| Content::random(u64::from(count), count)).into();
-    let (rng, now, asked) = (Rng::from_seed(seed), Instant::START, Vec::new());
-    let mut script = Script { rng, fetcher, now, contents, sources: 0, asked };
+    let (rng, now, requests) = (Rng::from_seed(seed), Instant::START, Vec::new());
+    let mut script = Script { rng, fetcher, now, contents, sources: 0, requests };
     for _ in 0..400 {
         let input = script.input();
         script.feed(input);
@@ -154,5 +154,5 @@ fn anything(seed: u64) {
 
 #[test]
 fn fetch_survives_random_inputs() {
-    check("survives_random_inputs", anything);
+    check("survives_random_inputs", run_random_inputs);
 }

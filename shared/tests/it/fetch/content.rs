@@ -24,14 +24,14 @@ impl Content {
         let mut pages: Vec<_> = chunks.iter().filter_map(|chunk| builder.push(*chunk).unwrap()).collect();
         let sum: Vec<u8> = chunks.iter().flat_map(|chunk| chunk.hash.0).collect();
         let hash = ContentHash(*blake3::hash(&sum).as_bytes());
-        let made = builder.finish(hash).unwrap();
-        pages.extend(made.last_page);
-        let mut manifest = Manifest::open(made.name, &made.root).unwrap();
+        let built = builder.finish(hash).unwrap();
+        pages.extend(built.last_page);
+        let mut manifest = Manifest::open(built.name, &built.root).unwrap();
         for (number, page) in (0..).zip(&pages) {
             manifest.take_page(number, page).unwrap();
         }
         let size_bytes = manifest.size_bytes();
-        Self { name: made.name, hash, size_bytes, chunks, root: made.root, pages, manifest }
+        Self { name: built.name, hash, size_bytes, chunks, root: built.root, pages, manifest }
     }
 
     /// Generates a blob of `count` chunks that are unique to `seed`.

@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::time::Duration;
 
-use shared::content::bits::Bits;
+use shared::content::bits::BitSet;
 use shared::content::fetch::Fetcher;
-use shared::content::io::{Fault, Input, RequestId, SourceId, State};
+use shared::content::io::{Input, RequestId, SourceFault, SourceId, State};
 use shared::ids::{ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::time::Instant;
@@ -21,10 +21,10 @@ mod serving;
 
 /// A fault injected into a simulated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Vice {
+pub(super) enum Misbehaviour {
     None,
     /// Corrupts one chunk in `one_of` on average.
-    Lies {
+    Corrupts {
         one_of: u64,
     },
     /// Stops sending but keeps its connections open.
@@ -36,11 +36,11 @@ pub(super) enum Vice {
         at: Instant,
     },
     /// Rejects chunk requests as busy.
-    Full {
+    Busy {
         until: Instant,
     },
     /// Discards all its blobs.
-    GivesUp {
+    Discards {
         at: Instant,
     },
 }
@@ -49,20 +49,20 @@ pub(super) struct Node {
     pub(super) peer: PeerId,
     fetcher: Fetcher,
     /// Stored chunks of each blob.
-    pub(super) holds: BTreeMap<ManifestHash, Bits>,
-    pub(super) vice: Vice,
+    pub(super) holds: BTreeMap<ManifestHash, BitSet>,
+    pub(super) misbehaviour: Misbehaviour,
     /// Upload bandwidth in bytes per second.
-    pub(super) up: u64,
+    pub(super) upload_rate: u64,
     /// Chunk bytes sent.
     pub(super) sent: u64,
     /// Chunk bytes received.
-    pub(super) got: u64,
+    pub(super) received: u64,
     sends_until: Instant,
     /// Round-robin counter for sharing the uplink.
     turn: usize,
     links: BTreeMap<SourceId, Link>,
     /// Peers this node disconnected, and why.
-    pub(super) left: Vec<(PeerId, Fault)>,
+    pub(super) disconnected: Vec<(PeerId, SourceFault)>,
     pub(super) states: BTreeMap<ManifestHash, (State, Instant)>,
     pub(super) seeks: u32,
     /// Outstanding chunk requests.
@@ -73,14 +73,14 @@ pub(super) struct Node {
 /// One end of a connection.
 struct Link {
     other: usize,
-    there: SourceId,
+    remote_id: SourceId,
     /// The blobs the remote end subscribed to, and the chunks advertised to it so far.
-    told: BTreeMap<ManifestHash, Bits>,
-    is_to_tell: bool,
+    advertised: BTreeMap<ManifestHash, BitSet>,
+    advertise_pending: bool,
     /// Chunks the remote end has requested.
     queue: VecDeque<(RequestId, ManifestHash, u32)>,
     /// Chunks the remote end has advertised.
-    heard: BTreeMap<ManifestHash, Bits>,
+    remote_chunks: BTreeMap<ManifestHash, BitSet>,
 }
 
 /// A chunk in flight.
@@ -95,13 +95,13 @@ struct Arrival {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Wake(usize),
-    Say { node: usize, source: SourceId, bytes: Vec<u8> },
+    Message { node: usize, source: SourceId, bytes: Vec<u8> },
     Arrives { node: usize, source: SourceId, arrival: Arrival },
     Closed { node: usize, source: SourceId },
     Send(usize),
-    Tell { node: usize, source: SourceId },
+    Advertise { node: usize, source: SourceId },
     Connect(usize, usize),
-    Turn(usize),
+    Fail(usize),
 }
 
 /// The simulated peers and their event queue.
@@ -117,25 +117,25 @@ pub(super) struct Net {
     /// Immediate driver responses waiting to be fed to the current fetcher.
     answers: VecDeque<Input>,
     /// Whether `Output::Seek` connects the node to a random new peer.
-    pub(super) finds: bool,
+    pub(super) discovery: bool,
 }
 
 impl Net {
-    pub(super) fn new(seed: u64, nodes: usize, up: u64, latency: Duration) -> Self {
+    pub(super) fn new(seed: u64, nodes: usize, upload_rate: u64, latency: Duration) -> Self {
         let node = |number: usize| {
             let peer = PeerId(*blake3::hash(&(seed + 1000 * number as u64).to_be_bytes()).as_bytes());
             Node {
                 peer,
                 fetcher: Fetcher::new(peer, seed ^ number as u64, Instant::START),
                 holds: BTreeMap::new(),
-                vice: Vice::None,
-                up,
+                misbehaviour: Misbehaviour::None,
+                upload_rate,
                 sent: 0,
-                got: 0,
+                received: 0,
                 sends_until: Instant::START,
                 turn: 0,
                 links: BTreeMap::new(),
-                left: Vec::new(),
+                disconnected: Vec::new(),
                 states: BTreeMap::new(),
                 seeks: 0,
                 open: BTreeMap::new(),
@@ -152,7 +152,7 @@ impl Net {
             count: 0,
             sources: 0,
             answers: VecDeque::new(),
-            finds: false,
+            discovery: false,
         }
     }
 
@@ -160,7 +160,7 @@ impl Net {
     pub(super) fn publish(&mut self, node: usize, content: Content) -> ManifestHash {
         let (name, count) = (content.name, content.count());
         self.contents.insert(name, content);
-        self.nodes[node].holds.insert(name, Bits::below(count));
+        self.nodes[node].holds.insert(name, BitSet::below(count));
         name
     }
 
@@ -175,7 +175,7 @@ impl Net {
     }
 
     /// Sets a node's free disk space.
-    pub(super) fn room(&mut self, node: usize, bytes: u64) {
+    pub(super) fn set_free_space(&mut self, node: usize, bytes: u64) {
         self.feed(node, Input::Room { bytes });
     }
 
@@ -184,19 +184,19 @@ impl Net {
             return;
         }
         self.sources += 2;
-        let (here, there) = (SourceId(self.sources), SourceId(self.sources + 1));
-        for (node, other, here, there) in [(a, b, here, there), (b, a, there, here)] {
+        let (here, remote_id) = (SourceId(self.sources), SourceId(self.sources + 1));
+        for (node, other, here, remote_id) in [(a, b, here, remote_id), (b, a, remote_id, here)] {
             let link = Link {
                 other,
-                there,
-                told: BTreeMap::new(),
-                is_to_tell: false,
+                remote_id,
+                advertised: BTreeMap::new(),
+                advertise_pending: false,
                 queue: VecDeque::new(),
-                heard: BTreeMap::new(),
+                remote_chunks: BTreeMap::new(),
             };
             self.nodes[node].links.insert(here, link);
         }
-        for (node, other, source) in [(a, b, here), (b, a, there)] {
+        for (node, other, source) in [(a, b, here), (b, a, remote_id)] {
             let peer = self.nodes[other].peer;
             self.feed(node, Input::SourceUp { source, peer });
         }
@@ -212,11 +212,14 @@ impl Net {
         self.nodes[a].links.values().any(|link| link.other == b)
     }
 
-    pub(super) fn give_vice(&mut self, node: usize, vice: Vice) {
-        self.nodes[node].vice = vice;
-        match vice {
-            Vice::Vanishes { at } | Vice::GivesUp { at } => self.plan(at, Event::Turn(node)),
-            Vice::None | Vice::Lies { .. } | Vice::Silent { .. } | Vice::Full { .. } => {}
+    pub(super) fn set_misbehaviour(&mut self, node: usize, misbehaviour: Misbehaviour) {
+        self.nodes[node].misbehaviour = misbehaviour;
+        match misbehaviour {
+            Misbehaviour::Vanishes { at } | Misbehaviour::Discards { at } => self.schedule(at, Event::Fail(node)),
+            Misbehaviour::None
+            | Misbehaviour::Corrupts { .. }
+            | Misbehaviour::Silent { .. }
+            | Misbehaviour::Busy { .. } => {}
         }
     }
 
@@ -229,9 +232,9 @@ impl Net {
     }
 
     /// Runs until the condition holds. Returns `false` if `limit` elapses or events run out first.
-    pub(super) fn run_until(&mut self, limit: Duration, is_so: impl Fn(&Self) -> bool) -> bool {
+    pub(super) fn run_until(&mut self, limit: Duration, condition: impl Fn(&Self) -> bool) -> bool {
         let end = self.now + limit;
-        while !is_so(self) {
+        while !condition(self) {
             let Some(Reverse((at, _, _))) = self.events.peek() else { return false };
             if *at > end {
                 self.now = end;
@@ -239,24 +242,24 @@ impl Net {
             }
             let Some(Reverse((at, _, event))) = self.events.pop() else { return false };
             self.now = at;
-            self.happen(event);
+            self.dispatch(event);
         }
         true
     }
 
-    fn plan(&mut self, at: Instant, event: Event) {
+    fn schedule(&mut self, at: Instant, event: Event) {
         self.count += 1;
         self.events.push(Reverse((at.max(self.now), self.count, event)));
     }
 
-    fn happen(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         match event {
             Event::Wake(node) => {
                 if self.nodes[node].fetcher.next_wake().is_some_and(|at| at <= self.now) {
                     self.feed(node, Input::Wake);
                 }
             }
-            Event::Say { node, source, bytes } => self.hear(node, source, &bytes),
+            Event::Message { node, source, bytes } => self.receive_message(node, source, &bytes),
             Event::Arrives { node, source, arrival } => self.arrive(node, source, &arrival),
             Event::Closed { node, source } => {
                 if self.nodes[node].links.remove(&source).is_some() {
@@ -265,78 +268,82 @@ impl Net {
                 }
             }
             Event::Send(node) => self.send(node),
-            Event::Tell { node, source } => self.tell(node, source),
+            Event::Advertise { node, source } => self.advertise(node, source),
             Event::Connect(a, b) => self.connect(a, b),
-            Event::Turn(node) => self.turn_bad(node),
+            Event::Fail(node) => self.trigger_fault(node),
         }
     }
 
-    fn turn_bad(&mut self, node: usize) {
+    fn trigger_fault(&mut self, node: usize) {
         let links: Vec<_> = self.nodes[node].links.keys().copied().collect();
-        match self.nodes[node].vice {
-            Vice::Vanishes { .. } => {
+        match self.nodes[node].misbehaviour {
+            Misbehaviour::Vanishes { .. } => {
                 self.nodes[node].is_gone = true;
                 for source in links {
                     self.close(node, source);
                 }
             }
-            Vice::GivesUp { .. } => {
+            Misbehaviour::Discards { .. } => {
                 let names: Vec<_> = std::mem::take(&mut self.nodes[node].holds).into_keys().collect();
                 self.nodes[node].open.clear();
                 for source in links {
                     self.nodes[node].links.get_mut(&source).unwrap().queue.clear();
                     for manifest in &names {
-                        self.say(node, source, &ContentMessage::Gone { manifest: *manifest });
+                        self.send_message(node, source, &ContentMessage::Gone { manifest: *manifest });
                     }
                 }
                 for manifest in names {
                     self.forget(node, manifest);
                 }
             }
-            Vice::None | Vice::Lies { .. } | Vice::Silent { .. } | Vice::Full { .. } => {}
+            Misbehaviour::None
+            | Misbehaviour::Corrupts { .. }
+            | Misbehaviour::Silent { .. }
+            | Misbehaviour::Busy { .. } => {}
         }
     }
 
     fn close(&mut self, node: usize, source: SourceId) {
         if let Some(link) = self.nodes[node].links.remove(&source) {
             let at = self.now + self.latency;
-            self.plan(at, Event::Closed { node: link.other, source: link.there });
+            self.schedule(at, Event::Closed { node: link.other, source: link.remote_id });
         }
     }
 
     fn is_silent(&self, node: usize) -> bool {
-        self.nodes[node].is_gone || matches!(self.nodes[node].vice, Vice::Silent { from } if from <= self.now)
+        self.nodes[node].is_gone
+            || matches!(self.nodes[node].misbehaviour, Misbehaviour::Silent { from } if from <= self.now)
     }
 
-    fn say(&mut self, node: usize, source: SourceId, message: &ContentMessage) {
+    fn send_message(&mut self, node: usize, source: SourceId, message: &ContentMessage) {
         if self.is_silent(node) {
             return;
         }
         let Some(link) = self.nodes[node].links.get(&source) else { return };
-        let (node, source) = (link.other, link.there);
+        let (node, source) = (link.other, link.remote_id);
         let bytes = encode(message).unwrap();
-        self.plan(self.now + self.latency, Event::Say { node, source, bytes });
+        self.schedule(self.now + self.latency, Event::Message { node, source, bytes });
     }
 
-    fn hear(&mut self, node: usize, source: SourceId, bytes: &[u8]) {
+    fn receive_message(&mut self, node: usize, source: SourceId, bytes: &[u8]) {
         let (message, taken) = read(bytes).unwrap().unwrap();
         assert_eq!(taken, bytes.len());
         let Some(link) = self.nodes[node].links.get_mut(&source) else { return };
         let count = |contents: &BTreeMap<ManifestHash, Content>, name| contents[&name].count();
         match message {
             ContentMessage::Interest { manifest } => {
-                link.told.insert(manifest, Bits::default());
-                self.tell_first(node, source, manifest);
+                link.advertised.insert(manifest, BitSet::default());
+                self.advertise_initial(node, source, manifest);
             }
             ContentMessage::NoInterest { manifest } => {
-                link.told.remove(&manifest);
+                link.advertised.remove(&manifest);
             }
             ContentMessage::Have { manifest, held } => {
-                let heard = link.heard.entry(manifest).or_default();
+                let remote_chunks = link.remote_chunks.entry(manifest).or_default();
                 match &held {
-                    Held::All => *heard = Bits::below(count(&self.contents, manifest)),
+                    Held::All => *remote_chunks = BitSet::below(count(&self.contents, manifest)),
                     Held::Runs(runs) => runs.iter().for_each(|run| {
-                        heard.insert_run(*run);
+                        remote_chunks.insert_run(*run);
                     }),
                 }
                 self.feed(node, Input::Have { source, manifest, held });
@@ -349,7 +356,7 @@ impl Net {
             ContentMessage::AskPages { request, manifest, pages } => {
                 for number in pages.first..pages.end() {
                     let bytes = Blob(self.contents[&manifest].pages[number as usize].clone());
-                    self.say(node, source, &ContentMessage::Page { request, number, bytes });
+                    self.send_message(node, source, &ContentMessage::Page { request, number, bytes });
                 }
             }
             ContentMessage::Root { request, bytes } => {

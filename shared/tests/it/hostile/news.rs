@@ -13,21 +13,23 @@ use shared::wire::frame;
 use shared::wire::peer::{Hello, Incarnation, MAX_RANGES, Payload, PeerMessage, Presence, Purpose};
 use shared::wire::update::FileUpdate;
 
-use super::stage::{BEGAN_MS, Stage, broadcast, bytes, hello, news, offences, own_addr, peer, sent, unknown, update};
+use super::stage::{
+    Harness, START_UNIX_MS, broadcast, bytes, hello, offences, own_addr, peer, sent, unknown, update, update_broadcast,
+};
 
 /// Delivers an update by broadcast, anti-entropy and client submission, and returns the rejection reasons.
-fn refusals(stage: &mut Stage, update: &FileUpdate) -> Vec<Refusal> {
-    let (link, client) = (stage.neighbour(5), stage.client(6));
-    let mut outputs = stage.say(link, news(5, 1, update.clone()));
-    outputs.extend(stage.say(link, PeerMessage::State { entries: vec![Arc::new(update.clone())], rest: None }));
+fn refusals(harness: &mut Harness, update: &FileUpdate) -> Vec<Refusal> {
+    let (link, client) = (harness.neighbour(5), harness.client(6));
+    let mut outputs = harness.deliver(link, update_broadcast(5, 1, update.clone()));
+    outputs.extend(harness.deliver(link, PeerMessage::State { entries: vec![Arc::new(update.clone())], rest: None }));
     let answers =
-        stage.say(client, PeerMessage::Submit { request: 3, update: Arc::new(update.clone()), content_at: None });
+        harness.deliver(client, PeerMessage::Submit { request: 3, update: Arc::new(update.clone()), content_at: None });
     let is_answer = |message: &PeerMessage| {
         matches!(message, PeerMessage::Refused { request: 3, .. } | PeerMessage::Deferred { request: 3, .. })
     };
     assert!(sent(&answers).any(|(_, message)| is_answer(message)));
     outputs.extend(answers);
-    assert_eq!(stage.node.catalogue().of_file(&update.file), None);
+    assert_eq!(harness.node.catalogue().of_file(&update.file), None);
     let reason = |output: &Output| match output {
         Output::Event(NodeEvent::Rejected { reason, .. }) => Some(*reason),
         _ => None,
@@ -39,7 +41,7 @@ fn refusals(stage: &mut Stage, update: &FileUpdate) -> Vec<Refusal> {
 fn future_stamps_are_accepted_and_clock_skew_is_reported_once() {
     let ahead = u64::try_from(Limits::default().future.as_millis()).unwrap();
     let stamped = |file: &str, wall_ms: u64| FileUpdate { stamp: Stamp(wall_ms << 16), ..update(file, 1) };
-    let told = |outputs: &[Output]| {
+    let clock_events = |outputs: &[Output]| {
         let clocks = outputs.iter().filter_map(|output| match output {
             Output::Event(NodeEvent::ClockWrong { .. }) => Some(true),
             Output::Event(NodeEvent::ClocksAgree) => Some(false),
@@ -47,234 +49,241 @@ fn future_stamps_are_accepted_and_clock_skew_is_reported_once() {
         });
         clocks.collect::<Vec<bool>>()
     };
-    let mut stage = Stage::new(Config::default());
-    let (link, client) = (stage.neighbour(5), stage.client(6));
-    assert_eq!(told(&stage.say(link, news(5, 1, stamped("just", BEGAN_MS + ahead)))), [false; 0]);
-    assert_eq!(told(&stage.say(link, news(5, 2, stamped("pushed", BEGAN_MS + 2 * ahead)))), [true]);
+    let mut harness = Harness::new(Config::default());
+    let (link, client) = (harness.neighbour(5), harness.client(6));
+    assert_eq!(
+        clock_events(&harness.deliver(link, update_broadcast(5, 1, stamped("just", START_UNIX_MS + ahead)))),
+        [false; 0]
+    );
+    assert_eq!(
+        clock_events(&harness.deliver(link, update_broadcast(5, 2, stamped("pushed", START_UNIX_MS + 2 * ahead)))),
+        [true]
+    );
     let last = Arc::new(stamped("submitted", u64::MAX >> 16));
-    let answers = stage.say(client, PeerMessage::Submit { request: 3, update: last, content_at: None });
+    let answers = harness.deliver(client, PeerMessage::Submit { request: 3, update: last, content_at: None });
     assert!(
         !sent(&answers)
             .any(|(_, message)| matches!(message, PeerMessage::Deferred { .. } | PeerMessage::Refused { .. }))
     );
-    assert_eq!((told(&answers), stage.node.catalogue().len()), (Vec::new(), 3));
+    assert_eq!((clock_events(&answers), harness.node.catalogue().len()), (Vec::new(), 3));
     // The warning clears once time catches up or future stamps stop arriving.
-    assert_eq!(told(&stage.pass(Duration::from_millis(2 * ahead))), [false]);
-    stage.check_it_still_works();
+    assert_eq!(clock_events(&harness.advance(Duration::from_millis(2 * ahead))), [false]);
+    harness.assert_healthy();
 }
 
 #[test]
 fn clock_adjustment_takes_effect() {
-    let mut stage = Stage::new(Config::default());
+    let mut harness = Harness::new(Config::default());
     let ahead = u64::try_from(Limits::default().future.as_millis()).unwrap();
-    let link = stage.neighbour(5);
-    stage.feed(Input::Clock { wall_ms: BEGAN_MS + 2 * ahead });
-    let outputs =
-        stage.say(link, news(5, 1, FileUpdate { stamp: Stamp((BEGAN_MS + 3 * ahead) << 16), ..update("f", 1) }));
-    let is_told = |output: &Output| matches!(output, Output::Event(NodeEvent::ClockWrong { .. }));
-    assert!(!outputs.iter().any(is_told));
+    let link = harness.neighbour(5);
+    harness.feed(Input::Clock { wall_ms: START_UNIX_MS + 2 * ahead });
+    let outputs = harness.deliver(
+        link,
+        update_broadcast(5, 1, FileUpdate { stamp: Stamp((START_UNIX_MS + 3 * ahead) << 16), ..update("f", 1) }),
+    );
+    let is_warning = |output: &Output| matches!(output, Output::Event(NodeEvent::ClockWrong { .. }));
+    assert!(!outputs.iter().any(is_warning));
 }
 
 #[test]
 fn version_jump_is_rejected_on_every_path() {
     for version in [Limits::default().version_step + 1, Version::MAX.0] {
-        let mut stage = Stage::new(Config::default());
-        assert_eq!(refusals(&mut stage, &update("f", version)), [Refusal::VersionJump; 3]);
-        let honest = stage.honest();
-        stage.say(honest, news(7, 1, update("f", 2)));
-        let known = stage.node.catalogue().of_file(&"f".parse().unwrap()).unwrap().version;
+        let mut harness = Harness::new(Config::default());
+        assert_eq!(refusals(&mut harness, &update("f", version)), [Refusal::VersionJump; 3]);
+        let honest = harness.honest();
+        harness.deliver(honest, update_broadcast(7, 1, update("f", 2)));
+        let known = harness.node.catalogue().of_file(&"f".parse().unwrap()).unwrap().version;
         assert_eq!(known, Version(2), "the file can still be changed");
-        stage.check_it_still_works();
+        harness.assert_healthy();
     }
 }
 
 #[test]
 fn bounded_memory_files() {
     let limits = Limits { files: 100, ..Limits::default() };
-    let mut stage = Stage::new(Config { limits, ..Config::default() });
-    stage.check_it_still_works();
-    let link = stage.neighbour(5);
+    let mut harness = Harness::new(Config { limits, ..Config::default() });
+    harness.assert_healthy();
+    let link = harness.neighbour(5);
     for number in 0..1000 {
-        stage.say(link, news(5, number + 1, update(&format!("f{number}"), 1)));
+        harness.deliver(link, update_broadcast(5, number + 1, update(&format!("f{number}"), 1)));
     }
-    assert_eq!(stage.node.catalogue().len(), 100);
-    stage.say(link, news(5, 2000, update("honest-1", 2)));
-    let known = stage.node.catalogue().of_file(&"honest-1".parse().unwrap()).unwrap().version;
+    assert_eq!(harness.node.catalogue().len(), 100);
+    harness.deliver(link, update_broadcast(5, 2000, update("honest-1", 2)));
+    let known = harness.node.catalogue().of_file(&"honest-1".parse().unwrap()).unwrap().version;
     assert_eq!(known, Version(2), "known files should still accept updates");
 }
 
 /// Probes a node's duplicate detection from an attacker's link: a broadcast is forwarded only if the node considers it
 /// new.
-struct Numbers {
-    stage: Stage,
+struct DedupProbe {
+    harness: Harness,
     link: shared::gossip::io::LinkId,
 }
 
-impl Numbers {
+impl DedupProbe {
     fn new(broadcast: Broadcast) -> Self {
-        let mut stage = Stage::new(Config { broadcast, ..Config::default() });
-        let link = stage.neighbour(5);
-        Self { stage, link }
+        let mut harness = Harness::new(Config { broadcast, ..Config::default() });
+        let link = harness.neighbour(5);
+        Self { harness, link }
     }
 
     fn is_new(&mut self, source: u64, seq: u64) -> bool {
-        let outputs = self.stage.say(self.link, broadcast(source, seq, Payload::Suspect(peer(77).into())));
+        let outputs = self.harness.deliver(self.link, broadcast(source, seq, Payload::Suspect(peer(77).into())));
         sent(&outputs).any(|(to, message)| to != [self.link] && matches!(message, PeerMessage::Broadcast { .. }))
     }
 }
 
 #[test]
 fn bounded_memory_sources() {
-    let mut numbers = Numbers::new(Broadcast { sources: 8, ..Broadcast::default() });
-    assert!(numbers.is_new(1, 1));
-    assert!(!numbers.is_new(1, 1));
+    let mut probe = DedupProbe::new(Broadcast { sources: 8, ..Broadcast::default() });
+    assert!(probe.is_new(1, 1));
+    assert!(!probe.is_new(1, 1));
     for source in 2..100 {
-        numbers.stage.pass(Duration::from_millis(1));
-        assert!(numbers.is_new(source, 1));
+        probe.harness.advance(Duration::from_millis(1));
+        assert!(probe.is_new(source, 1));
     }
-    assert!(!numbers.is_new(99, 1));
-    assert!(numbers.is_new(1, 1), "the oldest source was not evicted");
-    numbers.stage.check_it_still_works();
+    assert!(!probe.is_new(99, 1));
+    assert!(probe.is_new(1, 1), "the oldest source was not evicted");
+    probe.harness.assert_healthy();
 }
 
 #[test]
 fn bounded_memory_gaps() {
-    let mut numbers = Numbers::new(Broadcast { gaps: 8, ..Broadcast::default() });
+    let mut probe = DedupProbe::new(Broadcast { gaps: 8, ..Broadcast::default() });
     for seq in 1..=50 {
-        assert!(numbers.is_new(1, 2 * seq));
+        assert!(probe.is_new(1, 2 * seq));
     }
-    assert!(!numbers.is_new(1, 1), "the oldest gap was not evicted");
-    assert!(numbers.is_new(1, 99));
-    numbers.stage.check_it_still_works();
+    assert!(!probe.is_new(1, 1), "the oldest gap was not evicted");
+    assert!(probe.is_new(1, 99));
+    probe.harness.assert_healthy();
 }
 
 #[test]
 fn bounded_memory_broadcast_cache() {
     let kept = Retention { count: 8, ..Broadcast::default().kept };
-    let mut numbers = Numbers::new(Broadcast { kept, ..Broadcast::default() });
+    let mut probe = DedupProbe::new(Broadcast { kept, ..Broadcast::default() });
     for seq in 1..=50 {
-        assert!(numbers.is_new(1, seq));
+        assert!(probe.is_new(1, seq));
     }
     let mut pushed = |first, last| {
         let graft = PeerMessage::Graft(vec![IdRange { source: Source(1), first, last }]);
-        let outputs = numbers.stage.say(numbers.link, graft);
+        let outputs = probe.harness.deliver(probe.link, graft);
         sent(&outputs).filter(|(_, message)| matches!(message, PeerMessage::Broadcast { .. })).count()
     };
     assert_eq!(pushed(0, u64::MAX), 8);
     assert_eq!(pushed(1, 42), 0, "old broadcasts were not evicted");
-    numbers.stage.check_it_still_works();
+    probe.harness.assert_healthy();
 }
 
 #[test]
 fn unknown_broadcast_is_forwarded_and_cached_but_not_persisted() {
-    let mut stage = Stage::new(Config::default());
-    let (teller, other) = (stage.neighbour(5), stage.neighbour(6));
-    let said = unknown(5, 1);
+    let mut harness = Harness::new(Config::default());
+    let (sender, other) = (harness.neighbour(5), harness.neighbour(6));
+    let msg = unknown(5, 1);
     let passed_on = |outputs: &[Output]| {
         let bytes = |message: &PeerMessage| frame::encode(message).unwrap();
-        let PeerMessage::Broadcast { id, payload, .. } = said.clone() else { panic!("{said:?}") };
+        let PeerMessage::Broadcast { id, payload, .. } = msg.clone() else { panic!("{msg:?}") };
         let expected = bytes(&PeerMessage::Broadcast { id, hops: 1, payload });
         sent(outputs).filter(|(to, message)| to.contains(&other) && bytes(message) == expected).count()
     };
-    let outputs = stage.say(teller, said.clone());
+    let outputs = harness.deliver(sender, msg.clone());
     assert_eq!(passed_on(&outputs), 1, "{outputs:?}");
     assert!(!outputs.iter().any(|output| matches!(output, Output::Persist { .. })));
-    assert_eq!(passed_on(&stage.say(teller, said.clone())), 0);
+    assert_eq!(passed_on(&harness.deliver(sender, msg.clone())), 0);
     let graft = PeerMessage::Graft(vec![IdRange { source: Source(5), first: 1, last: 1 }]);
-    assert_eq!(passed_on(&stage.say(other, graft.clone())), 1);
-    stage.pass(Broadcast::default().kept.time + Duration::from_secs(1));
-    assert_eq!(passed_on(&stage.say(other, graft)), 0);
+    assert_eq!(passed_on(&harness.deliver(other, graft.clone())), 1);
+    harness.advance(Broadcast::default().kept.time + Duration::from_secs(1));
+    assert_eq!(passed_on(&harness.deliver(other, graft)), 0);
 }
 
 #[test]
 fn bounded_output_of_one_graft() {
-    let mut numbers = Numbers::new(Broadcast::default());
+    let mut probe = DedupProbe::new(Broadcast::default());
     let kept = u64::try_from(Broadcast::default().kept.count).unwrap();
     for seq in 1..=kept {
-        assert!(numbers.is_new(1, seq));
+        assert!(probe.is_new(1, seq));
     }
     let everything = IdRange { source: Source(1), first: 0, last: u64::MAX };
-    let outputs = numbers.stage.say(numbers.link, PeerMessage::Graft(vec![everything; MAX_RANGES]));
+    let outputs = probe.harness.deliver(probe.link, PeerMessage::Graft(vec![everything; MAX_RANGES]));
     let pushed = sent(&outputs).count();
     assert!(pushed <= Broadcast::default().kept.count + 8, "{pushed} messages, {} bytes", bytes(&outputs));
-    numbers.stage.check_it_still_works();
+    probe.harness.assert_healthy();
 }
 
 #[test]
 fn bounded_output_of_many_grafts_at_once() {
-    let mut numbers = Numbers::new(Broadcast::default());
+    let mut probe = DedupProbe::new(Broadcast::default());
     for seq in 1..=1000 {
-        assert!(numbers.is_new(1, seq));
+        assert!(probe.is_new(1, seq));
     }
     let everything = IdRange { source: Source(1), first: 1, last: 1000 };
-    let outputs = numbers.stage.say_all(numbers.link, vec![PeerMessage::Graft(vec![everything]); 256]);
+    let outputs = probe.harness.deliver_all(probe.link, vec![PeerMessage::Graft(vec![everything]); 256]);
     assert_eq!(offences(&outputs), ["too much asked at once"]);
     assert!(outputs.len() <= 20_000, "{} outputs", outputs.len());
-    numbers.stage.check_it_still_works();
+    probe.harness.assert_healthy();
 }
 
 #[test]
 fn extreme_sequence_numbers_are_harmless() {
     for seqs in [vec![0], vec![u64::MAX], vec![u64::MAX, 1, u64::MAX], vec![1, u64::MAX, u64::MAX - 1, 2]] {
-        let mut numbers = Numbers::new(Broadcast::default());
+        let mut probe = DedupProbe::new(Broadcast::default());
         for seq in &seqs {
-            numbers.is_new(1, *seq);
-            numbers.stage.say(numbers.link, news(1, *seq, update("f", 1)));
+            probe.is_new(1, *seq);
+            probe.harness.deliver(probe.link, update_broadcast(1, *seq, update("f", 1)));
         }
-        numbers.stage.pass(Duration::from_secs(10));
+        probe.harness.advance(Duration::from_secs(10));
         for (first, last) in [(0, 0), (0, u64::MAX), (5, 1), (u64::MAX, 0), (u64::MAX, u64::MAX)] {
             let range = IdRange { source: Source(1), first, last };
-            numbers.stage.say(numbers.link, PeerMessage::IHave(vec![Announced { range, hops: u16::MAX }]));
-            numbers.stage.say(numbers.link, PeerMessage::Graft(vec![range]));
-            numbers.stage.pass(Duration::from_secs(10));
+            probe.harness.deliver(probe.link, PeerMessage::IHave(vec![Announced { range, hops: u16::MAX }]));
+            probe.harness.deliver(probe.link, PeerMessage::Graft(vec![range]));
+            probe.harness.advance(Duration::from_secs(10));
         }
-        numbers.stage.check_it_still_works();
+        probe.harness.assert_healthy();
     }
 }
 
 #[test]
 fn duplicate_identity_defers_submissions_until_older_peer_is_gone() {
-    let mut stage = Stage::new(Config::default());
+    let mut harness = Harness::new(Config::default());
     let life = Incarnation { started: 1, source: Source(1) };
     let presence = Some(Presence { life, sees: own_addr() });
-    stage.greet(7, Hello { peer: peer(0), presence, ..hello(7, Purpose::Join) });
+    harness.greet(7, Hello { peer: peer(0), presence, ..hello(7, Purpose::Join) });
     // The node accepts links while it probes the older incarnation.
-    stage.pass(Duration::from_secs(61));
-    let client = stage.client(6);
+    harness.advance(Duration::from_secs(61));
+    let client = harness.client(6);
     let submit = || PeerMessage::Submit { request: 3, update: Arc::new(update("f", 1)), content_at: None };
-    let is_answered =
-        |outputs: &[Output], wanted: fn(&PeerMessage) -> bool| sent(outputs).any(|(_, said)| wanted(said));
-    let answers = stage.say(client, submit());
-    assert!(is_answered(&answers, |said| matches!(said, PeerMessage::Deferred { request: 3, .. })), "{answers:?}");
-    assert_eq!(stage.node.catalogue().len(), 0);
-    stage.fail_dials();
-    stage.pass(Duration::from_secs(10));
-    let answers = stage.say(client, submit());
-    assert!(is_answered(&answers, |said| matches!(said, PeerMessage::Accepted { request: 3 })), "{answers:?}");
+    let is_answered = |outputs: &[Output], wanted: fn(&PeerMessage) -> bool| sent(outputs).any(|(_, msg)| wanted(msg));
+    let answers = harness.deliver(client, submit());
+    assert!(is_answered(&answers, |msg| matches!(msg, PeerMessage::Deferred { request: 3, .. })), "{answers:?}");
+    assert_eq!(harness.node.catalogue().len(), 0);
+    harness.fail_dials();
+    harness.advance(Duration::from_secs(10));
+    let answers = harness.deliver(client, submit());
+    assert!(is_answered(&answers, |msg| matches!(msg, PeerMessage::Accepted { request: 3 })), "{answers:?}");
 }
 
 #[test]
 fn extreme_hop_counts_are_harmless() {
-    let mut numbers = Numbers::new(Broadcast::default());
+    let mut probe = DedupProbe::new(Broadcast::default());
     for (seq, hops) in [(1, u16::MAX), (2, u16::MAX - 1)] {
         let id = shared::wire::broadcast::MessageId { source: Source(1), seq };
         let payload = Payload::Update(Arc::new(update("f", seq)));
-        numbers.stage.say(numbers.link, PeerMessage::Broadcast { id, hops, payload });
+        probe.harness.deliver(probe.link, PeerMessage::Broadcast { id, hops, payload });
     }
-    numbers.stage.check_it_still_works();
+    probe.harness.assert_healthy();
 }
 
 #[test]
 fn bounded_output_of_false_announcements() {
-    let mut numbers = Numbers::new(Broadcast::default());
+    let mut probe = DedupProbe::new(Broadcast::default());
     for round in 0..200 {
         let range = |n| IdRange { source: Source(round * 100 + n), first: 1, last: u64::MAX - n };
         let all = (0..64).map(|n| Announced { range: range(n), hops: 0 }).collect();
-        numbers.stage.say(numbers.link, PeerMessage::IHave(all));
+        probe.harness.deliver(probe.link, PeerMessage::IHave(all));
     }
-    let outputs = numbers.stage.pass(Duration::from_mins(1));
+    let outputs = probe.harness.advance(Duration::from_mins(1));
     let grafts = sent(&outputs).filter(|(_, message)| matches!(message, PeerMessage::Graft(_))).count();
     // Each tracked gap gets at most 8 graft attempts.
     assert!(grafts <= 8 * Broadcast::default().gaps, "{grafts} grafts");
-    numbers.stage.check_it_still_works();
+    probe.harness.assert_healthy();
 }

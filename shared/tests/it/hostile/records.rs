@@ -9,13 +9,13 @@ use shared::wire::census::Record;
 use shared::wire::frame::MAX_VERSION_BYTES;
 use shared::wire::peer::{MAX_ENTRIES, MAX_RECORD_NEIGHBOURS, Payload, PeerMessage};
 
-use super::stage::{BEGAN_MS, Stage, addr, broadcast, peer};
+use super::stage::{Harness, START_UNIX_MS, addr, broadcast, peer};
 
 fn record(number: u32) -> Record {
     Record {
         peer: peer(number),
         source: Source(number.into()),
-        started: BEGAN_MS,
+        started: START_UNIX_MS,
         serial: 1,
         addr: addr(number),
         left: false,
@@ -30,7 +30,7 @@ fn record(number: u32) -> Record {
 }
 
 /// Returns a record with the largest values the wire format allows.
-fn absurd(number: u32) -> Record {
+fn extreme_record(number: u32) -> Record {
     Record {
         source: Source(u64::MAX),
         serial: u64::MAX,
@@ -48,70 +48,70 @@ fn absurd(number: u32) -> Record {
 #[test]
 fn bounded_memory_census_records() {
     let census = CensusRate { peers: 1000, ..CensusRate::default() };
-    let mut stage = Stage::new(Config { census, ..Config::default() });
-    let link = stage.neighbour(5);
+    let mut harness = Harness::new(Config { census, ..Config::default() });
+    let link = harness.neighbour(5);
     for page in 0..40 {
         let numbers = (page * 256..).take(MAX_ENTRIES);
         let entries = numbers.map(|number| Arc::new(record(number + 1000))).collect();
-        stage.say(link, PeerMessage::Records { entries, rest: None });
+        harness.deliver(link, PeerMessage::Records { entries, rest: None });
     }
     for number in 0..1000_u32 {
         let payload = Payload::Record(Arc::new(record(number + 100_000)));
-        stage.say(link, broadcast(5, u64::from(number) + 1, payload));
+        harness.deliver(link, broadcast(5, u64::from(number) + 1, payload));
     }
-    assert!(stage.node.census().records().len() <= 1000);
-    stage.check_it_still_works();
+    assert!(harness.node.census().records().len() <= 1000);
+    harness.assert_healthy();
 }
 
 #[test]
 fn stale_records_expire() {
-    let mut stage = Stage::new(Config::default());
-    let link = stage.neighbour(5);
+    let mut harness = Harness::new(Config::default());
+    let link = harness.neighbour(5);
     let entries = (1000..1256).map(|number| Arc::new(record(number))).collect();
-    stage.say(link, PeerMessage::Records { entries, rest: None });
-    assert!(stage.node.census().records().len() >= 256);
-    stage.pass(CensusRate::default().keep + Duration::from_mins(10));
+    harness.deliver(link, PeerMessage::Records { entries, rest: None });
+    assert!(harness.node.census().records().len() >= 256);
+    harness.advance(CensusRate::default().keep + Duration::from_mins(10));
     // A membership change makes the node update the census.
-    stage.neighbour(6);
-    stage.pass(Duration::from_mins(10));
-    assert!(stage.node.census().records().len() < 256, "{}", stage.node.census().records().len());
-    stage.check_it_still_works();
+    harness.neighbour(6);
+    harness.advance(Duration::from_mins(10));
+    assert!(harness.node.census().records().len() < 256, "{}", harness.node.census().records().len());
+    harness.assert_healthy();
 }
 
 #[test]
 fn extreme_record_values_are_harmless() {
-    let mut stage = Stage::new(Config::default());
-    let link = stage.neighbour(5);
-    let odd = Record { addr: "0.0.0.0:0".parse().unwrap(), left: true, started: 0, ..absurd(8) };
-    for (seq, record) in (1..).zip([absurd(5), absurd(6), odd, absurd(7)]) {
-        stage.say(link, broadcast(5, seq, Payload::Record(Arc::new(record))));
+    let mut harness = Harness::new(Config::default());
+    let link = harness.neighbour(5);
+    let odd = Record { addr: "0.0.0.0:0".parse().unwrap(), left: true, started: 0, ..extreme_record(8) };
+    for (seq, record) in (1..).zip([extreme_record(5), extreme_record(6), odd, extreme_record(7)]) {
+        harness.deliver(link, broadcast(5, seq, Payload::Record(Arc::new(record))));
     }
-    stage.pass(Duration::from_mins(10));
-    stage.check_it_still_works();
+    harness.advance(Duration::from_mins(10));
+    harness.assert_healthy();
 }
 
 #[test]
 fn own_record_cannot_be_forged() {
-    let mut stage = Stage::new(Config::default());
-    stage.pass(Duration::from_secs(5));
-    let link = stage.neighbour(5);
-    stage.say(link, broadcast(5, 1, Payload::Record(Arc::new(absurd(0)))));
-    stage.pass(Duration::from_secs(10));
-    let own = stage.node.census().of(peer(0)).unwrap();
+    let mut harness = Harness::new(Config::default());
+    harness.advance(Duration::from_secs(5));
+    let link = harness.neighbour(5);
+    harness.deliver(link, broadcast(5, 1, Payload::Record(Arc::new(extreme_record(0)))));
+    harness.advance(Duration::from_secs(10));
+    let own = harness.node.census().of(peer(0)).unwrap();
     assert!(own.serial < 100 && own.files < 100, "{own:?}");
-    stage.check_it_still_works();
+    harness.assert_healthy();
 }
 
 #[test]
 fn future_incarnation_does_not_replace_current_one() {
-    let mut stage = Stage::new(Config::default());
-    let link = stage.neighbour(5);
+    let mut harness = Harness::new(Config::default());
+    let link = harness.neighbour(5);
     let ahead = u64::try_from(Limits::default().future.as_millis()).unwrap();
-    for (seq, started) in (1..).zip([BEGAN_MS + ahead + 1000, u64::MAX]) {
-        stage.say(link, broadcast(5, seq, Payload::Record(Arc::new(Record { started, ..absurd(7) }))));
+    for (seq, started) in (1..).zip([START_UNIX_MS + ahead + 1000, u64::MAX]) {
+        harness.deliver(link, broadcast(5, seq, Payload::Record(Arc::new(Record { started, ..extreme_record(7) }))));
     }
-    let honest = stage.honest();
-    stage.say(honest, broadcast(7, 1, Payload::Record(Arc::new(record(7)))));
-    assert_eq!(stage.node.census().of(peer(7)).map(|record| record.serial), Some(1));
-    stage.check_it_still_works();
+    let honest = harness.honest();
+    harness.deliver(honest, broadcast(7, 1, Payload::Record(Arc::new(record(7)))));
+    assert_eq!(harness.node.census().of(peer(7)).map(|record| record.serial), Some(1));
+    harness.assert_healthy();
 }

@@ -6,32 +6,32 @@ use std::time::Duration;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::config::Config;
 use shared::gossip::io::{LinkId, Output};
-use shared::gossip::ledger::EVERYTHING;
+use shared::gossip::ledger::FULL_RANGE;
 use shared::gossip::reconcile::initial_claim;
 use shared::wire::peer::{
     Claim, Fingerprint, Key, MAX_CLAIMS, MAX_ENTRIES, MAX_WANTED, PeerMessage, Prefix, Set, Wanted,
 };
 
-use super::stage::{Stage, bytes, sent, update};
+use super::stage::{Harness, bytes, sent, update};
 
 /// Maximum requests a node has in flight.
 const WINDOW: usize = MAX_WANTED;
 /// Maximum requests a node queues.
-const MAX_WISHES: usize = 4096;
+const MAX_QUEUED: usize = 4096;
 /// Maximum bytes a node may send in response to one message.
 const OUTPUT_MAX: usize = 1 << 20;
 
 /// Builds a node with `files` catalogue entries and returns the attacker's link to it.
-fn stage(files: u64) -> (Stage, LinkId) {
-    let mut stage = Stage::new(Config::default());
-    let link = stage.neighbour(5);
+fn with_files(files: u64) -> (Harness, LinkId) {
+    let mut harness = Harness::new(Config::default());
+    let link = harness.neighbour(5);
     for from in (0..files).step_by(MAX_ENTRIES) {
         let numbers = from..files.min(from + 256);
         let entries = numbers.map(|number| Arc::new(update(&format!("file-{number:06}"), 1))).collect();
-        stage.say(link, PeerMessage::State { entries, rest: None });
+        harness.deliver(link, PeerMessage::State { entries, rest: None });
     }
-    assert_eq!(stage.node.catalogue().len(), usize::try_from(files).unwrap());
-    (stage, link)
+    assert_eq!(harness.node.catalogue().len(), usize::try_from(files).unwrap());
+    (harness, link)
 }
 
 fn entries_sent(outputs: &[Output]) -> usize {
@@ -44,45 +44,45 @@ fn entries_sent(outputs: &[Output]) -> usize {
 
 #[test]
 fn bounded_output_of_full_range_requests() {
-    let (mut stage, link) = stage(2000);
-    let wishes = vec![Wanted::Range(EVERYTHING, Key(0)); MAX_WANTED];
-    let outputs = stage.say(link, PeerMessage::Request(Set::Catalogue, wishes));
+    let (mut harness, link) = with_files(2000);
+    let requests = vec![Wanted::Range(FULL_RANGE, Key(0)); MAX_WANTED];
+    let outputs = harness.deliver(link, PeerMessage::Request(Set::Catalogue, requests));
     assert_eq!(entries_sent(&outputs), MAX_WANTED * MAX_ENTRIES);
     assert!(bytes(&outputs) <= OUTPUT_MAX, "{} bytes", bytes(&outputs));
-    stage.check_it_still_works();
+    harness.assert_healthy();
 }
 
 #[test]
 fn bounded_output_of_repeated_key_requests() {
-    let (mut stage, link) = stage(2000);
+    let (mut harness, link) = with_files(2000);
     let key = shared::gossip::ledger::key_of(b"file-000001");
-    let wishes = vec![Wanted::Keys(vec![key; MAX_ENTRIES]); MAX_WANTED];
-    let outputs = stage.say(link, PeerMessage::Request(Set::Catalogue, wishes));
+    let requests = vec![Wanted::Keys(vec![key; MAX_ENTRIES]); MAX_WANTED];
+    let outputs = harness.deliver(link, PeerMessage::Request(Set::Catalogue, requests));
     assert!(bytes(&outputs) <= OUTPUT_MAX, "{} entries", entries_sent(&outputs));
-    stage.check_it_still_works();
+    harness.assert_healthy();
 }
 
 #[test]
 fn bounded_output_of_empty_claims() {
-    let (mut stage, link) = stage(2000);
-    let nothing = vec![Claim::ItemSet(EVERYTHING, Vec::new()); MAX_CLAIMS];
-    let outputs = stage.say(link, PeerMessage::Reconcile(Set::Catalogue, nothing));
+    let (mut harness, link) = with_files(2000);
+    let nothing = vec![Claim::ItemSet(FULL_RANGE, Vec::new()); MAX_CLAIMS];
+    let outputs = harness.deliver(link, PeerMessage::Reconcile(Set::Catalogue, nothing));
     println!("response to {MAX_CLAIMS} empty claims: {} bytes", bytes(&outputs));
     assert!(bytes(&outputs) <= OUTPUT_MAX, "{} bytes", bytes(&outputs));
     for depth in 0..5 {
         let differ = Fingerprint { count: 1, sum: 1 };
         let claims = vec![Claim::Fingerprint(Prefix { depth, digits: 0 }, differ); MAX_CLAIMS];
-        let outputs = stage.say(link, PeerMessage::Reconcile(Set::Catalogue, claims));
+        let outputs = harness.deliver(link, PeerMessage::Reconcile(Set::Catalogue, claims));
         println!("response to {MAX_CLAIMS} mismatched fingerprints at depth {depth}: {} bytes", bytes(&outputs));
         assert!(bytes(&outputs) <= OUTPUT_MAX, "{} bytes", bytes(&outputs));
     }
-    stage.check_it_still_works();
+    harness.assert_healthy();
 }
 
 #[test]
 fn invalid_ranges_are_harmless() {
     for set in [Set::Catalogue, Set::Census] {
-        let (mut stage, link) = stage(500);
+        let (mut harness, link) = with_files(500);
         for depth in 0..=u8::MAX {
             for digits in [0, 1, 1 << (depth % 64), u64::MAX] {
                 let range = Prefix { depth, digits };
@@ -91,100 +91,101 @@ fn invalid_ranges_are_harmless() {
                 for count in [0, 1, u32::MAX] {
                     claims.push(Claim::Fingerprint(range, Fingerprint { count, sum: u64::MAX }));
                 }
-                let outputs = stage.say(link, PeerMessage::Reconcile(set, claims));
+                let outputs = harness.deliver(link, PeerMessage::Reconcile(set, claims));
                 assert!(bytes(&outputs) <= 1 << 20);
-                let wishes = [Key(0), Key(1), Key(u128::MAX)].map(|from| Wanted::Range(range, from));
-                let outputs = stage.say(link, PeerMessage::Request(set, wishes.to_vec()));
+                let requests = [Key(0), Key(1), Key(u128::MAX)].map(|from| Wanted::Range(range, from));
+                let outputs = harness.deliver(link, PeerMessage::Request(set, requests.to_vec()));
                 assert!(entries_sent(&outputs) <= 3 * MAX_ENTRIES);
                 let rest = Some((range, Key(u128::MAX)));
-                stage.say(link, PeerMessage::State { entries: Vec::new(), rest });
-                stage.say(link, PeerMessage::Records { entries: Vec::new(), rest });
+                harness.deliver(link, PeerMessage::State { entries: Vec::new(), rest });
+                harness.deliver(link, PeerMessage::Records { entries: Vec::new(), rest });
             }
         }
-        stage.pass(Duration::from_secs(10));
-        stage.check_it_still_works();
+        harness.advance(Duration::from_secs(10));
+        harness.assert_healthy();
     }
 }
 
 /// Counts the `Request` messages sent on `link`.
-fn wishes_to(outputs: &[Output], link: LinkId) -> usize {
+fn requests_to(outputs: &[Output], link: LinkId) -> usize {
     sent(outputs).filter(|(to, message)| *to == [link] && matches!(message, PeerMessage::Request(..))).count()
 }
 
 #[test]
 fn bounded_memory_request_queue() {
-    let (mut stage, link) = stage(0);
-    let mut under_way = 0;
+    let (mut harness, link) = with_files(0);
+    let mut in_flight = 0;
     for page in 0..1000_u32 {
         let keys = (0..1024).map(|n| (Key(u128::from(page * 1024 + n)), 1)).collect();
         let claims = vec![
             Claim::Missing(keys),
             Claim::Fingerprint(Prefix { depth: 4, digits: 0 }, Fingerprint { count: 1, sum: page.into() }),
         ];
-        under_way += wishes_to(&stage.say(link, PeerMessage::Reconcile(Set::Catalogue, claims)), link);
+        in_flight += requests_to(&harness.deliver(link, PeerMessage::Reconcile(Set::Catalogue, claims)), link);
     }
-    assert_eq!(under_way, WINDOW);
-    let mut asked = under_way;
-    for _ in 0..2 * MAX_WISHES {
-        let outputs = stage.say(link, PeerMessage::State { entries: Vec::new(), rest: None });
-        asked += wishes_to(&outputs, link);
+    assert_eq!(in_flight, WINDOW);
+    let mut asked = in_flight;
+    for _ in 0..2 * MAX_QUEUED {
+        let outputs = harness.deliver(link, PeerMessage::State { entries: Vec::new(), rest: None });
+        asked += requests_to(&outputs, link);
     }
-    assert!(asked <= MAX_WISHES + WINDOW, "{asked} requests were queued");
-    assert!(asked > MAX_WISHES / 2);
-    stage.check_it_still_works();
+    assert!(asked <= MAX_QUEUED + WINDOW, "{asked} requests were queued");
+    assert!(asked > MAX_QUEUED / 2);
+    harness.assert_healthy();
 }
 
 /// Asserts that the node requests an honest neighbour's file within `seconds`, while the attacker runs `meanwhile` once
 /// per second.
-fn check_others_are_fetched_from(mut stage: Stage, seconds: u64, mut meanwhile: impl FnMut(&mut Stage)) {
-    let honest = stage.honest();
+fn check_others_are_fetched_from(mut harness: Harness, seconds: u64, mut meanwhile: impl FnMut(&mut Harness)) {
+    let honest = harness.honest();
     let theirs: Catalogue = [Arc::new(update("theirs", 1))].into_iter().collect();
     let claim = || PeerMessage::Reconcile(Set::Catalogue, vec![initial_claim(&theirs)]);
     let mut wanted = false;
     for _ in 0..seconds {
-        let mut outputs = stage.pass(Duration::from_secs(1));
-        outputs.extend(stage.say(honest, claim()));
-        meanwhile(&mut stage);
-        wanted |= wishes_to(&outputs, honest) > 0;
+        let mut outputs = harness.advance(Duration::from_secs(1));
+        outputs.extend(harness.deliver(honest, claim()));
+        meanwhile(&mut harness);
+        wanted |= requests_to(&outputs, honest) > 0;
         // Respond to reconciliation with the honest neighbour's item set.
         if sent(&outputs).any(|(to, message)| to == [honest] && matches!(message, PeerMessage::Reconcile(..))) {
-            let all = theirs.range(EVERYTHING, Key(0)).map(|(key, hash, _)| (key, hash)).collect();
+            let all = theirs.range(FULL_RANGE, Key(0)).map(|(key, hash, _)| (key, hash)).collect();
             let outputs =
-                stage.say(honest, PeerMessage::Reconcile(Set::Catalogue, vec![Claim::ItemSet(EVERYTHING, all)]));
-            wanted |= wishes_to(&outputs, honest) > 0;
+                harness.deliver(honest, PeerMessage::Reconcile(Set::Catalogue, vec![Claim::ItemSet(FULL_RANGE, all)]));
+            wanted |= requests_to(&outputs, honest) > 0;
         }
     }
     assert!(wanted, "the honest neighbour was never asked");
-    stage.check_it_still_works();
+    harness.assert_healthy();
 }
 
 #[test]
 fn endless_paging_does_not_starve_other_peers() {
-    let (mut stage, link) = stage(10);
+    let (mut harness, link) = with_files(10);
     let claim = Claim::Missing(vec![(Key(7), 7)]);
-    let outputs = stage.say(link, PeerMessage::Reconcile(Set::Catalogue, vec![claim]));
-    assert_eq!(wishes_to(&outputs, link), 1);
+    let outputs = harness.deliver(link, PeerMessage::Reconcile(Set::Catalogue, vec![claim]));
+    assert_eq!(requests_to(&outputs, link), 1);
     let mut from = 0;
-    check_others_are_fetched_from(stage, 40, |stage| {
+    check_others_are_fetched_from(harness, 40, |harness| {
         from += 1;
-        let rest = Some((EVERYTHING, Key(from)));
-        stage.say(link, PeerMessage::State { entries: Vec::new(), rest });
+        let rest = Some((FULL_RANGE, Key(from)));
+        harness.deliver(link, PeerMessage::State { entries: Vec::new(), rest });
     });
 }
 
 #[test]
 fn unanswered_request_does_not_starve_other_peers() {
-    let (mut stage, link) = stage(10);
+    let (mut harness, link) = with_files(10);
     let claim = Claim::Missing(vec![(Key(7), 7)]);
-    stage.say(link, PeerMessage::Reconcile(Set::Catalogue, vec![claim]));
-    check_others_are_fetched_from(stage, 10, |_| {});
+    harness.deliver(link, PeerMessage::Reconcile(Set::Catalogue, vec![claim]));
+    check_others_are_fetched_from(harness, 10, |_| {});
 }
 
 #[test]
 fn clients_are_not_reconciled_with() {
-    let (mut stage, _) = stage(10);
-    let client = stage.client(6);
-    let outputs = stage.say(client, PeerMessage::Reconcile(Set::Catalogue, vec![Claim::Missing(vec![(Key(7), 7)])]));
-    assert_eq!(wishes_to(&outputs, client), 0);
-    stage.check_it_still_works();
+    let (mut harness, _) = with_files(10);
+    let client = harness.client(6);
+    let outputs =
+        harness.deliver(client, PeerMessage::Reconcile(Set::Catalogue, vec![Claim::Missing(vec![(Key(7), 7)])]));
+    assert_eq!(requests_to(&outputs, client), 0);
+    harness.assert_healthy();
 }

@@ -17,14 +17,14 @@ use shared::wire::peer::{Hello, MAJOR, MINOR, Partner, Payload, PeerMessage, Pur
 use shared::wire::update::FileUpdate;
 
 /// Unix time in milliseconds at the start of a test.
-pub(super) const BEGAN_MS: u64 = 1_700_000_000_000;
+pub(super) const START_UNIX_MS: u64 = 1_700_000_000_000;
 /// An idle node that wakes more often than this is busy-looping.
 const WAKES_PER_SECOND: u64 = 2000;
 /// The honest neighbour's number for [`peer`] and [`addr`].
 const HONEST: u32 = 0x00ff_ff01;
 
 /// Drives the node under attack.
-pub(super) struct Stage {
+pub(super) struct Harness {
     pub(super) node: Node,
     pub(super) now: Instant,
     links: u64,
@@ -32,7 +32,7 @@ pub(super) struct Stage {
     /// Dials that have not completed.
     pub(super) dials: Vec<SocketAddr>,
     closed: BTreeSet<LinkId>,
-    said: u64,
+    honest_seq: u64,
 }
 
 pub(super) fn own_addr() -> SocketAddr {
@@ -57,7 +57,7 @@ pub(super) fn hello(number: u32, purpose: Purpose) -> Hello {
 
 /// Builds an update stamped with the test's start time.
 pub(super) fn update(file: &str, version: u64) -> FileUpdate {
-    FileUpdate::injected(file.parse().unwrap(), Version(version), Stamp(BEGAN_MS << 16), peer(9))
+    FileUpdate::injected(file.parse().unwrap(), Version(version), Stamp(START_UNIX_MS << 16), peer(9))
 }
 
 pub(super) fn broadcast(source: u64, seq: u64, payload: Payload) -> PeerMessage {
@@ -65,7 +65,7 @@ pub(super) fn broadcast(source: u64, seq: u64, payload: Payload) -> PeerMessage 
 }
 
 /// Wraps a file update in a broadcast.
-pub(super) fn news(source: u64, seq: u64, update: FileUpdate) -> PeerMessage {
+pub(super) fn update_broadcast(source: u64, seq: u64, update: FileUpdate) -> PeerMessage {
     broadcast(source, seq, Payload::Update(update.into()))
 }
 
@@ -98,21 +98,21 @@ pub(super) fn offences(outputs: &[Output]) -> Vec<String> {
     reasons
 }
 
-impl Stage {
+impl Harness {
     pub(super) fn new(config: Config) -> Self {
         let me = Identity {
             peer: peer(0),
             listen: own_addr(),
             durable: true,
             content: false,
-            began_ms: BEGAN_MS,
+            began_ms: START_UNIX_MS,
             version: "0.1.0".to_owned(),
         };
         let node = Node::new(me, config, Catalogue::default(), 1, Instant::START);
         let (dials, closed) = (Vec::new(), BTreeSet::new());
-        let mut stage = Self { node, now: Instant::START, links: 0, honest: LinkId(0), dials, closed, said: 0 };
-        stage.honest = stage.neighbour(HONEST);
-        stage
+        let mut harness = Self { node, now: Instant::START, links: 0, honest: LinkId(0), dials, closed, honest_seq: 0 };
+        harness.honest = harness.neighbour(HONEST);
+        harness
     }
 
     /// Handles one input, acknowledging disk writes and responding to pings immediately.
@@ -151,7 +151,7 @@ impl Stage {
     /// Opens an inbound connection and delivers `hello`.
     pub(super) fn greet(&mut self, number: u32, hello: Hello) -> (LinkId, Vec<Output>) {
         let (link, _) = self.open_from(addr(number));
-        (link, self.say(link, PeerMessage::Hello(hello)))
+        (link, self.deliver(link, PeerMessage::Hello(hello)))
     }
 
     /// Connects peer `number` as a neighbour.
@@ -168,12 +168,12 @@ impl Stage {
     }
 
     /// Delivers a message to the node.
-    pub(super) fn say(&mut self, link: LinkId, message: PeerMessage) -> Vec<Output> {
-        self.say_all(link, vec![message])
+    pub(super) fn deliver(&mut self, link: LinkId, message: PeerMessage) -> Vec<Output> {
+        self.deliver_all(link, vec![message])
     }
 
     /// Delivers messages to the node in one batch.
-    pub(super) fn say_all(&mut self, link: LinkId, messages: Vec<PeerMessage>) -> Vec<Output> {
+    pub(super) fn deliver_all(&mut self, link: LinkId, messages: Vec<PeerMessage>) -> Vec<Output> {
         let mut decoder = Decoder::default();
         let mut arrived = Vec::with_capacity(messages.len());
         for message in messages {
@@ -184,7 +184,7 @@ impl Stage {
     }
 
     /// Advances time, firing the node's timers.
-    pub(super) fn pass(&mut self, time: Duration) -> Vec<Output> {
+    pub(super) fn advance(&mut self, time: Duration) -> Vec<Output> {
         let end = self.now + time;
         let mut outputs = Vec::new();
         let limit = (time.as_secs() + 1) * WAKES_PER_SECOND;
@@ -218,15 +218,15 @@ impl Stage {
     }
 
     /// Asserts that the node still applies the honest neighbour's updates and responds to its pings.
-    pub(super) fn check_it_still_works(&mut self) {
+    pub(super) fn assert_healthy(&mut self) {
         let link = self.honest();
-        self.said += 1;
-        let update = update(&format!("honest-{}", self.said), 1);
+        self.honest_seq += 1;
+        let update = update(&format!("honest-{}", self.honest_seq), 1);
         let name = update.file.clone();
-        self.say(link, news(u64::from(HONEST), self.said, update));
+        self.deliver(link, update_broadcast(u64::from(HONEST), self.honest_seq, update));
         assert!(self.node.catalogue().of_file(&name).is_some(), "the honest neighbour's update was lost");
         let (nonce, catalogue) = (77, self.node.catalogue().total());
-        let answers = self.say(link, PeerMessage::Ping { nonce, catalogue, partner: Partner::Another });
+        let answers = self.deliver(link, PeerMessage::Ping { nonce, catalogue, partner: Partner::Another });
         let is_pong = |message: &PeerMessage| matches!(message, PeerMessage::Pong { nonce: 77, catalogue: told, .. } if *told == catalogue);
         assert!(sent(&answers).any(|(to, message)| to == [link] && is_pong(message)), "no pong in {answers:?}");
     }

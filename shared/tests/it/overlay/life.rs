@@ -8,7 +8,7 @@ use shared::sim::network::Network;
 use shared::sim::scenario::{Action, Scenario};
 use shared::sim::world::World;
 
-use super::{LIMIT, overlays};
+use super::{LIMIT, components};
 
 /// Number of founding peers, and of their replacements.
 const PEERS: usize = 100;
@@ -59,7 +59,7 @@ fn no_coordinator_overlay_outlives_its_founders() {
     world.run(LIMIT).unwrap();
     let alive: Vec<usize> = world.nodes().map(|(host, _)| host).collect();
     assert_eq!(alive, (PEERS..=2 * PEERS).collect::<Vec<_>>());
-    assert_eq!(overlays(&world), 1);
+    assert_eq!(components(&world), 1);
     let report = world.report();
     assert_eq!((report.updates, report.lost, report.unreachable), (PEERS + 30, 0, 0));
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use shared::gossip::config::Config;
 use shared::sim::network::Network;
 use shared::sim::report::Report;
-use shared::sim::scenario::{Action, Name, Scenario};
+use shared::sim::scenario::{Action, Scenario, ScenarioName};
 use shared::sim::world::World;
 
-use super::{LIMIT, check, overlays};
+use super::{LIMIT, check, components};
 
 /// Upper bounds for a broadcast to 1,000 peers, averaged over [`SEEDS`].
 struct Bounds {
@@ -27,9 +27,9 @@ const ONE_SENDER: Bounds = Bounds { rmr: 0.01, ldh: 8.0, last_ms: 230.0 };
 const RANDOM_SENDERS: Bounds = Bounds { rmr: 0.05, ldh: 12.0, last_ms: 340.0 };
 /// Maximum last delivery hop when all peers join within a second. Measured: 6.0, or 14.9 if the contact keeps its most
 /// recent joiners as neighbours.
-const CROWD_LDH: f64 = 9.0;
+const MASS_JOIN_LDH: f64 = 9.0;
 
-fn check_spread(name: Name, bounds: &Bounds) {
+fn check_spread(name: ScenarioName, bounds: &Bounds) {
     let reports = SEEDS.map(|seed| check(name, 1000, seed).1);
     let mean = |figure: fn(&Report) -> f64| reports.iter().map(figure).sum::<f64>() / 3.0;
     let (rmr, ldh, last_ms) = (mean(|run| run.rmr), mean(|run| run.ldh), mean(|run| run.last_delivery_ms.mean));
@@ -40,17 +40,17 @@ fn check_spread(name: Name, bounds: &Bounds) {
 
 #[test]
 fn overlay_single_sender_meets_bounds() {
-    check_spread(Name::OneSender, &ONE_SENDER);
+    check_spread(ScenarioName::OneSender, &ONE_SENDER);
 }
 
 #[test]
 fn overlay_random_senders_meet_bounds() {
-    check_spread(Name::RandomSenders, &RANDOM_SENDERS);
+    check_spread(ScenarioName::RandomSenders, &RANDOM_SENDERS);
 }
 
 #[test]
 fn overlay_stays_shallow_after_mass_join() {
-    let mut scenario = Scenario::named(Name::OneSender, 1000, 1);
+    let mut scenario = Scenario::named(ScenarioName::OneSender, 1000, 1);
     for (at, action) in &mut scenario.actions {
         if let Action::Start(..) = action {
             *at /= 20;
@@ -59,8 +59,8 @@ fn overlay_stays_shallow_after_mass_join() {
     let mut world = World::new(scenario);
     world.run(LIMIT).unwrap();
     let report = world.report();
-    assert_eq!((report.lost, report.unreachable, overlays(&world)), (0, 0, 1));
-    assert!(report.ldh <= CROWD_LDH, "{:.1} hops", report.ldh);
+    assert_eq!((report.lost, report.unreachable, components(&world)), (0, 0, 1));
+    assert!(report.ldh <= MASS_JOIN_LDH, "{:.1} hops", report.ldh);
 }
 
 #[test]

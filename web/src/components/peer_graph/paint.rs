@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::f64::consts::TAU;
 
 use dashboard::layout::axis::Axis;
-use dashboard::layout::scene::{Node, Pointed, Scene, Station, Told};
+use dashboard::layout::scene::{ComponentNode, Node, PeerProgress, Scene, SelectionKind};
 use dashboard::layout::{Point, Polar, Size};
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
@@ -13,28 +13,28 @@ use wasm_bindgen::JsValue;
 use web_sys::CanvasRenderingContext2d;
 
 use crate::components::peer_graph::palette::Palette;
-use crate::components::peer_graph::room::Room;
+use crate::components::peer_graph::room::BoundingBox;
 
 /// Maximum node radius. Nodes shrink in crowded graphs.
 const RADIUS: f64 = 14.0;
 /// Minimum radius of an unhealthy peer.
-const UNWELL_RADIUS: f64 = 8.0;
+const UNHEALTHY_RADIUS: f64 = 8.0;
 /// Half the width of a server component's square.
-const PART: f64 = 6.0;
+const COMPONENT_RADIUS: f64 = 6.0;
 /// Above this count, links are drawn faintly so that they do not merge into a grey disc. Selected links still stand
 /// out.
 const MANY_LINKS: usize = 600;
 /// Estimated width of a label character, as a fraction of its height.
-const LETTER_ROOM: f64 = 2.0 / 3.0;
+const CHAR_WIDTH: f64 = 2.0 / 3.0;
 /// Minimum peer spacing, in label heights, for labelling every peer. Below it, only the origin and selected or
 /// unhealthy peers are labelled.
-const NAMES_APART: f64 = 3.0;
+const LABEL_SPACING: f64 = 3.0;
 /// Estimated factor by which peers are closer together on trace rings than on the map.
-const CROWDED: f64 = 1.6;
+const RING_CROWDING: f64 = 1.6;
 
 /// The parameters for drawing one frame.
 #[derive(Debug, Clone, Copy)]
-pub struct Moment<'a> {
+pub struct FrameParams<'a> {
     /// The browser's monotonic clock.
     pub now_ms: f64,
     /// The canvas's size in CSS pixels.
@@ -44,23 +44,23 @@ pub struct Moment<'a> {
     /// The selected peers, whose links are highlighted.
     pub chosen: &'a BTreeSet<PeerId>,
     /// Whether the selection is of peers, a link or a server component.
-    pub pointed: Pointed,
+    pub pointed: SelectionKind,
     /// The points of the lasso selection in progress.
     pub lasso: &'a [Point],
 }
 
 /// Draws the animated layer of messages in flight.
-pub fn messages(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, moment: Moment<'_>) {
-    context.clear_rect(0.0, 0.0, moment.size.width, moment.size.height);
+pub fn messages(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, frame: FrameParams<'_>) {
+    context.clear_rect(0.0, 0.0, frame.size.width, frame.size.height);
     let painter = Painter { context, scene, palette };
-    painter.messages(moment, false);
-    painter.messages(moment, true);
+    painter.messages(frame, false);
+    painter.messages(frame, true);
 }
 
 /// Draws the background layer: rings, links, server components and peers.
-pub fn ground(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, moment: Moment<'_>) {
+pub fn background(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, frame: FrameParams<'_>) {
     let painter = Painter { context, scene, palette };
-    context.clear_rect(0.0, 0.0, moment.size.width, moment.size.height);
+    context.clear_rect(0.0, 0.0, frame.size.width, frame.size.height);
     context.set_text_align("center");
     context.set_text_baseline("middle");
     context.set_font(&format!("600 {}px {}", palette.size, palette.font));
@@ -70,13 +70,13 @@ pub fn ground(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palet
     }
     painter.links();
     painter.parts();
-    painter.chosen(moment.chosen, moment.pointed);
+    painter.chosen(frame.chosen, frame.pointed);
     // Drawing fails only for a negative radius, which cannot occur.
-    let taken = painter.nodes(moment.chosen).unwrap_or_default();
+    let taken = painter.nodes(frame.chosen).unwrap_or_default();
     if let Some(axis) = scene.axis {
-        painter.names_of_rings(axis, &taken);
+        painter.ring_labels(axis, &taken);
     }
-    painter.lasso(moment.lasso);
+    painter.lasso(frame.lasso);
 }
 
 struct Painter<'a> {
@@ -96,13 +96,13 @@ impl Painter<'_> {
     }
 
     /// Labels the rings, skipping labels that would overlap a peer.
-    fn names_of_rings(&self, axis: Axis, taken: &[Room]) {
+    fn ring_labels(&self, axis: Axis, taken: &[BoundingBox]) {
         for mark in axis.marks() {
             let place = Polar { turn: self.scene.names_at, reach: self.scene.ring(axis, Some(mark)) };
             let (name, at) = (axis.name(mark), place.from(self.scene.middle()));
-            let room = self.room_of(&name, at);
-            if !taken.iter().any(|other| room.covers(other)) {
-                self.write(&name, room.at, &self.palette.soft);
+            let bounds = self.text_bounds(&name, at);
+            if !taken.iter().any(|other| bounds.overlaps(other)) {
+                self.write(&name, bounds.centre, &self.palette.soft);
             }
         }
     }
@@ -130,7 +130,7 @@ impl Painter<'_> {
         self.stroke(colour, width, || {
             for (from, to) in &self.scene.links {
                 if let (Some(from), Some(to)) = (self.scene.nodes.get(from), self.scene.nodes.get(to)) {
-                    self.way(from.at, to.at);
+                    self.link_path(from.at, to.at);
                 }
             }
         });
@@ -142,9 +142,9 @@ impl Painter<'_> {
         let entry = self.scene.entry.and_then(|entry| self.scene.nodes.get(&entry)).map(|entry| entry.at);
         self.stroke(&palette.edge, 1.2, || {
             let next = stations.iter().skip(1).map(|station| station.at).chain(entry);
-            stations.iter().zip(next).for_each(|(station, next)| self.way(station.at, next));
+            stations.iter().zip(next).for_each(|(station, next)| self.link_path(station.at, next));
         });
-        for Station { part, at, .. } in stations {
+        for ComponentNode { part, at, .. } in stations {
             let has_acted = part.after_ms.is_some();
             let colour = match part.tone {
                 "wait" => &palette.wait,
@@ -153,12 +153,19 @@ impl Painter<'_> {
                 _ => &palette.ink,
             };
             let Point { x, y } = at.from(self.scene.middle());
-            self.fill(colour, || self.context.rect(x - PART, y - PART, 2.0 * PART, 2.0 * PART));
+            self.fill(colour, || {
+                self.context.rect(
+                    x - COMPONENT_RADIUS,
+                    y - COMPONENT_RADIUS,
+                    2.0 * COMPONENT_RADIUS,
+                    2.0 * COMPONENT_RADIUS,
+                )
+            });
             // Components on trace rings are too close together to label. The timeline names them instead.
             if !has_acted {
-                let below = self.room_of(&part.words, Point { x, y: y + PART + palette.size * 0.9 });
-                let is_below = self.scene.is_tall || below.width + 2.0 * PART > x;
-                let beside = if is_below { below.at } else { Point { x: x - 2.0 * PART, y } };
+                let below = self.text_bounds(&part.words, Point { x, y: y + COMPONENT_RADIUS + palette.size * 0.9 });
+                let is_below = self.scene.is_tall || below.width + 2.0 * COMPONENT_RADIUS > x;
+                let beside = if is_below { below.centre } else { Point { x: x - 2.0 * COMPONENT_RADIUS, y } };
                 self.context.set_text_align(if is_below { "center" } else { "right" });
                 self.write(&part.words, beside, if part.tone == "ink" { &palette.soft } else { &palette.ink });
             }
@@ -167,41 +174,41 @@ impl Painter<'_> {
     }
 
     /// Highlights the selection: peers and their links, a single link or a server component.
-    fn chosen(&self, chosen: &BTreeSet<PeerId>, pointed: Pointed) {
-        let is_meant = |(from, to): &&(PeerId, PeerId)| match pointed {
-            Pointed::Link => chosen.contains(from) && chosen.contains(to),
-            Pointed::Peers | Pointed::Part(_) => chosen.contains(from) || chosen.contains(to),
+    fn chosen(&self, chosen: &BTreeSet<PeerId>, pointed: SelectionKind) {
+        let is_selected = |(from, to): &&(PeerId, PeerId)| match pointed {
+            SelectionKind::Link => chosen.contains(from) && chosen.contains(to),
+            SelectionKind::Peers | SelectionKind::Part(_) => chosen.contains(from) || chosen.contains(to),
         };
         self.stroke(&self.palette.ink, 2.5, || {
-            for (from, to) in self.scene.links.iter().filter(is_meant) {
+            for (from, to) in self.scene.links.iter().filter(is_selected) {
                 if let (Some(from), Some(to)) = (self.scene.nodes.get(from), self.scene.nodes.get(to)) {
-                    self.way(from.at, to.at);
+                    self.link_path(from.at, to.at);
                 }
             }
             for node in chosen.iter().filter_map(|peer| self.scene.nodes.get(peer)) {
                 self.circle(node.at.from(self.scene.middle()), self.radius() + 6.0);
             }
-            if let Pointed::Part(part) = pointed
+            if let SelectionKind::Part(part) = pointed
                 && let Some(station) = self.scene.stations.get(part)
             {
-                self.circle(station.at.from(self.scene.middle()), 1.7 * PART);
+                self.circle(station.at.from(self.scene.middle()), 1.7 * COMPONENT_RADIUS);
             }
         });
     }
 
     /// Returns the node radius.
     fn radius(&self) -> f64 {
-        (self.room() / 4.0).clamp(2.0, RADIUS)
+        (self.spacing() / 4.0).clamp(2.0, RADIUS)
     }
 
     /// Returns the spacing between peers.
-    fn room(&self) -> f64 {
+    fn spacing(&self) -> f64 {
         let distance = self.scene.slots.distance();
-        if self.scene.axis.is_some() { distance / CROWDED } else { distance }
+        if self.scene.axis.is_some() { distance / RING_CROWDING } else { distance }
     }
 
     /// Adds a link to the current path, curving around the centre.
-    fn way(&self, from: Polar, to: Polar) {
+    fn link_path(&self, from: Polar, to: Polar) {
         let middle = self.scene.middle();
         let start = from.from(middle);
         self.context.move_to(start.x, start.y);
@@ -211,20 +218,20 @@ impl Painter<'_> {
     }
 
     /// Draws first deliveries if `fresh` is set, and duplicates otherwise.
-    fn messages(&self, moment: Moment<'_>, fresh: bool) {
+    fn messages(&self, frame: FrameParams<'_>, fresh: bool) {
         let (colour, radius) = if fresh { (&self.palette.news, 4.5) } else { (&self.palette.edge, 2.5) };
         let draw = || {
             for particle in self.scene.particles.iter().filter(|particle| particle.fresh == fresh) {
                 let ends = self.scene.nodes.get(&particle.from).zip(self.scene.nodes.get(&particle.to));
-                let (Some((from, to)), Some(progress)) = (ends, particle.progress(moment.now_ms)) else { continue };
-                if moment.still {
-                    self.way(from.at, to.at);
+                let (Some((from, to)), Some(progress)) = (ends, particle.progress(frame.now_ms)) else { continue };
+                if frame.still {
+                    self.link_path(from.at, to.at);
                 } else {
                     self.circle(from.at.towards(to.at, progress).from(self.scene.middle()), radius);
                 }
             }
         };
-        if moment.still {
+        if frame.still {
             self.stroke(colour, radius / 1.5, draw);
         } else {
             self.fill(colour, draw);
@@ -232,33 +239,39 @@ impl Painter<'_> {
     }
 
     /// Draws the peers and their labels, and returns their bounding boxes.
-    fn nodes(&self, chosen: &BTreeSet<PeerId>) -> Result<Vec<Room>, JsValue> {
+    fn nodes(&self, chosen: &BTreeSet<PeerId>) -> Result<Vec<BoundingBox>, JsValue> {
         let (radius, mut taken) = (self.radius(), Vec::new());
-        let has_room = !self.palette.names_few && self.scene.slots.distance() >= NAMES_APART * self.palette.size;
+        let has_space = !self.palette.sparse_labels && self.scene.slots.distance() >= LABEL_SPACING * self.palette.size;
         // Draw unhealthy peers last, so that they are on top.
-        for unwell in [false, true] {
-            let radius = if unwell { radius.max(UNWELL_RADIUS) } else { radius };
-            for (_, node) in self.scene.nodes.entries().iter().filter(|(_, node)| is_unwell(node.state) == unwell) {
-                let at = node.at.from(self.scene.middle());
-                self.fill(&self.palette.paper, || self.circle(at, radius + 2.5));
-                self.shape(node, at, radius)?;
-                taken.push(Room { at, width: 2.0 * radius, height: 2.0 * radius });
+        for unhealthy in [false, true] {
+            let radius = if unhealthy { radius.max(UNHEALTHY_RADIUS) } else { radius };
+            for (_, node) in self.scene.nodes.entries().iter().filter(|(_, node)| is_unhealthy(node.state) == unhealthy)
+            {
+                let centre = node.at.from(self.scene.middle());
+                self.fill(&self.palette.paper, || self.circle(centre, radius + 2.5));
+                self.shape(node, centre, radius)?;
+                taken.push(BoundingBox { centre, width: 2.0 * radius, height: 2.0 * radius });
             }
         }
         let shapes = taken.len();
         // Label the origin and unhealthy peers first.
-        let is_wanted = |node: &Node| is_unwell(node.state) || node.state == PeerState::Origin;
-        for wanted in [true, false] {
-            for (peer, node) in self.scene.nodes.entries().iter().filter(|(_, node)| is_wanted(node) == wanted) {
-                let unwell = is_unwell(node.state);
-                let radius = if unwell { radius.max(UNWELL_RADIUS) } else { radius };
-                let at = node.at.from(self.scene.middle());
-                let room = self.room_of(&node.label, Point { y: at.y + radius + self.palette.size * 0.9, ..at });
+        let has_priority = |node: &Node| is_unhealthy(node.state) || node.state == PeerState::Origin;
+        for priority in [true, false] {
+            for (peer, node) in self.scene.nodes.entries().iter().filter(|(_, node)| has_priority(node) == priority) {
+                let unhealthy = is_unhealthy(node.state);
+                let radius = if unhealthy { radius.max(UNHEALTHY_RADIUS) } else { radius };
+                let centre = node.at.from(self.scene.middle());
+                let bounds =
+                    self.text_bounds(&node.label, Point { y: centre.y + radius + self.palette.size * 0.9, ..centre });
                 // Avoid overlaps. Priority labels may cover other nodes, but not other labels.
-                let is_free = |from: usize| !taken.iter().skip(from).any(|other| room.covers(other));
-                if chosen.contains(peer) || wanted && is_free(shapes) || has_room && is_free(0) {
-                    self.write(&node.label, room.at, if unwell { &self.palette.ink } else { &self.palette.soft });
-                    taken.push(room);
+                let is_free = |from: usize| !taken.iter().skip(from).any(|other| bounds.overlaps(other));
+                if chosen.contains(peer) || priority && is_free(shapes) || has_space && is_free(0) {
+                    self.write(
+                        &node.label,
+                        bounds.centre,
+                        if unhealthy { &self.palette.ink } else { &self.palette.soft },
+                    );
+                    taken.push(bounds);
                 }
             }
         }
@@ -266,22 +279,22 @@ impl Painter<'_> {
     }
 
     /// Returns the bounding box of `text` centred on `at`, shifted sideways if needed to fit the canvas.
-    fn room_of(&self, text: &str, at: Point) -> Room {
+    fn text_bounds(&self, text: &str, at: Point) -> BoundingBox {
         let length = u32::try_from(text.len()).unwrap_or(u32::MAX);
-        let width = f64::from(length) * LETTER_ROOM * self.palette.size;
+        let width = f64::from(length) * CHAR_WIDTH * self.palette.size;
         let x = at.x.min(2.0 * self.scene.middle().x - width / 2.0).max(width / 2.0);
-        Room { at: Point { x, ..at }, width, height: self.palette.size }
+        BoundingBox { centre: Point { x, ..at }, width, height: self.palette.size }
     }
 
     /// Draws a peer: a disc (up), square (origin), ring (left or standby), cross (killed), two bars (frozen) or diamond
     /// (remote; hollow if its state is unknown). In a trace, the disc's fill shows download progress.
     fn shape(&self, node: &Node, at: Point, radius: f64) -> Result<(), JsValue> {
         let (context, palette, Point { x, y }) = (self.context, self.palette, at);
-        let shows_way = self.scene.axis.is_some();
+        let shows_trace = self.scene.axis.is_some();
         let colour = match node.state {
             PeerState::Killed => &palette.dead,
             PeerState::StandsBy | PeerState::Frozen => &palette.wait,
-            PeerState::Up | PeerState::Origin | PeerState::Remote if !shows_way => &palette.ink,
+            PeerState::Up | PeerState::Origin | PeerState::Remote if !shows_trace => &palette.ink,
             PeerState::Up | PeerState::Origin | PeerState::Remote if node.told.is_some() => &palette.news,
             PeerState::Up | PeerState::Origin | PeerState::Remote | PeerState::Left | PeerState::Unknown => {
                 &palette.edge
@@ -296,8 +309,8 @@ impl Painter<'_> {
             PeerState::Up => {
                 context.arc(x, y, radius, 0.0, TAU)?;
                 context.fill();
-                let held = if shows_way { node.told.map_or(0, |told: Told| told.held_percent) } else { 100 };
-                self.level(at, radius, held, colour)?;
+                let held = if shows_trace { node.told.map_or(0, |told: PeerProgress| told.held_percent) } else { 100 };
+                self.fill_sector(at, radius, held, colour)?;
                 context.begin_path();
                 context.arc(x, y, radius, 0.0, TAU)?;
             }
@@ -341,7 +354,7 @@ impl Painter<'_> {
     }
 
     /// Fills `percent` of a disc, clockwise from the top.
-    fn level(&self, at: Point, radius: f64, percent: u64, colour: &str) -> Result<(), JsValue> {
+    fn fill_sector(&self, at: Point, radius: f64, percent: u64, colour: &str) -> Result<(), JsValue> {
         let share = f64::from(u32::try_from(percent).unwrap_or(100)) / 100.0;
         self.context.set_fill_style_str(colour);
         self.context.begin_path();
@@ -387,6 +400,10 @@ impl Painter<'_> {
     }
 }
 
-fn is_unwell(state: PeerState) -> bool {
+fn is_unhealthy(state: PeerState) -> bool {
     matches!(state, PeerState::Left | PeerState::Killed | PeerState::StandsBy | PeerState::Frozen)
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{FrameParams as Moment, background as ground};

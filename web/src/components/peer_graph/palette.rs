@@ -21,7 +21,7 @@ pub struct Palette {
     /// Label font size in CSS pixels.
     pub(super) size: f64,
     /// Whether to label only the origin and selected or unhealthy peers.
-    pub(super) names_few: bool,
+    pub(super) sparse_labels: bool,
 }
 
 impl Palette {
@@ -41,7 +41,7 @@ impl Palette {
             wait: colour("--wait-mark"),
             dead: colour("--dead"),
             font: style.get_property_value("font-family").unwrap_or_default(),
-            names_few: colour("--names") == "few",
+            sparse_labels: colour("--names") == "few",
             size: if size.is_nan() { 12.0 } else { size * LABEL_SIZE },
         })
     }

@@ -3,74 +3,79 @@
 use std::collections::BTreeSet;
 
 use dashboard::layout::Point;
-use dashboard::layout::scene::Pointed;
+use dashboard::layout::scene::SelectionKind;
 use dashboard::model::Model;
 use leptos::ev::{KeyboardEvent, MouseEvent};
 use leptos::prelude::*;
 use shared::ids::PeerId;
 
 use crate::components::focus;
-use crate::components::peer_graph::{Chosen, Slot};
+use crate::components::peer_graph::{RendererSlot, SelectedPeers};
 
 /// Minimum number of points in a lasso. A shorter drag counts as a click.
 const LASSO_POINTS: usize = 6;
 
 /// Updates the selection after a click or a completed lasso.
-pub(super) fn point_at(slot: Slot, chosen: Chosen, pointed: RwSignal<Pointed>, event: &MouseEvent) {
-    let (peer, adds) = (peer_at(slot, event), event.shift_key() || event.ctrl_key() || event.meta_key());
+pub(super) fn handle_click(
+    slot: RendererSlot,
+    chosen: SelectedPeers,
+    pointed: RwSignal<SelectionKind>,
+    event: &MouseEvent,
+) {
+    let (peer, extend) = (peer_at(slot, event), event.shift_key() || event.ctrl_key() || event.meta_key());
     let choose_all = |peers: &[PeerId]| {
         chosen.update(|chosen| {
-            if !adds {
+            if !extend {
                 chosen.clear();
             }
             chosen.extend(peers);
         });
     };
-    if let Some(caught) = caught(slot) {
+    if let Some(caught) = finish_lasso(slot) {
         choose_all(&caught);
-        pointed.set(Pointed::Peers);
+        pointed.set(SelectionKind::Peers);
         return;
     }
-    if let Some((what, peers)) = beside_peers(slot, event).filter(|_| peer.is_none()) {
+    if let Some((what, peers)) = link_or_component_at(slot, event).filter(|_| peer.is_none()) {
         choose_all(&peers);
         pointed.set(what);
         return;
     }
-    chosen.update(|chosen| choose(chosen, peer, adds));
-    pointed.set(Pointed::Peers);
-    go_to_row(peer);
+    chosen.update(|chosen| choose(chosen, peer, extend));
+    pointed.set(SelectionKind::Peers);
+    focus_row(peer);
 }
 
 /// Returns the server component, or the link and its two peers, under the pointer.
-fn beside_peers(slot: Slot, event: &MouseEvent) -> Option<(Pointed, Vec<PeerId>)> {
+fn link_or_component_at(slot: RendererSlot, event: &MouseEvent) -> Option<(SelectionKind, Vec<PeerId>)> {
     slot.try_with_value(|slot| {
-        let (scene, at) = (&slot.as_ref()?.scene, place(event));
-        let part = scene.part_at(at).map(|part| (Pointed::Part(part), Vec::new()));
-        part.or_else(|| scene.link_at(at).map(|(one, other)| (Pointed::Link, vec![one, other])))
+        let (scene, at) = (&slot.as_ref()?.scene, pointer_position(event));
+        let part = scene.part_at(at).map(|part| (SelectionKind::Part(part), Vec::new()));
+        part.or_else(|| scene.link_at(at).map(|(one, other)| (SelectionKind::Link, vec![one, other])))
     })?
 }
 
 /// Moves focus to the peer's row in the peer table, if there is one.
-fn go_to_row(peer: Option<PeerId>) {
-    let row = peer.and_then(|peer| focus::named(&peer.to_string()));
-    row.and_then(|row| focus::first_in(&row)).as_ref().map(focus::focus_unseen);
+fn focus_row(peer: Option<PeerId>) {
+    let row = peer.and_then(|peer| focus::by_id(&peer.to_string()));
+    row.and_then(|row| focus::first_in(&row)).as_ref().map(focus::focus_without_scroll);
 }
 
 /// Handles a key press. Arrow keys step through the peers in table order, then the server components. Shift extends the
 /// selection, Enter focuses the peer's row and Escape clears the selection.
-pub(super) fn walk(
-    slot: Slot,
+pub(super) fn handle_key(
+    slot: RendererSlot,
     model: RwSignal<Model>,
-    chosen: Chosen,
-    pointed: RwSignal<Pointed>,
+    chosen: SelectedPeers,
+    pointed: RwSignal<SelectionKind>,
     event: &KeyboardEvent,
 ) {
     let is_forward = match event.key().as_str() {
         "ArrowRight" | "ArrowDown" => true,
         "ArrowLeft" | "ArrowUp" => false,
-        "Enter" => return go_to_row(chosen.with_untracked(|chosen| chosen.first().copied())),
+        "Enter" => return focus_row(chosen.with_untracked(|chosen| chosen.first().copied())),
         "Escape" => {
-            pointed.set(Pointed::Peers);
+            pointed.set(SelectionKind::Peers);
             return chosen.update(BTreeSet::clear);
         }
         _ => return,
@@ -81,7 +86,7 @@ pub(super) fn walk(
         let peers = model.peers_by_address();
         let mut are_chosen = peers.iter().map(|peer| chosen.with_untracked(|chosen| chosen.contains(peer)));
         let now = match pointed.get_untracked() {
-            Pointed::Part(part) => Some(peers.len() + part),
+            SelectionKind::Part(part) => Some(peers.len() + part),
             _ if is_forward => are_chosen.rposition(|is_chosen| is_chosen),
             _ => are_chosen.position(|is_chosen| is_chosen),
         };
@@ -93,17 +98,17 @@ pub(super) fn walk(
         (peers.get(next).copied(), next.checked_sub(peers.len()).filter(|part| *part < parts))
     });
     if peer.is_some() {
-        pointed.set(Pointed::Peers);
+        pointed.set(SelectionKind::Peers);
         chosen.update(|chosen| choose(chosen, peer, event.shift_key()));
     } else if let Some(part) = part {
         chosen.update(BTreeSet::clear);
-        pointed.set(Pointed::Part(part));
+        pointed.set(SelectionKind::Part(part));
     }
 }
 
-/// Selects only `peer`, or toggles it in the existing selection if `adds` is set.
-pub fn choose(chosen: &mut BTreeSet<PeerId>, peer: Option<PeerId>, adds: bool) {
-    if !adds {
+/// Selects only `peer`, or toggles it in the existing selection if `extend` is set.
+pub fn choose(chosen: &mut BTreeSet<PeerId>, peer: Option<PeerId>, extend: bool) {
+    if !extend {
         chosen.clear();
     }
     if let Some(peer) = peer.filter(|peer| !chosen.remove(peer)) {
@@ -112,20 +117,20 @@ pub fn choose(chosen: &mut BTreeSet<PeerId>, peer: Option<PeerId>, adds: bool) {
 }
 
 /// Returns the peer under the pointer.
-pub(super) fn peer_at(slot: Slot, event: &MouseEvent) -> Option<PeerId> {
-    slot.try_with_value(|slot| slot.as_ref()?.scene.peer_at(place(event)))?
+pub(super) fn peer_at(slot: RendererSlot, event: &MouseEvent) -> Option<PeerId> {
+    slot.try_with_value(|slot| slot.as_ref()?.scene.peer_at(pointer_position(event)))?
 }
 
-fn place(event: &MouseEvent) -> Point {
+fn pointer_position(event: &MouseEvent) -> Point {
     Point { x: event.offset_x().into(), y: event.offset_y().into() }
 }
 
 /// Extends the lasso during a drag that started outside any peer. Returns whether a redraw is needed.
-pub(super) fn draw_lasso(slot: Slot, event: &MouseEvent) -> bool {
+pub(super) fn draw_lasso(slot: RendererSlot, event: &MouseEvent) -> bool {
     let is_down = event.buttons() == 1;
     let drawn = slot.try_update_value(|slot| {
         let picture = slot.as_mut()?;
-        let (at, begins) = (place(event), picture.lasso.is_empty());
+        let (at, begins) = (pointer_position(event), picture.lasso.is_empty());
         if !is_down {
             picture.lasso.clear();
         } else if !begins || picture.scene.peer_at(at).is_none() {
@@ -137,7 +142,7 @@ pub(super) fn draw_lasso(slot: Slot, event: &MouseEvent) -> bool {
 }
 
 /// Ends the lasso and returns the peers inside it, or `None` if there was no lasso.
-fn caught(slot: Slot) -> Option<Vec<PeerId>> {
+fn finish_lasso(slot: RendererSlot) -> Option<Vec<PeerId>> {
     slot.try_update_value(|slot| {
         let picture = slot.as_mut()?;
         let line = std::mem::take(&mut picture.lasso);
