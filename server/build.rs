@@ -42,5 +42,5 @@ fn file(folder: &Path, name: &str) -> String {
         let path = folder.join(format!("{name}{extension}"));
         if path.exists() { format!("include_bytes!({:?})", path.display().to_string()) } else { "&[]".to_owned() }
     };
-    format!("File {{ name: {name:?}, plain: {}, brotli: {}, gzip: {} }},\n", form(""), form(".br"), form(".gz"))
+    format!("Asset {{ name: {name:?}, plain: {}, brotli: {}, gzip: {} }},\n", form(""), form(".br"), form(".gz"))
 }

@@ -150,21 +150,6 @@ pub trait Deliveries: Send {
     fn reject(&mut self, tag: u64, reason: &str) -> impl Future<Output = Result<(), BrokerError>> + Send;
 }
 
-/// Formats an error and its chain of causes on one line.
-pub fn explain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let reason = error.to_string();
-        // Some errors already include their cause in their message.
-        if !text.ends_with(&reason) {
-            text = format!("{text}: {reason}");
-        }
-        cause = error.source();
-    }
-    text
-}
-
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::RECONNECT_BACKOFF as RECONNECT;
+pub use {self::RECONNECT_BACKOFF as RECONNECT, crate::error_chain::explain};

@@ -38,7 +38,9 @@ pub mod credentials;
 pub mod invitation;
 pub mod joining;
 pub mod key;
+mod key_chain;
 pub mod open_invitations;
+mod receipt_signer;
 pub mod receipts;
 pub mod renewal;
 pub mod revocations;
@@ -224,7 +226,7 @@ pub fn init(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
     let folder = dir.join(DIR);
     let made = private_file::make_folder(&folder).and_then(|()| clear_ca_records(&folder));
     made.map_err(|error| ClusterError::File(folder.clone(), error))?;
-    Key::generate()?.write(&folder.join(authority::KEY))?;
+    Key::generate()?.write(&folder.join(key_chain::KEY))?;
     enrol_self(dir, name, Role::Api, Vec::new())
 }
 
@@ -236,12 +238,12 @@ fn clear_ca_records(folder: &Path) -> io::Result<()> {
             _ => {}
         }
     }
-    succession::clear_superseded(folder)
+    key_chain::clear_superseded(folder)
 }
 
 /// Returns the path of the marker file that exists once the CA key was rotated on another machine.
 pub fn superseded_file(dir: &Path) -> PathBuf {
-    succession::superseded_file(&dir.join(DIR))
+    key_chain::superseded_file(&dir.join(DIR))
 }
 
 /// Enrols this machine with `invitation` and stores its certificates in `dir`.
@@ -348,7 +350,7 @@ pub fn member_file(dir: &Path) -> PathBuf {
 
 /// Returns the path of the CA's private key.
 pub fn authority_key(dir: &Path) -> PathBuf {
-    dir.join(DIR).join(authority::KEY)
+    dir.join(DIR).join(key_chain::KEY)
 }
 
 fn ensure_not_enrolled(dir: &Path) -> Result<(), ClusterError> {

@@ -25,10 +25,10 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::broker::explain;
 use crate::db::DbError;
 use crate::db::access::{open_read_only, quick_check};
 use crate::deadline::at;
+use crate::error_chain::explain;
 use crate::export::folder::ExportDir;
 use crate::export::program::{Hook, HookArgs};
 use crate::peer::PeerError;

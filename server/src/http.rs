@@ -69,6 +69,7 @@ use crate::http::error::ApiError;
 use crate::http::forwarded::Proxies;
 use crate::http::idempotency::InFlightKeys;
 use crate::http::limits::Limits;
+use crate::http::ui::Asset;
 use crate::hub::Hub;
 use crate::shutdown::Tasks;
 use crate::store::Store;
@@ -169,15 +170,20 @@ impl FromRef<AppState> for MonitorState {
 }
 
 /// Builds the server's router: API, API docs, sign-in page and dashboard.
-pub fn router(state: AppState) -> Router {
+pub fn router(state: AppState, assets: &'static [Asset]) -> Router {
     let (routes, description) = api().split_for_parts();
     let config = state.config.clone();
     let authenticator = Authenticator::new(state.accounts.clone(), config.uses_tls, config.proxies.clone());
     let routes = routes.merge(openapi::pages(openapi::finish(description, &config.base_path)));
-    finish_router(routes.merge(signin::pages(authenticator.clone())), state, config, authenticator)
+    finish_router(
+        routes.merge(signin::pages(authenticator.clone())).merge(ui::pages(assets)),
+        state,
+        config,
+        authenticator,
+    )
 }
 
-/// Adds the dashboard, fallbacks and middleware to `routes`.
+/// Adds the root redirect, fallbacks and middleware to `routes`.
 fn finish_router<S: Clone + Send + Sync + 'static>(
     routes: Router<S>,
     state: S,
@@ -187,7 +193,6 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
     let base_path = config.base_path.clone();
     let routes = routes
         .route("/", get(async || Redirect::temporary("/ui/")))
-        .merge(ui::pages())
         .fallback(async || ApiError::NoSuchPage)
         .method_not_allowed_fallback(async || ApiError::MethodNotAllowed)
         .layer(middleware::from_fn_with_state(authenticator, auth::check))

@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod app;
+pub mod assets;
 pub mod bench;
 pub mod bridge;
 pub mod broker;
@@ -16,8 +17,10 @@ pub mod contents;
 pub mod db;
 pub mod deadline;
 pub mod dial;
+pub mod error_chain;
 pub mod export;
 pub mod fault_injection;
+pub mod flag_values;
 pub mod follow;
 pub mod front;
 pub mod fsck;
@@ -30,6 +33,7 @@ pub mod mender;
 pub mod open_files;
 pub mod outage;
 pub mod output;
+pub mod paths;
 pub mod peer;
 pub mod private_file;
 pub mod relay;

@@ -12,9 +12,10 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use crate::broker::BrokerError;
 use crate::broker::amqp::inspector::{Depth, Depths, Inspector};
 use crate::broker::amqp::{Amqp, LEGACY_UNROUTED};
-use crate::broker::{BrokerError, explain};
+use crate::error_chain::explain;
 use crate::hub::Hub;
 use crate::lookout::missing::{LossDetector, LostChanges, can_observe_forwarding};
 use crate::store::Store;

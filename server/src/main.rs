@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use server::broker::explain;
-use server::config::{ConfigError, Settings};
-use server::{app, config, output, telemetry};
+use server::config::{self, ConfigError, Settings};
+use server::error_chain::explain;
+use server::{app, output, telemetry};
 use tracing::info;
 
 /// Exit status for usage and configuration errors.

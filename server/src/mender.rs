@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use crate::broker::explain;
 use crate::cluster::Cluster;
+use crate::error_chain::explain;
 use crate::hub::Hub;
 use crate::store::Store;
 use crate::store::error::StoreError;

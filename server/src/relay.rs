@@ -14,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use crate::broker::{Broker, BrokerError, Message, Outcome, Publisher, RECONNECT_BACKOFF, WINDOW, explain};
+use crate::broker::{Broker, BrokerError, Message, Outcome, Publisher, RECONNECT_BACKOFF, WINDOW};
+use crate::error_chain::explain;
 use crate::hub::Hub;
 use crate::outage::LogThrottle;
 use crate::store::error::StoreError;

@@ -12,18 +12,18 @@ use shared::wire::receipts::ReceiptsOut;
 
 use crate::app::BadInput;
 use crate::app::data_dir::lock;
-use crate::broker::explain;
 use crate::cli::cluster::{
     Backup, Cluster as Command, DataDirFlag, Init, Invite, Join, Members, Renew, Restore, Revoke,
     Status as StatusFlags, Verify,
 };
-use crate::cluster::admin::Revoked;
+use crate::cluster::admin::{self, Revoked};
 use crate::cluster::backup::{self, RecoveryKey};
 use crate::cluster::invitation::EncodedInvitation;
 use crate::cluster::receipts::{ReceiptVerifier, VerifiedReceipt, hash_of};
 use crate::cluster::succession::{self, Rotated};
-use crate::cluster::{self, ClusterError, admin, renewal};
+use crate::cluster::{self, ClusterError, renewal};
 use crate::dial::HostPort;
+use crate::error_chain::explain;
 use crate::output::Output;
 use crate::wall;
 

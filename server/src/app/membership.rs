@@ -17,12 +17,12 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::app::BadInput;
-use crate::broker::explain;
 use crate::cli::cluster::DATA_DIR;
 use crate::cluster::renewal::{self, Renewed};
 use crate::cluster::revocations::Revocations;
 use crate::cluster::{self, Cluster, ClusterError, succession};
 use crate::dial::HostPort;
+use crate::error_chain::explain;
 use crate::follow::watch_file;
 use crate::hub::Hub;
 use crate::outage::LogThrottle;

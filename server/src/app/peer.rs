@@ -14,6 +14,7 @@ use crate::app::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, content_rules, gossip_config, listen, membership,
     start_exporter,
 };
+use crate::assets::DASHBOARD;
 use crate::cli::peer::Peer;
 use crate::contents::BlobStore;
 use crate::http::limits::Limits;
@@ -97,7 +98,7 @@ fn start_dashboard(
     let (hub, known) = (Hub::of_a_peer(MAX_OVERVIEW_FILES), Arc::new(KnownFiles::default()));
     let window = PeerUi { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
     let config = HttpConfig::new(0, address.ip(), Vec::new());
-    let routes = window::router(window, config);
+    let routes = window::router(window, config, DASHBOARD);
     tasks.spawn(http::door::serve(listener, routes, Limits::default(), None, tasks.clone()));
     info!("{}", Line::Ready(Some(("http", address))));
     Ok(observers.and(Arc::new(EventPublisher::new(hub))).and(known))

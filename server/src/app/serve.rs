@@ -18,11 +18,13 @@ use crate::app::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, content_rules, gossip_config, listen,
     membership, start_exporter,
 };
+use crate::assets::DASHBOARD;
 use crate::bridge::{self, BridgeConfig};
 use crate::broker::Broker;
 use crate::broker::amqp::Amqp;
 use crate::broker::amqp::inspector::Depths;
 use crate::broker::embedded::Embedded;
+use crate::cli::limits::LimitFlags;
 use crate::cli::serve::Serve;
 use crate::cluster::Cluster;
 use crate::concurrency::Lab;
@@ -123,7 +125,7 @@ pub(super) async fn run(
         tasks: tasks.clone(),
     };
     let bound = listener.local_addr().context("failed to get the listen address")?;
-    tasks.spawn(door::serve(listener, http::router(state), limits, certificate, tasks.clone()));
+    tasks.spawn(door::serve(listener, http::router(state, DASHBOARD), limits, certificate, tasks.clone()));
     log_ready(scheme, bound, requires_auth);
     signals.asked_to_stop().await;
     info!("stopping");
@@ -325,5 +327,23 @@ mod tests {
         let (limits, hub) = limits_of(&["--peers", "0", "--max-connections", "50"], 256);
         assert_eq!(limits.connections, 50);
         assert!(hub.read(|overview| overview.conditions.is_empty()));
+    }
+}
+
+impl From<&LimitFlags> for Limits {
+    fn from(flags: &LimitFlags) -> Self {
+        let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
+        let seconds = |number: u32| Duration::from_secs(number.into());
+        Self {
+            connections: count(flags.max_connections),
+            connections_per_address: count(flags.max_connections_per_address),
+            head_time: seconds(flags.head_timeout),
+            idle_time: seconds(flags.idle_timeout),
+            body_time: seconds(flags.body_timeout),
+            stall_time: seconds(flags.stall_timeout),
+            bytes_per_s: flags.min_rate,
+            head_bytes: count(flags.max_head_bytes),
+            headers: count(flags.max_headers),
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::cli::values::{count, seconds, size};
+use crate::flag_values::{count, seconds, size};
 
 /// Subcommands of `grapevine bench`.
 #[derive(Debug, Subcommand)]

@@ -7,7 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use glob::Pattern;
 
-use crate::cli::values::{program, rate, seconds, size};
+use crate::cli::values::{program, rate};
+use crate::flag_values::{seconds, size};
 
 /// File content options shared by `serve` and `peer`.
 #[derive(Debug, Clone, Args)]

@@ -3,7 +3,7 @@
 use clap::{Args, value_parser};
 use shared::sim::scenario::ScenarioName;
 
-use crate::cli::values::count;
+use crate::flag_values::count;
 
 /// Arguments of `grapevine simulate`.
 #[derive(Debug, Args)]

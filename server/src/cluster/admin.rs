@@ -10,7 +10,7 @@ use shared::wire::joining::{Invitation, MemberOut, Role, Status};
 
 use crate::cluster::authority::{self, Authority};
 use crate::cluster::roll::MemberRecord;
-use crate::cluster::{ClusterError, DIR, status, succession};
+use crate::cluster::{ClusterError, DIR, key_chain, status, succession};
 use crate::dial::HostPort;
 
 /// Shortest ID prefix accepted for revocation, to guard against typos.
@@ -113,7 +113,7 @@ pub(super) fn lock_ca(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterE
 /// Like [`lock_ca`], but fails if the CA key has been superseded.
 pub(super) fn lock_current_ca(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
     let (authority, folder, guard) = lock_ca(dir)?;
-    if succession::superseded_file(&folder).exists() {
+    if key_chain::superseded_file(&folder).exists() {
         Err(ClusterError::Superseded)
     } else {
         Ok((authority, folder, guard))

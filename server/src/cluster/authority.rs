@@ -17,14 +17,13 @@ use shared::wire::revocations::RevocationList;
 
 use crate::cluster::certificates::{self, VALIDITY};
 use crate::cluster::key::{Key, KeyError, peer_id_of, verify_bound};
+use crate::cluster::key_chain::{self, KEY};
 use crate::cluster::open_invitations::Invitations;
 use crate::cluster::revocations::{self, RevocationError};
 use crate::cluster::roll::{MemberRecord, MemberRegistry};
 use crate::cluster::succession;
 use crate::{private_file, wall};
 
-/// File name of the CA's private key.
-pub(super) const KEY: &str = "authority.key";
 /// File name of a retired CA key.
 pub(super) const FORMER_KEY: &str = "authority.key.former";
 /// Maximum length of a stored host name (RFC 1123, section 2.1).
@@ -128,7 +127,7 @@ impl Authority {
     ///
     /// Fails if the cross-certificates in the file are malformed.
     pub(super) fn from_key(dir: &Path, cluster: &ClusterName, key: Key, file: &[u8]) -> io::Result<Self> {
-        let cross_certificates = succession::parse_cross_certificates(file)?;
+        let cross_certificates = key_chain::parse_cross_certificates(file)?;
         // Each rotated key has its own directory, so records made under earlier keys no longer apply.
         let records_dir = if cross_certificates.is_empty() { dir.to_owned() } else { dir.join(key.peer().short()) };
         let (invitations, registry, cluster) =
@@ -276,7 +275,7 @@ impl Authority {
         if Key::read_private(&self.0.dir.join(KEY)).map_err(internal_error)?.public() != self.public() {
             return Err(AdmissionError::Replaced);
         }
-        if succession::superseded_file(&self.0.dir).exists() {
+        if key_chain::superseded_file(&self.0.dir).exists() {
             return Err(AdmissionError::Superseded);
         }
         let is_revoked = self.has_revoked(machine).map_err(internal_error)?;
@@ -320,7 +319,7 @@ impl Authority {
         revoked.iter().try_for_each(|(machine, record)| authority.0.registry.upsert(*machine, record))?;
         revocations::import(dir, &backup.cluster, &authority.public(), &backup.revoked)?;
         // Write the key last: its presence activates the CA.
-        succession::install(dir, backup.key.as_bytes())
+        key_chain::install(dir, backup.key.as_bytes())
     }
 
     /// Issues a machine certificate and a proof of enrolment for the key `public`.

@@ -2,11 +2,9 @@
 //! as its replacement.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::{fmt, fs, io};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use base64::Engine as _;
@@ -19,7 +17,7 @@ use crate::cluster::authority::{Authority, FORMER_KEY};
 use crate::cluster::key::Key;
 use crate::cluster::roll::MemberRecord;
 use crate::cluster::{
-    ClusterError, DIR, admission, clear_ca_records, credentials, enrol_self, revocations, status, succession,
+    ClusterError, DIR, admission, clear_ca_records, credentials, enrol_self, key_chain, revocations, status, succession,
 };
 use crate::private_file;
 
@@ -118,13 +116,13 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
     let mut is_revoked = false;
     if let Some(before) = &before {
         // The CA key may have been rotated since this machine enrolled.
-        let successors = succession::parse_cross_certificates(backup.key.as_bytes()).map_err(failed)?;
+        let successors = key_chain::parse_cross_certificates(backup.key.as_bytes()).map_err(failed)?;
         let known = credentials::ca_public_key(before)?;
         if before.cluster != backup.cluster {
             return Err(ClusterError::Member { dir: dir.to_owned(), cluster: before.cluster.clone() });
         }
-        let is_superseded = known == authority.public() && succession::superseded_file(&folder).exists();
-        if is_superseded || succession::newest_key(known, &successors) != authority.public() {
+        let is_superseded = known == authority.public() && key_chain::superseded_file(&folder).exists();
+        if is_superseded || key_chain::newest_key(known, &successors) != authority.public() {
             return Err(BackupError::Outdated(file.to_owned()).into());
         }
         let list = revocations::read(&folder, &before.cluster, &known).map_err(failed)?;

@@ -1,15 +1,14 @@
 //! Mutual TLS 1.3 configuration for peer connections. rustls verifies both ends against the cluster's CA.
 
-use std::fmt;
 use std::future::pending;
-use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
 
 use rustls::client::{Resumption, WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, pem};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WantsServerCert, WebPkiClientVerifier};
 use rustls::version::TLS13;
@@ -24,8 +23,8 @@ use tracing::warn;
 use crate::cluster::authority::Authority;
 use crate::cluster::certificates::{self, LeafKind, Member};
 use crate::cluster::key::{Key, KeyError};
-use crate::cluster::receipts;
 use crate::cluster::revocations::{CaKey, Revocations};
+use crate::cluster::{receipt_signer, receipts};
 use crate::dial::HostPort;
 
 /// ALPN identifier (RFC 7301) of the peer protocol, with its major version.
@@ -148,7 +147,7 @@ pub(crate) struct TlsContext {
     /// For inbound enrolment connections, on a CA machine.
     pub(crate) enrolment: Option<(Arc<ServerConfig>, Authority)>,
     /// Signs storage receipts.
-    pub(crate) signer: receipts::Signer,
+    pub(crate) signer: receipt_signer::Signer,
     pub(crate) revocations: Arc<Revocations>,
     /// Public key of the issuing CA.
     pub(crate) authority: [u8; 32],
@@ -267,7 +266,8 @@ impl Machine {
             None => None,
         };
         let (revocations, server) = (Arc::clone(&self.revocations), server(&machine_tls.server, PEER_ALPN, &[])?);
-        let signer = receipts::Signer::new(self.cluster.clone(), key.clone(), [own.der(), &machine_tls.certificate]);
+        let signer =
+            receipt_signer::Signer::new(self.cluster.clone(), key.clone(), [own.der(), &machine_tls.certificate]);
         Ok(TlsContext {
             client: client.into(),
             server,

@@ -36,7 +36,7 @@ use crate::cluster::certificates::{self, LeafKind};
 use crate::cluster::credentials::{CredentialsError, ENROLMENT_ALPN, ca_public_key, certificate_of};
 use crate::cluster::key::{Key, peer_id_of, verify_bound};
 use crate::cluster::open_invitations::application;
-use crate::cluster::succession;
+use crate::cluster::{key_chain, succession};
 use crate::dial::{self, HostPort, Resolver};
 
 /// Timeout for the whole exchange, on either side.
@@ -131,7 +131,7 @@ async fn connect_to_ca(
     let stream = TlsConnector::from(config).connect(name, stream).await.map_err(explain_handshake_error)?;
     let chain = stream.get_ref().1.peer_certificates();
     // Cross-certificates follow the leaf and machine certificates.
-    let newest = succession::newest_key(known, chain.and_then(|chain| chain.get(2..)).unwrap_or_default());
+    let newest = key_chain::newest_key(known, chain.and_then(|chain| chain.get(2..)).unwrap_or_default());
     Ok((stream, newest))
 }
 

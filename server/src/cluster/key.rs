@@ -1,10 +1,8 @@
 //! Ed25519 identity keys. Each data directory has one, in a file that only its owner can read.
 
-use std::fmt;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, fs, io};
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use rcgen::{KeyPair, PKCS_ED25519, SigningKey as _};
@@ -12,7 +10,7 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use shared::ids::PeerId;
 use tracing::warn;
 
-use crate::db::aside::free_name;
+use crate::paths::free_name;
 use crate::private_file;
 
 /// Name of the key file in a data directory.

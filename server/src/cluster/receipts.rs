@@ -25,29 +25,6 @@ use crate::wall;
 /// Prefix of an encoded receipt, including the format version.
 const PREFIX: &str = "gvr1.";
 
-/// Signs receipts with a peer's key.
-#[derive(Debug)]
-pub(crate) struct Signer {
-    cluster: ClusterName,
-    key: Key,
-    certificates: [Vec<u8>; 2],
-}
-
-impl Signer {
-    /// `certificates` holds the peer's leaf certificate, then the machine certificate.
-    pub(super) fn new(cluster: ClusterName, key: Key, certificates: [&CertificateDer<'_>; 2]) -> Self {
-        Self { cluster, key, certificates: certificates.map(|certificate| certificate.to_vec()) }
-    }
-
-    /// Signs a receipt for a blob at the current time. Returns `None` if signing fails.
-    pub(super) fn sign(&self, content: ContentHash, size_bytes: u64) -> Option<Receipt> {
-        let (at_ms, certificates) = (wall::now_ms(), self.certificates.clone());
-        let mut receipt = Receipt { content, size_bytes, at_ms, certificates, signature: Vec::new() };
-        receipt.signature = self.key.pair().sign(&receipt.signed_part(&self.cluster).ok()?).ok()?;
-        Some(receipt)
-    }
-}
-
 /// Encodes a receipt as text. Returns `None` if serialisation fails.
 pub fn encode(receipt: &Receipt) -> Option<String> {
     Some(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(joining::write(receipt).ok()?)))

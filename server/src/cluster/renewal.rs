@@ -11,7 +11,8 @@ use crate::cluster::admin::lock_ca;
 use crate::cluster::authority::FORMER_KEY;
 use crate::cluster::key::{IDENTITY_FILE, Key};
 use crate::cluster::{
-    ClusterError, DIR, admission, authority_key, credentials, joining, load_membership, save_admission, succession,
+    ClusterError, DIR, admission, authority_key, credentials, joining, key_chain, load_membership, save_admission,
+    succession,
 };
 use crate::dial::HostPort;
 use crate::wall;
@@ -75,7 +76,7 @@ pub async fn renew_through(dir: &Path, addr: &HostPort) -> Result<Renewed, Clust
         }
         // Certificates issued with the superseded key would be useless.
         let moved =
-            fs::rename(&key, key.with_file_name(FORMER_KEY)).and_then(|()| succession::clear_superseded(&folder));
+            fs::rename(&key, key.with_file_name(FORMER_KEY)).and_then(|()| key_chain::clear_superseded(&folder));
         moved.map_err(|error| ClusterError::File(key, error))?;
     }
     save_renewed(dir, &old, renewed)
@@ -97,7 +98,7 @@ fn save_renewed(dir: &Path, old: &Admission, renewed: Admission) -> Result<Renew
     let is_same = credentials::ca_public_key(&renewed)? == credentials::ca_public_key(old)?;
     if !is_same {
         let folder = dir.join(DIR);
-        succession::clear_superseded(&folder).map_err(|error| ClusterError::File(folder, error))?;
+        key_chain::clear_superseded(&folder).map_err(|error| ClusterError::File(folder, error))?;
     }
     save_admission(dir, &Admission { peers: old.peers.clone(), ..renewed })?;
     Ok(if is_same { Renewed::Certificate } else { Renewed::OtherAuthority })

@@ -5,27 +5,22 @@
 //! rotation.
 
 use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use futures_util::future::join_all;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use shared::wire::joining::{MemberOut, Role};
 
 use crate::cluster::admin::{lock_ca, members_of};
 use crate::cluster::authority::Authority;
-use crate::cluster::certificates::MAX_MISSED_ROTATIONS;
 use crate::cluster::credentials::CredentialsError;
 use crate::cluster::key::{IDENTITY_FILE, Key};
+use crate::cluster::key_chain::{install, superseded_file};
 use crate::cluster::renewal::sign_own;
 use crate::cluster::roll::MemberRecord;
-use crate::cluster::{ClusterError, authority, authority_key, certificates, joining, load_membership};
+use crate::cluster::{ClusterError, authority_key, certificates, joining, load_membership};
 use crate::dial::HostPort;
 use crate::private_file;
 
-/// Marker file that exists once the CA key was rotated on another machine.
-const SUPERSEDED: &str = "superseded";
 /// PEM header of a certificate (RFC 7468, section 5.1).
 const PEM_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 
@@ -77,33 +72,6 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
     Ok(rotated)
 }
 
-/// Writes the CA key file and clears the superseded marker. Blocking.
-///
-/// # Errors
-///
-/// Fails if `folder` is not writable.
-pub(super) fn install(folder: &Path, key: &[u8]) -> io::Result<()> {
-    clear_superseded(folder)?;
-    private_file::write(&folder.join(authority::KEY), key)
-}
-
-/// Removes the marker that flags the local CA key as superseded. Blocking.
-///
-/// # Errors
-///
-/// Fails if the marker exists and cannot be removed.
-pub(super) fn clear_superseded(folder: &Path) -> io::Result<()> {
-    match fs::remove_file(superseded_file(folder)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-/// Returns the path of the marker that flags the local CA key as superseded.
-pub(super) fn superseded_file(folder: &Path) -> PathBuf {
-    folder.join(SUPERSEDED)
-}
-
 /// On a CA machine, checks the inviting peer and `others` for a newer CA key. On first detection, writes the superseded
 /// marker and returns the address that has the key.
 ///
@@ -129,24 +97,6 @@ pub async fn detect_rotation(dir: &Path, others: Vec<HostPort>) -> Result<Option
     Ok(Some(place))
 }
 
-/// Parses the cross-certificates from a CA key file (PEM), newest first.
-///
-/// # Errors
-///
-/// Fails if they are malformed.
-pub(super) fn parse_cross_certificates(file: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
-    CertificateDer::pem_slice_iter(file)
-        .take(MAX_MISSED_ROTATIONS.into())
-        .collect::<Result<_, _>>()
-        .map_err(io::Error::other)
-}
-
-/// Follows cross-certificates from the `known` CA public key to the newest one.
-pub(super) fn newest_key(known: [u8; 32], certificates: &[CertificateDer<'_>]) -> [u8; 32] {
-    let follow = |known, certificate| certificates::cross_signed_key(certificate, known).unwrap_or(known);
-    certificates.iter().rev().fold(known, follow)
-}
-
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::detect_rotation as look_for_newer;
@@ -160,9 +110,12 @@ mod tests {
     use shared::wire::joining::Role;
     use shared::wire::revocations::MAX_REVOKED;
 
+    use rustls::pki_types::CertificateDer;
+
     use super::*;
     use crate::cluster::authority::{AdmissionError, renewal};
     use crate::cluster::backup::has_revoked;
+    use crate::cluster::key_chain::newest_key;
     use crate::cluster::open_invitations::application;
     use crate::cluster::{init, revocations};
 

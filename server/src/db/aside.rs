@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::paths::{beside, free_name};
+
 /// Returns whether the database path and its `-wal` and `-shm` paths are each a regular file or absent. Performs
 /// blocking I/O.
 pub fn is_usable(path: &Path) -> bool {
@@ -24,21 +26,11 @@ pub fn quarantine(path: &Path) -> std::io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// Returns the first unused path of the form `PATH.damaged-N`. Performs blocking I/O.
-pub fn free_name(path: &Path) -> PathBuf {
-    let mut names = (1..).map(|number: u32| beside(path, &format!(".damaged-{number}")));
-    names.find(|name| name.symlink_metadata().is_err()).unwrap_or_else(|| beside(path, ".damaged"))
-}
-
 /// Returns the paths of the database and its `-wal` and `-shm` files.
 fn parts(path: &Path) -> [PathBuf; 3] {
     ["", "-wal", "-shm"].map(|suffix| beside(path, suffix))
 }
 
-fn beside(path: &Path, suffix: &str) -> PathBuf {
-    PathBuf::from(format!("{}{suffix}", path.display()))
-}
-
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::quarantine as set_aside;
+pub use {self::quarantine as set_aside, crate::paths::free_name};

@@ -12,10 +12,11 @@ use shared::wire::accounts::UserRole;
 use shared::wire::rest::{Problem, USER_HEADER};
 use tracing::error;
 
-use crate::broker::{BrokerError, explain};
+use crate::broker::BrokerError;
 use crate::concurrency::LabError;
 use crate::contents::error::BlobError;
 use crate::db::DbError;
+use crate::error_chain::explain;
 use crate::fault_injection::InjectionError;
 use crate::http::etag;
 use crate::store::error::StoreError;

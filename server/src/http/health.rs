@@ -8,7 +8,7 @@ use shared::wire::overview::Overview;
 use shared::wire::rest::{ConditionOut, HealthOut, ReadyOut};
 use tracing::warn;
 
-use crate::broker::explain;
+use crate::error_chain::explain;
 use crate::http::AppState;
 use crate::wall;
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::cli::limits as flags;
 use crate::http::pace::MinRate;
 
 /// Connection caps, timeouts and header limits of the HTTP listener.
@@ -29,20 +28,9 @@ pub struct Limits {
 }
 
 impl Limits {
-    pub fn of(flags: &flags::LimitFlags) -> Self {
-        let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
-        let seconds = |number: u32| Duration::from_secs(number.into());
-        Self {
-            connections: count(flags.max_connections),
-            connections_per_address: count(flags.max_connections_per_address),
-            head_time: seconds(flags.head_timeout),
-            idle_time: seconds(flags.idle_timeout),
-            body_time: seconds(flags.body_timeout),
-            stall_time: seconds(flags.stall_timeout),
-            bytes_per_s: flags.min_rate,
-            head_bytes: count(flags.max_head_bytes),
-            headers: count(flags.max_headers),
-        }
+    /// Converts command-line flags.
+    pub fn of(flags: impl Into<Self>) -> Self {
+        flags.into()
     }
 
     /// Returns a minimum-rate tracker for an upload or response.

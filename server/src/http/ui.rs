@@ -23,34 +23,35 @@ const CACHE_REVALIDATE: &str = "no-cache";
 const INDEX: &str = "index.html";
 
 /// A dashboard asset. `brotli` and `gzip` are empty if that encoding was not built.
-struct File {
-    name: &'static str,
-    plain: &'static [u8],
-    brotli: &'static [u8],
-    gzip: &'static [u8],
+#[derive(Debug)]
+pub struct Asset {
+    pub name: &'static str,
+    pub plain: &'static [u8],
+    pub brotli: &'static [u8],
+    pub gzip: &'static [u8],
 }
 
-/// The assets embedded by `build.rs`.
-static FILES: &[File] = include!(concat!(env!("OUT_DIR"), "/dashboard.rs"));
-
 /// Returns the dashboard routes. Unknown page paths redirect to the single-page app.
-pub fn pages<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let files =
-        Router::new().route("/", get(async |headers: HeaderMap, uri: Uri| respond(INDEX, &headers, &uri))).route(
+pub fn pages<S: Clone + Send + Sync + 'static>(assets: &'static [Asset]) -> Router<S> {
+    let files = Router::new()
+        .route("/", get(async move |headers: HeaderMap, uri: Uri| respond(assets, INDEX, &headers, &uri)))
+        .route(
             "/{*path}",
-            get(async |Path(path): Path<String>, headers: HeaderMap, uri: Uri| respond(&path, &headers, &uri)),
+            get(async move |Path(path): Path<String>, headers: HeaderMap, uri: Uri| {
+                respond(assets, &path, &headers, &uri)
+            }),
         );
     Router::new().route("/ui", get(async || Redirect::temporary("/ui/"))).nest("/ui/", files)
 }
 
-fn respond(name: &str, headers: &HeaderMap, uri: &Uri) -> Response {
-    match FILES.iter().find(|file| file.name == name) {
+fn respond(assets: &[Asset], name: &str, headers: &HeaderMap, uri: &Uri) -> Response {
+    match assets.iter().find(|file| file.name == name) {
         Some(file) => file.respond(headers),
         None => fallback(uri),
     }
 }
 
-impl File {
+impl Asset {
     fn respond(&self, headers: &HeaderMap) -> Response {
         let (coding, bytes) = self.negotiate(headers);
         let cache_control = if is_hashed(self.name) { CACHE_IMMUTABLE } else { CACHE_REVALIDATE };
@@ -140,7 +141,7 @@ mod tests {
 
     #[test]
     fn only_accepted_encodings_are_sent() {
-        let file = File { name: "a.js", plain: b"plain", brotli: b"br", gzip: b"gzip" };
+        let file = Asset { name: "a.js", plain: b"plain", brotli: b"br", gzip: b"gzip" };
         let sent = |accepted: &'static str| {
             file.negotiate(&HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(accepted))])).1
         };

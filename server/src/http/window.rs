@@ -25,6 +25,7 @@ use crate::http::error::ApiError;
 use crate::http::files::ListQuery;
 use crate::http::forwarded::Proxies;
 use crate::http::path::Path;
+use crate::http::ui::{self, Asset};
 use crate::http::{HttpConfig, MonitorState, download, file_id, finish_router, health, monitor_routes, page};
 use crate::hub::Hub;
 use crate::peer::known::KnownFiles;
@@ -50,14 +51,19 @@ impl FromRef<PeerUi> for MonitorState {
 }
 
 /// Builds the router for a peer's dashboard.
-pub fn router(ui: PeerUi, config: HttpConfig) -> Router {
+pub fn router(ui: PeerUi, config: HttpConfig, assets: &'static [Asset]) -> Router {
     let (routes, _description) = monitor_routes::<PeerUi>().split_for_parts();
     let routes = routes
         .route("/health", get(health::health))
         .route("/files", get(files))
         .route("/files/{id}", get(download))
         .route("/files/{id}/history", get(history));
-    finish_router(routes, ui, config, Authenticator::new(AccountRegistry::none(), false, Proxies::default()))
+    finish_router(
+        routes.merge(ui::pages(assets)),
+        ui,
+        config,
+        Authenticator::new(AccountRegistry::none(), false, Proxies::default()),
+    )
 }
 
 /// Lists files like the server's `GET /files`, but for all owners.

@@ -23,12 +23,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, info, warn};
 
-use crate::broker::explain;
 use crate::cluster::credentials::Credentials;
 use crate::cluster::joining::Applicant;
 use crate::connection::codec::{Codec, Decoded};
 use crate::connection::{Arrival, Connection, HELLO_TIMEOUT, TLS_HANDSHAKE_BYTE};
 use crate::dial::network;
+use crate::error_chain::explain;
 use crate::peer::conn::{ConnContext, ConnEvent};
 use crate::tally::RateLimiter;
 use crate::transfer::{self, Transfer};

@@ -17,8 +17,9 @@ use tracing::{error, info};
 
 use crate::cluster::key::Key;
 use crate::db::access::{open_read_only, quick_check};
-use crate::db::aside::{free_name, is_usable, quarantine};
+use crate::db::aside::{is_usable, quarantine};
 use crate::db::{Db, DbError};
+use crate::paths::free_name;
 use crate::peer::PeerError;
 use crate::private_file;
 use crate::shutdown::Tasks;

@@ -6,7 +6,7 @@ use shared::wire::condition::Condition;
 use shared::words::counted;
 use tokio::time::sleep;
 
-use crate::broker::explain;
+use crate::error_chain::explain;
 use crate::hub::Hub;
 use crate::shutdown::Tasks;
 use crate::swarm::{Supervisor, SupervisorError};

@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 use tracing::debug;
 
-use crate::broker::explain;
 use crate::cluster::credentials::Credentials;
 use crate::contents::fault::Inode;
+use crate::error_chain::explain;
 use crate::fault_injection::InjectedFaults;
 use crate::shutdown::Tasks;
 use crate::transfer::actor::contents::JobResult;

@@ -15,12 +15,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::broker::explain;
 use crate::cluster::certificates::LeafKind;
 use crate::cluster::credentials::Credentials;
 use crate::connection::bulk::{Bulk, Detached};
 use crate::connection::{Connection, HELLO_TIMEOUT};
 use crate::dial::Resolver;
+use crate::error_chain::explain;
 use crate::fault_injection::InjectedFaults;
 use crate::transfer::answering::{OpenRequests, RESPONSE_QUEUE, Responder};
 use crate::transfer::holdings::BlobInventory;

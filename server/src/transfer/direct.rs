@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Bytes;
+use bytes::Bytes;
 use futures_util::{Stream, stream};
 use shared::content::manifest::Manifest;
 use shared::ids::{ChunkHash, ClusterName, ManifestHash, PeerId};
@@ -14,13 +14,13 @@ use shared::wire::manifest::ManifestError;
 use shared::wire::receipts::Receipt;
 use tokio::time::timeout;
 
-use crate::broker::explain;
 use crate::cluster::Cluster;
 use crate::cluster::certificates::LeafKind;
 use crate::cluster::credentials::Credentials;
 use crate::connection::bulk::Bulk;
 use crate::connection::{Connection, HELLO_TIMEOUT};
 use crate::dial::Resolver;
+use crate::error_chain::explain;
 use crate::fault_injection::InjectedFaults;
 use crate::transfer::connecting::handshake;
 use crate::transfer::incoming::RecvBuffer;

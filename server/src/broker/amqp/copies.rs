@@ -15,7 +15,8 @@ use tracing::{info, warn};
 use crate::broker::amqp::message::{key, properties};
 use crate::broker::amqp::topology::FILES_EXCHANGE;
 use crate::broker::amqp::{Amqp, request};
-use crate::broker::{BrokerError, Message, RECONNECT_BACKOFF, WINDOW, explain};
+use crate::broker::{BrokerError, Message, RECONNECT_BACKOFF, WINDOW};
+use crate::error_chain::explain;
 use crate::outage::LogThrottle;
 
 /// Buffer capacity: four relay windows, enough to absorb a short stall.

@@ -10,9 +10,9 @@ use shared::wire::content::ContentMessage;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::broker::explain;
 use crate::contents::error::BlobError;
 use crate::contents::fault::Inode;
+use crate::error_chain::explain;
 use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::contents::JobResult;

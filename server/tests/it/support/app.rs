@@ -106,7 +106,13 @@ impl App {
             tasks: tasks.clone(),
         };
         state.store.start_upkeep(&tasks);
-        tasks.spawn(door::serve(listener, router(state.clone()), limits, None, tasks.clone()));
+        tasks.spawn(door::serve(
+            listener,
+            router(state.clone(), server::assets::DASHBOARD),
+            limits,
+            None,
+            tasks.clone(),
+        ));
         let client = Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT).build().unwrap();
         Self { address, client, state, dir: dir.to_owned(), own_dir: None }
     }

@@ -1,0 +1,14 @@
+//! Derives file names from an existing path.
+
+use std::path::{Path, PathBuf};
+
+/// Returns the first unused path of the form `PATH.damaged-N`. Performs blocking I/O.
+pub fn free_name(path: &Path) -> PathBuf {
+    let mut names = (1..).map(|number: u32| beside(path, &format!(".damaged-{number}")));
+    names.find(|name| name.symlink_metadata().is_err()).unwrap_or_else(|| beside(path, ".damaged"))
+}
+
+/// Appends `suffix` to the file name.
+pub fn beside(path: &Path, suffix: &str) -> PathBuf {
+    PathBuf::from(format!("{}{suffix}", path.display()))
+}
