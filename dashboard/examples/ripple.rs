@@ -5,14 +5,13 @@
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
-use dashboard::film::Playback as _;
-use dashboard::format;
 use dashboard::layout::scene::{Node, Scene};
 use dashboard::layout::{Point, Polar, Size};
 use dashboard::model::Model;
-use dashboard::picture;
-use dashboard::place::Ripple;
+use dashboard::playback::Playback as _;
 use dashboard::replay::Replay;
+use dashboard::route::Ripple;
+use dashboard::{format, topology};
 
 /// Image size in pixels.
 const SIZE: Size = Size { width: 760.0, height: 430.0 };
@@ -48,7 +47,7 @@ fn reveal_at(second: f64) -> String {
 
 fn svg(model: &Model) -> Option<String> {
     let file = model.latest_file()?;
-    let shown = picture::topology(model, Some(&Ripple { file: file.clone(), is_by_hops: false }));
+    let shown = topology::topology(model, Some(&Ripple { file: file.clone(), is_by_hops: false }));
     let mut scene = Scene::default();
     scene.arrange(&shown, SIZE, true);
     let (axis, middle) = (scene.axis?, scene.middle());

@@ -1,7 +1,7 @@
 //! Formats sizes, durations, times and file IDs for display.
 
+pub use shared::format::{bytes, counted};
 use shared::ids::FileId;
-pub use shared::words::{bytes, counted};
 
 /// Formats milliseconds: `7 ms`, `1.3 s`, `2 min 5 s`.
 pub fn millis(ms: u64) -> String {

@@ -4,9 +4,9 @@ use shared::ids::{FileId, PeerId, Version};
 use shared::wire::event::Entry;
 use shared::wire::rest::FileOut;
 
-use crate::lane::Timeline;
 use crate::model::Model;
 use crate::simulation::Simulation;
+use crate::timeline::Timeline;
 pub use crate::views::status::{ledger, state_label as state_word};
 pub use crate::views::trace::unavailable_notice as untold;
 use crate::views::{self, render};
@@ -121,7 +121,7 @@ pub mod upload {
     use leptos::prelude::*;
 
     use super::{render, views};
-    use crate::model::way::Trace;
+    use crate::model::trace::Trace;
 
     pub fn steps(trace: &Trace, lane: &str) -> String {
         render((views::upload::steps(trace), view! { <div class="lane low" aria-hidden="true" inner_html=lane></div> }))

@@ -8,7 +8,7 @@ use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 
 use crate::model::Model;
-use crate::place::Tab;
+use crate::route::Tab;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Lesson {

@@ -1,26 +1,30 @@
 //! The browser-independent half of the dashboard, which can be tested natively. The `web` crate runs it in a browser.
 //!
-//! Start with [`model`] (state built from the event stream), then [`picture`] and [`lane`] (the topology graph and
-//! timeline), [`layout`] (geometry), [`place`] (routing) and [`api`] (REST responses).
+//! Start with [`model`] (state built from the event stream), then [`topology`] and [`timeline`] (the topology graph and
+//! timeline), [`layout`] (geometry), [`route`] (routing) and [`api`] (REST responses).
 //! The `views` feature adds the Leptos views, which the server does not need.
 
 pub mod api;
-pub mod film;
 pub mod format;
 #[cfg(feature = "views")]
 #[doc(hidden)]
 pub mod html;
 pub mod interleavings;
 pub mod json;
-pub mod lane;
 pub mod layout;
 pub mod lessons;
 pub mod model;
-pub mod picture;
-pub mod place;
+pub mod playback;
 pub mod replay;
+pub mod route;
 pub mod simulation;
 pub mod small_map;
 pub mod terminal;
+pub mod timeline;
+pub mod topology;
 #[cfg(feature = "views")]
 pub mod views;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{playback as film, route as place, timeline as lane, topology as picture};

@@ -3,8 +3,8 @@
 pub mod connection;
 pub mod headline;
 pub mod lab;
+pub mod trace;
 pub mod upload;
-pub mod way;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -306,6 +306,10 @@ fn changes_peers(event: &Event) -> bool {
         other => matches!(other.topic(), "peer" | "link"),
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::trace as way;
 
 #[cfg(test)]
 mod tests {

@@ -6,9 +6,9 @@ use shared::wire::event::{Entry, Event};
 use shared::wire::overview::{LOG_LIMIT, Overview};
 use shared::wire::stream::{StreamFrame, VERSION};
 
-use crate::film::Playback;
 use crate::json;
 use crate::model::Model;
+use crate::playback::Playback;
 
 /// Error from loading or extending a recording.
 #[derive(Debug, thiserror::Error)]

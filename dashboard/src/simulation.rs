@@ -7,21 +7,21 @@ use std::time::Duration;
 use shared::gossip::config::Config;
 use shared::ids::{FileId, PeerId};
 use shared::rng::Rng;
-use shared::sim::check::Violation;
+use shared::sim::event_log::SimEvent;
 use shared::sim::host::{file_id, peer_id};
+use shared::sim::invariants::Violation;
 use shared::sim::outcome::{CONVERGE_LIMIT, Outcome};
 use shared::sim::scenario::{Action, Scenario, ScenarioName};
-use shared::sim::story::SimEvent;
 use shared::sim::world::{Faults, World};
 use shared::time::Instant;
 use shared::wire::overview::Overview;
 use shared::wire::stream::StreamFrame;
 
-use crate::film::Playback;
 use crate::format;
 use crate::layout::clockwise;
 use crate::model::Model;
-use crate::place::Tab;
+use crate::playback::Playback;
+use crate::route::Tab;
 
 /// Peer counts allowed in the browser. A larger graph is unreadable; `grapevine simulate` has no such limit.
 pub const PEERS: RangeInclusive<usize> = 2..=2000;
@@ -350,7 +350,7 @@ mod tests {
     use shared::wire::event::PeerState;
 
     use super::*;
-    use crate::picture;
+    use crate::topology;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -402,7 +402,7 @@ mod tests {
         assert_eq!((run.world.digest(), count(&model, PeerState::Killed)), (digest, 10));
         let file = "file-1000010".parse().unwrap();
         assert_eq!(model.overview().unwrap().files[&file].reached.map(|reached| reached.peers), Some(10));
-        assert_eq!(picture::server_components(&model, None), []);
+        assert_eq!(topology::server_components(&model, None), []);
 
         run.act(ManualAction::StartAll);
         run.act(ManualAction::Kill(peer_id(3)));

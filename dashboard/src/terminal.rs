@@ -3,8 +3,8 @@
 use shared::ids::{FileId, Version};
 use shared::wire::overview::Overview;
 
-use crate::lane::Timeline;
-use crate::model::way::Trace;
+use crate::model::trace::Trace;
+use crate::timeline::Timeline;
 
 /// Renders the trace of a file version under the display name `name`: update delivery, content replication and, if
 /// known, a timeline.

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shared::gossip::estimate::RttEstimator;
+use shared::gossip::latency::RttEstimator;
 use shared::rng::Rng;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PartState};

@@ -15,10 +15,10 @@ use crate::cli::peer::Peer;
 use crate::cli::republish::Republish;
 use crate::cli::serve::Serve;
 use crate::cli::simulate::Simulate;
+use crate::cli::trace::Trace;
 use crate::cli::watch::Watch;
-use crate::cli::way::Trace;
+use crate::logging::LogFormat;
 use crate::site::Token;
-use crate::telemetry::LogFormat;
 
 pub mod accounts;
 pub mod bench;
@@ -32,9 +32,9 @@ pub mod peer;
 pub mod republish;
 pub mod serve;
 pub mod simulate;
+pub mod trace;
 mod values;
 pub mod watch;
-pub mod way;
 
 /// Help heading for the global flags.
 const GLOBAL_OPTIONS: &str = "Global options";
@@ -189,7 +189,7 @@ pub struct OverlayFlags {
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{CaFlags as Authorities, ClientFlags as Calling, OverlayFlags as Overlay};
+pub use self::{CaFlags as Authorities, ClientFlags as Calling, OverlayFlags as Overlay, trace as way};
 
 #[cfg(test)]
 mod tests {

@@ -10,21 +10,20 @@
 //!
 //! After a CA key rotation, the last two are in a subdirectory named after the new key.
 
-use std::fs;
 use std::future::pending;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use shared::ids::{ClusterName, PeerId};
-use shared::wire::joining::{Admission, Invitation, Role, Status};
+use shared::wire::enrolment::{Admission, Invitation, Role, Status};
 use tokio::sync::watch;
 
 use crate::cluster::authority::Authority;
 use crate::cluster::backup::BackupError;
 use crate::cluster::certificates::LeafKind;
 use crate::cluster::credentials::{Credentials, CredentialsError, Machine};
-use crate::cluster::joining::JoinError;
+use crate::cluster::enrolment::JoinError;
 use crate::cluster::key::{IDENTITY_FILE, Key, KeyError};
 use crate::cluster::revocations::{RevocationError, Revocations};
 use crate::dial::HostPort;
@@ -35,17 +34,17 @@ pub mod authority;
 pub mod backup;
 pub mod certificates;
 pub mod credentials;
+pub mod enrolment;
 pub mod invitation;
-pub mod joining;
 pub mod key;
 mod key_chain;
+pub mod member_registry;
 pub mod open_invitations;
 mod receipt_signer;
 pub mod receipts;
 pub mod renewal;
 pub mod revocations;
-pub mod roll;
-pub mod succession;
+pub mod rotation;
 
 /// Subdirectory of the data directory that holds the membership files.
 const DIR: &str = "cluster";
@@ -232,7 +231,7 @@ pub fn init(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
 
 /// Deletes the members and invitations left by a previous CA, so that a new cluster does not inherit them. Blocking.
 fn clear_ca_records(folder: &Path) -> io::Result<()> {
-    for subdir in [roll::FOLDER, open_invitations::FOLDER] {
+    for subdir in [member_registry::FOLDER, open_invitations::FOLDER] {
         match fs::remove_dir_all(folder.join(subdir)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -256,7 +255,7 @@ pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, Clus
     Key::of(dir, false)?;
     // Check the key's permissions first: failing later would waste the invitation.
     let key = Key::read_private(&dir.join(IDENTITY_FILE))?;
-    let admission = joining::join(invitation, &key).await?;
+    let admission = enrolment::join(invitation, &key).await?;
     let admission = Admission { peers: vec![invitation.place.clone()], ..admission };
     save_admission(dir, &admission)?;
     Ok(admission)
@@ -371,4 +370,4 @@ fn save_admission(dir: &Path, admission: &Admission) -> Result<(), ClusterError>
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::init as begin;
+pub use self::{enrolment as joining, init as begin, member_registry as roll, rotation as succession};

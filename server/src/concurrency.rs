@@ -19,14 +19,14 @@ use self::stop::StopSignal;
 use crate::hub::Hub;
 
 mod deadlock;
-mod permits;
+mod fairness;
 mod pipeline;
 mod queue;
 mod race;
 mod recorder;
+mod semaphore;
 mod stop;
 mod terminal;
-mod turns;
 
 /// Number of recent runs retained for lookup. Not tuned.
 const MAX_RETAINED_RUNS: usize = 16;
@@ -169,7 +169,7 @@ fn run_demos(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
     for method in Method::ALL {
         race::run(method, recorder, stop)?;
     }
-    turns::run(recorder, stop)?;
+    fairness::run(recorder, stop)?;
     if stop.is_requested() { Ok(()) } else { deadlock::run(recorder) }
 }
 

@@ -32,7 +32,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use crate::cluster::certificates::{LeafKind, Member};
 use crate::cluster::credentials::{Credentials, ENROLMENT_ALPN, TlsContext};
-use crate::cluster::joining::Applicant;
+use crate::cluster::enrolment::Applicant;
 use crate::connection::codec::Codec;
 use crate::connection::session::Session;
 use crate::dial::{self, HostPort, Resolver};

@@ -5,10 +5,10 @@
 
 pub mod error;
 pub mod fault;
-pub mod incoming;
 pub mod manifests;
-pub mod outgoing;
+pub mod reader;
 pub mod space;
+pub mod writer;
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -23,9 +23,9 @@ use tracing::{info, warn};
 
 use crate::contents::error::BlobError;
 use crate::contents::fault::{BlobFault, Inode};
-use crate::contents::incoming::{BlobWriter, StagedBlob};
-use crate::contents::outgoing::{BlobRange, BlobReader};
+use crate::contents::reader::{BlobRange, BlobReader};
 use crate::contents::space::DiskSpace;
+use crate::contents::writer::{BlobWriter, StagedBlob};
 
 /// Subdirectory for unreferenced blobs.
 pub const LOST_DIR: &str = "lost";
@@ -340,7 +340,7 @@ fn sync_dir(dir: &Path) -> Result<(), BlobError> {
 #[doc(hidden)]
 pub use self::{
     BlobStore as Contents, DAMAGED_DIR as DAMAGED, LOST_DIR as LOST, LostBlobs as Lost, TEMP_DIR as TEMPORARY,
-    move_non_directory as clear_way,
+    move_non_directory as clear_way, reader as outgoing, writer as incoming,
 };
 
 #[cfg(test)]

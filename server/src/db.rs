@@ -21,12 +21,12 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::db::access::{Access, connect_reader, connect_writer, enable_wal, keep_wal_on_close, wal_path};
-use crate::db::anchor::InodeGuard;
+use crate::db::inode_guard::InodeGuard;
 
 pub mod access;
-pub mod anchor;
-pub mod aside;
-mod succession;
+pub mod inode_guard;
+pub mod quarantine;
+mod wal_check;
 
 /// Capacity of the write queue, enough for a few group commits. Callers wait when it is full.
 const WRITE_QUEUE: usize = 1024;
@@ -146,7 +146,7 @@ impl Db {
         if self::schema_versions(&connection).map_err(DbError::from)? == layout {
             bump_commit_number_if_changed(&connection, changes).map_err(DbError::from)?;
         } else {
-            succession::bump_commit_number(&connection).map_err(DbError::from)?;
+            wal_check::bump_commit_number(&connection).map_err(DbError::from)?;
         }
         connection.execute_batch("COMMIT").map_err(DbError::from)?;
         enable_wal(&connection).map_err(DbError::from)?;
@@ -402,7 +402,7 @@ fn schema_versions(connection: &Connection) -> rusqlite::Result<(i64, i64)> {
 
 /// Increments the commit number only if rows changed, so that an empty transaction needs no I/O or disk space.
 fn bump_commit_number_if_changed(connection: &Connection, changes: u64) -> rusqlite::Result<()> {
-    if connection.total_changes() == changes { Ok(()) } else { succession::bump_commit_number(connection) }
+    if connection.total_changes() == changes { Ok(()) } else { wal_check::bump_commit_number(connection) }
 }
 
 /// Logs an error, except for a full disk, which is already reported as a condition and to the caller.
@@ -426,6 +426,10 @@ fn in_savepoint<T, E: From<DbError>>(
     }
     result
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{inode_guard as anchor, quarantine as aside};
 
 #[cfg(test)]
 mod tests {

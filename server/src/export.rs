@@ -29,17 +29,17 @@ use crate::db::DbError;
 use crate::db::access::{open_read_only, quick_check};
 use crate::deadline::at;
 use crate::error_chain::explain;
-use crate::export::folder::ExportDir;
-use crate::export::program::{Hook, HookArgs};
+use crate::export::directory::ExportDir;
+use crate::export::hook::{Hook, HookArgs};
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint};
-use crate::transfer::news::ContentEvent;
+use crate::transfer::events::ContentEvent;
 
-mod folder;
-mod memory;
+mod atomic_replace;
+mod directory;
+pub mod hook;
 mod names;
-pub mod program;
-mod replacing;
+mod state;
 
 /// Maximum concurrent hooks. Hooks are expected to be short.
 const MAX_HOOKS: usize = 4;
@@ -298,4 +298,4 @@ async fn export(folder: ExportDir, program: Option<(Hook, Arc<Semaphore>)>, item
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::STATE_FILE as STATE;
+pub use self::{STATE_FILE as STATE, hook as program};

@@ -8,8 +8,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
+use shared::format::counted;
 use shared::ids::ContentHash;
-use shared::words::counted;
 
 use crate::contents::error::BlobError;
 use crate::contents::fault::{BlobFault, Inode};

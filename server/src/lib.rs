@@ -1,7 +1,6 @@
-//! The parts of the `grapevine` binary. Parts don't import each other; [`app`] joins them.
+//! The parts of the `grapevine` binary. Parts don't import each other; [`commands`] joins them.
 
 pub mod accounts;
-pub mod app;
 pub mod assets;
 pub mod bench;
 pub mod bridge;
@@ -10,6 +9,7 @@ pub mod call;
 pub mod cli;
 pub mod client;
 pub mod cluster;
+pub mod commands;
 pub mod concurrency;
 pub mod config;
 pub mod connection;
@@ -28,6 +28,7 @@ pub mod gauge;
 pub mod http;
 pub mod hub;
 pub mod log_lines;
+pub mod logging;
 pub mod lookout;
 pub mod mender;
 pub mod open_files;
@@ -44,9 +45,12 @@ pub mod site;
 pub mod store;
 pub mod swarm;
 pub mod tally;
-pub mod telemetry;
 pub mod tls;
 pub mod transfer;
 pub mod wall;
 pub mod watch;
 pub mod way;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{commands as app, logging as telemetry};

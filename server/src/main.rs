@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use server::config::{self, ConfigError, Settings};
 use server::error_chain::explain;
-use server::{app, output, telemetry};
+use server::{commands, logging, output};
 use tracing::info;
 
 /// Exit status for usage and configuration errors.
@@ -21,15 +21,15 @@ fn main() -> ExitCode {
         }
         Err(error) => return fail(&error.into(), BAD_INPUT),
     };
-    telemetry::start(cli.log_format, std::env::var_os("NO_COLOR").as_deref(), app::log_output(&cli.command));
+    logging::start(cli.log_format, std::env::var_os("NO_COLOR").as_deref(), commands::log_output(&cli.command));
     for note in notes {
         info!("{note}");
     }
-    match app::run(cli.command) {
+    match commands::run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            let bad_input = error.downcast_ref::<app::BadInput>().is_some();
+            let bad_input = error.downcast_ref::<commands::BadInput>().is_some();
             fail(&error, if bad_input { BAD_INPUT } else { 1 })
         }
     }

@@ -18,7 +18,7 @@ use crate::error_chain::explain;
 use crate::hub::Hub;
 use crate::store::Store;
 use crate::store::error::StoreError;
-use crate::transfer::direct::{self, BlobClient, BlobClientError};
+use crate::transfer::blob_client::{self, BlobClient, BlobClientError};
 
 /// Interval between checks for blobs that need repair.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ impl Repairer {
 
     async fn fetch(&self, manifest: ManifestHash, peer: PeerId, addr: SocketAddr) -> Result<(), RepairError> {
         let query = async {
-            let mut direct = BlobClient::open(addr, peer, &direct::client_identity(&self.cluster)?).await?;
+            let mut direct = BlobClient::open(addr, peer, &blob_client::client_identity(&self.cluster)?).await?;
             let manifest = direct.manifest(manifest).await?;
             let is_whole = direct.held_bytes(&manifest).await? == manifest.size_bytes();
             if is_whole { Ok((direct, manifest)) } else { Err(BlobClientError::Lacks) }

@@ -23,26 +23,26 @@ use crate::dial::{HostPort, Resolver};
 use crate::fault_injection::InjectedFaults;
 use crate::peer::actor::{Actor, Command};
 use crate::peer::conn::Traffic;
+use crate::peer::interner::Interner;
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
-use crate::peer::pool::Interner;
 use crate::peer::state::{Identity, PersistedState};
 use crate::shutdown::Tasks;
 use crate::transfer::TransferConfig;
 
 pub mod actor;
+mod conditions;
 pub mod conn;
-pub mod counts;
 mod delivery;
 mod dialling;
-pub mod door;
-mod fault;
-pub mod known;
+pub mod event_publisher;
+pub mod interner;
+pub mod known_files;
+pub mod listener;
 pub mod log;
+pub mod metrics;
 pub mod observer;
-pub mod pool;
 pub mod send_buffers;
 pub mod state;
-pub mod teller;
 
 /// Time allowed for a graceful shutdown: notifying neighbours and flushing the journal.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -244,4 +244,7 @@ pub fn start(
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::LEAVE_TIMEOUT as LEAVE_LIMIT;
+pub use self::{
+    LEAVE_TIMEOUT as LEAVE_LIMIT, event_publisher as teller, interner as pool, known_files as known, listener as door,
+    metrics as counts,
+};

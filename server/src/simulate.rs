@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use shared::sim::check::Violation;
+use shared::sim::invariants::Violation;
 use shared::sim::outcome::{self, Outcome};
 use shared::sim::report::Report;
 use shared::sim::scenario::ScenarioName;

@@ -6,18 +6,18 @@
 //! sees only committed rows. The commit records the pending deletions, so the next start finishes them after a crash.
 //! Any other unreferenced blob is quarantined, never deleted.
 
+pub mod bad_blobs;
+mod divergence;
 pub mod error;
-pub mod faults;
 mod idempotency;
+pub mod maintenance;
 pub mod metadata;
 pub mod opening;
 pub mod outbox;
-mod overtaken;
 pub mod precondition;
 pub mod queues;
 mod recovery;
 pub mod schema;
-pub mod upkeep;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -40,23 +40,22 @@ use tracing::warn;
 use uuid::Uuid;
 
 use crate::cluster::key::Key;
-use crate::contents::BlobStore;
 use crate::contents::error::BlobError;
 use crate::contents::fault::{BlobFault, Inode};
-use crate::contents::incoming::{BlobWriter, StagedBlob};
-use crate::contents::manifests;
-use crate::contents::outgoing::{BlobRange, BlobReader};
+use crate::contents::reader::{BlobRange, BlobReader};
 use crate::contents::space::DiskSpace;
+use crate::contents::writer::{BlobWriter, StagedBlob};
+use crate::contents::{BlobStore, manifests};
 use crate::db::Db;
-use crate::db::anchor::InodeGuard;
+use crate::db::inode_guard::InodeGuard;
 use crate::hub::Hub;
 use crate::outage::LogThrottle;
+use crate::store::bad_blobs::{BadBlob, BadBlobs};
+use crate::store::divergence::Divergence;
 use crate::store::error::StoreError;
-use crate::store::faults::{BadBlob, BadBlobs};
 use crate::store::metadata::{FileRecord, ShareRecord, describe};
 use crate::store::opening::{OpenParams, Opened};
 use crate::store::outbox::Change;
-use crate::store::overtaken::Divergence;
 use crate::store::precondition::Precondition;
 use crate::wall;
 
@@ -752,4 +751,4 @@ impl StoreInner {
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::LOCK_FILE as LOCK;
+pub use self::{LOCK_FILE as LOCK, bad_blobs as faults, maintenance as upkeep};

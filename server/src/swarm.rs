@@ -2,12 +2,11 @@
 //! owns them and handles commands in order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use shared::gossip::config::Config;
 use shared::ids::PeerId;
@@ -25,19 +24,18 @@ use crate::dial::{HostPort, wildcard_to_loopback};
 use crate::export::Exporter;
 use crate::fault_injection::FaultInjection;
 use crate::hub::Hub;
-use crate::peer::counts::EventCounters;
-use crate::peer::door;
+use crate::peer::event_publisher::{EventPublisher, OriginEventPublisher};
+use crate::peer::interner::Interner;
 use crate::peer::log::PeerLoggers;
+use crate::peer::metrics::EventCounters;
 use crate::peer::observer::{Observer, Observers};
-use crate::peer::pool::Interner;
-use crate::peer::teller::{EventPublisher, OriginEventPublisher};
-use crate::peer::{self, PeerConfig, PeerError, PeerHandle};
+use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
 use crate::shutdown::Tasks;
 use crate::store::Store;
-use crate::transfer::depot::SharedBlobs;
+use crate::transfer::shared_blobs::SharedBlobs;
 use crate::transfer::{Follow, TransferConfig, TransferPolicy};
 
-mod beginning;
+mod startup;
 
 /// Capacity of the command queue. Each sender waits for its reply.
 const COMMAND_QUEUE: usize = 16;
@@ -363,7 +361,7 @@ impl Actor {
         let mut tried = 0;
         loop {
             let addr = SocketAddr::new(self.config.host, self.next_port);
-            let bound = door::bind(addr);
+            let bound = listener::bind(addr);
             if self.next_port != 0 {
                 self.next_port = self.next_port.checked_add(1).unwrap_or(self.config.first_port);
             }
@@ -495,7 +493,7 @@ impl Actor {
         }
         self.check_peer_limit()?;
         let (number, addr) = (slot.number, slot.addr);
-        let listener = door::bind(addr).map_err(|source| SupervisorError::Bind { addr, source })?;
+        let listener = listener::bind(addr).map_err(|source| SupervisorError::Bind { addr, source })?;
         self.spawn(number, listener, false).await
     }
 

@@ -22,29 +22,29 @@ use crate::connection::{Connection, HELLO_TIMEOUT};
 use crate::fault_injection::InjectedFaults;
 use crate::shutdown::Tasks;
 use crate::transfer::actor::Actor;
-use crate::transfer::depot::SharedBlobs;
+use crate::transfer::events::Reporter;
 use crate::transfer::mailbox::Mailbox;
-use crate::transfer::news::Reporter;
-use crate::transfer::talk::LinkError;
+use crate::transfer::session::LinkError;
+use crate::transfer::shared_blobs::SharedBlobs;
 use crate::transfer::throttle::Throttle;
 
 mod actor;
-mod alike;
-mod answering;
-mod body;
+mod announce;
+pub mod blob_client;
+mod blob_dir;
+mod blob_file;
+mod blob_refs;
 mod connecting;
-pub mod depot;
-pub mod direct;
-mod files;
-mod holding;
-mod holdings;
-mod incoming;
+mod delta;
+pub mod events;
+mod inventory;
+mod local_blob;
 mod mailbox;
-pub mod news;
 mod reader;
-mod shelf;
-mod talk;
-mod telling;
+mod recv_buffer;
+mod responder;
+mod session;
+pub mod shared_blobs;
 pub mod throttle;
 mod writer;
 
@@ -136,7 +136,7 @@ impl Transfer {
         tasks: &Tasks,
     ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
         let runtime = config.runtime.clone();
-        let hello = talk::hello(me.peer(), cluster);
+        let hello = session::hello(me.peer(), cluster);
         let actor = Actor::new(hello, me, faults, config, reporter, getrandom::u64()?, tasks.clone());
         Ok((Self { mailbox: actor.mailbox() }, tasks.spawn_on(&runtime, actor.run(known))))
     }
@@ -157,4 +157,7 @@ impl Transfer {
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{MAX_INBOUND_CONNECTIONS as MOST_GUESTS, TransferPolicy as Rules};
+pub use self::{
+    MAX_INBOUND_CONNECTIONS as MOST_GUESTS, TransferPolicy as Rules, blob_client as direct, events as news,
+    shared_blobs as depot,
+};

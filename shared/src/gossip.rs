@@ -4,7 +4,7 @@
 //!
 //! - [`handshake`] identifies the remote end of a new link.
 //! - [`membership`] maintains the active and passive views (`HyParView`).
-//! - [`tree`] pushes broadcasts along a spanning tree and announces them on the other links (Plumtree).
+//! - [`plumtree`] pushes broadcasts along a spanning tree and announces them on the other links (Plumtree).
 //! - [`updates`] validates file updates and applies them to the catalogue.
 //! - [`anti_entropy`] recovers missed updates by range-based set reconciliation.
 //! - [`liveness`] detects failed neighbours (after SWIM and Lifeguard).
@@ -28,37 +28,45 @@
 //!   bridge ── Submit {n, update} ──▶ entry peer ── Accepted {n} ──▶ bridge      once the update is on disk
 //! ```
 //!
-//! Legacy peers use a JSON-lines protocol instead: see [`originals`].
+//! Legacy peers use a JSON-lines protocol instead: see [`legacy_peers`].
 //!
 //! A driver feeds [`io::Input`]s to a [`node::Node`], drains its [`io::Output`]s after each one, and wakes the node at
 //! `next_wake`. There are two drivers: the server's peer actor and the simulator in [`crate::sim`].
 
+pub mod address_scope;
 pub mod anti_entropy;
 pub mod branch;
+pub mod broadcast_cache;
 pub mod catalogue;
 pub mod census;
-pub mod comparison;
 pub mod config;
 pub mod deadlines;
-pub mod estimate;
+pub mod event_mapping;
 pub mod failure_detector;
+pub mod fingerprint_tree;
 pub mod graft_timers;
 pub mod handshake;
 pub mod io;
-pub mod ledger;
+pub mod latency;
+pub mod legacy_peers;
 pub mod links;
 pub mod liveness;
 pub mod membership;
 pub mod node;
-pub mod originals;
+pub mod plumtree;
 pub mod reason;
-pub mod recent;
 pub mod reconcile;
-pub mod root;
+pub mod reconcile_schedule;
+pub mod root_election;
 pub mod runtime;
+pub mod sequence_tracker;
 pub mod stats;
-pub mod story;
-pub mod streams;
-pub mod tree;
 pub mod updates;
-pub mod whereabouts;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    address_scope as whereabouts, broadcast_cache as recent, event_mapping as story, fingerprint_tree as ledger,
+    latency as estimate, legacy_peers as originals, plumtree as tree, reconcile_schedule as comparison,
+    root_election as root, sequence_tracker as streams,
+};

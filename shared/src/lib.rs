@@ -7,6 +7,7 @@
 
 pub mod backoff;
 pub mod content;
+pub mod format;
 pub mod gossip;
 pub mod ids;
 pub mod rng;
@@ -14,4 +15,7 @@ pub mod sim;
 pub mod stamp;
 pub mod time;
 pub mod wire;
-pub mod words;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::format as words;

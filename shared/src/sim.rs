@@ -4,12 +4,16 @@
 //! Safety is checked after each step: file versions never decrease, and peers hold only published updates. Liveness is
 //! checked once the faults end: connected peers converge on the same catalogue.
 
-pub mod check;
+pub mod event_log;
 pub mod host;
+pub mod invariants;
 pub mod network;
 pub mod outcome;
 pub mod queue;
 pub mod report;
 pub mod scenario;
-pub mod story;
 pub mod world;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{event_log as story, invariants as check};

@@ -9,13 +9,13 @@ pub mod census;
 pub mod condition;
 pub mod content;
 pub mod copy_view;
+pub mod enrolment;
 pub mod event;
 pub mod fault;
 pub mod file_view;
 pub mod frame;
-pub mod joining;
+pub mod json_lines;
 pub mod lab;
-pub mod lines;
 pub mod manifest;
 pub mod overview;
 pub mod peer;
@@ -26,3 +26,7 @@ pub mod rest;
 pub mod revocations;
 pub mod stream;
 pub mod update;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{enrolment as joining, json_lines as lines};

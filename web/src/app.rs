@@ -1,18 +1,18 @@
 //! The application shell: navigation, header and current view. Opens the event stream.
 
 use dashboard::model::Model;
-use dashboard::place::Tab;
+use dashboard::route::Tab;
 use leptos::callback::Callback;
 use leptos::prelude::*;
 use shared::wire::rest::FileOut;
 
-use crate::components::changing::{click, flag, text};
-use crate::components::later::{Later, Loader};
+use crate::components::lazy::{Later, Loader};
+use crate::components::reactive::{click, flag, text};
+use crate::lazy_modules;
 use crate::pages::files::Listing;
 use crate::pages::header::Header;
 use crate::pages::live::Live;
 use crate::pages::uploads::Uploads;
-use crate::parts;
 use crate::session::Session;
 
 /// The root component. Hidden views stay mounted so that they keep their state.
@@ -56,14 +56,14 @@ pub fn App() -> impl IntoView {
             </nav>
             <Header session=session />
             <main id="content" tabindex="-1">
-                <div class="place live" hidden=flag(move || session.view().place != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(parts::faults()) /></div>
-                {lazy_view(session, Tab::Files, || Box::pin(parts::files()))}
-                {lazy_view(session, Tab::Time, || Box::pin(parts::time()))}
-                {lazy_view(session, Tab::Lab, || Box::pin(parts::lab()))}
-                {lazy_view(session, Tab::Simulator, || Box::pin(parts::simulator()))}
+                <div class="place live" hidden=flag(move || session.view().place != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(lazy_modules::faults()) /></div>
+                {lazy_view(session, Tab::Files, || Box::pin(lazy_modules::files()))}
+                {lazy_view(session, Tab::Time, || Box::pin(lazy_modules::time()))}
+                {lazy_view(session, Tab::Lab, || Box::pin(lazy_modules::lab()))}
+                {lazy_view(session, Tab::Simulator, || Box::pin(lazy_modules::simulator()))}
             </main>
             <aside class="lessons" aria-label="Lessons" hidden=flag(move || !session.learns.get())>
-                <Later session=session is_shown=flag(move || session.learns.get()) fetch=|| Box::pin(parts::lessons()) />
+                <Later session=session is_shown=flag(move || session.learns.get()) fetch=|| Box::pin(lazy_modules::lessons()) />
             </aside>
         </div>
     })

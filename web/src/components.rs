@@ -1,16 +1,20 @@
 //! Reusable components. They take signals and callbacks and make no API requests.
 
 pub mod badge;
-pub mod changing;
-pub mod choice;
 pub mod commands;
+pub mod dropdown;
 pub mod file_row;
 pub mod focus;
 pub mod lab_lanes;
-pub mod later;
+pub mod lazy;
 pub mod peer_graph;
 pub mod peer_row;
+pub mod playback_screen;
 pub mod player;
-pub mod screen;
+pub mod reactive;
 pub mod upload;
 pub mod user_switch;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{dropdown as choice, lazy as later, playback_screen as screen, reactive as changing};

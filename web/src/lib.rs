@@ -6,11 +6,15 @@
 pub mod address;
 pub mod app;
 pub mod components;
-pub mod heard;
+pub mod lazy_modules;
 pub mod pages;
-pub mod parts;
+pub mod recent_frames;
 pub mod rest;
 pub mod session;
 pub mod socket;
 pub mod tasks;
 pub mod user;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{lazy_modules as parts, recent_frames as heard};

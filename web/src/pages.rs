@@ -1,6 +1,5 @@
 //! The dashboard's views and panels. Each owns its data and API requests.
 
-pub mod calls;
 pub mod concurrency;
 pub mod faults;
 pub mod file;
@@ -10,6 +9,11 @@ pub mod inspector;
 pub mod lessons;
 pub mod live;
 pub mod network;
+pub mod requests;
 pub mod simulator;
 pub mod time;
 pub mod uploads;
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::requests as calls;

@@ -1,6 +1,6 @@
 //! The dashboard's REST client, using the types in `shared::wire::rest`.
 
-mod call;
+mod request;
 pub mod upload;
 
 use dashboard::api::{RestError, next_page};
@@ -14,7 +14,7 @@ use shared::wire::rest::{
 use wasm_bindgen::JsCast;
 use wasm_bindgen_futures::JsFuture;
 
-use crate::rest::call::{ApiRequest, decode, text};
+use crate::rest::request::{ApiRequest, decode, text};
 
 /// One page of the list of files.
 #[derive(Debug, Clone, PartialEq, Eq)]

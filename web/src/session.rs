@@ -8,7 +8,7 @@ use dashboard::format;
 use dashboard::layout::scene::SelectionKind;
 use dashboard::model::connection::Connection;
 use dashboard::model::{ApplyError, Model};
-use dashboard::place::View;
+use dashboard::route::View;
 use dashboard::small_map::SmallMap;
 use gloo_timers::future::TimeoutFuture;
 use leptos::ev;
@@ -24,12 +24,10 @@ use shared::wire::stream::{StreamFrame, StreamPosition};
 use wasm_bindgen::JsCast;
 use web_sys::Window;
 
-use crate::address;
-use crate::heard::{RecentFrames, now_ms};
-use crate::rest;
+use crate::recent_frames::{RecentFrames, now_ms};
 use crate::socket::{self, Listener};
 use crate::tasks::{self, Task};
-use crate::user;
+use crate::{address, rest, user};
 
 /// Session storage key for the stream format that last triggered a reload. Prevents reload loops.
 const RELOADED_KEY: &str = "grapevine.reloaded-for";

@@ -10,7 +10,7 @@ use shared::wire::event::{DisplayNames, Entry};
 use super::list;
 use crate::format;
 use crate::model::Model;
-use crate::place::Tab;
+use crate::route::Tab;
 
 /// A row's content, which is also its key: a row keeps its DOM nodes and focus when newer events arrive.
 #[derive(Clone, PartialEq, Eq, Hash)]

@@ -10,8 +10,8 @@ use shared::wire::rest::{LinkOut, PeerSaysOut};
 
 use super::{list, table};
 use crate::model::Model;
-use crate::place::Tab;
-use crate::{format, picture};
+use crate::route::Tab;
+use crate::{format, topology};
 
 const MAX_FILES: usize = 50;
 
@@ -27,9 +27,9 @@ pub fn links(model: &Model, report: &PeerSaysOut, other: Option<&PeerId>) -> Any
     list(report.links.iter().filter(is_selected).map(row))
 }
 
-/// Describes the role and state of the server component at `index` in [`picture::server_components`], if there is one.
+/// Describes the role and state of the server component at `index` in [`topology::server_components`], if there is one.
 pub fn server_component(model: &Model, index: usize) -> Option<AnyView> {
-    let title = picture::server_components(model, None).into_iter().nth(index)?.words;
+    let title = topology::server_components(model, None).into_iter().nth(index)?.words;
     let (overview, outbox) = (model.overview()?, model.outbox().unwrap_or_default());
     let outage = |state: &Option<PartState>| match state {
         Some(PartState::Down { reason }) => format!(" Unavailable: {reason}"),

@@ -12,7 +12,7 @@ use super::list;
 use crate::format;
 use crate::layout::clockwise;
 use crate::model::Model;
-use crate::model::way::{pending_downloads, reach_summary};
+use crate::model::trace::{pending_downloads, reach_summary};
 
 /// Renders a bar and a summary of the peers that have the metadata and content of a file's latest version.
 pub fn status(model: &Model, file: &FileOut) -> AnyView {

@@ -7,7 +7,7 @@ use shared::wire::overview::DeliveryCounters;
 
 use super::list;
 use crate::model::Model;
-use crate::{format, picture};
+use crate::{format, topology};
 
 /// Renders a peer's name, state, file count and neighbours, or `None` for an unknown peer.
 pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
@@ -52,7 +52,7 @@ pub fn state_label(state: PeerState) -> &'static str {
 
 /// Renders the server components as list items, as a text alternative to the graph.
 pub fn pipeline(model: &Model) -> AnyView {
-    let components = picture::server_components(model, None).into_iter();
+    let components = topology::server_components(model, None).into_iter();
     list(components.map(|component| view! { <li data-tone=component.tone>{component.words}</li> }.into_any()))
 }
 
@@ -90,7 +90,7 @@ mod tests {
     use shared::wire::stream::{OutboxView, StreamFrame};
 
     use super::*;
-    use crate::place::Ripple;
+    use crate::route::Ripple;
     use crate::views::{events, render, trace};
 
     #[test]

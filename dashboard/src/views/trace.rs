@@ -8,11 +8,11 @@ use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 
 use super::list;
-use crate::lane::{Timeline, WIDTH, x_position};
 use crate::model::Model;
-use crate::model::way::Trace;
-use crate::place::Ripple;
-use crate::{format, picture};
+use crate::model::trace::Trace;
+use crate::route::Ripple;
+use crate::timeline::{Timeline, WIDTH, x_position};
+use crate::{format, topology};
 
 /// Height of the timeline's SVG view box.
 const HEIGHT: usize = 100;
@@ -82,7 +82,7 @@ fn curve(data: &Timeline, times: &[u64]) -> String {
 /// Explains why the graph cannot show the requested trace. Returns an empty string if it can.
 pub fn unavailable_notice(model: &Model, ripple: &Ripple) -> &'static str {
     let has_data = |overview: &Overview| {
-        overview.files.get(&ripple.file).is_some_and(|view| picture::has_trace_data(overview, ripple, view))
+        overview.files.get(&ripple.file).is_some_and(|view| topology::has_trace_data(overview, ripple, view))
     };
     if model.overview().is_none_or(has_data) {
         ""

@@ -4,7 +4,7 @@ use leptos::prelude::*;
 
 use super::list;
 use crate::format;
-use crate::model::way::{Step, Trace};
+use crate::model::trace::{Step, Trace};
 
 /// A step's `data-step` value, icon and screen reader label.
 #[derive(Clone, Copy)]
@@ -59,7 +59,7 @@ fn mark(step: Step) -> Mark {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::way::Arrival;
+    use crate::model::trace::Arrival;
     use crate::views::render;
 
     #[test]

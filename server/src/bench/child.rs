@@ -11,15 +11,14 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use crate::bench::BenchError;
 use crate::bench::arrivals::{Arrivals, Progress};
-use crate::bench::baseline_tree;
 use crate::bench::control::{ChildRequest, ChildResponse, Publication, Status, WriteCounters};
 use crate::bench::overlay::{self, Shared};
+use crate::bench::{BenchError, baseline_tree};
 use crate::cli::bench::{BenchChild, System};
 use crate::peer::conn::Traffic;
+use crate::peer::interner::Interner;
 use crate::peer::log::PeerLoggers;
-use crate::peer::pool::Interner;
 use crate::shutdown::Tasks;
 
 /// Delays shorter than this are skipped when pacing updates.

@@ -11,12 +11,12 @@ use shared::ids::Version;
 use shared::rng::Rng;
 
 use crate::bench::BenchError;
-use crate::bench::content::machine::Cost;
+use crate::bench::content::baseline::Cost;
 use crate::bench::content::network::{Network, Upload};
 use crate::bench::latency::{Latency, counter_delta, ns_to_ms};
 use crate::cli::bench::BenchContent;
 
-mod machine;
+mod baseline;
 mod network;
 
 /// An edit changes one in this many bytes of the file.
@@ -87,7 +87,7 @@ pub async fn run(args: &BenchContent, out: &mut impl Write) -> Result<(), BenchE
     for round in 0..=args.runs {
         let upload =
             Upload::new(network.dir(), &random_bytes(args.seed.wrapping_add(u64::try_from(round).unwrap_or(0)), size))?;
-        let (floor, ideal) = machine::measure(upload.path().to_owned(), network.dir().to_owned(), args.nodes).await?;
+        let (floor, ideal) = baseline::measure(upload.path().to_owned(), network.dir().to_owned(), args.nodes).await?;
         let (cost, upload_time) = network.replicate(&upload).await?;
         if round > 0 {
             floors.push(floor);
@@ -106,7 +106,7 @@ pub async fn run(args: &BenchContent, out: &mut impl Write) -> Result<(), BenchE
         floor,
         ideal,
         grapevine,
-        upload_seconds: machine::median(uploads),
+        upload_seconds: baseline::median(uploads),
         update,
         small_files: small_files(&mut network, args).await?,
         one_mib: measure_latency(&mut network, args).await?,

@@ -27,10 +27,10 @@ use crate::broker::amqp::publisher::AmqpPublisher;
 use crate::broker::{Broker, BrokerError, PREFETCH};
 use crate::tls::Trust;
 
-mod copies;
 pub mod deliveries;
 pub mod inspector;
 mod message;
+mod mirror;
 pub mod publisher;
 mod requeue;
 mod topology;

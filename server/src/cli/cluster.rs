@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
 use shared::ids::ClusterName;
-use shared::wire::joining::Role;
+use shared::wire::enrolment::Role;
 
 use crate::cli::values::{one_of, time};
 use crate::cluster::backup::RecoveryKey;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use shared::ids::PeerId;
-use shared::wire::joining::{Invitation, MemberOut, Role, Status};
+use shared::wire::enrolment::{Invitation, MemberOut, Role, Status};
 
 use crate::cluster::authority::{self, Authority};
-use crate::cluster::roll::MemberRecord;
-use crate::cluster::{ClusterError, DIR, key_chain, status, succession};
+use crate::cluster::member_registry::MemberRecord;
+use crate::cluster::{ClusterError, DIR, key_chain, rotation, status};
 use crate::dial::HostPort;
 
 /// Shortest ID prefix accepted for revocation, to guard against typos.

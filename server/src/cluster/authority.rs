@@ -12,16 +12,16 @@ use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use rcgen::SigningKey as _;
 use rustls::pki_types::CertificateDer;
 use shared::ids::{ClusterName, PeerId};
-use shared::wire::joining::{self, Admission, Backup, EnrolmentResponse, JoinRequest, Renewal, Role};
+use shared::wire::enrolment::{self, Admission, Backup, EnrolmentResponse, JoinRequest, Renewal, Role};
 use shared::wire::revocations::RevocationList;
 
 use crate::cluster::certificates::{self, VALIDITY};
 use crate::cluster::key::{Key, KeyError, peer_id_of, verify_bound};
 use crate::cluster::key_chain::{self, KEY};
+use crate::cluster::member_registry::{MemberRecord, MemberRegistry};
 use crate::cluster::open_invitations::Invitations;
 use crate::cluster::revocations::{self, RevocationError};
-use crate::cluster::roll::{MemberRecord, MemberRegistry};
-use crate::cluster::succession;
+use crate::cluster::rotation;
 use crate::{private_file, wall};
 
 /// File name of a retired CA key.
@@ -264,7 +264,7 @@ impl Authority {
         admission: &Admission,
         binding: &[u8],
     ) -> Result<EnrolmentResponse, AdmissionError> {
-        let admission = joining::write(admission).map_err(internal_error)?;
+        let admission = enrolment::write(admission).map_err(internal_error)?;
         let signature = self.key().sign_bound(binding, &admission).map_err(internal_error)?;
         Ok(EnrolmentResponse::Admitted { admission, signature })
     }
@@ -284,7 +284,7 @@ impl Authority {
 
     /// Verifies the request's proof of enrolment, which another machine with the same CA key may have signed.
     fn has_admitted(&self, renewal: &Renewal) -> bool {
-        let standing = joining::standing(&self.0.cluster, &renewal.key, renewal.role);
+        let standing = enrolment::standing(&self.0.cluster, &renewal.key, renewal.role);
         let key = UnparsedPublicKey::new(&ED25519, self.public());
         standing.is_ok_and(|standing| key.verify(&standing, &renewal.standing).is_ok())
     }
@@ -339,7 +339,7 @@ impl Authority {
             certificate: certificates::machine(cluster, role, public, until, key)?.pem(),
             authority: certificates::authority(cluster, key)?.pem(),
             // Encoding cannot fail: every field is short.
-            standing: key.pair().sign(&joining::standing(cluster, &public, role).unwrap_or_default())?,
+            standing: key.pair().sign(&enrolment::standing(cluster, &public, role).unwrap_or_default())?,
         })
     }
 }
@@ -349,7 +349,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::cluster::joining::verify_response;
+    use crate::cluster::enrolment::verify_response;
     use crate::cluster::open_invitations::application;
 
     const HOUR: Duration = Duration::from_hours(1);
@@ -388,7 +388,7 @@ mod tests {
             "response is signed by another CA"
         );
         let EnrolmentResponse::Admitted { signature, .. } = answer else { panic!("{answer:?}") };
-        let others = joining::write(&Admission { role: Role::Bridge, ..admission }).unwrap();
+        let others = enrolment::write(&Admission { role: Role::Bridge, ..admission }).unwrap();
         let changed = EnrolmentResponse::Admitted { admission: others, signature };
         assert!(verify_response(changed, authority.public(), b"here").is_err());
     }

@@ -10,14 +10,14 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use shared::ids::PeerId;
-use shared::wire::joining::{self, Backup, Role, Status};
+use shared::wire::enrolment::{self, Backup, Role, Status};
 
 use crate::cluster::admin::{lock_ca, lock_current_ca};
 use crate::cluster::authority::{Authority, FORMER_KEY};
 use crate::cluster::key::Key;
-use crate::cluster::roll::MemberRecord;
+use crate::cluster::member_registry::MemberRecord;
 use crate::cluster::{
-    ClusterError, DIR, admission, clear_ca_records, credentials, enrol_self, key_chain, revocations, status, succession,
+    ClusterError, DIR, admission, clear_ca_records, credentials, enrol_self, key_chain, revocations, rotation, status,
 };
 use crate::private_file;
 
@@ -172,7 +172,7 @@ pub(super) fn has_revoked(backup: &Backup, machine: PeerId) -> bool {
 fn write(path: &Path, backup: &Backup) -> Result<RecoveryKey, BackupError> {
     let mut key = RecoveryKey([0; 32]);
     getrandom::fill(&mut key.0)?;
-    let mut bytes = joining::write(backup).map_err(|_too_long| BackupError::Encrypt)?;
+    let mut bytes = enrolment::write(backup).map_err(|_too_long| BackupError::Encrypt)?;
     let (cipher, nonce) = key.cipher().ok_or(BackupError::Encrypt)?;
     cipher.seal_in_place_append_tag(nonce, Aad::from(MAGIC), &mut bytes).map_err(|_refused| BackupError::Encrypt)?;
     let written = private_file::write(path, &[MAGIC, &bytes].concat());
@@ -186,7 +186,7 @@ fn read(path: &Path, key: &RecoveryKey) -> Result<Backup, BackupError> {
     let (cipher, nonce) = key.cipher().ok_or(BackupError::Encrypt)?;
     let opened = cipher.open_in_place(nonce, Aad::from(MAGIC), &mut bytes);
     let opened = opened.map_err(|_refused| BackupError::Locked(path.to_owned()))?;
-    joining::read(opened).map_err(|_damaged| BackupError::Other(path.to_owned()))
+    enrolment::read(opened).map_err(|_damaged| BackupError::Other(path.to_owned()))
 }
 
 #[cfg(test)]

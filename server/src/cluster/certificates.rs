@@ -20,7 +20,7 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use shared::ids::{ClusterName, PeerId};
-use shared::wire::joining::Role;
+use shared::wire::enrolment::Role;
 use shared::wire::peer::Hello;
 use shared::wire::revocations::SIGNATURE_BYTES;
 

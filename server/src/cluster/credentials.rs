@@ -14,7 +14,7 @@ use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WantsServerCe
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 use shared::ids::{ClusterName, ContentHash, PeerId};
-use shared::wire::joining::Admission;
+use shared::wire::enrolment::Admission;
 use shared::wire::receipts::Receipt;
 use shared::wire::revocations::RevocationList;
 use tokio::sync::watch;

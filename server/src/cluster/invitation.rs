@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use shared::wire::joining::{self, Invitation};
+use shared::wire::enrolment::{self, Invitation};
 
 /// Prefix of an encoded invitation, including the format version.
 const PREFIX: &str = "gv1.";
@@ -22,7 +22,7 @@ impl fmt::Debug for EncodedInvitation {
 
 impl fmt::Display for EncodedInvitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bytes = joining::write(&self.0).map_err(|_too_long| fmt::Error)?;
+        let bytes = enrolment::write(&self.0).map_err(|_too_long| fmt::Error)?;
         write!(f, "{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
 }
@@ -34,7 +34,7 @@ impl FromStr for EncodedInvitation {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim().strip_prefix(PREFIX).ok_or_else(|| format!("an invitation must start with {PREFIX}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text);
-        let invitation = bytes.ok().and_then(|bytes| joining::read(&bytes).ok());
+        let invitation = bytes.ok().and_then(|bytes| enrolment::read(&bytes).ok());
         invitation.map(Self).ok_or_else(|| "invalid invitation: check that it was copied in full".to_owned())
     }
 }

@@ -1,13 +1,12 @@
 //! The CA's store of open invitations, and the proof that a machine holds one.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use rustix::system::uname;
 use shared::ids::PeerId;
-use shared::wire::joining::{self, JoinRequest, OpenInvitation, Role};
+use shared::wire::enrolment::{self, JoinRequest, OpenInvitation, Role};
 
 use crate::cluster::key::{Key, peer_id_of};
 use crate::{private_file, wall};
@@ -74,7 +73,7 @@ impl Invitations {
         let proof = Proof::of(secret);
         let until_ms = wall::now_ms() + u64::try_from(validity.as_millis()).unwrap_or(u64::MAX);
         let open = OpenInvitation { proof_key: proof.key, role, until_ms };
-        let open = joining::write(&open).map_err(io::Error::other)?;
+        let open = enrolment::write(&open).map_err(io::Error::other)?;
         fs::create_dir_all(&self.0)?;
         remove_expired(&self.0)?;
         for number in 0..uses.min(MAX_USES) {
@@ -152,7 +151,7 @@ fn file_name(invitation: [u8; 16], suffix: &str) -> String {
 }
 
 fn read(path: &Path) -> Option<OpenInvitation> {
-    joining::read(&fs::read(path).ok()?).ok()
+    enrolment::read(&fs::read(path).ok()?).ok()
 }
 
 fn remove_expired(dir: &Path) -> io::Result<()> {

@@ -13,7 +13,7 @@ use rcgen::SigningKey as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use shared::ids::{ClusterName, ContentHash, PeerId};
-use shared::wire::joining;
+use shared::wire::enrolment;
 use shared::wire::receipts::Receipt;
 
 use crate::cluster::certificates::{LeafKind, Member, public_key};
@@ -27,7 +27,7 @@ const PREFIX: &str = "gvr1.";
 
 /// Encodes a receipt as text. Returns `None` if serialisation fails.
 pub fn encode(receipt: &Receipt) -> Option<String> {
-    Some(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(joining::write(receipt).ok()?)))
+    Some(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(enrolment::write(receipt).ok()?)))
 }
 
 /// An error verifying a receipt.
@@ -83,7 +83,7 @@ impl ReceiptVerifier {
     /// Fails if it is malformed, or its certificate chain or signature is invalid.
     pub fn check(&self, encoded: &str) -> Result<VerifiedReceipt, ReceiptError> {
         let bytes = encoded.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
-        let receipt: Receipt = bytes.and_then(|bytes| joining::read(&bytes).ok()).ok_or(ReceiptError::Damaged)?;
+        let receipt: Receipt = bytes.and_then(|bytes| enrolment::read(&bytes).ok()).ok_or(ReceiptError::Damaged)?;
         let certificates = receipt.certificates.each_ref().map(|bytes| CertificateDer::from(bytes.as_slice()));
         let [own, machines] = &certificates;
         let at = UnixTime::since_unix_epoch(Duration::from_millis(receipt.at_ms));

@@ -5,14 +5,14 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use shared::wire::joining::Admission;
+use shared::wire::enrolment::Admission;
 
 use crate::cluster::admin::lock_ca;
 use crate::cluster::authority::FORMER_KEY;
 use crate::cluster::key::{IDENTITY_FILE, Key};
 use crate::cluster::{
-    ClusterError, DIR, admission, authority_key, credentials, joining, key_chain, load_membership, save_admission,
-    succession,
+    ClusterError, DIR, admission, authority_key, credentials, enrolment, key_chain, load_membership, rotation,
+    save_admission,
 };
 use crate::dial::HostPort;
 use crate::wall;
@@ -53,7 +53,7 @@ pub async fn renew(dir: &Path) -> Result<Renewed, ClusterError> {
         sign_own(dir)?;
         return Ok(Renewed::Nothing);
     };
-    let renewed = joining::renew(&old, &Key::read_private(&dir.join(IDENTITY_FILE))?).await?;
+    let renewed = enrolment::renew(&old, &Key::read_private(&dir.join(IDENTITY_FILE))?).await?;
     // A concurrent command may have renewed through another machine.
     if admission(dir)?.as_ref() == Some(&old) { save_renewed(dir, &old, renewed) } else { Ok(Renewed::Nothing) }
 }
@@ -67,7 +67,7 @@ pub async fn renew(dir: &Path) -> Result<Renewed, ClusterError> {
 pub async fn renew_through(dir: &Path, addr: &HostPort) -> Result<Renewed, ClusterError> {
     let (key, old, authority) = load_membership(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
     let old = Admission { peers: vec![addr.to_string()], ..old };
-    let renewed = joining::renew(&old, &key).await?;
+    let renewed = enrolment::renew(&old, &key).await?;
     let newest = credentials::ca_public_key(&renewed)?;
     if let Some(former) = authority.filter(|former| former.public() != newest) {
         let ((now, folder, _lock), key) = (lock_ca(dir)?, authority_key(dir));

@@ -3,15 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::{fs, io};
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use rcgen::SigningKey as _;
 use shared::ids::{ClusterName, PeerId};
-use shared::wire::joining;
+use shared::wire::enrolment;
 use shared::wire::revocations::{MAX_REVOKED, RevocationList};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -265,13 +264,13 @@ pub(super) fn read(folder: &Path, cluster: &ClusterName, authority: &[u8; 32]) -
     let list: RevocationList = match fs::read(folder.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(RevocationList::default()),
         // If the file is corrupt, peers will send the list again.
-        read => joining::read(&read?).unwrap_or_default(),
+        read => enrolment::read(&read?).unwrap_or_default(),
     };
     Ok(if is_signed(&list, cluster, authority) { list } else { RevocationList::default() })
 }
 
 fn write(folder: &Path, list: &RevocationList) -> io::Result<()> {
-    private_file::write(&folder.join(FILE), &joining::write(list).map_err(io::Error::other)?)
+    private_file::write(&folder.join(FILE), &enrolment::write(list).map_err(io::Error::other)?)
 }
 
 /// Adds `machine` to the stored revocation list and signs it. Blocking.

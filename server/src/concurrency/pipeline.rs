@@ -17,10 +17,10 @@ use shared::rng::Rng;
 use shared::wire::lab::{LabStep, LabThread};
 
 use super::lock;
-use super::permits::Semaphore;
 use super::queue::{Queue, Sender};
 use super::recorder::{Recorder, log_line};
 use super::stop::StopSignal;
+use crate::concurrency::semaphore::Semaphore;
 
 /// State shared by the producer and consumer threads.
 struct Pipeline<'a> {

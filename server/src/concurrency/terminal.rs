@@ -1,8 +1,7 @@
 //! Terminal output of `grapevine concurrency`, which follows the format of the legacy Python demo.
 
 use std::io::{self, Write};
-use std::sync::mpsc;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError, mpsc};
 use std::thread::{self, Builder};
 
 use shared::wire::event::Event;
@@ -11,7 +10,8 @@ use shared::wire::lab::{DeadlockOut, LabConfig, LabRunOut, LabState, RaceOut, Tu
 use super::race::{self, Method};
 use super::recorder::{Recorder, log_line};
 use super::stop::StopSignal;
-use super::{deadlock, new_run, pipeline, turns, validate};
+use super::{deadlock, new_run, pipeline, validate};
+use crate::concurrency::fairness;
 
 /// Lines buffered before a slow terminal blocks the lab's threads. Not tuned.
 const LINE_BUFFER: usize = 64;
@@ -80,10 +80,10 @@ fn print_race(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
 
 fn print_turns(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "Running fairness demonstration (all threads compete for one permit)...")?;
-    turns::run(&Recorder::new(run, &|_| ()), &StopSignal::default())?;
+    fairness::run(&Recorder::new(run, &|_| ()), &StopSignal::default())?;
     for TurnsOut { served, turns, longest_wait_us } in &super::lock(run).turns {
         let turns = turns.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let policy = if served == turns::BARGING { "barging" } else { "FIFO" };
+        let policy = if served == fairness::BARGING { "barging" } else { "FIFO" };
         writeln!(out, "  {policy}: {turns} acquisitions; longest wait {} ms", longest_wait_us / 1000)?;
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use shared::gossip::io::{Input, LinkId};
 use shared::wire::frame;
-use shared::wire::lines::{self, Line, LineError};
+use shared::wire::json_lines::{self, Line, LineError};
 use shared::wire::peer::PeerMessage;
 
 /// The decoder for a connection's wire format.
@@ -15,8 +15,8 @@ pub enum Codec {
     },
     /// Binary [`frame`]s.
     Frames(frame::Decoder),
-    /// Legacy JSON [`lines`].
-    Lines(lines::Decoder),
+    /// Legacy JSON [`json_lines`].
+    Lines(json_lines::Decoder),
     /// An unrecognised protocol. The frame decoder supplies the error message.
     Neither(frame::Decoder),
 }
@@ -54,8 +54,8 @@ impl Codec {
                 *self = match *first {
                     // The high byte of any valid frame length.
                     0 => Self::Frames(frame::Decoder::default()),
-                    first if *original && (first == lines::OPENING || first.is_ascii_whitespace()) => {
-                        Self::Lines(lines::Decoder::default())
+                    first if *original && (first == json_lines::OPENING || first.is_ascii_whitespace()) => {
+                        Self::Lines(json_lines::Decoder::default())
                     }
                     _ => Self::Neither(frame::Decoder::default()),
                 };

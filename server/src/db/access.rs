@@ -7,7 +7,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tracing::warn;
 
-use crate::db::{DbError, succession};
+use crate::db::{DbError, wal_check};
 
 /// How long a statement waits for another process's database lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ fn reject_mismatched_wal(path: &Path) -> Result<(), DbError> {
     if is_empty(path) && has_wal(path) {
         return Err(DbError::Damaged("a write-ahead log exists, but the database file is missing or empty".to_owned()));
     }
-    succession::check(path, &wal_path(path))
+    wal_check::check(path, &wal_path(path))
 }
 
 /// Opens an idle database read-only. A cleanly closed database is left untouched. Performs blocking I/O.

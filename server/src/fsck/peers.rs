@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use crate::contents::{BlobStore, DAMAGED_DIR, hashes_in, move_non_directory};
-use crate::db::aside::quarantine;
+use crate::db::quarantine::quarantine;
 use crate::export;
 use crate::fsck::{Check, FsckError, files_in, root_cause, verify_blob};
 use crate::peer::state;

@@ -3,10 +3,10 @@
 //! At capacity, it evicts the connection that has waited longest for a request. If all connections are busy, it accepts
 //! a few more for health checks only.
 
+mod connections;
 mod refusal;
 mod serving;
 mod socket;
-mod visitors;
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -26,9 +26,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use crate::http::door::connections::{ConnectionSlot, ConnectionTracker};
 use crate::http::door::serving::ConnectionService;
 use crate::http::door::socket::Socket;
-use crate::http::door::visitors::{ConnectionSlot, ConnectionTracker};
 use crate::http::limits::Limits;
 use crate::shutdown::Tasks;
 use crate::tls::{ServerCertificate, Stream};

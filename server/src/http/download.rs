@@ -15,7 +15,7 @@ use shared::ids::Version;
 use utoipa::IntoParams;
 
 use crate::contents::error::BlobError;
-use crate::contents::outgoing::BlobReader;
+use crate::contents::reader::BlobReader;
 use crate::http::auth::Caller;
 use crate::http::error::ApiError;
 use crate::http::files::insert_header;

@@ -21,7 +21,7 @@ use crate::fault_injection::InjectionError;
 use crate::http::etag;
 use crate::store::error::StoreError;
 use crate::swarm::SupervisorError;
-use crate::transfer::direct::BlobClientError;
+use crate::transfer::blob_client::BlobClientError;
 
 pub const PROBLEM_JSON: &str = "application/problem+json";
 

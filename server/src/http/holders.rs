@@ -23,7 +23,7 @@ use crate::http::path::Path;
 use crate::http::peers::peer_id;
 use crate::http::{AppState, file_id};
 use crate::store::metadata::FileRecord;
-use crate::transfer::direct::{self, BlobClient, BlobClientError};
+use crate::transfer::blob_client::{self, BlobClient, BlobClientError};
 
 /// Peers that do not respond within this time are reported as `silent`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,7 +109,7 @@ where
 {
     let peers: Vec<_> = state.hub.read(|overview| overview.reachable().collect());
     let deadline = Instant::now() + QUERY_TIMEOUT;
-    let (asked, asking) = (peers.len(), direct::client_identity(state.swarm.cluster())?);
+    let (asked, asking) = (peers.len(), blob_client::client_identity(state.swarm.cluster())?);
     let responses = stream::iter(peers).map(async |(peer, addr)| {
         let response = async { ask(BlobClient::open(addr, peer, &asking).await?).await };
         match timeout_at(deadline, response).await.ok()? {
@@ -146,7 +146,7 @@ pub(super) async fn from_peer(
     let file = state.store.file(file_id(&file)?, user, None).await?;
     let manifest = manifest(&state, &file).await?;
     let addr = state.hub.read(|overview| overview.peers.get(&peer).map(|view| view.addr)).ok_or(ApiError::NotFound)?;
-    let asking = direct::client_identity(state.swarm.cluster())?;
+    let asking = blob_client::client_identity(state.swarm.cluster())?;
     let asked = async {
         let mut direct = BlobClient::open(addr, peer, &asking).await?;
         let held_bytes = direct.held_bytes(&manifest).await?;

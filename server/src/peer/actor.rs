@@ -16,7 +16,7 @@ use shared::ids::PeerId;
 use shared::stamp::Clock;
 use shared::time::Instant;
 use shared::wire::event::PeerState;
-use shared::wire::lines::Line;
+use shared::wire::json_lines::Line;
 use shared::wire::peer::PeerMessage;
 use shared::wire::rest::{LinkOut, PeerSaysOut};
 use shared::wire::revocations::RevocationList;
@@ -31,15 +31,14 @@ use crate::connection::Connection;
 use crate::connection::codec::Codec;
 use crate::dial::{HostPort, wildcard_to_loopback};
 use crate::peer::conn::{Conn, ConnContext, ConnEvent};
-use crate::peer::dialling;
-use crate::peer::door::{PeerAcceptor, PendingConnection};
+use crate::peer::listener::{PeerAcceptor, PendingConnection};
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::send_buffers::SendBuffers;
 use crate::peer::state::{Change, Journal, PersistedState};
-use crate::peer::{PeerConfig, PeerError};
+use crate::peer::{PeerConfig, PeerError, dialling};
 use crate::shutdown::Tasks;
 use crate::transfer::Transfer;
-use crate::transfer::news::Reporter;
+use crate::transfer::events::Reporter;
 use crate::wall;
 
 /// Capacity of the connection event queue; an event holds at most one 16 KiB read. A full queue applies backpressure to

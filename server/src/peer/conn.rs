@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use shared::gossip::io::{HostName, LinkId};
-use shared::wire::lines::Line;
+use shared::wire::json_lines::Line;
 use shared::wire::peer::{Hello, PeerMessage};
 use shared::wire::revocations::RevocationList;
 use tokio::sync::mpsc;
@@ -28,7 +28,7 @@ use crate::connection::codec::{Codec, Decoded};
 use crate::connection::{Connection, Input, Output};
 use crate::fault_injection::InjectedFaults;
 use crate::peer::delivery::Delivery;
-use crate::peer::pool::Interner;
+use crate::peer::interner::Interner;
 use crate::shutdown::Tasks;
 use crate::transfer::Transfer;
 

@@ -1,4 +1,4 @@
-//! Logs peer events. Links between peers of this process and already logged addresses use debug level. [`repeated`]
+//! Logs peer events. Links between peers of this process and already logged addresses use debug level. [`warning_throttle`]
 //! throttles recurring warnings.
 
 use std::collections::BTreeSet;
@@ -18,12 +18,12 @@ use tracing::{debug, info, warn};
 
 use crate::log_lines::Line;
 use crate::peer::PeerError;
-use crate::peer::fault::{self, ConditionChange, PeerConditions};
-use crate::peer::log::repeated::WarningThrottle;
+use crate::peer::conditions::{self, ConditionChange, PeerConditions};
+use crate::peer::log::warning_throttle::WarningThrottle;
 use crate::peer::observer::{Observer, PeerEndpoint};
-use crate::transfer::news::ContentEvent;
+use crate::transfer::events::ContentEvent;
 
-mod repeated;
+mod warning_throttle;
 
 /// Maximum addresses remembered for log deduplication. Only fabricated addresses should reach this limit.
 const MAX_LOGGED_ADDRS: usize = 16_384;
@@ -93,14 +93,14 @@ impl Observer for PeerLogger {
     }
 
     fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
-        if let Some(change) = fault::change(at, event) {
+        if let Some(change) = conditions::change(at, event) {
             self.log_condition(at, change);
         }
         self.log_event(at, event);
     }
 
     fn stopped(&self, at: PeerEndpoint, _state: PeerState, _stats: &Stats) {
-        self.log_condition(at, fault::CLEAR_ON_STOP);
+        self.log_condition(at, conditions::CLEAR_ON_STOP);
         info!(peer.addr = %at.addr, "[P2P] stopped");
     }
 
@@ -108,7 +108,7 @@ impl Observer for PeerLogger {
         warn!(
             error = cause as &dyn std::error::Error,
             "[P2P] a peer's state is damaged: {}",
-            fault::damaged_state_message(quarantined)
+            conditions::damaged_state_message(quarantined)
         );
     }
 

@@ -12,7 +12,7 @@ use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 
 use crate::peer::PeerError;
-use crate::transfer::news::ContentEvent;
+use crate::transfer::events::ContentEvent;
 
 /// The ID and addresses of the local peer that emitted an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use shared::gossip::io::{Input, LinkId};
 use shared::wire::frame::{self, FrameError};
-use shared::wire::lines::{self, Line, LineError};
+use shared::wire::json_lines::{self, Line, LineError};
 use shared::wire::peer::{Payload, PeerMessage};
 
 use crate::peer::conn::{Backlog, Conn, Traffic};
@@ -84,7 +84,7 @@ impl SendBuffers {
     /// # Errors
     /// Fails without buffering anything if a line cannot be encoded.
     pub fn append_lines(&mut self, to: &[LinkId], lines: &[Line]) -> Result<Vec<Input>, LineError> {
-        let encoded: Vec<Vec<u8>> = lines.iter().map(lines::encode).collect::<Result<_, _>>()?;
+        let encoded: Vec<Vec<u8>> = lines.iter().map(json_lines::encode).collect::<Result<_, _>>()?;
         Ok(self.append_bytes(to, &encoded.concat()))
     }
 

@@ -17,7 +17,7 @@ use tracing::{error, info};
 
 use crate::cluster::key::Key;
 use crate::db::access::{open_read_only, quick_check};
-use crate::db::aside::{is_usable, quarantine};
+use crate::db::quarantine::{is_usable, quarantine};
 use crate::db::{Db, DbError};
 use crate::paths::free_name;
 use crate::peer::PeerError;

@@ -1,5 +1,5 @@
 //! The transfer event loop. It passes events to [`Fetcher::handle`] and performs the resulting I/O. Disk operations are
-//! in [`contents`].
+//! in [`downloads`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,21 +22,21 @@ use crate::contents::fault::Inode;
 use crate::error_chain::explain;
 use crate::fault_injection::InjectedFaults;
 use crate::shutdown::Tasks;
-use crate::transfer::actor::contents::JobResult;
+use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::announce::{self, Announcer};
+use crate::transfer::blob_dir::BlobDir;
+use crate::transfer::blob_refs::BlobRefs;
 use crate::transfer::connecting::{Contacts, Context};
-use crate::transfer::files::BlobRefs;
-use crate::transfer::holdings::BlobInventory;
+use crate::transfer::events::{ContentEvent, Progress, Reporter};
+use crate::transfer::inventory::BlobInventory;
 use crate::transfer::mailbox::{Mailbox, PendingChanges};
-use crate::transfer::news::{ContentEvent, Progress, Reporter};
-use crate::transfer::shelf::BlobDir;
-use crate::transfer::talk::{Event, Link};
-use crate::transfer::telling::{self, Announcer};
+use crate::transfer::session::{Event, Link};
 use crate::transfer::{MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy};
 
-mod contents;
+mod downloads;
+mod maintenance;
 mod removal;
 mod reports;
-mod upkeep;
 
 /// Capacity of the connection event queue. A full queue applies backpressure to remote peers.
 const EVENT_QUEUE: usize = 1024;
@@ -373,7 +373,7 @@ impl Actor {
                     self.announcer.unsubscribe(source, manifest);
                     vec![ContentMessage::Have { manifest, held: Held::All }]
                 } else {
-                    telling::initial_announcement(manifest, self.inventory.partial(manifest).as_deref())
+                    announce::initial_announcement(manifest, self.inventory.partial(manifest).as_deref())
                 };
                 for message in messages {
                     self.send(source, message);

@@ -22,11 +22,11 @@ use crate::connection::{Connection, HELLO_TIMEOUT};
 use crate::dial::Resolver;
 use crate::error_chain::explain;
 use crate::fault_injection::InjectedFaults;
-use crate::transfer::answering::{OpenRequests, RESPONSE_QUEUE, Responder};
-use crate::transfer::holdings::BlobInventory;
-use crate::transfer::incoming::RecvBuffer;
+use crate::transfer::inventory::BlobInventory;
 use crate::transfer::reader::Reader;
-use crate::transfer::talk::{Event, Link, LinkError, OUTGOING_QUEUE, SentRequests};
+use crate::transfer::recv_buffer::RecvBuffer;
+use crate::transfer::responder::{OpenRequests, RESPONSE_QUEUE, Responder};
+use crate::transfer::session::{Event, Link, LinkError, OUTGOING_QUEUE, SentRequests};
 use crate::transfer::throttle::Throttle;
 use crate::transfer::writer::Writer;
 

@@ -5,18 +5,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shared::content::delta;
 use shared::content::io::{RequestId, SourceId};
-use shared::content::leaves;
 use shared::content::manifest::ChunkLocation;
 use shared::ids::ChunkHash;
 use shared::wire::content::{ContentMessage, Run};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::transfer::answering::Responder;
-use crate::transfer::holding::LocalBlob;
-use crate::transfer::incoming::RecvBuffer;
-use crate::transfer::talk::{Destination, Event, LinkError, Received, SentRequests};
+use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::recv_buffer::RecvBuffer;
+use crate::transfer::responder::Responder;
+use crate::transfer::session::{Destination, Event, LinkError, Received, SentRequests};
 
 /// Interval between progress events while a chunk arrives slowly. Well below the fetcher's stall timeout.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -119,11 +119,11 @@ impl Reader {
     ) -> Result<(), LinkError> {
         let blob = &destination.blob;
         let location = blob.manifest.chunk(number).ok_or(LinkError::Unsolicited)?;
-        let len_bytes = leaves::len_bytes(leaves, location.len_bytes);
+        let len_bytes = delta::len_bytes(leaves, location.len_bytes);
         let reported = self.buffer_exact(request, len_bytes).await?;
         let new = self.incoming.first(len_bytes);
         let stored = blob.read_base(number).and_then(|mut bytes| {
-            leaves::put(&mut bytes, leaves, new);
+            delta::put(&mut bytes, leaves, new);
             let is_valid = verify_and_store(blob, number, &location, &bytes)?;
             // Do not blame the sender if the local delta base has changed.
             if !is_valid && blob.base_checksums(number) != destination.base_checksums {

@@ -6,16 +6,17 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
+use shared::content::delta;
 use shared::content::io::RequestId;
-use shared::content::leaves;
 use shared::wire::content::frame::encode;
 use shared::wire::content::{ContentMessage, Near, Run};
-use tokio::sync::mpsc::{self, error::TryRecvError};
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::connection::bulk::Bulk;
-use crate::transfer::answering::{OpenRequests, Response};
-use crate::transfer::holding::LocalBlob;
-use crate::transfer::talk::{LinkError, SentRequests};
+use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::responder::{OpenRequests, Response};
+use crate::transfer::session::{LinkError, SentRequests};
 use crate::transfer::throttle::Throttle;
 
 /// Chunk data up to this size is buffered with its header, which saves a system call.
@@ -140,8 +141,8 @@ impl Writer {
     async fn send_delta(&mut self, request: u32, blob: &LocalBlob, near: &Near) -> Result<(), LinkError> {
         let Some(location) = blob.manifest.chunk(near.chunk) else { return Ok(()) };
         let bytes = blob.body.read(location.offset, location.len_bytes)?;
-        let leaves = leaves::changed(&bytes, &near.sums.0);
-        let (len_bytes, delta) = (leaves::len_bytes(&leaves, location.len_bytes), leaves::take(&bytes, &leaves));
+        let leaves = delta::changed(&bytes, &near.sums.0);
+        let (len_bytes, delta) = (delta::len_bytes(&leaves, location.len_bytes), delta::take(&bytes, &leaves));
         self.buffer_message(&ContentMessage::Leaves { len_bytes, request, chunk: near.chunk, leaves })?;
         let mut left = delta.as_slice();
         while !left.is_empty() {

@@ -2,11 +2,11 @@
 
 mod broker;
 mod faults;
-mod films;
-mod finding;
-mod one_file;
+mod file_page;
 mod outage;
-mod window;
+mod peer_dashboard;
+mod playback;
+mod search;
 
 use std::io::Write;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Cluster enrolment, mutual TLS, certificate renewal and revocation.
 
 mod authority;
+mod handshake_flood;
 mod secrets;
-mod strangers;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -25,8 +25,8 @@ use server::cluster::{self, admin};
 use server::log_lines::Line;
 use server::shutdown::Tasks;
 use shared::ids::{FileId, Version};
+use shared::wire::enrolment::{Admission, Role, Status};
 use shared::wire::frame;
-use shared::wire::joining::{Admission, Role, Status};
 use shared::wire::peer::{MAJOR, PeerMessage, Purpose};
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
@@ -36,10 +36,10 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::pipeline::Server;
+use crate::support::peer_client::hello;
 use crate::support::ports::free_ports;
 use crate::support::process::{Process, TIMEOUT};
 use crate::support::recorder::RecordingProxy;
-use crate::support::stranger::hello;
 
 const CLUSTER: &str = "home";
 const HOUR: Duration = Duration::from_hours(1);

@@ -12,17 +12,17 @@ use shared::wire::event::PeerState;
 use shared::wire::rest::{FileOut, HoldersOut, TopologyOut};
 use tempfile::TempDir;
 
-use crate::data::grapevine;
+use crate::durability::grapevine;
 use crate::pipeline::Server;
 use crate::support::app::{assert_problem, eventually};
 use crate::support::ports::free_ports;
 use crate::support::process::Process;
 use crate::support::rabbit::Rabbit;
 
+mod bad_input;
 mod disks;
 mod exports;
-mod giant;
-mod strangers;
+mod huge_blob;
 
 const MIB: usize = 1 << 20;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use server::dial::{HostPort, Resolver};
 use server::hub::Hub;
+use server::peer::event_publisher::EventPublisher;
 use server::peer::observer::Observers;
-use server::peer::teller::EventPublisher;
 use server::peer::{self, PeerConfig, PeerHandle};
 use server::shutdown::Tasks;
 use server::wall;
@@ -21,7 +21,7 @@ use shared::wire::overview::Overview;
 use shared::wire::peer::{Fingerprint, MAJOR, Partner, PeerMessage};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::stranger::{PeerClient, hello};
+use crate::support::peer_client::{PeerClient, hello};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

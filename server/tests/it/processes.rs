@@ -9,9 +9,9 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use crate::support::peer_client::PeerClient;
 use crate::support::ports::free_ports;
 use crate::support::process::{Process, TIMEOUT, applied};
-use crate::support::stranger::PeerClient;
 
 const PEERS: usize = 6;
 /// Number of changes per batch.

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use server::log_lines::Line;
 use shared::ids::Version;
-use shared::wire::joining::Role;
+use shared::wire::enrolment::Role;
 use shared::wire::receipts::ReceiptsOut;
 
 use crate::cluster::{first_member, member, path, run, upload};
@@ -11,7 +12,6 @@ use crate::pipeline::Server;
 use crate::support::app::{assert_problem, eventually};
 use crate::support::ports::free_ports;
 use crate::support::process::Process;
-use server::log_lines::Line;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_verify_unless_tampered_or_from_another_cluster() {
@@ -57,7 +57,7 @@ async fn receipts_verify_unless_tampered_or_from_another_cluster() {
     assert!(code == 1 && output.matches("belongs to another cluster").count() == 3, "{output}");
 
     let machine = run(&["status", "--json", "--data-dir", path(&dir)]).1;
-    let machine = serde_json::from_str::<shared::wire::joining::Status>(&machine).unwrap().machine.to_string();
+    let machine = serde_json::from_str::<shared::wire::enrolment::Status>(&machine).unwrap().machine.to_string();
     assert_eq!(run(&["revoke", &machine, "--data-dir", server.dir().to_str().unwrap()]).0, 0);
     let (code, output) = verify(&issued, &plan, server.dir());
     assert!(code == 0 && output.matches("(revoked since)").count() == 1, "{output}");

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use server::contents::error::BlobError;
-use server::contents::incoming::StagedBlob;
-use server::contents::outgoing::BlobReader;
+use server::contents::reader::BlobReader;
+use server::contents::writer::StagedBlob;
 use server::store::error::StoreError;
 use server::store::metadata::FileRecord;
 use server::store::precondition::{Precondition, Versions};
@@ -18,7 +18,7 @@ use shared::wire::queue::ChangeKind;
 use shared::wire::rest::FileOrder;
 
 use crate::support::app::eventually;
-use crate::support::place::{
+use crate::support::backend::{
     Backend, DirectoryBackend, KEPT_VERSIONS, report_ack, run_and_kill_writer, writer_backend,
 };
 

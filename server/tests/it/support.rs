@@ -1,15 +1,15 @@
 //! Fixtures and utilities shared by the integration tests.
 
 pub(crate) mod app;
+pub(crate) mod backend;
 pub(crate) mod browser;
 pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod nginx;
-pub(crate) mod place;
+pub(crate) mod peer_client;
 pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod rabbit;
-pub(crate) mod raw;
+pub(crate) mod raw_http;
 pub(crate) mod recorder;
 pub(crate) mod rerun;
-pub(crate) mod stranger;

@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use libfuzzer_sys::fuzz_target;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shared::wire::joining::{Answer, Backup, Invitation, Request, read, write};
+use shared::wire::enrolment::{Answer, Backup, Invitation, Request, read, write};
 use shared::wire::receipts::Receipt;
 use shared::wire::revocations::RevocationList;
 

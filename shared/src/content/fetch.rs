@@ -27,8 +27,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::content::fetch::asking::Request;
 use crate::content::fetch::queue::TransferQueue;
+use crate::content::fetch::requests::Request;
 use crate::content::fetch::source::Source;
 use crate::content::fetch::sources::Ban;
 use crate::content::fetch::transfer::Transfer;
@@ -39,15 +39,15 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::content::Run;
 
-mod answers;
-mod asking;
-mod choice;
-mod contents;
-mod homes;
-mod pace;
+mod assignment;
+mod lifecycle;
+mod picker;
 mod queue;
+mod requests;
+mod responses;
 mod source;
 mod sources;
+mod throughput;
 mod transfer;
 
 /// The download scheduler of one peer.

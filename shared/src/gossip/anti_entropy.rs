@@ -291,7 +291,7 @@ mod tests {
     fn requests_are_answered_with_pages() {
         let (mut rt, census, catalogue) =
             (Runtime::with_neighbours(1), Census::new(CensusRate::default()), catalogue(&["a", "b"]));
-        let all = [Wanted::Range(crate::gossip::ledger::FULL_RANGE, crate::wire::peer::Key(0))];
+        let all = [Wanted::Range(crate::gossip::fingerprint_tree::FULL_RANGE, crate::wire::peer::Key(0))];
         on_request(LinkId(1), Set::Catalogue, &all, Sets { catalogue: &catalogue, census: &census }, &mut rt);
         let sent = rt.sent();
         let [(LinkId(1), PeerMessage::State { entries, rest: None })] = sent.as_slice() else { panic!("{sent:?}") };

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::gossip::ledger::{Entry, FingerprintTree, key_of};
+use crate::gossip::fingerprint_tree::{Entry, FingerprintTree, key_of};
 use crate::ids::FileId;
 use crate::wire::peer::Key;
 use crate::wire::update::FileUpdate;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::gossip::config::CensusRate;
-use crate::gossip::ledger::{Entry, FingerprintTree, key_of};
+use crate::gossip::fingerprint_tree::{Entry, FingerprintTree, key_of};
 use crate::ids::PeerId;
 use crate::rng::Rng;
 use crate::time::Instant;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::gossip::config::Liveness;
-use crate::gossip::estimate::RttEstimator;
+use crate::gossip::latency::RttEstimator;
 use crate::time::Instant;
 
 /// Tracks whether the remote end of one link is alive.

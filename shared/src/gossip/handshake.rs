@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::gossip::handshake::twins::SameId;
+use crate::gossip::address_scope::resolve_advertised;
+use crate::gossip::handshake::duplicate_identity::SameId;
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::links::{Dialled, Links};
 use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
-use crate::gossip::whereabouts::resolve_advertised;
 use crate::ids::{ClusterName, PeerId};
 use crate::wire::peer::{
     CONTENT, DURABLE, Feature, Hello, Incarnation, MAJOR, MINOR, Mismatch, PeerMessage, Presence, Purpose,
 };
 
-pub mod twins;
+pub mod duplicate_identity;
 
 /// Maximum externally observed addresses that a node reports. Enough for two dual-stack networks, with headroom.
 const MAX_OBSERVED_ADDRS: usize = 8;
@@ -112,7 +112,7 @@ impl Handshake {
         let Some(listen) = hello.listen else { return Some(HelloSender::Client) };
         let (addr, life) = (resolve_advertised(listen, remote), hello.presence.map(|presence| presence.life));
         if hello.peer == rt.me.peer {
-            return Some(HelloSender::Myself { who: twins::classify(life, rt.life), addr });
+            return Some(HelloSender::Myself { who: duplicate_identity::classify(life, rt.life), addr });
         }
         if let Some(link) = rt.links.get_mut(link) {
             link.content = hello.offers(CONTENT).is_some();
@@ -206,7 +206,8 @@ pub fn turn(dialled: Option<Dialled>, purpose: Purpose) -> Turn {
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::{
-    HelloSender as Stranger, LinkChoice as Choice, RemotePeer as Guest, find_duplicate_identity as twin_of,
+    HelloSender as Stranger, LinkChoice as Choice, RemotePeer as Guest, duplicate_identity as twins,
+    find_duplicate_identity as twin_of,
 };
 
 #[cfg(test)]

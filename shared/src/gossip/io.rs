@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::gossip::reason::{Reason, Refusal};
 use crate::ids::{FileId, PeerId};
 use crate::wire::census::Record;
-use crate::wire::lines::Line;
+use crate::wire::json_lines::Line;
 use crate::wire::peer::PeerMessage;
 use crate::wire::update::FileUpdate;
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::gossip::comparison::ReconcileSchedule;
 use crate::gossip::config::Limits;
 use crate::gossip::failure_detector::FailureDetector;
 use crate::gossip::io::LinkId;
+use crate::gossip::reconcile_schedule::ReconcileSchedule;
 use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::peer::{Incarnation, Partner, Purpose};

@@ -20,14 +20,14 @@ use crate::gossip::census::Census;
 use crate::gossip::config::{Shuffle, Views};
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::io::{LinkId, NodeEvent};
+use crate::gossip::legacy_peers::LegacyPeers;
 use crate::gossip::links::{Link, Role};
 use crate::gossip::membership::active_view::Reachability;
 use crate::gossip::membership::contacts::{CloseKind, Contacts};
-use crate::gossip::membership::walks::{ReturnPath, ShuffleWalks};
-use crate::gossip::originals::LegacyPeers;
+use crate::gossip::membership::shuffle_walks::{ReturnPath, ShuffleWalks};
+use crate::gossip::plumtree::Tree;
 use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
-use crate::gossip::tree::Tree;
 use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::peer::{PeerMessage, Purpose};
@@ -35,8 +35,8 @@ use crate::wire::peer::{PeerMessage, Purpose};
 pub mod active_view;
 pub mod address_book;
 pub mod contacts;
-pub mod names;
-pub mod walks;
+pub mod seed_hosts;
+pub mod shuffle_walks;
 
 /// How long a node may have no neighbours before it reports isolation. Joins take about a second, restarts a few.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -215,6 +215,10 @@ impl Membership {
         }
     }
 }
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{seed_hosts as names, shuffle_walks as walks};
 
 #[cfg(test)]
 mod tests {

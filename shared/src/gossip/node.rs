@@ -5,33 +5,33 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::gossip::address_scope;
 use crate::gossip::anti_entropy::{self, AntiEntropy, Sets};
+use crate::gossip::broadcast_cache::Pushed;
 use crate::gossip::catalogue::Catalogue;
 use crate::gossip::census::Census;
 use crate::gossip::config::Config;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::handshake::Handshake;
 use crate::gossip::io::{Identity, Input, LinkId, NodeEvent, Output};
+use crate::gossip::legacy_peers::LegacyPeers;
 use crate::gossip::links::{Admission, Role};
 use crate::gossip::liveness::{self, Liveness};
 use crate::gossip::membership::Membership;
 use crate::gossip::membership::contacts::CloseKind;
-use crate::gossip::originals::LegacyPeers;
+use crate::gossip::plumtree::Tree;
 use crate::gossip::reason::{Reason, Refusal};
-use crate::gossip::recent::Pushed;
 use crate::gossip::runtime::Runtime;
 use crate::gossip::stats::Stats;
-use crate::gossip::tree::Tree;
 use crate::gossip::updates::{self, Updates};
-use crate::gossip::whereabouts;
 use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::peer::{Payload, PeerMessage};
 
-mod closing;
-mod lines;
-mod news;
-mod opening;
+mod dissemination;
+mod legacy_input;
+mod link_setup;
+mod link_teardown;
 
 /// Maximum outputs that one batch of messages may cause before its link is closed. Twice the size of the largest graft
 /// response.
@@ -278,7 +278,7 @@ impl Node {
 
     fn dispatch_message(&mut self, id: LinkId, mut message: PeerMessage) {
         let Some((role, remote)) = self.rt.links.get(id).map(|link| (link.role, link.remote)) else { return };
-        message.relocate(|addr| whereabouts::resolve_advertised(addr, remote));
+        message.relocate(|addr| address_scope::resolve_advertised(addr, remote));
         let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
         match (role, message) {
             (Role::Expected { .. }, _) => self.close(id, Reason::NotAnOriginal),

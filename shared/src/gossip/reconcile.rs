@@ -1,12 +1,12 @@
 //! Range-based set reconciliation (Meyer, 2022, section 3). Two peers compare range fingerprints, split the ranges that
 //! differ and exchange item sets for small ones, so the cost depends on the size of the difference.
 //!
-//! Ranges are prefixes of hashed entry names ([`super::ledger`]). Both sides therefore split at the same boundaries and
+//! Ranges are prefixes of hashed entry names ([`crate::gossip::fingerprint_tree`]). Both sides therefore split at the same boundaries and
 //! need no session state. Entries are sent only on request, one page at a time, to avoid flooding either side.
 
 use std::collections::BTreeSet;
 
-use crate::gossip::ledger::{Entry, FULL_RANGE, FingerprintTree};
+use crate::gossip::fingerprint_tree::{Entry, FULL_RANGE, FingerprintTree};
 use crate::wire::peer::{Claim, Key, MAX_CLAIMS, MAX_ENTRIES, MAX_KEYS, PeerMessage, Prefix, Set, Wanted};
 
 /// Soft limit on the keys listed in response to one message. A normal message has up to 256 ranges of about 32 keys

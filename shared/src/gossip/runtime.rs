@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::gossip::address_scope;
 use crate::gossip::config::Config;
 use crate::gossip::deadlines::{Deadline, Deadlines};
 use crate::gossip::io::{Identity, LinkId, NodeEvent, Output};
 use crate::gossip::links::Links;
-use crate::gossip::whereabouts;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::broadcast::Source;
@@ -79,7 +79,7 @@ impl Runtime {
             }
             self.deadlines.hasten(Deadline::Links, self.now + self.busy_ping);
         }
-        let Some(rewritten) = whereabouts::rewrite_loopback(&message) else {
+        let Some(rewritten) = address_scope::rewrite_loopback(&message) else {
             return self.push(Output::Send { to, message });
         };
         let is_local = |id: &LinkId| self.links.get(*id).is_some_and(|link| link.remote.ip().is_loopback());

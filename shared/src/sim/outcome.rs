@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::sim::check::Violation;
+use crate::sim::invariants::Violation;
 use crate::sim::report::Report;
 use crate::sim::scenario::{Scenario, ScenarioName};
 use crate::sim::world::World;

@@ -1,5 +1,5 @@
 //! The simulator's event loop, which drives one [`Node`] per host. See [`actions`] for scenario actions, [`links`] for
-//! message delivery and [`agreement`] for convergence checks.
+//! message delivery and [`convergence`] for convergence checks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,19 +11,19 @@ use crate::gossip::io::{Input, JournalSeq, LinkId, NodeEvent, Output};
 use crate::gossip::node::Node;
 use crate::ids::{FileId, Version};
 use crate::rng::Rng;
-use crate::sim::check::{self, Violation};
+use crate::sim::event_log::{EventLog, SimEvent};
 use crate::sim::host::{Host, HostIncarnation, host_at};
+use crate::sim::invariants::{self, Violation};
 use crate::sim::network::Connections;
 use crate::sim::queue::Queue;
 use crate::sim::report::{MetricsCollector, Report, Survivor};
 use crate::sim::scenario::{Action, Scenario};
-use crate::sim::story::{EventLog, SimEvent};
 use crate::time::Instant;
 use crate::wire::frame::Decoder;
 use crate::wire::update::FileUpdate;
 
 mod actions;
-mod agreement;
+mod convergence;
 mod links;
 
 /// Time until a dial to a stopped host is refused.
@@ -271,7 +271,7 @@ impl World {
                 let Some(host) = self.hosts.get_mut(incarnation.host) else { return Ok(()) };
                 let Some(node) = host.node.as_deref() else { return Ok(()) };
                 let before = host.applied.get(file).copied();
-                if let Some(update) = check::applied(incarnation.host, node, file, before, &self.published)? {
+                if let Some(update) = invariants::applied(incarnation.host, node, file, before, &self.published)? {
                     host.applied.insert(file.clone(), update.version);
                     self.metrics.applied(incarnation.host, &update, self.now);
                 }

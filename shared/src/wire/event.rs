@@ -5,7 +5,7 @@
 //! event. For subscribers other than the owner, the server therefore checks access in the catalogue, as it does for
 //! downloads.
 
-mod about;
+mod filter;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,12 +14,12 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::format;
 use crate::ids::{FileId, PeerId, UserId, Version};
 use crate::wire::condition::Condition;
 use crate::wire::fault::Fault;
 use crate::wire::lab::{LabStep, LabThread, RaceOut};
 use crate::wire::queue::ChangeKind;
-use crate::words;
 
 /// An event with its sequence number and timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -318,7 +318,7 @@ impl Event {
         let (peer_name, file_name) = (names.peer, names.file);
         match self {
             Self::FileStored { file, version, change, size_bytes, audience: _ } => {
-                format!("{} {} v{version} ({})", file_name(file), verb(*change), words::bytes(*size_bytes))
+                format!("{} {} v{version} ({})", file_name(file), verb(*change), format::bytes(*size_bytes))
             }
             Self::FilePublished { file, version, .. } => format!("broker confirmed {} v{version}", file_name(file)),
             Self::FileForwarded { file, version, entry, owner: _ } => {
@@ -328,7 +328,7 @@ impl Event {
             Self::DeadLettered { message_id, reason } => format!("message {message_id} dead-lettered: {reason}"),
             Self::UpdateReceived { peer, from, file, version, hops, fresh, owner: _ } => {
                 let (peer, from, file) = (peer_name(peer), peer_name(from), file_name(file));
-                let route = hops.map_or_else(|| "anti-entropy".to_owned(), |hops| words::counted(hops.into(), "hop"));
+                let route = hops.map_or_else(|| "anti-entropy".to_owned(), |hops| format::counted(hops.into(), "hop"));
                 let duplicate = if *fresh { "" } else { ", duplicate" };
                 format!("{peer} received {file} v{version} from {from} ({route}{duplicate})")
             }
@@ -337,7 +337,7 @@ impl Event {
                 format!("{} applied {} v{version}{suffix}", peer_name(peer), file_name(file))
             }
             Self::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner: _ } => {
-                let (held, rate) = (words::bytes(*held_bytes), words::bytes(*bytes_per_second));
+                let (held, rate) = (format::bytes(*held_bytes), format::bytes(*bytes_per_second));
                 let from = from.iter().map(peer_name).collect::<Vec<_>>().join(", ");
                 let (peer, file) = (peer_name(peer), file_name(file));
                 format!("{peer} downloaded {held} of {file} v{version} at {rate}/s from {from}")
@@ -353,13 +353,13 @@ impl Event {
                 format!("origin peer {} started at {addr}", peer_name(peer))
             }
             Self::PeerStarted { peer, addr, files } => {
-                format!("peer {} started at {addr} with {}", peer_name(peer), words::counted((*files).into(), "file"))
+                format!("peer {} started at {addr} with {}", peer_name(peer), format::counted((*files).into(), "file"))
             }
             Self::PeerStopped { peer, state: PeerState::Left } => format!("peer {} left", peer_name(peer)),
             Self::PeerStopped { peer, state: _ } => format!("peer {} was killed", peer_name(peer)),
             Self::PeerForgotten { peer } => format!("peer {} was removed", peer_name(peer)),
             Self::PeerTold { peer, addr, files, neighbours: _ } => {
-                format!("peer {} at {addr} has {}", peer_name(peer), words::counted((*files).into(), "file"))
+                format!("peer {} at {addr} has {}", peer_name(peer), format::counted((*files).into(), "file"))
             }
             Self::SameIdentity { peer, addr, stands_by } => {
                 let standby = if *stands_by { "; the local peer is on standby" } else { "" };

@@ -1,7 +1,7 @@
 //! The system state that results from applying the event stream. Peer and link tracking is in [`peers`].
 
 mod peers;
-mod trails;
+mod traces;
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::wire::file_view::{FileView, Reach, Reached};
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
 
-pub use trails::PropagationTrace;
+pub use crate::wire::overview::traces::PropagationTrace;
 
 /// The current state of peers, files and server components, built by applying events in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

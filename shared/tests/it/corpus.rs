@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::content::frame::{encode as encode_content, read as read_content};
 use shared::wire::frame::{Decoder, decode, encode};
-use shared::wire::lines;
+use shared::wire::json_lines;
 use shared::wire::manifest::{Chunk, Root, encode_page};
 use shared::wire::queue::FileEvent;
 
 use crate::content;
-use crate::lines::RECORDED;
+use crate::json_lines::RECORDED;
 use crate::wire::messages;
 
 /// Size of a frame's length prefix.
@@ -132,16 +132,16 @@ fn corpus_lines_round_trip() {
     for (path, input) in inputs("lines") {
         assert!(input.len() <= MAX_INPUT_BYTES, "{}", path.display());
         let (cut, bytes) = input.split_first().unwrap();
-        let mut decoder = lines::Decoder::default();
+        let mut decoder = json_lines::Decoder::default();
         'input: for piece in bytes.chunks(usize::from(*cut) + 1) {
             decoder.push(piece);
             loop {
                 match decoder.next_line() {
                     // Unrecognised messages cannot be encoded.
-                    Ok(Some(lines::Line { message: lines::LineMessage::NotUnderstood { .. }, .. })) => {}
+                    Ok(Some(json_lines::Line { message: json_lines::LineMessage::NotUnderstood { .. }, .. })) => {}
                     Ok(Some(line)) => {
-                        let written = lines::encode(&line).unwrap();
-                        assert_eq!(lines::decode(&written).unwrap(), line, "{}", path.display());
+                        let written = json_lines::encode(&line).unwrap();
+                        assert_eq!(json_lines::decode(&written).unwrap(), line, "{}", path.display());
                     }
                     Ok(None) => break,
                     Err(_) => break 'input,

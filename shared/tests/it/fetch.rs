@@ -12,9 +12,9 @@ use shared::time::Instant;
 
 use crate::seeds::seeds;
 
-mod anything;
 mod content;
 mod net;
+mod random_inputs;
 
 use content::{Content, random_chunks};
 use net::{Misbehaviour, Net};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use shared::gossip::broadcast_cache::Pushed;
 use shared::gossip::config::Broadcast;
 use shared::gossip::io::LinkId;
-use shared::gossip::recent::Pushed;
-use shared::gossip::tree::Tree;
+use shared::gossip::plumtree::Tree;
 use shared::rng::Rng;
 use shared::time::Instant;
 use shared::wire::broadcast::{Announced, IdRange, MessageId, Source};

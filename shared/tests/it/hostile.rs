@@ -2,9 +2,9 @@
 //! must keep serving honest peers. Each limit has a test that fails without it.
 
 mod addresses;
+mod broadcasts;
 mod formats;
+mod harness;
 mod links;
-mod news;
+mod reconciliation;
 mod records;
-mod sets;
-mod stage;

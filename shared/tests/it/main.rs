@@ -1,19 +1,19 @@
 //! The core's behaviour, seen from outside.
 #![cfg(test)]
 
+mod addressing;
 mod content;
+mod contention;
 mod convergence;
 mod corpus;
-mod crowd;
+mod event_log;
 mod fetch;
+mod forward_compat;
 mod grafts;
 mod hostile;
-mod lines;
+mod json_lines;
 mod overlay;
-mod places;
 mod replay;
 mod seeds;
-mod story;
 mod tidy;
-mod tomorrow;
 mod wire;

@@ -2,8 +2,8 @@
 //! notes its measured value.
 
 mod faults;
-mod life;
-mod spread;
+mod propagation;
+mod turnover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

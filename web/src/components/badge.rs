@@ -3,7 +3,7 @@
 use dashboard::model::connection::Connection;
 use leptos::prelude::*;
 
-use crate::components::changing::text;
+use crate::components::reactive::text;
 
 /// Shows the event stream's connection state. Screen readers announce changes.
 #[component]

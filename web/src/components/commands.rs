@@ -6,7 +6,7 @@ use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{Element, HtmlDocument, Window};
 
-use crate::components::changing::{click, text};
+use crate::components::reactive::{click, text};
 use crate::tasks;
 
 /// The state of a copy button.

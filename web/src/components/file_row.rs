@@ -1,7 +1,7 @@
 //! A row of the file list, and the file actions it shares with the file detail view.
 
 use dashboard::format;
-use dashboard::place::Tab;
+use dashboard::route::Tab;
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::html::{Button, Div, Input};
 use leptos::prelude::*;
@@ -9,9 +9,9 @@ use shared::ids::UserId;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
-use crate::components::changing::{Part, click, flag, memo, part, text};
 use crate::components::commands::Commands;
 use crate::components::focus;
+use crate::components::reactive::{Part, click, flag, memo, part, text};
 use crate::components::upload::collect;
 use crate::user::curl_auth;
 

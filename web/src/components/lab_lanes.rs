@@ -4,7 +4,7 @@ use dashboard::model::lab::LabView;
 use dashboard::views;
 use leptos::prelude::*;
 
-use crate::components::changing::{dynamic, flag};
+use crate::components::reactive::{dynamic, flag};
 
 /// Shows one lane per thread, with its current and past activity.
 #[component]

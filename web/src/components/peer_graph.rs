@@ -1,19 +1,18 @@
 //! The topology graph: peers, links and messages from the event stream, drawn on a canvas. Animation frames are
 //! requested only while something moves.
 
+mod bounding_box;
 pub mod paint;
 pub mod palette;
-pub mod pointing;
-mod room;
+pub mod selection;
 
 use std::collections::BTreeSet;
 
-use dashboard::format;
 use dashboard::layout::scene::{Scene, SelectionKind, Topology};
 use dashboard::layout::{Point, Size};
 use dashboard::model::{Hop, Model};
-use dashboard::picture;
-use dashboard::place::Ripple;
+use dashboard::route::Ripple;
+use dashboard::{format, topology};
 use leptos::html::Canvas;
 use leptos::leptos_dom::helpers::{AnimationFrameRequestHandle, request_animation_frame_with_handle};
 use leptos::prelude::*;
@@ -22,9 +21,9 @@ use wasm_bindgen::JsCast;
 use wasm_bindgen::prelude::Closure;
 use web_sys::{CanvasRenderingContext2d, HtmlCanvasElement, MediaQueryList, ResizeObserver};
 
-use crate::components::changing::{click, effect, memo, text};
 use crate::components::peer_graph::palette::Palette;
-use crate::components::peer_graph::pointing::{draw_lasso, handle_click, handle_key, peer_at};
+use crate::components::peer_graph::selection::{draw_lasso, handle_click, handle_key, peer_at};
+use crate::components::reactive::{click, effect, memo, text};
 
 /// A canvas and its drawing context.
 #[derive(Debug)]
@@ -83,13 +82,13 @@ pub fn PeerGraph(
             if is_way {
                 (model.frames(), Vec::new())
             } else {
-                (model.peer_changes(), picture::server_components(model, None))
+                (model.peer_changes(), topology::server_components(model, None))
             }
         })
     });
     let topology = memo(move || {
         changes.with(|_| ());
-        ripple.with(|ripple| model.with_untracked(|model| picture::topology(model, ripple.as_ref())))
+        ripple.with(|ripple| model.with_untracked(|model| topology::topology(model, ripple.as_ref())))
     });
     let label = text(move || {
         let (peers, links) = drawn.get();
@@ -328,4 +327,4 @@ fn round_pixels(pixels: f64) -> u32 {
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::SelectedPeers as Chosen;
+pub use self::{SelectedPeers as Chosen, selection as pointing};

@@ -7,11 +7,11 @@ use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 
-use crate::components::changing::{Part, click, part, text};
 use crate::components::commands::Commands;
 use crate::components::focus;
 use crate::components::peer_graph::SelectedPeers;
-use crate::components::peer_graph::pointing::choose;
+use crate::components::peer_graph::selection::choose;
+use crate::components::reactive::{Part, click, part, text};
 
 /// Callbacks for the actions on a peer.
 #[derive(Debug, Clone, Copy)]

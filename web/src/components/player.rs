@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use dashboard::film::Playback;
 use dashboard::model::Model;
+use dashboard::playback::Playback;
 use leptos::leptos_dom::helpers::request_animation_frame;
 use leptos::prelude::*;
 
-use crate::components::changing::effect;
 use crate::components::peer_graph::now_ms;
+use crate::components::reactive::effect;
 
 /// Playback's time budget per frame. At 60 fps a frame lasts 16 ms, and drawing needs the rest.
 const BUDGET_MS: f64 = 9.0;

@@ -1,9 +1,9 @@
 //! The file picker and the upload progress list.
 
-use dashboard::lane::Timeline;
+use dashboard::model::trace::Trace;
 use dashboard::model::upload::{UploadPhase, remaining_secs};
-use dashboard::model::way::Trace;
-use dashboard::place::Tab;
+use dashboard::route::Tab;
+use dashboard::timeline::Timeline;
 use dashboard::{format, views};
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::ev::{self, DragEvent};
@@ -12,7 +12,7 @@ use leptos::leptos_dom::helpers::{WindowListenerHandle, window_event_listener};
 use leptos::prelude::*;
 use web_sys::{DataTransfer, File, FileList};
 
-use crate::components::changing::{click, dynamic, flag, part, rows, text};
+use crate::components::reactive::{click, dynamic, flag, part, rows, text};
 
 /// An entry in the upload list.
 #[derive(Debug, Clone)]

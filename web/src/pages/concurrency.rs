@@ -8,13 +8,12 @@ use dashboard::views;
 use leptos::prelude::*;
 use shared::wire::lab::{LabConfig, LabRunOut};
 
-use crate::address;
-use crate::components::changing::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::commands::Curl;
 use crate::components::lab_lanes::{LabLanes, LabLog, RaceTable};
-use crate::pages::calls::RequestScope;
-use crate::rest;
+use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
+use crate::pages::requests::RequestScope;
 use crate::session::Session;
+use crate::{address, rest};
 
 /// The Lab view.
 #[component]

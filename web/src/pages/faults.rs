@@ -10,12 +10,11 @@ use shared::wire::event::PeerState;
 use shared::wire::fault::{Fault, FaultKind, MAX_LATENCY_MS, MAX_LOST_PERCENT};
 use shared::wire::rest::PeerAction;
 
-use crate::address;
-use crate::components::changing::{click, effect, flag, memo, part, rows, text};
 use crate::components::commands::Curl;
-use crate::pages::calls::RequestScope;
-use crate::rest;
+use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
+use crate::pages::requests::RequestScope;
 use crate::session::Session;
+use crate::{address, rest};
 
 /// Default added latency, typical of an intercontinental link.
 const DEFAULT_LATENCY_MS: u32 = 100;

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use dashboard::api::RestError;
-use dashboard::format;
 use dashboard::model::Model;
-use dashboard::place::Tab;
-use dashboard::views;
+use dashboard::route::Tab;
+use dashboard::{format, views};
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::Entry;
@@ -14,13 +13,11 @@ use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 use shared::wire::rest::{FileOut, HolderOut, HoldersOut, ShareOut};
 
-use crate::address;
-use crate::components::changing::{click, dynamic, effect, flag, memo, part, rows, text};
 use crate::components::file_row::{FileActions, action_controls, last_found};
-use crate::pages::calls::{RequestScope, Throttle};
-use crate::rest;
+use crate::components::reactive::{click, dynamic, effect, flag, memo, part, rows, text};
+use crate::pages::requests::{RequestScope, Throttle};
 use crate::session::{self, Session};
-use crate::tasks;
+use crate::{address, rest, tasks};
 
 /// Minimum interval between refreshes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

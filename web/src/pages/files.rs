@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dashboard::api::RestError;
 use dashboard::model::Model;
-use dashboard::place::Tab;
+use dashboard::route::Tab;
 use dashboard::views;
 use leptos::callback::{Callback, UnsyncCallback};
 use leptos::prelude::*;
@@ -12,17 +12,16 @@ use shared::ids::Version;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
-use crate::address;
-use crate::components::changing::{click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::components::file_row::{FileActions, FileRow, last_found};
 use crate::components::focus;
-use crate::pages::calls::{RequestScope, Throttle};
+use crate::components::reactive::{click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::pages::file::OneFile;
+use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;
-use crate::rest;
 use crate::rest::upload::Target;
 use crate::session::Session;
 use crate::user::parse_user;
+use crate::{address, rest};
 
 /// Files per page.
 const PAGE: usize = 50;

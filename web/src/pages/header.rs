@@ -1,24 +1,22 @@
 //! The header: status headline, active conditions, current user and notifications.
 
-use dashboard::format;
 use dashboard::model::Model;
 use dashboard::model::connection::Connection;
 use dashboard::model::headline::Headline;
-use dashboard::place::Tab;
-use dashboard::views;
+use dashboard::route::Tab;
+use dashboard::{format, views};
 use leptos::callback::Callback;
 use leptos::prelude::*;
 use shared::wire::condition::Condition;
 
-use crate::address;
 use crate::components::badge::ConnectionBadge;
-use crate::components::changing::{click, dynamic, effect, memo, part, rows, text};
 use crate::components::focus;
+use crate::components::reactive::{click, dynamic, effect, memo, part, rows, text};
 use crate::components::user_switch::UserSwitch;
-use crate::pages::calls::RequestScope;
-use crate::rest;
+use crate::pages::requests::RequestScope;
 use crate::session::{self, Session};
 use crate::user::{self, parse_user};
+use crate::{address, rest};
 
 #[component]
 pub fn Header(session: Session) -> impl IntoView {

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use dashboard::layout::scene::SelectionKind;
-use dashboard::picture;
-use dashboard::place::Tab;
+use dashboard::route::Tab;
+use dashboard::topology;
 use dashboard::views::{self, inspector};
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::Entry;
 use shared::wire::rest::PeerSaysOut;
 
-use crate::components::changing::{dynamic, effect, flag, frames_while_visible, memo, part, text};
-use crate::pages::calls::{RequestScope, Throttle};
+use crate::components::reactive::{dynamic, effect, flag, frames_while_visible, memo, part, text};
+use crate::pages::requests::{RequestScope, Throttle};
 use crate::rest;
 use crate::session::{self, Session};
 
@@ -77,7 +77,7 @@ impl PeerDetails {
 pub fn ServerPart(session: Session) -> impl IntoView {
     let selected = memo(move || match session.pointed.get() {
         SelectionKind::Part(index) => {
-            session.model.with(|model| index < picture::server_components(model, None).len()).then_some(index)
+            session.model.with(|model| index < topology::server_components(model, None).len()).then_some(index)
         }
         SelectionKind::Peers | SelectionKind::Link => None,
     });

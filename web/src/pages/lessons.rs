@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use dashboard::lessons::{LESSONS, Lesson, LessonContext, Progress, Step, restart_hint};
 use leptos::prelude::*;
 
-use crate::components::changing::{click, effect, part, text};
 use crate::components::focus;
+use crate::components::reactive::{click, effect, part, text};
 use crate::session::Session;
 
 #[component]

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use dashboard::layout::scene::SelectionKind;
 use dashboard::model::Model;
-use dashboard::place::{HOPS, RIPPLE, Ripple, Tab, View};
+use dashboard::route::{HOPS, RIPPLE, Ripple, Tab, View};
 use dashboard::views;
 use leptos::prelude::*;
 use shared::ids::FileId;
 
-use crate::components::changing::{click, dynamic, effect, flag, memo, part, text};
-use crate::components::later::{Later, Loader};
+use crate::components::lazy::{Later, Loader};
 use crate::components::peer_graph::PeerGraph;
+use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
 use crate::pages::network::Peers;
 use crate::pages::uploads::{Uploading, Uploads};
 use crate::session::Session;

@@ -1,7 +1,7 @@
 //! The peer table and its actions. It is also the text alternative to the topology graph.
 
 use dashboard::model::Model;
-use dashboard::place::Tab;
+use dashboard::route::Tab;
 use dashboard::views;
 use leptos::callback::Callback;
 use leptos::ev::PointerEvent;
@@ -12,13 +12,12 @@ use shared::wire::rest::PeerAction;
 use wasm_bindgen::JsCast;
 use web_sys::Element;
 
-use crate::address;
-use crate::components::changing::{click, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::components::commands::Curl;
 use crate::components::peer_row::{PeerActions, PeerRow};
-use crate::pages::calls::RequestScope;
-use crate::rest;
+use crate::components::reactive::{click, effect, flag, frames_while_visible, memo, part, rows, text};
+use crate::pages::requests::RequestScope;
 use crate::session::Session;
+use crate::{address, rest};
 
 /// Peers per page.
 const PAGE: usize = 50;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dashboard::model::Model;
-use dashboard::place::Tab;
+use dashboard::route::Tab;
 use dashboard::simulation::{ManualAction, PEERS, Simulation, SimulationParams};
 use dashboard::{format, views};
 use leptos::callback::Callback;
@@ -12,11 +12,11 @@ use shared::ids::{FileId, PeerId};
 use shared::sim::scenario::ScenarioName;
 use shared::wire::event::PeerState;
 
-use crate::components::changing::{click, effect, flag, memo, part, text};
 use crate::components::commands::Commands;
 use crate::components::peer_graph::SelectedPeers;
+use crate::components::playback_screen::Screen;
 use crate::components::player::{AtEnd, Controls, Player};
-use crate::components::screen::Screen;
+use crate::components::reactive::{click, effect, flag, memo, part, text};
 use crate::session::Session;
 
 /// The Simulator view. The URL fragment holds its settings.

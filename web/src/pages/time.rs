@@ -1,14 +1,14 @@
 //! The Time view, which replays the server's recording, live events or a saved recording. The graph, trace and event
 //! list share one playback position.
 
-mod past;
+mod history;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dashboard::model::Model;
-use dashboard::place::Tab;
 use dashboard::replay::Replay;
+use dashboard::route::Tab;
 use dashboard::{format, views};
 use leptos::callback::Callback;
 use leptos::prelude::*;
@@ -17,13 +17,13 @@ use shared::wire::event::{Event, PartState, PeerState, TOPICS};
 use web_sys::HtmlInputElement;
 
 use crate::address;
-use crate::components::changing::{click, dynamic, effect, flag, memo, text};
-use crate::components::choice::Choice;
 use crate::components::commands::Curl;
+use crate::components::dropdown::Choice;
+use crate::components::playback_screen::Screen;
 use crate::components::player::Controls;
-use crate::components::screen::Screen;
-use crate::pages::calls::Throttle;
-use crate::pages::time::past::History;
+use crate::components::reactive::{click, dynamic, effect, flag, memo, text};
+use crate::pages::requests::Throttle;
+use crate::pages::time::history::History;
 use crate::session::{self, Session};
 
 /// Minimum interval between requests for file names.

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dashboard::api::RestError;
-use dashboard::lane::Timeline;
+use dashboard::model::trace::Trace;
 use dashboard::model::upload::{SpeedMeter, UploadPhase};
-use dashboard::model::way::Trace;
-use dashboard::place::Tab;
+use dashboard::route::Tab;
+use dashboard::timeline::Timeline;
 use dashboard::views;
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::leptos_dom::helpers::{set_timeout, window_event_listener_untyped};
@@ -19,16 +19,15 @@ use shared::wire::rest::FileOut;
 use wasm_bindgen_futures::JsFuture;
 use web_sys::File;
 
-use crate::address;
-use crate::components::changing::effect;
 use crate::components::commands::Curl;
 use crate::components::focus;
+use crate::components::reactive::effect;
 use crate::components::upload::{UploadActions, UploadItem, UploadList, UploadPicker};
-use crate::heard::now_ms;
+use crate::recent_frames::now_ms;
 use crate::rest::upload::{self, Progress, Running, Target, byte_count};
 use crate::session::Session;
-use crate::tasks;
 use crate::user::curl_auth;
+use crate::{address, tasks};
 
 /// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
 const MAX_CONCURRENT: usize = 3;

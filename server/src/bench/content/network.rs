@@ -23,9 +23,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 
-use crate::bench::BenchError;
-use crate::bench::content::machine::Cost;
-use crate::bench::procfs;
+use crate::bench::content::baseline::Cost;
+use crate::bench::{BenchError, procfs};
 use crate::log_lines::{HOLDS, LISTENING, READY};
 use crate::shutdown::Tasks;
 

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::broker::amqp::copies::Mirror;
 use crate::broker::amqp::message::{PUBLISHING, key, properties};
+use crate::broker::amqp::mirror::Mirror;
 use crate::broker::amqp::{Amqp, RESPONSE_TIMEOUT, failed, parse_message_id};
 use crate::broker::{BrokerError, Message, Outcome, Publisher};
 use crate::deadline::at;

@@ -19,7 +19,7 @@ use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 
-use crate::http::door::visitors::ConnectionSlot;
+use crate::http::door::connections::ConnectionSlot;
 use crate::http::error::ApiError;
 
 /// Request bodies up to this size are assumed to arrive with the headers, so hyper drains them even after an error.

@@ -9,8 +9,8 @@ use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::http::door::connections::ConnectionSlot;
 use crate::http::door::refusal;
-use crate::http::door::visitors::ConnectionSlot;
 use crate::http::pace::MinRate;
 use crate::tls::Stream;
 

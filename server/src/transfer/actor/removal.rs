@@ -8,7 +8,7 @@ use tracing::warn;
 
 use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
-use crate::transfer::actor::contents::JobResult;
+use crate::transfer::actor::downloads::JobResult;
 
 impl Actor {
     /// Cancels and deletes a blob unless a file still refers to it.

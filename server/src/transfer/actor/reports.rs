@@ -7,7 +7,7 @@ use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
 use crate::transfer::actor::{Actor, STALL_REPORT_DELAY};
-use crate::transfer::news::{ContentEvent, ProgressReport};
+use crate::transfer::events::{ContentEvent, ProgressReport};
 
 impl Actor {
     /// Emits the progress events that are due and reports stalled downloads.

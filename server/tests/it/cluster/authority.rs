@@ -4,12 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 use server::cluster::certificates::LeafKind;
-use server::cluster::{self, admin, succession};
+use server::cluster::{self, admin, rotation};
 use server::connection::Connection;
 use server::dial::Resolver;
 use server::log_lines::Line;
 use shared::ids::{FileId, Version};
-use shared::wire::joining::{Admission, Role};
+use shared::wire::enrolment::{Admission, Role};
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
@@ -101,7 +101,7 @@ fn revocations_survive_restoring_a_rotated_key() {
         admin::revoke(second.path(), id).unwrap();
     }
     // The first machine rotates the key without knowing about the revocations.
-    succession::rotate(first.path()).unwrap();
+    rotation::rotate(first.path()).unwrap();
     hand_on("after");
     let is_revoked = |id: &str| {
         let members = admin::members(second.path()).unwrap();

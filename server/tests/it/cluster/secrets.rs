@@ -8,7 +8,7 @@ use server::accounts::{add_user, create_token};
 use server::cluster::invitation::EncodedInvitation;
 use server::cluster::{self, admin};
 use shared::wire::accounts::UserRole;
-use shared::wire::joining::Role;
+use shared::wire::enrolment::Role;
 
 use crate::access::secret_of;
 use crate::cluster::{CLUSTER, HOUR, first_member, path_of, run};

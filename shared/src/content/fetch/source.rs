@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
-use crate::content::fetch::pace::Throughput;
+use crate::content::fetch::throughput::Throughput;
 use crate::content::io::RequestId;
 use crate::ids::PeerId;
 use crate::rng::Rng;

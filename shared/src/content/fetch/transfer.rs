@@ -1,11 +1,11 @@
-//! State of one blob download: stored chunks, requested chunks and each source's availability. [`super::choice`]
+//! State of one blob download: stored chunks, requested chunks and each source's availability. [`crate::content::fetch::picker`]
 //! selects the next request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::content::bits::{BitSet, next_set_wrapping, word_masks};
-use crate::content::fetch::homes::Assignment;
+use crate::content::bitset::{BitSet, next_set_wrapping, word_masks};
+use crate::content::fetch::assignment::Assignment;
 use crate::content::fetch::queue::Ticket;
 use crate::content::io::{SourceId, State};
 use crate::content::manifest::Manifest;

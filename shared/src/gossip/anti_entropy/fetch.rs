@@ -133,7 +133,7 @@ pub use self::FetchOutcome as Fetched;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::ledger::FULL_RANGE;
+    use crate::gossip::fingerprint_tree::FULL_RANGE;
 
     const ONE: LinkId = LinkId(1);
     const OTHER: LinkId = LinkId(2);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::gossip::estimate::DecayingMax;
+use crate::gossip::latency::DecayingMax;
 use crate::time::Instant;
 
 /// Scheduling lag up to this value is ignored. Timers have millisecond resolution, and a busy machine delays processes

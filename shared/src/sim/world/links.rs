@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::gossip::io::{Input, LinkId};
-use crate::sim::check::Violation;
 use crate::sim::host::{HostIncarnation, addr as addr_of, host_at};
+use crate::sim::invariants::Violation;
 use crate::sim::network::Connection;
 use crate::sim::world::{Scheduled, World};
 use crate::wire::frame;
-use crate::wire::lines::{self, Line};
+use crate::wire::json_lines::{self, Line};
 use crate::wire::peer::PeerMessage;
 
 impl World {
@@ -53,7 +53,7 @@ impl World {
     /// Encodes legacy JSON lines and sends them on each link in `to`.
     pub(super) fn send_lines(&mut self, from: HostIncarnation, to: &[LinkId], lines: &[Line]) {
         for line in lines {
-            let Ok(bytes) = lines::encode(line) else { return };
+            let Ok(bytes) = json_lines::encode(line) else { return };
             self.send_bytes(from, to, &bytes.into(), "line", true);
         }
     }
@@ -101,8 +101,8 @@ impl World {
         for part in [&self.now.as_micros().to_be_bytes()[..], &link.0.to_be_bytes(), bytes] {
             self.trace.update(part);
         }
-        if bytes.first() == Some(&lines::OPENING) {
-            let mut decoder = lines::Decoder::default();
+        if bytes.first() == Some(&json_lines::OPENING) {
+            let mut decoder = json_lines::Decoder::default();
             decoder.push(bytes);
             let lines = decoder.next_line().ok().flatten().into_iter().collect();
             return self.feed(to, Input::Lines { link, lines });

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::time::Duration;
 
-use shared::content::bits::BitSet;
+use shared::content::bitset::BitSet;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, RequestId, SourceFault, SourceId, State};
 use shared::ids::{ManifestHash, PeerId};
@@ -16,7 +16,7 @@ use shared::wire::content::{Blob, ContentMessage, Held};
 
 use super::content::Content;
 
-mod driving;
+mod driver;
 mod serving;
 
 /// A fault injected into a simulated peer.

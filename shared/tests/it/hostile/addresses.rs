@@ -7,7 +7,7 @@ use shared::gossip::config::{Config, Views};
 use shared::gossip::io::{Input, LinkId};
 use shared::wire::peer::{Hello, MAX_ADDRS, PeerMessage, Purpose};
 
-use super::stage::{Harness, addr, hello, own_addr, peer, sent};
+use crate::hostile::harness::{Harness, addr, hello, own_addr, peer, sent};
 
 /// Number of shuffle walks whose return path a node remembers.
 const WALKS: u64 = 64;

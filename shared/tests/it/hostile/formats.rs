@@ -13,7 +13,7 @@ use shared::wire::peer::{
 };
 use shared::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
-use super::stage::{addr, hello, update};
+use crate::hostile::harness::{addr, hello, update};
 
 /// Encodes a frame payload without enforcing limits.
 fn payload(kind: u8, fields: &impl Serialize) -> Vec<u8> {

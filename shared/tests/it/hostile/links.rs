@@ -8,7 +8,7 @@ use shared::gossip::io::{Input, LinkId, NodeEvent, Output};
 use shared::gossip::node::Node;
 use shared::wire::peer::{Fingerprint, Hello, Partner, PeerMessage, Purpose};
 
-use super::stage::{Harness, addr, hello, offences, peer, sent, unknown, update, update_broadcast};
+use crate::hostile::harness::{Harness, addr, hello, offences, peer, sent, unknown, update, update_broadcast};
 
 /// Opens connections from the addresses given by `from` and returns how many are accepted.
 fn count_accepted(harness: &mut Harness, strangers: u32, from: impl Fn(u32) -> SocketAddr) -> usize {

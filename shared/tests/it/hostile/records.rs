@@ -9,7 +9,7 @@ use shared::wire::census::Record;
 use shared::wire::frame::MAX_VERSION_BYTES;
 use shared::wire::peer::{MAX_ENTRIES, MAX_RECORD_NEIGHBOURS, Payload, PeerMessage};
 
-use super::stage::{Harness, START_UNIX_MS, addr, broadcast, peer};
+use crate::hostile::harness::{Harness, START_UNIX_MS, addr, broadcast, peer};
 
 fn record(number: u32) -> Record {
     Record {

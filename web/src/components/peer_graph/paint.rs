@@ -12,8 +12,8 @@ use shared::wire::event::PeerState;
 use wasm_bindgen::JsValue;
 use web_sys::CanvasRenderingContext2d;
 
+use crate::components::peer_graph::bounding_box::BoundingBox;
 use crate::components::peer_graph::palette::Palette;
-use crate::components::peer_graph::room::BoundingBox;
 
 /// Maximum node radius. Nodes shrink in crowded graphs.
 const RADIUS: f64 = 14.0;

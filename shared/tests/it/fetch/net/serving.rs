@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shared::content::bits::BitSet;
+use shared::content::bitset::BitSet;
 use shared::content::io::{RequestId, SourceId};
 use shared::ids::ManifestHash;
 use shared::wire::content::{Blob, ContentMessage, Held, MAX_RUNS, Refusal, Run};

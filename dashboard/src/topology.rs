@@ -1,0 +1,227 @@
+//! Builds the topology graph from the model: server components, peers, links and the propagation of a file version.
+
+use shared::ids::PeerId;
+use shared::wire::copy_view::{CopyState, CopyView};
+use shared::wire::event::{PartState, PeerState};
+use shared::wire::fault::{Fault, FaultKind};
+use shared::wire::file_view::FileView;
+use shared::wire::overview::Overview;
+
+use crate::format;
+use crate::layout::scene::{PeerProgress, Propagation, ServerComponent, Topology};
+use crate::model::Model;
+use crate::route::Ripple;
+use crate::small_map::SmallMap;
+
+/// Builds the graph, including a file's propagation if `ripple` is given.
+pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
+    let Some(overview) = model.overview() else { return Topology::default() };
+    let shown = ripple.and_then(|ripple| Some((ripple, overview.files.get(&ripple.file)?)));
+    let shown = shown.filter(|(ripple, view)| has_trace_data(overview, ripple, view));
+    let timed = shown.filter(|(ripple, _)| !ripple.is_by_hops).map(|(_, view)| view);
+    let wave = shown.map(|(ripple, view)| propagation(ripple, overview, view));
+    let peers = model.peers_by_address().iter();
+    let peers = peers.filter_map(|peer| {
+        let view = overview.peers.get(peer)?;
+        let label = model.peer_label(peer);
+        // Mark peers whose delivery time is unknown: they share the outer edge with peers that lack the update.
+        let progress = wave.as_ref().and_then(|wave| wave.told.get(peer));
+        let is_unknown = progress.is_some_and(|progress| progress.after.is_none());
+        let is_off = |fault: &Fault| fault.kind == FaultKind::Cut && fault.others.is_none();
+        let is_cut = overview.faults.values().any(|fault| is_off(fault) && fault.peers.contains(peer));
+        let suffix = if is_cut {
+            " isolated"
+        } else if is_unknown {
+            " ?"
+        } else {
+            ""
+        };
+        Some((*peer, view.slot, view.state, format!("{label}{suffix}")))
+    });
+    let peers = peers.collect();
+    Topology { peers, links: links(overview), parts: server_components(model, timed), wave }
+}
+
+/// Returns the server components in pipeline order, each with its status and the time at which it handled `file`. Empty
+/// before the first snapshot or without a server.
+pub fn server_components(model: &Model, file: Option<&FileView>) -> Vec<ServerComponent> {
+    let Some((overview, broker)) = model.overview().and_then(|overview| Some((overview, overview.broker.as_ref()?)))
+    else {
+        return Vec::new();
+    };
+    let after_ms = |at_ms: Option<u64>| Some(at_ms?.saturating_sub(file?.stored_ms?));
+    let stored_ms = after_ms(file.and_then(|file| file.stored_ms));
+    let waiting = model.outbox().map_or(0, |outbox| outbox.waiting);
+    let (depth, tone) = if waiting > 0 {
+        (format!("outbox {}", format::grouped(waiting)), "wait")
+    } else {
+        ("outbox".to_owned(), "ink")
+    };
+    let part = |name: &str, state: &PartState, at_ms| {
+        let (suffix, tone) = match state {
+            PartState::Up => ("", "ink"),
+            PartState::Starting => (" starting", "wait"),
+            PartState::Down { .. } => (" unreachable", "bad"),
+        };
+        ServerComponent { words: format!("{name}{suffix}"), tone, after_ms: after_ms(at_ms) }
+    };
+    let mut parts = vec![
+        ServerComponent { words: "API".to_owned(), tone: "ink", after_ms: stored_ms },
+        ServerComponent { words: depth, tone, after_ms: stored_ms },
+        part("broker", broker, file.and_then(|file| file.published_ms)),
+    ];
+    if let Some(bridge) = &overview.bridge {
+        parts.push(part("bridge", bridge, file.and_then(submitted_at_ms)));
+    }
+    parts
+}
+
+/// Returns the earliest time at which the bridge is known to have submitted the version. Peers may receive the update
+/// before the entry peer has persisted and acknowledged it.
+fn submitted_at_ms(file: &FileView) -> Option<u64> {
+    let holders = file.holders.values().filter(|held| held.version >= file.version);
+    holders.filter_map(|held| held.since_ms).chain(file.forwarded_ms).min()
+}
+
+/// Returns each link once, smaller ID first. A link between local peers must be reported by both, because a partitioned
+/// peer keeps stale links until they time out.
+fn links(overview: &Overview) -> Vec<(PeerId, PeerId)> {
+    let lists_neighbour =
+        |peer: &PeerId, other: &PeerId| overview.peers.get(peer).is_some_and(|view| view.neighbours.contains(other));
+    let is_local = |peer: &PeerId| overview.peers.get(peer).is_some_and(|view| view.state.is_ours());
+    let ends = overview.peers.iter().flat_map(|(peer, view)| view.neighbours.iter().map(move |other| (peer, other)));
+    let is_link =
+        |(peer, other): &(&PeerId, &PeerId)| if lists_neighbour(other, peer) { peer < other } else { !is_local(other) };
+    ends.filter(is_link).map(|(peer, other)| (*peer.min(other), *peer.max(other))).collect()
+}
+
+/// Returns whether the timings or hop counts needed to draw `ripple` are available. They are missing for versions
+/// stored before this server started or by another server.
+pub fn has_trace_data(overview: &Overview, ripple: &Ripple, view: &FileView) -> bool {
+    let mut holders = view.holders.values().filter(|held| held.version >= view.version).peekable();
+    let is_in_flight = holders.peek().is_none();
+    is_in_flight
+        || if ripple.is_by_hops {
+            overview.trail(&ripple.file, view.version).is_some()
+        } else {
+            view.stored_ms.is_some() && holders.any(|held| held.since_ms.is_some())
+        }
+}
+
+fn propagation(ripple: &Ripple, overview: &Overview, view: &FileView) -> Propagation {
+    let is_by_hops = ripple.is_by_hops;
+    let trail = overview.trail(&ripple.file, view.version);
+    let mut progress = SmallMap::new();
+    for (peer, held) in view.holders.iter().filter(|(_, held)| held.version >= view.version) {
+        let after_ms =
+            held.since_ms.zip(view.stored_ms).map(|(since_ms, stored_ms)| since_ms.saturating_sub(stored_ms));
+        let after = if is_by_hops { trail.and_then(|trail| trail.hops(*peer)) } else { after_ms };
+        progress.put(*peer, PeerProgress { after, held_percent: percent(view, view.copies.get(peer)) });
+    }
+    // The origin has the version from the start.
+    for (peer, _) in overview.peers.iter().filter(|(_, peer)| peer.state == PeerState::Origin) {
+        progress.put(*peer, PeerProgress { after: Some(0), held_percent: 100 });
+    }
+    let (links, entry) = trail.map(|trail| (trail.links.clone(), trail.entry)).unwrap_or_default();
+    Propagation { told: progress, links, entry, is_by_hops }
+}
+
+fn percent(view: &FileView, copy: Option<&CopyView>) -> u64 {
+    match copy.map(|copy| &copy.state) {
+        Some(CopyState::Whole) => 100,
+        Some(CopyState::Coming { held_bytes, .. }) if view.size_bytes > 0 => {
+            // Reserve 100% for committed content: all bytes may have arrived without being stored yet.
+            format::percent(*held_bytes, view.size_bytes).min(99)
+        }
+        // Empty and simulated files have nothing to download, so they count as complete.
+        Some(CopyState::Waits { .. }) | None if view.stored_ms.is_some() => format::percent(0, view.size_bytes),
+        // The file size is unknown.
+        Some(_) | None => 0,
+    }
+}
+
+// Names from release 0.1.0.
+#[doc(hidden)]
+pub use self::{has_trace_data as is_told, server_components as parts};
+
+#[cfg(test)]
+mod tests {
+    use shared::ids::{FileId, Version};
+    use shared::wire::event::{Audience, Entry, Event};
+    use shared::wire::queue::ChangeKind;
+    use shared::wire::stream::StreamFrame;
+
+    use super::*;
+
+    #[test]
+    fn propagation_matches_events() {
+        let file = || -> FileId { "f".parse().unwrap() };
+        let (version, owner) = (Version(1), None);
+        let [server, a, b, c] = [1, 2, 3, 4].map(|n| PeerId([n; 32]));
+        let addr = |port| ([127, 0, 0, 1], port).into();
+        let (change, audience) = (ChangeKind::Uploaded, Audience::default());
+        let started = [(a, 1), (b, 2), (c, 3)];
+        let started = started.map(|(peer, port)| (5, Event::PeerStarted { peer, addr: addr(port), files: 0 }));
+        let events = [
+            (5, Event::OriginStarted { peer: server, addr: addr(4) }),
+            (10, Event::FileStored { file: file(), version, change, size_bytes: 200, audience }),
+            (12, Event::UpdateApplied { peer: a, file: file(), version, deleted: false, files: 1, owner: None }),
+            (12, Event::FileForwarded { file: file(), version, entry: addr(1), owner: None }),
+            (
+                15,
+                Event::UpdateReceived {
+                    peer: b,
+                    from: a,
+                    file: file(),
+                    version,
+                    hops: Some(1),
+                    fresh: true,
+                    owner: None,
+                },
+            ),
+            (15, Event::UpdateApplied { peer: b, file: file(), version, deleted: false, files: 1, owner: None }),
+            (16, Event::UpdateReceived { peer: b, from: c, file: file(), version, hops: Some(2), fresh: false, owner }),
+            (20, Event::ContentHeld { peer: a, file: file(), version, took_ms: None, owner: None }),
+        ];
+        let mut model = Model::default();
+        let overview = Overview::new(10, true);
+        model.apply(StreamFrame::snapshot(overview), true).unwrap();
+        let entries =
+            (1..).zip(started.into_iter().chain(events)).map(|(seq, (at_ms, event))| Entry { seq, at_ms, event });
+        model.apply(StreamFrame::Batch { entries: entries.collect() }, true).unwrap();
+        assert_eq!(model.latest_file(), Some(&file()));
+        let ripple = |is_by_hops| topology(&model, Some(&Ripple { file: file(), is_by_hops }));
+        let shown = ripple(false);
+        let wave = shown.wave.unwrap();
+        let progress = |after, held_percent| PeerProgress { after: Some(after), held_percent };
+        assert_eq!(wave.told.entries(), [(server, progress(0, 100)), (a, progress(2, 100)), (b, progress(5, 0))]);
+        assert_eq!((wave.links, shown.peers.len()), (vec![(a, b)], 4));
+        assert_eq!(wave.entry, Some(a));
+        let acted: Vec<_> = shown.parts.iter().map(|part| part.after_ms).collect();
+        assert_eq!(acted, [Some(0), Some(0), None, Some(2)]);
+        assert_eq!(topology(&model, None).wave, None);
+        let by_hops = ripple(true);
+        assert!(by_hops.parts.iter().all(|part| part.after_ms.is_none()), "server components have no hop count");
+        assert_eq!(
+            by_hops.wave.unwrap().told.entries(),
+            [(server, progress(0, 100)), (a, progress(0, 100)), (b, progress(1, 0))]
+        );
+    }
+
+    #[test]
+    fn no_rings_without_delivery_data() {
+        let (version, [a, b]) = (Version(1), [1, 2].map(|n| PeerId([n; 32])));
+        let file: FileId = "f".parse().unwrap();
+        let mut overview = Overview::new(10, true);
+        for (seq, peer) in [(1, a), (2, b)] {
+            overview.load_catalogue(peer, [(file.clone(), version)]);
+            let addr = ([127, 0, 0, 1], 1).into();
+            overview.apply(Entry { seq, at_ms: seq, event: Event::PeerStarted { peer, addr, files: 1 } });
+        }
+        let mut model = Model::default();
+        model.apply(StreamFrame::snapshot(overview), true).unwrap();
+        for is_by_hops in [false, true] {
+            assert_eq!(topology(&model, Some(&Ripple { file: file.clone(), is_by_hops })).wave, None);
+        }
+    }
+}

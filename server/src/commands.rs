@@ -1,0 +1,367 @@
+//! Command entry points. Each starts the components it needs and connects them with handles and channels.
+
+use std::io::{ErrorKind, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use shared::gossip::config::Config;
+use shared::ids::ClusterName;
+use shared::wire::enrolment::Role;
+use shared::wire::lab::LabConfig;
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+
+use crate::accounts::AccountsError;
+use crate::bridge::{self, BridgeConfig};
+use crate::broker::BrokerError;
+use crate::broker::amqp::Amqp;
+use crate::cli::bench::Bench;
+use crate::cli::bridge::Bridge;
+use crate::cli::concurrency::Concurrency;
+use crate::cli::contents::{ContentFlags, ContentSelection};
+use crate::cli::fsck::Fsck;
+use crate::cli::republish::Republish;
+use crate::cli::simulate::Simulate;
+use crate::cli::trace::Trace;
+use crate::cli::watch::Watch;
+use crate::cli::{CaFlags, Command, OverlayFlags};
+use crate::cluster::ClusterError;
+use crate::commands::data_dir::lock;
+use crate::export::hook::Hook;
+use crate::export::{self, ExportConfig, Exporter};
+use crate::front::BasePath;
+use crate::fsck::{self, FsckError};
+use crate::logging::LogOutput;
+use crate::output::Output;
+use crate::shutdown::{StopSignals, Tasks};
+use crate::simulate::{self, SimulateError, SimulateOptions};
+use crate::store::error::StoreError;
+use crate::tls::{Trust, TrustError};
+use crate::transfer::throttle::Throttle;
+use crate::transfer::{Follow, TransferPolicy};
+use crate::{bench, concurrency, open_files, republish, watch as watcher, way};
+
+mod accounts;
+mod cluster;
+mod data_dir;
+mod membership;
+mod peer;
+mod serve;
+
+/// Maximum number of files whose replicas the event bus tracks. At about 1 KiB per file, this uses up to 100 MiB.
+const MAX_OVERVIEW_FILES: u32 = 100_000;
+/// Worker threads for blob I/O. Not tuned: one per core of a small machine.
+const TRANSFER_THREADS: usize = 2;
+/// Time allowed for tasks to stop after the peers have left the overlay.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait at exit for blocked file system calls before abandoning them.
+const BLOCKED_IO_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A usage or configuration error. The process exits with status 2.
+#[derive(Debug, thiserror::Error)]
+pub enum BadInput {
+    /// A non-loopback listen address has neither authentication nor `--allow-unauthenticated`.
+    #[error(
+        "refusing to listen on non-loopback address {0} without authentication. Protect peer ports with \
+         `grapevine cluster init` or `join` and the API with `grapevine user add`, or pass \
+         --allow-unauthenticated to leave them open"
+    )]
+    Exposed(IpAddr),
+    /// The process runs as root, but another user (given by UID) owns the data directory.
+    #[error(
+        "refusing to run as root because {0} belongs to another user: prefix the command with `sudo -u \
+         '#{1}'`, or make root the owner with `chown -R`"
+    )]
+    Others(String, u32),
+    #[error("base path {0} conflicts with the server route {1}; choose another --base-path")]
+    BasePath(BasePath, String),
+    #[error("failed to listen on {0}{hint}", hint = port_in_use_hint(.1))]
+    Listen(SocketAddr, #[source] std::io::Error),
+    #[error("the data directory {0} is in use by another process; stop its server or peer first")]
+    InUse(String),
+    #[error("data directory {0} does not exist")]
+    NoDirectory(String),
+    /// A peer was given a server's data directory, where it would delete the server's blobs as unused.
+    #[error("{0} is a server's data directory: use it with `grapevine serve`, or give this peer its own --data-dir")]
+    Servers(String),
+    #[error("{0} is not a Grapevine data directory")]
+    NotData(String),
+    /// The catalogue is missing, corrupt, or written by a newer release.
+    #[error("{0}")]
+    Catalogue(StoreError),
+    /// The broker URL or queue name is invalid.
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    /// The cluster credentials are unusable, or the requested cluster operation is invalid.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error("failed to read {0}")]
+    Unreadable(PathBuf, #[source] std::io::Error),
+    #[error("failed to parse {0} as a response from GET /files/ID/receipts")]
+    NoReceipts(PathBuf, #[source] serde_json::Error),
+    /// The recovery key read from standard input is malformed.
+    #[error("{0}")]
+    RecoveryKey(String),
+    /// The accounts file is unusable, or the requested account change is invalid.
+    #[error(transparent)]
+    Accounts(#[from] AccountsError),
+    #[error("cannot use --cluster {0}: this machine is a member of the cluster {1}")]
+    OtherCluster(ClusterName, ClusterName),
+    /// A new identity key would not match the machine's cluster certificate.
+    #[error(
+        "cannot use --new-identity: the cluster {0} identifies this machine by its key. If the data \
+         directory is a copy, delete cluster/member.json and identity.key from it, then run `grapevine \
+         cluster join`"
+    )]
+    NewIdentity(ClusterName),
+    /// The machine's cluster role does not permit this command.
+    #[error(
+        "this command requires the role {needed}, but this machine has the role {role} in the cluster \
+         {cluster}: run `grapevine cluster leave`, then rejoin using an invitation created with --role \
+         {needed}"
+    )]
+    Role { cluster: ClusterName, role: Role, needed: Role },
+    #[error("failed to set up TLS")]
+    Trust(#[from] TrustError),
+}
+
+/// Returns a hint to append to "address in use" errors.
+fn port_in_use_hint(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        ErrorKind::AddrInUse => " (use --port to choose another port)",
+        _ => "",
+    }
+}
+
+/// Returns the log destination for `command`.
+pub fn log_output(command: &Command) -> LogOutput {
+    match command {
+        Command::Bench(Bench::Child(_)) => LogOutput::Nowhere,
+        _ => LogOutput::Terminal,
+    }
+}
+
+/// Runs a command to completion.
+///
+/// # Errors
+///
+/// Returns [`BadInput`] for usage and configuration errors, and other error types for runtime failures.
+pub fn run(command: Command) -> anyhow::Result<()> {
+    if let Command::Concurrency(flags) = command {
+        return run_lab(&flags);
+    }
+    if let Command::Simulate(flags) = command {
+        return Ok(run_simulation(&flags)?);
+    }
+    match &command {
+        Command::Fsck(Fsck { data_dir, .. }) => data_dir::check_ownership(data_dir)?,
+        Command::Cluster(command) => data_dir::check_ownership(command.data_dir())?,
+        Command::User(command) => data_dir::check_ownership(command.data_dir())?,
+        Command::Token(command) => data_dir::check_ownership(command.data_dir())?,
+        _ => {}
+    }
+    let command = match command {
+        Command::Fsck(flags) => return run_fsck(&flags),
+        Command::User(command) => return accounts::run_user(command),
+        Command::Token(command) => return accounts::run_token(command),
+        command => command,
+    };
+    let open_files = open_files::raise_limit();
+    let mut runtime = match command {
+        // A peer runs as a single task, so moving it between threads would only add overhead.
+        Command::Peer(_) => tokio::runtime::Builder::new_current_thread(),
+        Command::Bench(Bench::Child(ref child)) if !child.has_several() => {
+            tokio::runtime::Builder::new_current_thread()
+        }
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    let runtime = runtime.enable_all().build().context("failed to start the async runtime")?;
+    let transfers = match &command {
+        Command::Serve(_) => Some(build_transfer_runtime()?),
+        Command::Peer(flags) if flags.data_dir.is_some() => Some(build_transfer_runtime()?),
+        _ => None,
+    };
+    // Commands without a transfer runtime never use this handle.
+    let transfer_runtime = transfers.as_ref().unwrap_or(&runtime).handle().clone();
+    let result = runtime.block_on(async {
+        // Install signal handlers before starting any component, so that shutdown is always graceful.
+        let ignore_sighup = matches!(command, Command::Serve(_) | Command::Peer(_) | Command::Bridge(_));
+        let signals = || StopSignals::take(ignore_sighup).context("failed to install signal handlers");
+        match command {
+            Command::Serve(flags) => serve::run(*flags, signals()?, open_files, transfer_runtime).await,
+            Command::Peer(flags) => peer::run(flags, signals()?, transfer_runtime).await,
+            Command::Bridge(flags) => run_bridge(flags, signals()?).await,
+            Command::Watch(flags) => run_watch(flags, signals()?).await,
+            Command::Bench(flags) => run_bench(flags).await,
+            Command::Republish(flags) => run_republish(flags).await,
+            Command::Way(flags) => run_trace(flags).await,
+            Command::Cluster(command) => cluster::run(command).await,
+            Command::Concurrency(_)
+            | Command::Simulate(_)
+            | Command::Fsck(_)
+            | Command::User(_)
+            | Command::Token(_) => Ok(()),
+        }
+    });
+    // A hung file system or a long startup read must not block process exit.
+    runtime.shutdown_timeout(BLOCKED_IO_TIMEOUT);
+    if let Some(transfers) = transfers {
+        transfers.shutdown_timeout(BLOCKED_IO_TIMEOUT);
+    }
+    result
+}
+
+/// Builds a separate runtime for blob transfers, so that disk I/O cannot delay gossip.
+fn build_transfer_runtime() -> anyhow::Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let builder = builder.worker_threads(TRANSFER_THREADS).thread_name("contents").enable_all();
+    builder.build().context("failed to start the file transfer threads")
+}
+
+async fn run_bridge(flags: Bridge, mut signals: StopSignals) -> anyhow::Result<()> {
+    let tasks = Tasks::default();
+    let broker = amqp(&flags.amqp_url, &flags.queue, &flags.authorities)?;
+    // Do not check for other queue consumers: several bridges may share a queue for failover.
+    let cluster = membership::load(&flags.cluster, flags.data_dir.as_deref(), Role::Bridge).await?;
+    membership::spawn_maintenance(&cluster, flags.data_dir.as_deref(), None, &tasks);
+    let config = BridgeConfig::new(&cluster, watch::Sender::new(None))?;
+    // The peer list never changes, but the sender must stay alive until shutdown.
+    let (_entries, entries) = watch::channel(flags.entries);
+    tasks.spawn(bridge::run(broker, entries, None, config, tasks.token().clone()));
+    signals.asked_to_stop().await;
+    tasks.shut_down(SHUTDOWN_TIMEOUT).await;
+    Ok(())
+}
+
+async fn run_watch(flags: Watch, mut signals: StopSignals) -> anyhow::Result<()> {
+    let tasks = Tasks::default();
+    let token = tasks.token().clone();
+    tasks.spawn(async move {
+        signals.asked_to_stop().await;
+        token.cancel();
+    });
+    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
+    Ok(watcher::run(&flags.url.with(flags.calling.token), trust, flags.json, &mut Output::default(), tasks.token())
+        .await?)
+}
+
+fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
+    if !flags.data_dir.is_dir() {
+        return Err(BadInput::NoDirectory(flags.data_dir.display().to_string()).into());
+    }
+    if !fsck::is_data_dir(&flags.data_dir) {
+        return Err(BadInput::NotData(flags.data_dir.display().to_string()).into());
+    }
+    let _lock = lock(&flags.data_dir)?;
+    match fsck::run(&flags.data_dir, flags.repair, &mut Output::default()) {
+        Err(FsckError::Newer(error)) => Err(BadInput::Catalogue(error).into()),
+        checked => Ok(checked?),
+    }
+}
+
+async fn run_republish(flags: Republish) -> anyhow::Result<()> {
+    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
+    let endpoint = flags.url.with(flags.calling.token);
+    Ok(republish::run(&endpoint, trust.as_ref(), flags.since, &mut Output::default()).await?)
+}
+
+async fn run_trace(flags: Trace) -> anyhow::Result<()> {
+    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
+    let endpoint = flags.url.with(flags.calling.token);
+    Ok(way::run(&endpoint, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
+}
+
+async fn run_bench(flags: Bench) -> anyhow::Result<()> {
+    match flags {
+        Bench::Gossip(args) => bench::run(&args, &mut Output::default()).await?,
+        Bench::Content(args) => bench::content::run(&args, &mut Output::default()).await?,
+        Bench::Child(charge) => bench::child::run(charge).await?,
+    }
+    Ok(())
+}
+
+fn run_simulation(flags: &Simulate) -> Result<(), SimulateError> {
+    let &Simulate { scenario, peers, seed, runs, json } = flags;
+    simulate::run(SimulateOptions { scenario, peers, seed, runs, json }, &mut Output::default())
+}
+
+fn run_lab(flags: &Concurrency) -> anyhow::Result<()> {
+    let config = LabConfig {
+        producers: flags.producers,
+        consumers: flags.consumers,
+        packets: flags.items,
+        permits: flags.permits,
+        queue_capacity: flags.queue,
+        work_ms: flags.pace,
+        race_threads: flags.race_threads,
+        race_ms: flags.race_ms,
+        seed: flags.seed,
+    };
+    let mut out = Output::default();
+    if flags.json {
+        let run = concurrency::run_in_terminal(config, &mut std::io::sink())?;
+        writeln!(out, "{}", serde_json::to_string(&run)?)?;
+    } else {
+        concurrency::run_in_terminal(config, &mut out)?;
+    }
+    Ok(())
+}
+
+async fn listen(address: SocketAddr) -> Result<TcpListener, BadInput> {
+    TcpListener::bind(address).await.map_err(|source| BadInput::Listen(address, source))
+}
+
+/// Configures the RabbitMQ client. Invalid settings fail here, before any component starts.
+fn amqp(url: &str, queue: &str, authorities: &CaFlags) -> Result<Amqp, BadInput> {
+    let broker = Amqp::new(url, queue)?;
+    Ok(match load_trust_roots(broker.is_encrypted(), authorities)? {
+        Some(trust) => broker.with_trust(trust),
+        None => broker,
+    })
+}
+
+/// Loads the TLS trust roots if `needed`. An explicit `--ca-file` is always loaded, to validate it.
+fn load_trust_roots(needed: bool, authorities: &CaFlags) -> Result<Option<Trust>, BadInput> {
+    let ca_file = authorities.ca_file.as_deref();
+    Ok(if needed || ca_file.is_some() { Some(Trust::new(ca_file)?) } else { None })
+}
+
+fn gossip_config(overlay: &OverlayFlags) -> Config {
+    Config { original: !overlay.no_json_lines, ..Config::default() }
+}
+
+/// Starts the exporter if `--export` or `--on-held` is set. The caller registers it as a peer observer.
+async fn start_exporter(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) -> anyhow::Result<Option<Arc<Exporter>>> {
+    let program = flags.on_held.clone().map(|path| Hook { path, limit: flags.on_held_limit });
+    if flags.export.is_none() && program.is_none() {
+        return Ok(None);
+    }
+    let (exporter, token) = (Arc::new(Exporter::default()), tasks.token().clone());
+    let config = ExportConfig { state: data_dir.join(export::STATE_FILE), folder: flags.export.clone(), program };
+    let work = export::start(config, Arc::clone(&exporter), token).await.context("failed to start exporting files")?;
+    tasks.spawn(work);
+    Ok(Some(exporter))
+}
+
+/// Converts flags to the peers' blob download and storage policy.
+fn content_rules(flags: &ContentFlags) -> TransferPolicy {
+    TransferPolicy {
+        follow: match &flags.content {
+            ContentSelection::All => Follow::All,
+            ContentSelection::None => Follow::Nothing,
+            ContentSelection::Matching(pattern) => Follow::Matching(pattern.clone()),
+        },
+        up: Throttle::new(flags.upload_limit).into(),
+        down: Throttle::new(flags.download_limit).into(),
+        quota_bytes: flags.disk_quota,
+        keep_free_bytes: flags.keep_free,
+    }
+}
+
+fn check_exposure(host: IpAddr, is_allowed: bool) -> Result<(), BadInput> {
+    if host.is_loopback() || is_allowed { Ok(()) } else { Err(BadInput::Exposed(host)) }
+}

@@ -1,0 +1,335 @@
+//! `grapevine cluster`: manages cluster membership and the certificate authority (CA).
+
+use std::fs;
+use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use shared::ids::PeerId;
+use shared::wire::enrolment::{MemberOut, Role, Status};
+use shared::wire::receipts::ReceiptsOut;
+
+use crate::cli::cluster::{
+    Backup, Cluster as Command, DataDirFlag, Init, Invite, Join, Members, Renew, Restore, Revoke,
+    Status as StatusFlags, Verify,
+};
+use crate::cluster::admin::{self, Revoked};
+use crate::cluster::backup::{self, RecoveryKey};
+use crate::cluster::invitation::EncodedInvitation;
+use crate::cluster::receipts::{ReceiptVerifier, VerifiedReceipt, hash_of};
+use crate::cluster::rotation::{self, Rotated};
+use crate::cluster::{self, ClusterError, renewal};
+use crate::commands::BadInput;
+use crate::commands::data_dir::lock;
+use crate::dial::HostPort;
+use crate::error_chain::explain;
+use crate::output::Output;
+use crate::wall;
+
+/// A member that has not renewed for this long (twice the renewal interval) is probably offline or unreachable.
+const RENEWAL_OVERDUE: Duration = Duration::from_hours(48);
+/// Timeout for checking that a peer listens at the invitation's address.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Default port of a server's first local peer.
+const DEFAULT_PEER_PORT: u16 = 9001;
+/// A documentation address (RFC 5737, section 3), used only for a route lookup. No packets are sent to it.
+const ROUTE_LOOKUP_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+
+pub(super) async fn run(command: Command) -> anyhow::Result<()> {
+    match command {
+        Command::Init(flags) => init(&flags),
+        Command::Invite(flags) => invite(&flags),
+        Command::Join(flags) => join(flags).await,
+        Command::Status(flags) => status(&flags),
+        Command::Members(flags) => members(&flags),
+        Command::Revoke(flags) => revoke(&flags),
+        Command::Backup(flags) => back_up(&flags),
+        Command::Restore(flags) => restore(flags),
+        Command::Renew(flags) => renew_through(flags).await,
+        Command::Rotate(DataDirFlag { data_dir }) => rotate(&data_dir),
+        Command::Verify(flags) => verify(&flags),
+        Command::Leave(DataDirFlag { data_dir }) => leave(&data_dir),
+    }
+}
+
+fn init(Init { name, directory }: &Init) -> anyhow::Result<()> {
+    let dir = &directory.data_dir;
+    let _lock = lock(dir)?;
+    let machine = cluster::init(dir, name).map_err(BadInput::from)?;
+    let mut out = Output::default();
+    writeln!(out, "Created the cluster {name}. Its first member is this machine, {}.", machine.short())?;
+    writeln!(
+        out,
+        "Keep the CA key {} private: anyone who can read it can enrol machines.",
+        cluster::authority_key(dir).display()
+    )?;
+    let dir = dir.display();
+    writeln!(out, "Start the server: grapevine serve --data-dir {dir} --peer-host 0.0.0.0")?;
+    writeln!(out, "Invite a machine: grapevine cluster invite --data-dir {dir}")?;
+    writeln!(out, "Back up the CA:   grapevine cluster backup FILE --data-dir {dir}")?;
+    Ok(())
+}
+
+fn invite(flags: &Invite) -> anyhow::Result<()> {
+    let address = flags.address.clone().map_or_else(guess_own_address, Ok)?;
+    let invited = admin::invite(&flags.directory.data_dir, &address, flags.role, flags.uses, flags.expires);
+    writeln!(Output::default(), "grapevine cluster join {}", EncodedInvitation(invited.map_err(BadInput::from)?))?;
+    let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());
+    let missing = if is_listening { "" } else { ", where no peer is listening yet" };
+    // Use stderr so that stdout contains only the runnable command.
+    let mut stderr = std::io::stderr();
+    writeln!(
+        stderr,
+        "The new machine will connect to {address}{missing}. To use another address, create the invitation \
+         with --address HOST:PORT"
+    )?;
+    Ok(())
+}
+
+async fn join(Join { invitation: EncodedInvitation(invitation), directory }: Join) -> anyhow::Result<()> {
+    let dir = &directory.data_dir;
+    let _lock = lock(dir)?;
+    let admission = cluster::join(dir, &invitation).await.map_err(classify_join_error)?;
+    let mut out = Output::default();
+    writeln!(out, "This machine is now a member of the cluster {}.", admission.cluster)?;
+    let start = match admission.role {
+        Role::Peer => "peer --port 9001 --host 0.0.0.0",
+        Role::Bridge => "bridge --peer HOST:PORT --amqp-url URL",
+        Role::Api => "serve --peer-host 0.0.0.0",
+    };
+    Ok(writeln!(out, "Start it: grapevine {start} --data-dir {}", dir.display())?)
+}
+
+/// Classifies enrolment failures as runtime errors, since the network may be at fault, and the rest as bad input.
+fn classify_join_error(error: ClusterError) -> anyhow::Error {
+    match error {
+        ClusterError::Join(error) => error.into(),
+        error => BadInput::from(error).into(),
+    }
+}
+
+fn members(Members { json, directory }: &Members) -> anyhow::Result<()> {
+    let (mut out, members) = (Output::default(), admin::members(&directory.data_dir).map_err(BadInput::from)?);
+    if *json {
+        return Ok(writeln!(out, "{}", serde_json::to_string(&members)?)?);
+    }
+    let own = cluster::status(&directory.data_dir)?.machine;
+    for member in members {
+        writeln!(out, "{}{}", format_member(&member), if member.machine == own { "  (this machine)" } else { "" })?;
+    }
+    Ok(())
+}
+
+fn format_member(MemberOut { machine, role, since, host, revoked, .. }: &MemberOut) -> String {
+    format!("{}  {role}  since {since}  {host}{}", machine.short(), if *revoked { "  revoked" } else { "" })
+}
+
+fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
+    let dir = &directory.data_dir;
+    let Revoked { machine: revoked, is_known, companions } = admin::revoke(dir, machine).map_err(BadInput::from)?;
+    let mut out = Output::default();
+    if !is_known {
+        writeln!(
+            out,
+            "This ID is not in the local member registry. If {} is a peer ID from the dashboard, revoking it \
+             has no effect: run `grapevine cluster status` on the machine to get its machine ID.",
+            revoked.short()
+        )?;
+    }
+    writeln!(out, "Revoked machine {}.", revoked.short())?;
+    if !companions.is_empty() {
+        let companions: Vec<_> = companions.iter().map(PeerId::short).collect();
+        writeln!(out, "These machines used the same invitation and are still members: {}", companions.join(", "))?;
+    }
+    // If the lock is free, no server or peer is running to broadcast the revocation.
+    if lock(dir).is_ok() {
+        writeln!(
+            out,
+            "Other members have not been notified yet: start the server or peer that uses {}.",
+            dir.display()
+        )?;
+    }
+    Ok(())
+}
+
+fn back_up(Backup { backup: file, directory }: &Backup) -> anyhow::Result<()> {
+    let key = backup::save(&directory.data_dir, file).map_err(BadInput::from)?;
+    writeln!(Output::default(), "{key}")?;
+    let hint = "The backup cannot be restored without this recovery key. Store the key separately from the file: anyone \
+     with both can enrol machines.";
+    Ok(writeln!(std::io::stderr(), "{hint}")?)
+}
+
+fn restore(Restore { backup: file, recovery_key, directory }: Restore) -> anyhow::Result<()> {
+    let dir = &directory.data_dir;
+    let _lock = lock(dir)?;
+    let key = match recovery_key {
+        Some(key) => key,
+        None => prompt_recovery_key()?,
+    };
+    let Status { cluster, machine, .. } = backup::restore(dir, &file, &key).map_err(BadInput::from)?;
+    let mut out = Output::default();
+    writeln!(
+        out,
+        "Restored the CA. This machine, {}, can now enrol machines in the cluster {cluster}.",
+        machine.short()
+    )?;
+    writeln!(
+        out,
+        "Start its server or peer with the address of a peer on any other member: --data-dir {} --peer HOST:PORT",
+        dir.display()
+    )?;
+    writeln!(
+        out,
+        "Members renew their certificates through the machine that invited them. If that machine is gone, \
+         run this on each member, using the address of a peer on this machine:"
+    )?;
+    Ok(writeln!(out, "grapevine cluster renew HOST:PORT")?)
+}
+
+fn prompt_recovery_key() -> anyhow::Result<RecoveryKey> {
+    writeln!(std::io::stderr(), "Enter the recovery key printed by `grapevine cluster backup`:")?;
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    Ok(line.parse().map_err(BadInput::RecoveryKey)?)
+}
+
+async fn renew_through(Renew { address, directory }: Renew) -> anyhow::Result<()> {
+    let dir = &directory.data_dir;
+    let could_invite = cluster::status(dir).map_err(BadInput::from)?.invites;
+    renewal::renew_through(dir, &address).await.map_err(classify_join_error)?;
+    let mut out = Output::default();
+    writeln!(out, "Renewed this machine's certificate.")?;
+    if could_invite && !cluster::status(dir)?.invites {
+        writeln!(out, "This machine can no longer enrol others. To enable that again, restore a new CA backup.")?;
+    }
+    Ok(())
+}
+
+fn rotate(dir: &Path) -> anyhow::Result<()> {
+    let Rotated { follow, left } = rotation::rotate(dir).map_err(BadInput::from)?;
+    let mut out = Output::default();
+    writeln!(out, "Rotated the CA key. These machines will switch to it when they next renew through this machine:")?;
+    let cutoff =
+        wall::rfc3339(wall::now_ms().saturating_sub(u64::try_from(RENEWAL_OVERDUE.as_millis()).unwrap_or_default()));
+    for member in follow {
+        let overdue_note = if member.renewed < cutoff {
+            "  (no renewal for over 48 hours; it may be offline or unable to reach this machine)"
+        } else {
+            ""
+        };
+        writeln!(out, "{}{overdue_note}", format_member(&member))?;
+    }
+    writeln!(
+        out,
+        "Revoke any machine you do not recognise. A member that renews through another machine stays \
+         disconnected until you run this on it, using the address of a peer on this machine:"
+    )?;
+    writeln!(out, "grapevine cluster renew HOST:PORT")?;
+    if !left.is_empty() {
+        writeln!(
+            out,
+            "These machines are no longer members, because they were revoked or were invited by another \
+             machine. Invite them again if needed:"
+        )?;
+    }
+    for member in left {
+        writeln!(out, "{}", format_member(&member))?;
+    }
+    writeln!(
+        out,
+        "Earlier invitations, CA backups and copies of this data directory are now invalid: create new ones. \
+         Other machines with the old CA key do not switch automatically: restore a new backup on each."
+    )?;
+    if lock(dir).is_ok() {
+        writeln!(
+            out,
+            "Other members have not been notified yet: start the server or peer that uses {}.",
+            dir.display()
+        )?;
+    }
+    Ok(())
+}
+
+fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
+    let checker = ReceiptVerifier::of(&directory.data_dir).map_err(BadInput::from)?;
+    let text = fs::read(receipts).map_err(|error| BadInput::Unreadable(receipts.clone(), error))?;
+    let response = serde_json::from_slice(&text).map_err(|error| BadInput::NoReceipts(receipts.clone(), error));
+    let hash = |file: &PathBuf| hash_of(file).map_err(|error| BadInput::Unreadable(file.clone(), error));
+    let (response, expected): (ReceiptsOut, _) = (response?, file.as_ref().map(hash).transpose()?);
+    let (mut out, mut valid) = (Output::default(), 0);
+    for encoded in &response.receipts {
+        match checker.check(encoded) {
+            Ok(proof) if expected.is_some_and(|expected| expected != proof.receipt.content) => {
+                writeln!(out, "{}, which does not match --file", format_proof(&proof))?;
+            }
+            Ok(proof) => {
+                valid += 1;
+                writeln!(out, "{}", format_proof(&proof))?;
+            }
+            Err(error) => writeln!(out, "invalid receipt: {}", explain(&error))?,
+        }
+    }
+    let all = response.receipts.len();
+    anyhow::ensure!(valid == all && all > 0, "verification failed: {valid} of {all} receipts are valid");
+    Ok(())
+}
+
+fn format_proof(VerifiedReceipt { receipt, peer, machine, is_revoked }: &VerifiedReceipt) -> String {
+    let (at, since) = (wall::rfc3339(receipt.at_ms), if *is_revoked { " (now revoked)" } else { "" });
+    format!(
+        "{at}  {} on machine {}{since} held {} bytes with the BLAKE3 hash {}",
+        peer.short(),
+        machine.short(),
+        receipt.size_bytes,
+        receipt.content
+    )
+}
+
+fn leave(dir: &Path) -> anyhow::Result<()> {
+    let _lock = lock(dir)?;
+    let cluster = cluster::leave(dir).map_err(BadInput::from)?;
+    Ok(writeln!(Output::default(), "Left the cluster {cluster} (data directory {}).", dir.display())?)
+}
+
+fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
+    let (dir, mut out) = (&directory.data_dir, Output::default());
+    let status = cluster::status(dir).map_err(BadInput::from)?;
+    if *json {
+        writeln!(out, "{}", serde_json::to_string(&status)?)?;
+        return Ok(());
+    }
+    let note = if status.revoked && status.invites {
+        " This machine was revoked, so other members reject its connections, but it holds the CA key. Unless \
+         you revoked it from another machine with that key, the key was stolen: run `grapevine cluster \
+         rotate` here."
+            .to_owned()
+    } else if status.revoked {
+        " This machine was revoked, so other members reject its connections.".to_owned()
+    } else if status.superseded {
+        format!(" Warning: {}.", cluster::SUPERSEDED)
+    } else if status.invites {
+        " This machine holds the CA key and can enrol others.".to_owned()
+    } else {
+        String::new()
+    };
+    writeln!(
+        out,
+        "{} is a member of the cluster {} with role {} and machine ID {}.{note}",
+        dir.display(),
+        status.cluster,
+        status.role,
+        status.machine.short()
+    )?;
+    Ok(())
+}
+
+/// Guesses the peer address at which other machines can reach this one.
+fn guess_own_address() -> std::io::Result<HostPort> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    // Connecting a UDP socket selects the source address without sending a packet.
+    let reached = socket.connect(ROUTE_LOOKUP_ADDR).and_then(|()| socket.local_addr());
+    let own = reached.map_or(Ipv4Addr::LOCALHOST.into(), |addr| addr.ip());
+    Ok(SocketAddr::new(own, DEFAULT_PEER_PORT).into())
+}

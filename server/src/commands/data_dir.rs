@@ -1,0 +1,63 @@
+//! Data directory locking and ownership checks.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use rustix::process::geteuid;
+
+use crate::commands::BadInput;
+use crate::private_file;
+use crate::store::LOCK_FILE;
+
+/// Prevents root from using another user's data directory. That user's server could not use files written by root, and
+/// their symlinks could redirect root's writes.
+///
+/// # Errors
+///
+/// Fails if the process runs as root and another user owns the lock file (or, without one, the directory) or a symlink
+/// in the path.
+pub(super) fn check_ownership(dir: &Path) -> Result<(), BadInput> {
+    // Strip any trailing slash, which would make `symlink_metadata` follow a symlink.
+    let dir: PathBuf = dir.components().collect();
+    let links = dir.ancestors().filter_map(|part| fs::symlink_metadata(part).ok()).filter(fs::Metadata::is_symlink);
+    // The lock file belongs to the user who runs the server.
+    let owner_metadata = fs::symlink_metadata(dir.join(LOCK_FILE)).or_else(|_none| fs::metadata(&dir)).ok();
+    match links.chain(owner_metadata).find(|found| geteuid().is_root() && found.uid() != 0) {
+        Some(theirs) => Err(BadInput::Others(dir.display().to_string(), theirs.uid())),
+        None => Ok(()),
+    }
+}
+
+/// Creates the data directory if needed and locks it, since concurrent processes would corrupt it.
+pub(super) fn lock(dir: &Path) -> anyhow::Result<DataDirLock> {
+    private_file::make_folder(dir).with_context(|| format!("failed to create the data directory {}", dir.display()))?;
+    let path = dir.join(LOCK_FILE);
+    // Do not truncate: the path may be a symlink to another file.
+    let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
+    let file = file.with_context(|| format!("failed to open {} for writing", path.display()))?;
+    let folder = File::open(dir).with_context(|| format!("failed to open {}", dir.display()))?;
+    let in_use = || BadInput::InUse(dir.display().to_string());
+    match file.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => return Err(in_use().into()),
+        Err(TryLockError::Error(error)) => {
+            return Err(error).with_context(|| format!("failed to lock {}", path.display()));
+        }
+    }
+    match folder.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(in_use().into()),
+        // Some file systems cannot lock directories; rely on the lock file there.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(DataDirLock { _file: file, _folder: folder }),
+    }
+}
+
+/// An exclusive lock on a data directory, released on drop or process exit.
+#[derive(Debug)]
+pub(super) struct DataDirLock {
+    /// The lock file, which also excludes older releases.
+    _file: File,
+    /// A lock on the directory itself, which holds even if the lock file is deleted and recreated.
+    _folder: File,
+}

@@ -1,0 +1,105 @@
+//! `grapevine peer`: runs a standalone peer with optional blob storage and dashboard.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use shared::wire::enrolment::Role;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tracing::info;
+
+use crate::assets::DASHBOARD;
+use crate::cli::peer::Peer;
+use crate::commands::data_dir::lock;
+use crate::commands::{
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, content_rules, gossip_config, listen, membership,
+    start_exporter,
+};
+use crate::contents::BlobStore;
+use crate::http::limits::Limits;
+use crate::http::window::{self, PeerUi};
+use crate::http::{self, HttpConfig};
+use crate::hub::Hub;
+use crate::log_lines::Line;
+use crate::peer::event_publisher::EventPublisher;
+use crate::peer::known_files::KnownFiles;
+use crate::peer::log::PeerLoggers;
+use crate::peer::metrics::EventCounters;
+use crate::peer::observer::Observers;
+use crate::peer::{self, PeerConfig, listener};
+use crate::shutdown::{StopSignals, Tasks};
+use crate::store::opening::CATALOGUE_FILE;
+use crate::transfer::TransferConfig;
+use crate::transfer::shared_blobs::SharedBlobs;
+
+/// Runs the peer until a shutdown signal arrives.
+pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle) -> anyhow::Result<()> {
+    let (tasks, data_dir) = (Tasks::default(), flags.data_dir.as_deref());
+    if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
+        return Err(BadInput::Servers(dir.display().to_string()).into());
+    }
+    let cluster = membership::load(&flags.overlay.cluster, data_dir, Role::Peer).await?;
+    membership::refuse_new_identity(flags.new_identity, &cluster)?;
+    check_exposure(flags.host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
+    if let Some(address) = flags.ui_listen {
+        check_exposure(address.ip(), flags.overlay.allow_unauthenticated)?;
+    }
+    let _lock = flags.data_dir.as_deref().map(lock).transpose()?;
+    membership::spawn_maintenance(&cluster, data_dir, None, &tasks);
+    let address = SocketAddr::new(flags.host, flags.port);
+    let listener = listener::bind(address).map_err(|source| BadInput::Listen(address, source))?;
+    let exporter = match &flags.data_dir {
+        Some(dir) => start_exporter(&flags.contents, dir, &tasks).await?,
+        None => None,
+    };
+    let transfer = flags.data_dir.as_ref().map(|dir| TransferConfig {
+        dir: dir.join("contents"),
+        depot: SharedBlobs::default(),
+        rules: content_rules(&flags.contents),
+        runtime: contents,
+    });
+    // Disable dashboard downloads in a cluster, where only servers know each file's permissions.
+    let contents = transfer.as_ref().filter(|_| cluster.role().is_none()).map(|kept| BlobStore::at(kept.dir.clone()));
+    let config = PeerConfig {
+        transfer,
+        advertise: flags.advertise,
+        contacts: membership::contacts(&flags.contacts, &cluster),
+        cluster,
+        inject: flags.inject,
+        data_dir: flags.data_dir,
+        new_identity: flags.new_identity,
+        gossip: gossip_config(&flags.overlay),
+        ..PeerConfig::default()
+    };
+    let mut observers =
+        Observers::default().and(PeerLoggers::default().of_a_peer()).and(Arc::new(EventCounters::default()));
+    if let Some(address) = flags.ui_listen {
+        observers = start_dashboard(listen(address).await?, contents, observers, &tasks)?;
+    }
+    if let Some(exporter) = exporter {
+        observers = observers.and(exporter);
+    }
+    let peer = peer::spawn(listener, config, observers, &tasks).await?;
+    signals.asked_to_stop().await;
+    peer.leave().await;
+    tasks.shut_down(SHUTDOWN_TIMEOUT).await;
+    Ok(())
+}
+
+/// Starts the peer's dashboard, offering downloads from `contents`. Returns `observers` plus the dashboard's own.
+fn start_dashboard(
+    listener: TcpListener,
+    contents: Option<BlobStore>,
+    observers: Observers,
+    tasks: &Tasks,
+) -> anyhow::Result<Observers> {
+    let address = listener.local_addr().context("failed to get the listen address")?;
+    let (hub, known) = (Hub::of_a_peer(MAX_OVERVIEW_FILES), Arc::new(KnownFiles::default()));
+    let window = PeerUi { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
+    let config = HttpConfig::new(0, address.ip(), Vec::new());
+    let routes = window::router(window, config, DASHBOARD);
+    tasks.spawn(http::door::serve(listener, routes, Limits::default(), None, tasks.clone()));
+    info!("{}", Line::Ready(Some(("http", address))));
+    Ok(observers.and(Arc::new(EventPublisher::new(hub))).and(known))
+}

@@ -1,0 +1,346 @@
+//! `grapevine serve`: runs the store, event bus, local peers, broker, bridge, lab and API in one process.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Context;
+use shared::wire::condition::Condition;
+use shared::wire::enrolment::Role;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+use tracing::info;
+
+use crate::accounts::AccountRegistry;
+use crate::assets::DASHBOARD;
+use crate::bridge::{self, BridgeConfig};
+use crate::broker::Broker;
+use crate::broker::amqp::Amqp;
+use crate::broker::amqp::inspector::Depths;
+use crate::broker::embedded::Embedded;
+use crate::cli::limits::LimitFlags;
+use crate::cli::serve::Serve;
+use crate::cluster::Cluster;
+use crate::commands::data_dir::lock;
+use crate::commands::{
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, content_rules, gossip_config, listen,
+    membership, start_exporter,
+};
+use crate::concurrency::Lab;
+use crate::front::AllowedHost;
+use crate::http::forwarded::Proxies;
+use crate::http::idempotency::InFlightKeys;
+use crate::http::limits::Limits;
+use crate::http::{self, AppState, HttpConfig, door};
+use crate::hub::Hub;
+use crate::log_lines::Line;
+use crate::lookout::{self, QueueMonitorConfig};
+use crate::shutdown::{StopSignals, Tasks};
+use crate::store::error::StoreError;
+use crate::store::{Store, StoreConfig};
+use crate::swarm::{LocalBlobConfig, Supervisor, SupervisorConfig};
+use crate::tls::{ServerCertificate, self_signed};
+use crate::{gauge, mender, open_files, relay};
+
+/// Shutdown timeout for the bridge, which only has pending waits to cancel.
+const BRIDGE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for closing the catalogue, which checkpoints a WAL of a few MiB.
+const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs the server until a shutdown signal arrives.
+pub(super) async fn run(
+    mut flags: Serve,
+    mut signals: StopSignals,
+    open_files: u64,
+    contents: Handle,
+) -> anyhow::Result<()> {
+    let tasks = Tasks::default();
+    let cluster = membership::load(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
+    membership::refuse_new_identity(flags.new_identity, &cluster)?;
+    let accounts = AccountRegistry::at(&flags.data_dir);
+    let has_accounts = accounts.now().map_err(BadInput::from)?.is_some();
+    let requires_auth = has_accounts || flags.user_header.is_some();
+    check_exposure(flags.host, flags.overlay.allow_unauthenticated || requires_auth)?;
+    let peer_host = flags.peer_host.unwrap_or(flags.host);
+    check_exposure(peer_host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
+    if let Some(path) = http::conflicting_route(&flags.base_path) {
+        return Err(BadInput::BasePath(flags.base_path, path).into());
+    }
+    flags.allowed_host.extend(AllowedHost::own(flags.port));
+    let certificate = load_certificate(&flags)?;
+    let scheme = if certificate.is_some() { "https" } else { "http" };
+    let broker = flags.amqp_url.as_deref().map(|url| amqp(url, &flags.queue, &flags.authorities)).transpose()?;
+    // Bind first, so that clients connecting during startup wait instead of being refused.
+    let listener = listen(SocketAddr::new(flags.host, flags.port)).await?;
+    let _lock = lock(&flags.data_dir)?;
+    let hub = Hub::new(MAX_OVERVIEW_FILES, !flags.no_bridge);
+    // The integrity check of a large catalogue is slow and safe to abandon on shutdown.
+    let Some(store) = unless_stopped(&mut signals, open_store(&flags, &hub)).await.transpose()? else { return Ok(()) };
+    store.start_upkeep(&tasks);
+    membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
+    let limits = limits(&flags, open_files, &hub);
+    let exporter = start_exporter(&flags.contents, &flags.data_dir, &tasks).await?;
+    let swarm = Supervisor::new(swarm_config(&flags, cluster, &store, contents), exporter, hub.clone(), &tasks);
+    let started = unless_stopped(&mut signals, swarm.begin(flags.peers, &hub, &tasks)).await.transpose();
+    let Some(()) = started.context("failed to start the local peers")? else {
+        ShutdownSequence { bridge: None, swarm, tasks, store }.run().await;
+        return Ok(());
+    };
+    reconcile_with_peers(&store, &swarm).await?;
+    let bridge_tasks = tasks.child();
+    let alone_from = watch::Sender::new(None);
+    let parts = PipelineParts {
+        store: &store,
+        hub: &hub,
+        swarm: &swarm,
+        tasks: &tasks,
+        bridge_tasks: &bridge_tasks,
+        alone_from,
+    };
+    let rabbit = broker.clone();
+    let (bridge, depths) = if let Some(broker) = broker {
+        (parts.start(&flags, broker.clone())?, Some(parts.start_queue_monitor(broker)))
+    } else {
+        (parts.start(&flags, Embedded::default())?, None)
+    };
+    let lab = Lab::new(hub.clone());
+    let state = AppState {
+        lab: lab.clone(),
+        rabbit,
+        depths,
+        keys: InFlightKeys::default(),
+        accounts,
+        config: HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host)
+            .under(flags.base_path)
+            .with_limits(limits)
+            .behind(Proxies::new(flags.trusted_proxy, flags.user_header))
+            .encrypting(certificate.is_some()),
+        store: store.clone(),
+        hub: hub.clone(),
+        swarm: swarm.clone(),
+        tasks: tasks.clone(),
+    };
+    let bound = listener.local_addr().context("failed to get the listen address")?;
+    tasks.spawn(door::serve(listener, http::router(state, DASHBOARD), limits, certificate, tasks.clone()));
+    log_ready(scheme, bound, requires_auth);
+    signals.asked_to_stop().await;
+    info!("stopping");
+    hub.close();
+    bridge_tasks.cancel();
+    // Joins the lab's threads, which stop within milliseconds.
+    drop(tokio::task::spawn_blocking(move || lab.stop()).await);
+    ShutdownSequence { bridge, swarm, tasks, store }.run().await;
+    Ok(())
+}
+
+/// Republishes updates that peers have lost and reports versions missing from the catalogue. Runs before the API
+/// starts, so that clients cannot modify a file for which peers have a newer version.
+async fn reconcile_with_peers(store: &Store, swarm: &Supervisor) -> anyhow::Result<()> {
+    store.tell_forgetful_peers().await;
+    if let Some(known) = swarm.known().await? {
+        store.compare(&known).await;
+    }
+    Ok(())
+}
+
+fn log_ready(scheme: &'static str, bound: SocketAddr, requires_auth: bool) {
+    info!("{}", Line::Ready(Some((scheme, bound))));
+    if !requires_auth {
+        info!("the API is unauthenticated and trusts the X-User-Id header; run `grapevine user add` to require tokens");
+    }
+}
+
+/// Loads or generates the HTTPS certificate. Returns `None` if TLS is disabled.
+fn load_certificate(flags: &Serve) -> Result<Option<ServerCertificate>, BadInput> {
+    if flags.tls_self_signed {
+        let names = flags.allowed_host.iter().map(|host| host.name().to_owned());
+        let (certificate, key) = self_signed::files(&flags.data_dir, flags.host, names)?;
+        return Ok(Some(ServerCertificate::new(&certificate, &key)?));
+    }
+    let files = flags.tls_cert.as_deref().zip(flags.tls_key.as_deref());
+    Ok(files.map(|(certificate, key)| ServerCertificate::new(certificate, key)).transpose()?)
+}
+
+/// Awaits `work`, or drops it and returns `None` if a shutdown signal arrives first.
+async fn unless_stopped<T>(signals: &mut StopSignals, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        done = work => Some(done),
+        () = signals.asked_to_stop() => {
+            info!("stopping");
+            None
+        }
+    }
+}
+
+/// The components to shut down, in order.
+struct ShutdownSequence {
+    /// The bridge task, which must already be cancelled.
+    bridge: Option<JoinHandle<()>>,
+    swarm: Supervisor,
+    tasks: Tasks,
+    store: Store,
+}
+
+impl ShutdownSequence {
+    async fn run(self) {
+        if let Some(bridge) = self.bridge {
+            // Stop the bridge before its peers leave, or it would report a failure. The runtime has already reported
+            // any panic.
+            drop(timeout(BRIDGE_STOP_TIMEOUT, bridge).await);
+        }
+        self.swarm.close().await;
+        self.tasks.shut_down(SHUTDOWN_TIMEOUT).await;
+        self.store.close(STORE_CLOSE_TIMEOUT).await;
+    }
+}
+
+async fn open_store(flags: &Serve, hub: &Hub) -> anyhow::Result<Store> {
+    let config = StoreConfig {
+        reserve_bytes: flags.disk_reserve_bytes,
+        new_catalogue: flags.new_catalogue,
+        keep_versions: flags.keep_versions,
+        new_identity: flags.new_identity,
+    };
+    match Store::open(&flags.data_dir, config, hub.clone()).await {
+        Err(
+            error @ (StoreError::NoCatalogue { .. }
+            | StoreError::EmptyCatalogue { .. }
+            | StoreError::DamagedCatalogue { .. }
+            | StoreError::NewerCatalogue { .. }),
+        ) => Err(BadInput::Catalogue(error).into()),
+        opened => opened.context("failed to open the store"),
+    }
+}
+
+/// Builds the HTTP limits from flags, capping connections to fit the open file limit.
+fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
+    let limits = Limits::of(&flags.limits);
+    let capacity = open_files::connections_within(open_files, flags.peers);
+    let connections = limits.connections.min(usize::try_from(capacity).unwrap_or(usize::MAX));
+    if connections < limits.connections {
+        hub.raise(
+            Condition::FewOpenFiles,
+            format!(
+                "the open file limit of {open_files} allows only {connections} connections instead of {}; \
+                 raise it (ulimit -n, LimitNOFILE=) or lower --max-connections",
+                limits.connections
+            ),
+        );
+    }
+    Limits { connections, ..limits }
+}
+
+fn swarm_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SupervisorConfig {
+    let contents = LocalBlobConfig {
+        store: store.clone(),
+        own_copies: flags.own_copies,
+        rules: content_rules(&flags.contents),
+        runtime,
+    };
+    SupervisorConfig {
+        host: flags.peer_host.unwrap_or(flags.host),
+        first_port: flags.peer_port,
+        limit: flags.max_peers,
+        data_dir: Some(flags.data_dir.join("peers")),
+        new_identity: flags.new_identity,
+        contacts: membership::contacts(&flags.contacts, &cluster),
+        cluster,
+        gossip: gossip_config(&flags.overlay),
+        contents: Some(contents),
+    }
+}
+
+/// Handles needed to start the pipeline from the outbox through the broker to the peers.
+struct PipelineParts<'a> {
+    store: &'a Store,
+    hub: &'a Hub,
+    swarm: &'a Supervisor,
+    tasks: &'a Tasks,
+    /// A separate task group, so that the bridge can stop first.
+    bridge_tasks: &'a Tasks,
+    /// The time from which the bridge should be its queue's only consumer.
+    alone_from: watch::Sender<Option<Instant>>,
+}
+
+impl PipelineParts<'_> {
+    /// Starts the RabbitMQ queue monitor and returns a receiver for the queue depths.
+    fn start_queue_monitor(&self, broker: Amqp) -> watch::Receiver<Option<Depths>> {
+        let (found, depths) = watch::channel(None);
+        let (store, hub, alone_from) = (self.store.clone(), self.hub.clone(), self.alone_from.subscribe());
+        let parts = lookout::QueueMonitorDeps { broker, store, hub, depths: found, alone_from };
+        self.tasks.spawn(lookout::run(parts, QueueMonitorConfig::default(), self.tasks.token().clone()));
+        depths
+    }
+
+    /// Starts the relay, outbox depth monitor, blob repair and bridge. Returns the bridge task unless it is disabled.
+    fn start<B: Broker>(&self, flags: &Serve, broker: B) -> anyhow::Result<Option<JoinHandle<()>>> {
+        let (token, cluster) = (self.tasks.token(), self.swarm.cluster().clone());
+        let bridge = if flags.no_bridge {
+            None
+        } else {
+            let config = BridgeConfig::new(&cluster, self.alone_from.clone())?;
+            let (broker, entries, hub) = (broker.clone(), self.swarm.entries(), self.hub.clone());
+            Some(self.bridge_tasks.spawn(bridge::run(
+                broker,
+                entries,
+                Some(hub),
+                config,
+                self.bridge_tasks.token().clone(),
+            )))
+        };
+        let content_at = self.swarm.content_at();
+        self.tasks.spawn(relay::run(self.store.clone(), broker, self.hub.clone(), content_at, token.clone()));
+        self.tasks.spawn(gauge::run(self.store.clone(), self.hub.clone(), token.clone()));
+        self.tasks.spawn(mender::run(self.store.clone(), self.hub.clone(), cluster, token.clone()));
+        Ok(bridge)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+
+    fn limits_of(args: &[&str], open_files: u64) -> (Limits, Hub) {
+        let args = ["grapevine", "serve"].iter().chain(args);
+        let Command::Serve(flags) = Cli::parse_from(args).command else { panic!("expected the serve command") };
+        let hub = Hub::new(1, true);
+        (limits(&flags, open_files, &hub), hub)
+    }
+
+    #[test]
+    fn flag_defaults_match_default_limits() {
+        assert_eq!(limits_of(&[], u64::MAX).0, Limits::default());
+    }
+
+    #[test]
+    fn low_open_file_limit_caps_connections_and_raises_condition() {
+        let (limits, hub) = limits_of(&["--peers", "0"], 256);
+        assert_eq!(limits.connections, 96);
+        assert!(hub.read(|overview| overview.conditions.contains_key(&Condition::FewOpenFiles)));
+        let (limits, hub) = limits_of(&["--peers", "0", "--max-connections", "50"], 256);
+        assert_eq!(limits.connections, 50);
+        assert!(hub.read(|overview| overview.conditions.is_empty()));
+    }
+}
+
+impl From<&LimitFlags> for Limits {
+    fn from(flags: &LimitFlags) -> Self {
+        let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
+        let seconds = |number: u32| Duration::from_secs(number.into());
+        Self {
+            connections: count(flags.max_connections),
+            connections_per_address: count(flags.max_connections_per_address),
+            head_time: seconds(flags.head_timeout),
+            idle_time: seconds(flags.idle_timeout),
+            body_time: seconds(flags.body_timeout),
+            stall_time: seconds(flags.stall_timeout),
+            bytes_per_s: flags.min_rate,
+            head_bytes: count(flags.max_head_bytes),
+            headers: count(flags.max_headers),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Reuses data from a blob's previous versions: copies identical chunks and finds delta bases for changed ones.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use shared::content::bitset::BitSet;
+use shared::content::manifest::Manifest;
+use shared::ids::ChunkHash;
+
+use crate::transfer::blob_file::BlobFile;
+use crate::transfer::local_blob::{DeltaBase, LocalBlob};
+
+/// Longest run of changed chunks for which deltas are attempted. Longer runs are probably entirely new data.
+const MAX_DELTA_RUN: usize = 16;
+
+/// Copies the chunks that also occur in previous versions and adds them to `have`. Returns delta bases for the
+/// remaining chunks.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub(super) fn reuse_chunks(
+    manifest: &Manifest,
+    previous: &[Arc<LocalBlob>],
+    body: &BlobFile,
+    have: &mut BitSet,
+) -> io::Result<BTreeMap<u32, DeltaBase>> {
+    let mut known: BTreeMap<ChunkHash, ExistingChunk<'_>> = BTreeMap::new();
+    for blob in previous {
+        for chunk in (0..blob.manifest.chunks()).filter(|chunk| blob.has(*chunk)) {
+            if let Some(location) = blob.manifest.chunk(chunk) {
+                let is_unique = !known.contains_key(&location.hash);
+                known.insert(location.hash, ExistingChunk { blob, offset: location.offset, is_unique });
+            }
+        }
+    }
+    let mut finder = BaseFinder::new(previous);
+    for chunk in 0..manifest.chunks() {
+        let Some(location) = manifest.chunk(chunk) else { continue };
+        let Some(existing) = known.get(&location.hash) else {
+            finder.changed.push((chunk, location.offset));
+            continue;
+        };
+        body.copy(chunk, &location, existing.blob.body.file(), existing.offset)?;
+        have.insert(chunk);
+        finder.finish_run();
+        if existing.is_unique {
+            finder.anchor = Some((&existing.blob.body, location.offset, existing.offset));
+        }
+    }
+    finder.finish_run();
+    Ok(finder.found)
+}
+
+/// The location of a chunk in a previous version.
+struct ExistingChunk<'a> {
+    blob: &'a LocalBlob,
+    offset: u64,
+    /// Whether the chunk occurs only once. Repeated chunks, such as zeros, cannot be used to align versions.
+    is_unique: bool,
+}
+
+/// Finds delta bases for changed chunks by aligning the new version with a previous one.
+#[derive(Default)]
+struct BaseFinder<'a> {
+    /// The current alignment: a previous version's file, an offset in the new blob and the matching offset in that
+    /// file.
+    anchor: Option<(&'a Arc<BlobFile>, u64, u64)>,
+    /// Index and offset of each changed chunk since the last identical one.
+    changed: Vec<(u32, u64)>,
+    found: BTreeMap<u32, DeltaBase>,
+}
+
+impl<'a> BaseFinder<'a> {
+    /// Starts aligned with the beginning of the most recent previous version.
+    fn new(previous: &'a [Arc<LocalBlob>]) -> Self {
+        Self { anchor: previous.last().map(|blob| (&blob.body, 0, 0)), ..Self::default() }
+    }
+
+    fn finish_run(&mut self) {
+        let changed = std::mem::take(&mut self.changed);
+        let Some((body, new_offset, old_offset)) = self.anchor.filter(|_| changed.len() <= MAX_DELTA_RUN) else {
+            return;
+        };
+        let previous = |(chunk, offset): (u32, u64)| {
+            Some((chunk, DeltaBase { body: Arc::clone(body), offset: (offset + old_offset).checked_sub(new_offset)? }))
+        };
+        self.found.extend(changed.into_iter().filter_map(previous));
+    }
+}

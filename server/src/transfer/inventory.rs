@@ -1,0 +1,121 @@
+//! The index of a peer's blobs, used to serve requests. Complete blobs are opened on demand.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use shared::ids::{ContentHash, ManifestHash};
+
+use crate::transfer::blob_dir::{BlobDir, CompleteBlob};
+use crate::transfer::local_blob::LocalBlob;
+
+/// Number of complete blobs kept open. Should exceed the number requested concurrently.
+const MAX_OPEN_BLOBS: usize = 16;
+
+/// Index of a peer's complete and partial blobs.
+#[derive(Debug)]
+pub(super) struct BlobInventory {
+    pub(super) blob_dir: BlobDir,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    complete: BTreeMap<ManifestHash, CompleteBlob>,
+    /// Number of manifests per complete blob. Other peers may chunk the same content differently.
+    ref_counts: BTreeMap<ContentHash, u32>,
+    /// Total size of the complete blobs.
+    size_bytes: u64,
+    /// Downloads in progress.
+    partial: BTreeMap<ManifestHash, Arc<LocalBlob>>,
+    /// Cache of open complete blobs, oldest first.
+    open: VecDeque<Arc<LocalBlob>>,
+}
+
+impl BlobInventory {
+    pub(super) fn new(blob_dir: BlobDir) -> Self {
+        Self { blob_dir, inner: Mutex::default() }
+    }
+
+    /// Registers a complete blob that is stored under its final name.
+    pub(super) fn insert_complete(&self, name: ManifestHash, info: CompleteBlob) {
+        let mut inner = self.lock();
+        inner.partial.remove(&name);
+        if inner.complete.insert(name, info).is_none() {
+            let ref_count = inner.ref_counts.entry(info.content).or_default();
+            *ref_count += 1;
+            if *ref_count == 1 {
+                inner.size_bytes += info.size_bytes;
+            }
+        }
+    }
+
+    /// Registers a download in progress.
+    pub(super) fn insert_partial(&self, blob: Arc<LocalBlob>) {
+        self.lock().partial.insert(blob.manifest.name(), blob);
+    }
+
+    /// Returns the blob if it is being downloaded.
+    pub(super) fn partial(&self, name: ManifestHash) -> Option<Arc<LocalBlob>> {
+        self.lock().partial.get(&name).cloned()
+    }
+
+    /// Returns the total size of the complete blobs.
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.lock().size_bytes
+    }
+
+    /// Returns all downloads in progress.
+    pub(super) fn all_partial(&self) -> Vec<Arc<LocalBlob>> {
+        self.lock().partial.values().cloned().collect()
+    }
+
+    /// Unregisters a blob. Returns it if it was complete and no other manifest refers to it.
+    pub(super) fn remove(&self, name: ManifestHash) -> Option<CompleteBlob> {
+        let mut inner = self.lock();
+        inner.partial.remove(&name);
+        inner.open.retain(|blob| blob.manifest.name() != name);
+        let info = inner.complete.remove(&name)?;
+        let ref_count = inner.ref_counts.get_mut(&info.content)?;
+        *ref_count -= 1;
+        (*ref_count == 0).then(|| {
+            inner.ref_counts.remove(&info.content);
+            inner.size_bytes = inner.size_bytes.saturating_sub(info.size_bytes);
+            info
+        })
+    }
+
+    /// Returns up to `count` complete blobs after `name`, ordered by manifest hash.
+    pub(super) fn complete_after(&self, name: ManifestHash, count: usize) -> Vec<(ManifestHash, CompleteBlob)> {
+        let range = (Bound::Excluded(name), Bound::Unbounded);
+        self.lock().complete.range(range).take(count).map(|(name, info)| (*name, *info)).collect()
+    }
+
+    /// Looks up a complete blob by manifest hash.
+    pub(super) fn complete(&self, name: ManifestHash) -> Option<CompleteBlob> {
+        self.lock().complete.get(&name).copied()
+    }
+
+    /// Returns a complete or partial blob for reading. May block to open its file.
+    pub(super) fn find(&self, name: ManifestHash) -> Option<Arc<LocalBlob>> {
+        let info = {
+            let inner = self.lock();
+            let open = inner.open.iter().find(|blob| blob.manifest.name() == name);
+            if let Some(blob) = inner.partial.get(&name).or(open) {
+                return Some(Arc::clone(blob));
+            }
+            *inner.complete.get(&name)?
+        };
+        let opened = Arc::new(self.blob_dir.open(name, info.content, info.size_bytes)?);
+        let mut inner = self.lock();
+        if inner.open.len() >= MAX_OPEN_BLOBS {
+            inner.open.pop_front();
+        }
+        inner.open.push_back(Arc::clone(&opened));
+        Some(opened)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,131 @@
+//! A peer's copy of one blob: its manifest, file and available chunks.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use shared::content::bitset::BitSet;
+use shared::content::delta;
+use shared::content::manifest::Manifest;
+use shared::wire::content::{Blob, Near, Run};
+
+use crate::transfer::blob_file::BlobFile;
+
+/// A complete or partially downloaded blob at one peer.
+#[derive(Debug)]
+pub(super) struct LocalBlob {
+    /// The complete manifest.
+    pub(super) manifest: Manifest,
+    /// The blob's file, which may be shared with other peers in this process.
+    pub(super) body: Arc<BlobFile>,
+    availability: Mutex<Availability>,
+    /// For each missing chunk, similar data in a previous version to use as a delta base.
+    delta_bases: BTreeMap<u32, DeltaBase>,
+}
+
+/// The region of a previous version that serves as the delta base for a chunk.
+#[derive(Debug, Clone)]
+pub(super) struct DeltaBase {
+    pub(super) body: Arc<BlobFile>,
+    pub(super) offset: u64,
+}
+
+#[derive(Debug)]
+enum Availability {
+    /// All chunks are present and verified.
+    All,
+    /// Only `checked` chunks may be served. Chunks from an earlier run or a previous version are not verified until the
+    /// blob is complete.
+    Some { chunks: BitSet, checked: BitSet },
+}
+
+impl LocalBlob {
+    pub(super) fn complete(manifest: Manifest, body: Arc<BlobFile>) -> Self {
+        Self { manifest, body, availability: Mutex::new(Availability::All), delta_bases: BTreeMap::new() }
+    }
+
+    /// Creates a partial blob with the unverified `chunks` present and delta bases for others.
+    pub(super) fn partial(
+        manifest: Manifest,
+        body: Arc<BlobFile>,
+        chunks: BitSet,
+        delta_bases: BTreeMap<u32, DeltaBase>,
+    ) -> Self {
+        let availability = Mutex::new(Availability::Some { chunks, checked: BitSet::default() });
+        Self { manifest, body, availability, delta_bases }
+    }
+
+    /// Returns the leaf checksums of a chunk's delta base, if it has one. Blocking.
+    pub(super) fn base_checksums(&self, chunk: u32) -> Option<Near> {
+        Some(Near { chunk, sums: Blob(delta::sums(&self.read_base(chunk).ok()?)) })
+    }
+
+    /// Reads a chunk's delta base. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the chunk has no delta base or the read fails.
+    pub(super) fn read_base(&self, chunk: u32) -> io::Result<Vec<u8>> {
+        let DeltaBase { body, offset } = self.delta_bases.get(&chunk).ok_or(io::ErrorKind::NotFound)?;
+        body.read(*offset, self.manifest.len_bytes(chunk))
+    }
+
+    /// Marks a chunk as present and verified.
+    pub(super) fn add(&self, chunk: u32) {
+        if let Availability::Some { chunks, checked } = &mut *self.lock() {
+            chunks.insert(chunk);
+            checked.insert(chunk);
+        }
+    }
+
+    /// Marks the whole blob as present and verified.
+    pub(super) fn mark_complete(&self) {
+        *self.lock() = Availability::All;
+    }
+
+    /// Whether a chunk is present, verified or not.
+    pub(super) fn has(&self, chunk: u32) -> bool {
+        match &*self.lock() {
+            Availability::All => chunk < self.manifest.chunks(),
+            Availability::Some { chunks, .. } => chunks.contains(chunk),
+        }
+    }
+
+    /// Whether a chunk is verified and may be served.
+    pub(super) fn can_serve(&self, chunk: u32) -> bool {
+        match &*self.lock() {
+            Availability::All => chunk < self.manifest.chunks(),
+            Availability::Some { checked, .. } => checked.contains(chunk),
+        }
+    }
+
+    /// Returns the chunks that are present.
+    pub(super) fn runs(&self) -> Vec<Run> {
+        match &*self.lock() {
+            Availability::All => all_runs(&self.manifest),
+            Availability::Some { chunks, .. } => chunks.runs().collect(),
+        }
+    }
+
+    /// Returns the chunks that may be served, or `None` if the blob is complete.
+    pub(super) fn servable_runs(&self) -> Option<Vec<Run>> {
+        match &*self.lock() {
+            Availability::All => None,
+            Availability::Some { checked, .. } => Some(checked.runs().collect()),
+        }
+    }
+
+    /// Returns the total size of a run of chunks.
+    pub(super) fn len_bytes(&self, chunks: Run) -> u64 {
+        (chunks.first..chunks.end()).map(|chunk| u64::from(self.manifest.len_bytes(chunk))).sum()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Availability> {
+        self.availability.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn all_runs(manifest: &Manifest) -> Vec<Run> {
+    // Runs must not be empty.
+    let all = Run { first: 0, count: manifest.chunks() };
+    if all.count > 0 { vec![all] } else { Vec::new() }
+}

@@ -1,0 +1,95 @@
+//! A file's propagation trace and detail page.
+
+use reqwest::Method;
+use reqwest::multipart::{Form, Part};
+use shared::wire::rest::FileOut;
+
+use crate::browser::{file, files, request_as_alice, serve};
+use crate::durability::grapevine;
+use crate::support::browser::Browser;
+use crate::support::ports::free_ports;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn propagation_trace_has_a_permalink() {
+    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
+    let _server = serve(port, dir.path());
+    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    browser.wait_for_text("headline", "5 of 5 peers up").await;
+    let (song, name) = file("song", b"la la");
+    browser.select_file("[data-testid='upload-input']", song.path()).await;
+    browser.wait_for_text("file-way", &name).await;
+    browser.wait_for_text("file-way", "bytes: 5 of 5 peers").await;
+    browser.click_canvas_until("document.activeElement.matches(`[data-testid='peer-row'] input`)").await;
+    browser.click("[data-testid='ripple']").await;
+    browser.wait_for_attribute("[data-testid='ripple']", "aria-current", "true").await;
+    // Only the entry peer got the update from the bridge, so the rest arrived over peer links.
+    browser.wait_until("return document.querySelector('.topology').dataset.links >= 3").await;
+    // The trace follows the newest file unless one is selected.
+    let (other, other_name) = file("other", b"lala");
+    browser.select_file("[data-testid='upload-input']", other.path()).await;
+    browser.wait_for_text("file-way", &other_name).await;
+    browser.wait_for_attribute("[data-testid='ripple']", "aria-current", "true").await;
+    let files: Vec<FileOut> = request_as_alice(Method::GET, port, "/files").send().await.unwrap().json().await.unwrap();
+    let chosen = &files.iter().find(|file| file.filename == name).unwrap().id;
+    let another = Browser::open(&format!("http://127.0.0.1:{port}/ui/#live/{chosen}")).await;
+    another.wait_for_text("file-way", &name).await;
+    another.wait_for_attribute("[data-testid='ripple']", "aria-current", "true").await;
+    another.click("[data-testid='hops']").await;
+    another.wait_for_attribute("[data-testid='hops']", "aria-current", "true").await;
+    another.wait_until("return location.hash.startsWith('#hops/')").await;
+    another.wait_for_text("file-way", &name).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn file_page_shows_versions_holders_and_shares() {
+    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
+    let _server = serve(port, dir.path());
+    let form = |text: &'static str| Form::new().part("uploaded", Part::bytes(text.as_bytes()).file_name("song.txt"));
+    let stored = request_as_alice(Method::POST, port, "/files").multipart(form("one")).send().await.unwrap();
+    let stored: FileOut = stored.json().await.unwrap();
+    let path = format!("/files/{}", stored.id);
+    let replaced =
+        request_as_alice(Method::PUT, port, &path).header("if-match", "\"1\"").multipart(form("two, longer"));
+    assert_eq!(replaced.send().await.unwrap().status(), 200);
+    let share = request_as_alice(Method::POST, port, &format!("/shares/{}", stored.id));
+    assert_eq!(share.json(&serde_json::json!({ "target_user_id": "bob" })).send().await.unwrap().status(), 201);
+
+    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files")).await;
+    browser.wait_for_text("file-row", "song.txt").await;
+    browser.click("[data-testid='file-row'] a.name").await;
+    browser.wait_for_text("versions", "v2 · 11 B").await;
+    browser.wait_for_text("versions", "v1 · 3 B").await;
+    browser.wait_for_text("file-page", "5 of 5 peers").await;
+    let url = format!("http://127.0.0.1:{port}");
+    for file in ["song.txt", &stored.id] {
+        let (code, stdout, stderr) = grapevine(&["way", file, &url, "--user", "alice"]);
+        assert!(code == 0 && stdout.starts_with("song.txt v2: known to 5 of 5 peers, "), "{stdout}{stderr}");
+        assert!(stdout.lines().any(|line| line.starts_with("know ") && line.ends_with('█')), "{stdout}");
+    }
+    let (code, _, stderr) = grapevine(&["way", &stored.id, &url]);
+    assert!(code == 1 && stderr.contains("the server wants to know who is asking"), "{stderr}");
+    // The origin peer is also a holder.
+    browser.wait_for_count("[data-testid='holders'] li", 6).await;
+    browser.click_button("Download from it").await;
+    browser.wait_for_text("notice", "Downloaded song.txt").await;
+    browser.wait_for_text("shares", "bob").await;
+    let bobs = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files/{}", stored.id)).await;
+    bobs.switch_user("bob").await;
+    bobs.wait_for_text("versions", "v2 · 11 B").await;
+    browser.click_button("End").await;
+    browser.wait_for_count("[data-testid='shares'] li", 0).await;
+    // Revoking the share updates the recipient's open tab.
+    bobs.wait_for_count("[data-testid='versions'] li", 0).await;
+    assert_eq!(files("bob", port).await, []);
+    // The detail page offers the same actions as the list.
+    let (third, _) = file("third", b"three");
+    browser.select_file("[data-testid='deeds'] [data-testid='file-replace']", third.path()).await;
+    browser.wait_for_text("versions", "v3 · 5 B").await;
+    browser.click("[data-testid='file-page'] a[href='#files']").await;
+    browser.wait_for_text("file-row", "v3").await;
+    browser.click("[data-testid='file-row'] a.name").await;
+    browser.click("[data-testid='deeds'] button[aria-expanded]:nth-of-type(3)").await;
+    browser.click("[data-testid='file-page'] [data-testid='file-delete-confirm']").await;
+    browser.wait_for_text("file-page", "It was deleted").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}

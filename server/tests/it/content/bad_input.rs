@@ -1,0 +1,161 @@
+//! Invalid input on a content connection is rejected without affecting other clients.
+
+use std::net::SocketAddr;
+
+use server::transfer::MAX_INBOUND_CONNECTIONS;
+use shared::content::scanner::Scanner;
+use shared::ids::{ManifestHash, PeerId};
+use shared::wire::content::frame::{encode, read};
+use shared::wire::content::{ContentHello, ContentMessage, FIRST_BYTE, Held, MAX_INTERESTS, Refusal, Run};
+use shared::wire::peer::{MAJOR, MINOR};
+use shared::wire::rest::TopologyOut;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::content::{Peer, random_bytes};
+use crate::pipeline::Server;
+use crate::support::app::{TIMEOUT, eventually};
+
+const UNKNOWN_MANIFEST: ManifestHash = ManifestHash([7; 32]);
+const CLIENT_ID: PeerId = PeerId([9; 32]);
+
+/// A scripted client of the content protocol.
+pub(super) struct ContentClient {
+    stream: TcpStream,
+    buffer: Vec<u8>,
+}
+
+impl ContentClient {
+    async fn dial(addr: SocketAddr, cluster: &str, peer: PeerId) -> Self {
+        let mut stream = TcpStream::connect(addr).await.unwrap();
+        stream.write_all(&[FIRST_BYTE]).await.unwrap();
+        let mut guest = Self { stream, buffer: Vec::new() };
+        let hello = ContentHello { major: MAJOR, minor: MINOR, cluster: cluster.to_owned(), peer };
+        guest.send(&ContentMessage::Hello(hello)).await;
+        guest
+    }
+
+    /// Connects and completes the handshake.
+    pub(super) async fn connect(addr: SocketAddr) -> Self {
+        let mut guest = Self::dial(addr, "grapevine", CLIENT_ID).await;
+        assert!(matches!(guest.receive().await, Some(ContentMessage::Hello(_))));
+        guest
+    }
+
+    pub(super) async fn send(&mut self, message: &ContentMessage) {
+        self.write(&encode(message).unwrap()).await;
+    }
+
+    pub(super) async fn write(&mut self, bytes: &[u8]) {
+        // The peer may already have closed the connection.
+        drop(self.stream.write_all(bytes).await);
+    }
+
+    /// Returns the next message, or `None` once the connection is closed.
+    pub(super) async fn receive(&mut self) -> Option<ContentMessage> {
+        loop {
+            if let Some((message, taken)) = read(&self.buffer).unwrap() {
+                self.buffer.drain(..taken);
+                return Some(message);
+            }
+            let came = timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer))
+                .await
+                .expect("the peer neither responded nor closed");
+            if came.unwrap_or(0) == 0 {
+                return None;
+            }
+        }
+    }
+
+    /// Discards messages until the connection is closed.
+    async fn wait_for_close(mut self) {
+        while self.receive().await.is_some() {}
+    }
+}
+
+fn chunk_request(request: u32, manifest: ManifestHash, first: u32, count: u32) -> ContentMessage {
+    ContentMessage::AskChunks { request, manifest, chunks: Run { first, count }, near: Vec::new() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_on_content_connections_is_rejected() {
+    let server = Server::start(1, &[]);
+    let addr = SocketAddr::from(([127, 0, 0, 1], server.peer_port().await));
+    let file = server.upload("a".to_owned(), random_bytes(1, 1 << 20)).await.unwrap();
+
+    let mut other = ContentClient::dial(addr, "others", CLIENT_ID).await;
+    assert!(matches!(other.receive().await, Some(ContentMessage::Goodbye { .. })));
+    other.wait_for_close().await;
+
+    let mut guest = ContentClient::connect(addr).await;
+    guest.send(&chunk_request(1, UNKNOWN_MANIFEST, 0, 1)).await;
+    assert_eq!(guest.receive().await, Some(ContentMessage::Refused { request: 1, why: Refusal::Lacks }));
+    guest.send(&ContentMessage::Interest { manifest: UNKNOWN_MANIFEST }).await;
+    let nothing = ContentMessage::Have { manifest: UNKNOWN_MANIFEST, held: Held::Runs(Vec::new()) };
+    assert_eq!(guest.receive().await, Some(nothing));
+    guest.send(&ContentMessage::Unknown { kind: 99, len_bytes: 0 }).await;
+    guest.send(&chunk_request(2, UNKNOWN_MANIFEST, 0, 1)).await;
+    assert_eq!(guest.receive().await, Some(ContentMessage::Refused { request: 2, why: Refusal::Lacks }));
+
+    // An oversized frame.
+    guest.stream.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
+    guest.wait_for_close().await;
+
+    let mut giver = ContentClient::connect(addr).await;
+    giver.send(&ContentMessage::Chunks { len_bytes: 100, request: 5, chunks: Run { first: 0, count: 1 } }).await;
+    giver.wait_for_close().await;
+
+    let mut curious = ContentClient::connect(addr).await;
+    for number in 0..=MAX_INTERESTS {
+        let manifest = ManifestHash(*blake3::hash(&number.to_be_bytes()).as_bytes());
+        curious.send(&ContentMessage::Interest { manifest }).await;
+    }
+    curious.wait_for_close().await;
+
+    let mut silent = TcpStream::connect(addr).await.unwrap();
+    silent.write_all(&[FIRST_BYTE]).await.unwrap();
+    let mut end = [0];
+    let ended = timeout(TIMEOUT, silent.read(&mut end)).await.expect("the idle connection was not closed");
+    assert_eq!(ended.unwrap_or(0), 0);
+
+    crate::content::wait_for_replicas(&server, 1, &file.id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn false_corruption_report_does_not_remove_a_blob() {
+    let server = Server::start(1, &["--own-copies"]);
+    let bytes = random_bytes(1, 1 << 20);
+    let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
+    crate::content::wait_for_replicas(&server, 1, &file.id).await;
+    let mut scanner = Scanner::default();
+    scanner.push(&bytes).unwrap();
+    let manifest = scanner.finish(file.content_hash.parse().unwrap()).unwrap().name;
+    let topology: TopologyOut = server.get("/topology").await;
+    for peer in topology.peers {
+        let mut guest = ContentClient::connect(peer.addr).await;
+        for chunk in [0, 1 << 20, u32::MAX] {
+            guest.send(&ContentMessage::Damaged { manifest, chunk }).await;
+            guest.send(&ContentMessage::Interest { manifest }).await;
+            assert_eq!(guest.receive().await, Some(ContentMessage::Have { manifest, held: Held::All }), "{chunk}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn content_connections_are_limited() {
+    let peer = Peer::start(&[]);
+    let addr = SocketAddr::from(([127, 0, 0, 1], peer.port));
+    let guest = async |number: usize| {
+        let id = PeerId(*blake3::hash(&number.to_be_bytes()).as_bytes());
+        let mut guest = ContentClient::dial(addr, "grapevine", id).await;
+        guest.receive().await.map(|_greeted| guest)
+    };
+    let mut guests = Vec::new();
+    for number in 0..MAX_INBOUND_CONNECTIONS {
+        guests.push(guest(number).await.expect("rejected below the connection limit"));
+    }
+    assert!(guest(MAX_INBOUND_CONNECTIONS).await.is_none(), "accepted above the connection limit");
+    guests.pop();
+    eventually("a connection slot is free", async || guest(MAX_INBOUND_CONNECTIONS).await.is_some()).await;
+}

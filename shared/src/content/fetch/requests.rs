@@ -1,0 +1,241 @@
+//! Issues, reassigns and cancels requests.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::content::fetch::Fetcher;
+use crate::content::fetch::picker::{NextRequest, PickContext};
+use crate::content::fetch::source::Source;
+use crate::content::fetch::sources::SLOW_FACTOR;
+use crate::content::fetch::transfer::{Phase, Transfer};
+use crate::content::io::{Output, RequestId, SourceId};
+use crate::ids::ManifestHash;
+use crate::time::Instant;
+use crate::wire::content::Run;
+
+/// Each transfer is guaranteed 1/16 of the requested bytes, or half its equal share if that is less.
+const MIN_SHARE_DIVISOR: u64 = 16;
+/// How far a transfer must fall behind its guaranteed share to get priority: one full request.
+const MIN_DEFICIT_BYTES: u64 = 512 << 10;
+/// Age at which a request may be duplicated in the endgame or moved to a faster source. Not tuned.
+const OVERDUE_AFTER: Duration = Duration::from_millis(500);
+/// Delay before retrying scheduling for a source with spare capacity.
+const RESCHEDULE_DELAY: Duration = Duration::from_millis(100);
+/// A source whose backlog takes this long to deliver may lose requests to a faster one. Not tuned.
+const MAX_BACKLOG: Duration = Duration::from_secs(2);
+
+/// An outstanding request to a source.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) source: SourceId,
+    pub(super) manifest: ManifestHash,
+    pub(super) at: Instant,
+    pub(super) asked: RequestKind,
+}
+
+/// The data a request covers.
+#[derive(Debug)]
+pub(super) enum RequestKind {
+    Root,
+    /// Manifest pages not yet received.
+    Pages(BTreeSet<u32>),
+    Chunks {
+        /// Index of the first chunk.
+        first: u32,
+        count: u32,
+        /// Bit mask of outstanding chunks, relative to `first`.
+        left: u64,
+        /// Bytes not yet received.
+        left_bytes: u64,
+    },
+}
+
+impl RequestKind {
+    /// Iterates over the outstanding chunks.
+    pub(super) fn chunks(&self) -> impl Iterator<Item = u32> + use<> {
+        let (first, left) = match self {
+            Self::Root | Self::Pages(_) => (0, 0),
+            Self::Chunks { first, left, .. } => (*first, *left),
+        };
+        (0..u64::BITS).filter(move |place| left & (1 << place) != 0).map(move |place| first + place)
+    }
+
+    /// Returns whether the request originally included `chunk`, even if it has since arrived.
+    pub(super) fn covers(&self, chunk: u32) -> bool {
+        match self {
+            Self::Root | Self::Pages(_) => false,
+            Self::Chunks { first, count, .. } => (*first..first.saturating_add(*count)).contains(&chunk),
+        }
+    }
+}
+
+impl Fetcher {
+    /// Fills the request window of every source.
+    pub(super) fn fill_all(&mut self) {
+        for source in self.sources.keys().copied().collect::<Vec<_>>() {
+            self.fill(source);
+        }
+    }
+
+    /// Fills the request window of `source`, taking work from slow sources if it would be idle.
+    pub(super) fn fill(&mut self, source: SourceId) {
+        loop {
+            while let Some((name, step)) = self.next_step(source) {
+                self.send_request(source, name, step);
+            }
+            let Some((request, manifest)) = self.request_to_steal(source) else { return };
+            self.cancel(request);
+            if let Some(transfer) = self.transfers.get_mut(&manifest) {
+                transfer.bypass_relays = true;
+            }
+        }
+    }
+
+    /// Finds the newest overdue request that the idle `source` can take over from a much slower one. A source of
+    /// unknown throughput qualifies, so that it gets measured.
+    fn request_to_steal(&self, source: SourceId) -> Option<(RequestId, ManifestHash)> {
+        let idle = self.sources.get(&source).filter(|idle| idle.open.is_empty())?;
+        if idle.backoff_until(self.now).is_some() {
+            return None;
+        }
+        let is_slower = |other: &Source| {
+            let (rate, own) = (other.throughput.rate(), idle.throughput.rate());
+            rate > 0 && other.backlog() >= MAX_BACKLOG && (own == 0 || own / SLOW_FACTOR >= rate)
+        };
+        let has_all = |request: &Request| {
+            let transfer = self.transfers.get(&request.manifest);
+            transfer.is_some_and(|transfer| request.asked.chunks().all(|chunk| transfer.has(source, chunk)))
+        };
+        let is_late = |(_, request): &(&RequestId, &Request)| {
+            matches!(request.asked, RequestKind::Chunks { .. })
+                && self.now - request.at >= OVERDUE_AFTER
+                && self.sources.get(&request.source).is_some_and(is_slower)
+                && has_all(request)
+        };
+        self.requests.iter().rev().find(is_late).map(|(name, request)| (*name, request.manifest))
+    }
+
+    /// Chooses the next request for `source` across all transfers.
+    fn next_step(&mut self, source: SourceId) -> Option<(ManifestHash, NextRequest)> {
+        let in_order = self.by_priority(source);
+        if in_order.is_empty() {
+            return None;
+        }
+        let (sources, now) = (&self.sources, self.now);
+        let asked = sources.get(&source)?;
+        let view = PickContext {
+            me: self.me,
+            now,
+            rate: &|source| sources.get(&source).map_or(0, |one| one.throughput.rate()),
+        };
+        let mut is_stalled = false;
+        for name in &in_order {
+            let Some(transfer) = self.transfers.get_mut(name) else { continue };
+            let capacity = asked.available_window(transfer.is_swarm(now), now);
+            let step = if capacity > 0 { transfer.next_request(source, capacity, &view) } else { None };
+            if let Some(step) = step {
+                return Some((*name, step));
+            }
+            is_stalled |= capacity > 0 && transfer.waits_for_others(source, now);
+        }
+        if !is_stalled {
+            return None;
+        }
+        let again =
+            in_order.iter().find_map(|name| Some((*name, NextRequest::Chunks(self.endgame_chunk(source, *name)?))));
+        if again.is_none() {
+            self.reschedule_at.get_or_insert(now + RESCHEDULE_DELAY);
+        }
+        again
+    }
+
+    /// Orders the transfers for `source`: those furthest behind their guaranteed share first, then by fewest missing
+    /// bytes.
+    fn by_priority(&self, source: SourceId) -> Vec<ManifestHash> {
+        let active = self.active.iter().filter_map(|name| Some((name, self.transfers.get(name)?)));
+        let asked = active.filter(|(_, transfer)| transfer.availability.contains_key(&source));
+        let mut all: Vec<_> = asked.map(|(name, transfer)| (self.priority(transfer), *name)).collect();
+        all.sort_unstable();
+        all.into_iter().map(|(_, name)| name).collect()
+    }
+
+    fn priority(&self, transfer: &Transfer) -> (Reverse<u64>, u64) {
+        let parts = MIN_SHARE_DIVISOR.max(2 * u64::try_from(self.active.len()).unwrap_or(u64::MAX));
+        let share = (self.requested_bytes - transfer.requested_at_start) / parts;
+        let owed = share.saturating_sub(transfer.requested_bytes);
+        (Reverse(if owed < MIN_DEFICIT_BYTES { 0 } else { owed }), transfer.missing_bytes)
+    }
+
+    /// In the endgame, picks a chunk that is overdue from another source to request from `source` as well.
+    fn endgame_chunk(&self, source: SourceId, name: ManifestHash) -> Option<Run> {
+        let transfer = self.transfers.get(&name)?;
+        if transfer.phase != Phase::Chunks || !transfer.is_endgame() {
+            return None;
+        }
+        let late = self.requests.values().filter(|request| {
+            request.manifest == name && request.source != source && self.now - request.at >= OVERDUE_AFTER
+        });
+        let is_free = |chunk: &u32| transfer.has(source, *chunk) && !transfer.requested_twice.contains(*chunk);
+        late.flat_map(|request| request.asked.chunks()).find(is_free).map(|first| Run { first, count: 1 })
+    }
+
+    fn send_request(&mut self, source: SourceId, manifest: ManifestHash, step: NextRequest) {
+        let Some(transfer) = self.transfers.get_mut(&manifest) else { return };
+        let Some(connection) = self.sources.get_mut(&source) else { return };
+        self.last_request = self.last_request.wrapping_add(1);
+        let request = RequestId(self.last_request);
+        let (asked, bytes, output) = match step {
+            NextRequest::Root => (RequestKind::Root, 0, Output::AskRoot { source, request, manifest }),
+            NextRequest::Pages(pages) => {
+                let asked = RequestKind::Pages((pages.first..pages.end()).collect());
+                (asked, 0, Output::AskPages { source, request, manifest, pages })
+            }
+            NextRequest::Chunks(chunks) => {
+                transfer.mark_requested(source, chunks, self.now);
+                let left_bytes = (chunks.first..chunks.end()).map(|chunk| transfer.len_bytes(chunk)).sum();
+                let left = u64::MAX >> (u64::BITS - chunks.count.clamp(1, u64::BITS));
+                let asked = RequestKind::Chunks { first: chunks.first, count: chunks.count, left, left_bytes };
+                (asked, left_bytes, Output::AskChunks { source, request, manifest, chunks })
+            }
+        };
+        transfer.open += 1;
+        transfer.requested_bytes += bytes;
+        self.requested_bytes += bytes;
+        connection.on_request(request, bytes, self.now);
+        self.requests.insert(request, Request { source, manifest, at: self.now, asked });
+        self.outputs.push_back(output);
+    }
+
+    /// Cancels all requests of a transfer.
+    pub(super) fn cancel_all(&mut self, manifest: ManifestHash) {
+        let open = self.requests.iter().filter(|(_, request)| request.manifest == manifest);
+        for name in open.map(|(name, _)| *name).collect::<Vec<_>>() {
+            self.cancel(name);
+        }
+    }
+
+    /// Ends a request and notifies its source.
+    pub(super) fn cancel(&mut self, request: RequestId) {
+        if let Some(source) = self.end_request(request) {
+            self.outputs.push_back(Output::Cancel { source, request });
+        }
+    }
+
+    /// Removes a request, releases its outstanding chunks for reassignment and returns its source.
+    pub(super) fn end_request(&mut self, name: RequestId) -> Option<SourceId> {
+        let Request { source, manifest, asked, .. } = self.requests.remove(&name)?;
+        if let Some(transfer) = self.transfers.get_mut(&manifest) {
+            transfer.open -= 1;
+            asked.chunks().for_each(|chunk| transfer.release(chunk));
+        }
+        let left_bytes = match asked {
+            RequestKind::Root | RequestKind::Pages(_) => 0,
+            RequestKind::Chunks { left_bytes, .. } => left_bytes,
+        };
+        if let Some(source) = self.sources.get_mut(&source) {
+            source.end_request(name, left_bytes, self.now);
+        }
+        Some(source)
+    }
+}

@@ -1,0 +1,182 @@
+//! Publishes, receives and forwards file updates, census records and suspicions.
+
+use std::sync::Arc;
+
+use crate::gossip::anti_entropy::Sets;
+use crate::gossip::anti_entropy::fetch::Page;
+use crate::gossip::broadcast_cache::Pushed;
+use crate::gossip::census::short_id;
+use crate::gossip::deadlines::Deadline;
+use crate::gossip::handshake::duplicate_identity;
+use crate::gossip::io::{LinkId, NodeEvent};
+use crate::gossip::liveness;
+use crate::gossip::node::Node;
+use crate::gossip::updates::UpdateOutcome;
+use crate::ids::PeerId;
+use crate::time::Instant;
+use crate::wire::broadcast::MessageId;
+use crate::wire::census::Record;
+use crate::wire::peer::{Key, MAX_RECORD_NEIGHBOURS, Payload, Prefix, Set};
+use crate::wire::update::FileUpdate;
+
+impl Node {
+    /// Sends the messages that the broadcast tree has queued.
+    pub(super) fn flush_tree(&mut self) {
+        while let Some((to, message)) = self.tree.poll_outgoing() {
+            self.rt.send(to, message);
+        }
+    }
+
+    /// Applies an update that enters the overlay at this node, and broadcasts it if it is new.
+    pub(super) fn publish(&mut self, update: &Arc<FileUpdate>) -> UpdateOutcome {
+        let outcome = self.updates.publish(update, &mut self.rt);
+        if outcome == UpdateOutcome::Applied {
+            self.legacy_peers.changed(&update.file, update.version);
+            self.tree.publish(Payload::Update(update.clone()), self.rt.now, &mut self.rt.rng);
+        }
+        outcome
+    }
+
+    /// Applies an update from a neighbour. Returns whether it changed the catalogue.
+    fn on_update(&mut self, from: PeerId, update: &Arc<FileUpdate>, hops: Option<u16>) -> bool {
+        let is_new = self.updates.receive(from, update, hops, &mut self.rt) == UpdateOutcome::Applied;
+        if is_new {
+            self.legacy_peers.changed(&update.file, update.version);
+        }
+        is_new
+    }
+
+    /// Delivers a received broadcast and forwards it unless it is a duplicate.
+    pub(super) fn on_broadcast(&mut self, link: LinkId, from: PeerId, id: MessageId, pushed: Pushed) {
+        let hops = pushed.hops.saturating_add(1);
+        let first_time = self.tree.note(id, self.rt.now);
+        let news = match &pushed.payload {
+            Payload::Update(update) => self.on_update(from, update, Some(hops)),
+            Payload::Record(record) => first_time && self.merge_record(record),
+            Payload::Suspect(peer) => {
+                if first_time {
+                    liveness::on_suspicion(**peer, &mut self.rt);
+                }
+                first_time
+            }
+            Payload::Beacon => first_time,
+            // Forward unknown payloads, because downstream peers may understand them.
+            Payload::Unknown(_) => {
+                self.stats.unknown += 1;
+                first_time
+            }
+        };
+        // Stale and rejected updates are forwarded too, or downstream peers would see a sequence gap.
+        let now = self.rt.now;
+        if first_time || news {
+            self.tree.pass_on(link, id, Pushed { hops, ..pushed }, now, &mut self.rt.rng);
+        } else {
+            self.tree.on_duplicate(link, id, hops, now);
+        }
+    }
+
+    /// Merges a page of catalogue entries fetched by anti-entropy.
+    pub(super) fn on_catalogue_page(
+        &mut self,
+        link: LinkId,
+        from: PeerId,
+        entries: &[Arc<FileUpdate>],
+        rest: Option<(Prefix, Key)>,
+    ) {
+        let (mut news, mut has_recent) = (false, false);
+        for update in entries {
+            if !self.on_update(from, update, None) {
+                continue;
+            }
+            // A recent update should still reach the other neighbours by broadcast.
+            let is_settled = self.updates.is_settled(update, &self.rt);
+            news |= is_settled;
+            has_recent |= !is_settled;
+        }
+        if has_recent {
+            self.anti_entropy.young_news_came(link, &mut self.rt);
+        }
+        self.on_page_merged(link, Page { set: Set::Catalogue, rest, news });
+    }
+
+    fn on_page_merged(&mut self, link: LinkId, page: Page) {
+        let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
+        self.anti_entropy.came(link, page, sets, &mut self.rt);
+    }
+
+    /// Returns when to publish this node's census record.
+    fn record_due(&self) -> Option<Instant> {
+        let can_publish = self.census.is_on() && !self.rt.leaving && self.rt.links.active() > 0;
+        self.census.next_due(self.updates.applied()).filter(|_| can_publish)
+    }
+
+    /// Publishes this node's census record if it is due, and schedules the next one.
+    pub(super) fn publish_own_record(&mut self) {
+        let (now, mut due) = (self.rt.now, self.record_due());
+        if due.is_some_and(|due| due <= now) {
+            for peer in self.census.expire(self.rt.me.peer, now) {
+                self.rt.event(NodeEvent::Unrecorded { peer });
+            }
+            self.send_record();
+            due = self.record_due();
+        }
+        self.rt.deadlines.put(Deadline::Record, due);
+    }
+
+    /// Publishes a final census record that marks this node as having left.
+    pub(super) fn publish_departure(&mut self) {
+        if self.census.is_on() {
+            self.send_record();
+        }
+    }
+
+    fn send_record(&mut self) {
+        let rt = &mut self.rt;
+        let now = rt.now;
+        let active = rt.links.neighbours().map(|neighbour| short_id(neighbour.peer));
+        let record = Arc::new(Record {
+            peer: rt.me.peer,
+            source: rt.life.source,
+            started: rt.life.started,
+            serial: self.census.next_serial(self.updates.applied(), now),
+            addr: rt.me.listen,
+            left: rt.leaving,
+            active: active.take(MAX_RECORD_NEIGHBOURS).collect(),
+            passive: u16::try_from(self.membership.contacts.book().passive()).unwrap_or(u16::MAX),
+            files: self.updates.files(),
+            applied: self.updates.applied(),
+            duplicates: self.tree.duplicates,
+            load: self.liveness.load(now),
+            version: rt.me.version.as_str().into(),
+        });
+        self.census.merge(record.clone(), now);
+        self.tree.publish(Payload::Record(record), now, &mut rt.rng);
+    }
+
+    /// Merges a census record and returns whether it was new. Rejects start times in the future, since later records
+    /// could not supersede them.
+    fn merge_record(&mut self, record: &Arc<Record>) -> bool {
+        if record.peer == self.rt.me.peer {
+            if duplicate_identity::is_from_younger_duplicate(record, &self.rt)
+                && self.membership.contacts.book().is_dialable(&record.addr)
+            {
+                self.membership.contacts.look_up(record.addr, &self.legacy_peers, &mut self.rt);
+            }
+            return false;
+        }
+        let credible = !self.updates.is_future(record.started, &self.rt);
+        let is_new = self.census.is_on() && credible && self.census.merge(record.clone(), self.rt.now);
+        if is_new {
+            self.rt.event(NodeEvent::Recorded { record: record.clone() });
+        }
+        is_new
+    }
+
+    /// Merges a page of census records fetched by anti-entropy.
+    pub(super) fn on_census_page(&mut self, link: LinkId, entries: &[Arc<Record>], rest: Option<(Prefix, Key)>) {
+        for record in entries {
+            self.merge_record(record);
+        }
+        self.on_page_merged(link, Page { set: Set::Census, rest, news: false });
+    }
+}

@@ -1,0 +1,102 @@
+//! HTTP requests through the browser's `fetch`.
+
+use dashboard::api::{RestError, response_error};
+use dashboard::json;
+use gloo_timers::future::TimeoutFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use shared::ids::UserId;
+use shared::wire::rest::USER_HEADER;
+use wasm_bindgen::{JsCast, JsValue};
+use wasm_bindgen_futures::JsFuture;
+use web_sys::{Headers, Request, RequestInit, Response};
+
+use crate::address;
+use crate::rest::browser_error;
+
+/// Retry count and delay for GET requests. Longer outages are handled by refreshing after the event stream reconnects.
+const MAX_RETRIES: u8 = 4;
+const RETRY_DELAY_MS: u32 = 1000;
+
+/// A request builder.
+#[derive(Debug)]
+pub(super) struct ApiRequest {
+    path: String,
+    init: RequestInit,
+    headers: Vec<(&'static str, String)>,
+    /// Whether the request is read-only and therefore safe to retry.
+    is_retryable: bool,
+}
+
+impl ApiRequest {
+    pub(super) fn new(method: &str, path: &str, user: &UserId) -> Self {
+        let init = RequestInit::new();
+        init.set_method(method);
+        Self {
+            path: path.to_owned(),
+            init,
+            headers: vec![(USER_HEADER, user.to_string())],
+            is_retryable: method == "GET",
+        }
+    }
+
+    pub(super) fn with_header(mut self, name: &'static str, value: String) -> Self {
+        self.headers.push((name, value));
+        self
+    }
+
+    pub(super) fn with_json(self, body: &impl Serialize) -> Self {
+        // Serialising these plain structs cannot fail.
+        self.init.set_body(&JsValue::from_str(&serde_json::to_string(body).unwrap_or_default()));
+        self.with_header("content-type", "application/json".to_owned())
+    }
+
+    /// Sends the request, treating any status but 2xx as an error. GET requests are retried after network errors.
+    pub(super) async fn send(self) -> Result<Response, RestError> {
+        let mut response = self.send_once().await;
+        let mut left = if self.is_retryable { MAX_RETRIES } else { 0 };
+        while left > 0 && matches!(response, Err(RestError::Unreachable)) {
+            left -= 1;
+            TimeoutFuture::new(RETRY_DELAY_MS).await;
+            response = self.send_once().await;
+        }
+        let response = response?;
+        if response.ok() {
+            return Ok(response);
+        }
+        let status = response.status();
+        Err(response_error(status, &text(&response).await.unwrap_or_default()))
+    }
+
+    async fn send_once(&self) -> Result<Response, RestError> {
+        let request = self.request().map_err(|error| browser_error(&error))?;
+        let window = web_sys::window().ok_or_else(|| RestError::Browser("no window".to_owned()))?;
+        let response = JsFuture::from(window.fetch_with_request(&request)).await.map_err(unreachable_server)?;
+        Ok(response.unchecked_into())
+    }
+
+    fn request(&self) -> Result<Request, JsValue> {
+        let headers = Headers::new()?;
+        for (name, value) in &self.headers {
+            headers.set(name, value)?;
+        }
+        self.init.set_headers(&headers);
+        Request::new_with_str_and_init(&format!("{}{}", address::api(), self.path), &self.init)
+    }
+}
+
+/// Parses a response body as JSON.
+pub(super) async fn decode<T: DeserializeOwned>(response: &Response) -> Result<T, RestError> {
+    let text = text(response).await?;
+    json::read(&text).map_err(|error| RestError::Answer(error.to_string()))
+}
+
+/// Reads a response body as text.
+pub(super) async fn text(response: &Response) -> Result<String, RestError> {
+    let text = response.text().map_err(unreachable_server)?;
+    Ok(JsFuture::from(text).await.map_err(unreachable_server)?.as_string().unwrap_or_default())
+}
+
+fn unreachable_server(_cause: JsValue) -> RestError {
+    RestError::Unreachable // browsers do not expose the cause
+}
