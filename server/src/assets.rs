@@ -1,5 +1,5 @@
 //! The dashboard files that `build.rs` embeds in the binary.
 
-use crate::http::ui::Asset;
+use grapevine_api::routes::ui::Asset;
 
 pub static DASHBOARD: &[Asset] = include!(concat!(env!("OUT_DIR"), "/dashboard.rs"));

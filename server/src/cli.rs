@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use grapevine_bench::args::Bench;
+use grapevine_client::endpoint::Token;
 use shared::ids::ClusterName;
 
 use crate::cli::accounts::{Token as TokenCommand, User};
-use crate::cli::bench::Bench;
 use crate::cli::bridge::Bridge;
 use crate::cli::cluster::Cluster;
 use crate::cli::concurrency::Concurrency;
@@ -18,10 +19,8 @@ use crate::cli::simulate::Simulate;
 use crate::cli::trace::Trace;
 use crate::cli::watch::Watch;
 use crate::logging::LogFormat;
-use crate::site::Token;
 
 pub mod accounts;
-pub mod bench;
 pub mod bridge;
 pub mod cluster;
 pub mod concurrency;
@@ -189,7 +188,10 @@ pub struct OverlayFlags {
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{CaFlags as Authorities, ClientFlags as Calling, OverlayFlags as Overlay, trace as way};
+pub use {
+    self::CaFlags as Authorities, self::ClientFlags as Calling, self::OverlayFlags as Overlay, self::trace as way,
+    grapevine_bench::args as bench,
+};
 
 #[cfg(test)]
 mod tests {

@@ -7,6 +7,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use grapevine_api::public_url::BasePath;
+use grapevine_base::rlimit;
+use grapevine_base::shutdown::{StopSignals, Tasks};
+use grapevine_bench::args::Bench;
+use grapevine_bench::{child, content};
+use grapevine_client::{republish, trace, watch as watcher};
+use grapevine_lab::concurrency;
+use grapevine_lab::simulate::{self, SimulateError, SimulateOptions};
+use grapevine_net::pki::ClusterError;
+use grapevine_net::tls::{Trust, TrustError};
+use grapevine_p2p::export::hook::Hook;
+use grapevine_p2p::export::{self, ExportConfig, Exporter};
+use grapevine_p2p::transfer::throttle::Throttle;
+use grapevine_p2p::transfer::{Follow, TransferPolicy};
+use grapevine_pipeline::bridge::{self, BridgeConfig};
+use grapevine_pipeline::broker::BrokerError;
+use grapevine_pipeline::broker::amqp::Amqp;
+use grapevine_storage::accounts::AccountsError;
+use grapevine_storage::store::error::StoreError;
 use shared::gossip::config::Config;
 use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
@@ -15,11 +34,6 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::accounts::AccountsError;
-use crate::bridge::{self, BridgeConfig};
-use crate::broker::BrokerError;
-use crate::broker::amqp::Amqp;
-use crate::cli::bench::Bench;
 use crate::cli::bridge::Bridge;
 use crate::cli::concurrency::Concurrency;
 use crate::cli::contents::{ContentFlags, ContentSelection};
@@ -29,21 +43,10 @@ use crate::cli::simulate::Simulate;
 use crate::cli::trace::Trace;
 use crate::cli::watch::Watch;
 use crate::cli::{CaFlags, Command, OverlayFlags};
-use crate::cluster::ClusterError;
 use crate::commands::data_dir::lock;
-use crate::export::hook::Hook;
-use crate::export::{self, ExportConfig, Exporter};
-use crate::front::BasePath;
 use crate::fsck::{self, FsckError};
 use crate::logging::LogOutput;
 use crate::output::Output;
-use crate::shutdown::{StopSignals, Tasks};
-use crate::simulate::{self, SimulateError, SimulateOptions};
-use crate::store::error::StoreError;
-use crate::tls::{Trust, TrustError};
-use crate::transfer::throttle::Throttle;
-use crate::transfer::{Follow, TransferPolicy};
-use crate::{bench, concurrency, open_files, republish, watch as watcher, way};
 
 mod accounts;
 mod cluster;
@@ -170,7 +173,7 @@ pub fn run(command: Command) -> anyhow::Result<()> {
         Command::Token(command) => return accounts::run_token(command),
         command => command,
     };
-    let open_files = open_files::raise_limit();
+    let open_files = rlimit::raise_limit();
     let mut runtime = match command {
         // A peer runs as a single task, so moving it between threads would only add overhead.
         Command::Peer(_) => tokio::runtime::Builder::new_current_thread(),
@@ -272,14 +275,14 @@ async fn run_republish(flags: Republish) -> anyhow::Result<()> {
 async fn run_trace(flags: Trace) -> anyhow::Result<()> {
     let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
     let endpoint = flags.url.with(flags.calling.token);
-    Ok(way::run(&endpoint, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
+    Ok(trace::run(&endpoint, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
 }
 
 async fn run_bench(flags: Bench) -> anyhow::Result<()> {
     match flags {
-        Bench::Gossip(args) => bench::run(&args, &mut Output::default()).await?,
-        Bench::Content(args) => bench::content::run(&args, &mut Output::default()).await?,
-        Bench::Child(charge) => bench::child::run(charge).await?,
+        Bench::Gossip(args) => grapevine_bench::run(&args, &mut Output::default()).await?,
+        Bench::Content(args) => content::run(&args, &mut Output::default()).await?,
+        Bench::Child(charge) => child::run(charge).await?,
     }
     Ok(())
 }

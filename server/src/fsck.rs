@@ -7,18 +7,17 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use grapevine_storage::blobs::error::BlobError;
+use grapevine_storage::blobs::fault::{BlobFault, Inode};
+use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, open_file};
+use grapevine_storage::sqlite::DbError;
+use grapevine_storage::sqlite::access::open_read_only;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::opening::{CATALOGUE_FILE, TABLES, predates_deletion};
+use grapevine_storage::store::{metadata, schema};
 use rusqlite::Connection;
 use shared::format::counted;
 use shared::ids::ContentHash;
-
-use crate::contents::error::BlobError;
-use crate::contents::fault::{BlobFault, Inode};
-use crate::contents::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, open_file};
-use crate::db::DbError;
-use crate::db::access::open_read_only;
-use crate::store::error::StoreError;
-use crate::store::opening::{CATALOGUE_FILE, TABLES, predates_deletion};
-use crate::store::{metadata, schema};
 
 mod peers;
 

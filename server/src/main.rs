@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use grapevine_base::error_chain::explain;
 use server::config::{self, ConfigError, Settings};
-use server::error_chain::explain;
 use server::{commands, logging, output};
 use tracing::info;
 

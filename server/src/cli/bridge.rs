@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use grapevine_net::dial::HostPort;
 use shared::ids::ClusterName;
 
 use crate::cli::CaFlags;
 use crate::cli::values::{amqp_url, queue};
-use crate::dial::HostPort;
 
 /// Arguments of `grapevine bridge`.
 #[derive(Debug, Args)]

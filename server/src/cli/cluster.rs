@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
+use grapevine_net::dial::HostPort;
+use grapevine_net::pki::backup::RecoveryKey;
+use grapevine_net::pki::invitation::EncodedInvitation;
+use grapevine_net::pki::open_invitations::MAX_USES;
 use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
 
 use crate::cli::values::{one_of, time};
-use crate::cluster::backup::RecoveryKey;
-use crate::cluster::invitation::EncodedInvitation;
-use crate::cluster::open_invitations::MAX_USES;
-use crate::dial::HostPort;
 
 /// Default value of `--data-dir`.
 pub const DATA_DIR: &str = "grapevine-data";

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::Args;
 use glob::Pattern;
+use grapevine_base::flag_values::{seconds, size};
 
 use crate::cli::values::{program, rate};
-use crate::flag_values::{seconds, size};
 
 /// File content options shared by `serve` and `peer`.
 #[derive(Debug, Clone, Args)]

@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
+use grapevine_net::dial::HostPort;
 use shared::ids::{FileId, Version};
 
 use crate::cli::OverlayFlags;
 use crate::cli::contents::{ContentFlags, ContentSelection};
 use crate::cli::values::{dialable, injection};
-use crate::dial::HostPort;
 
 /// Arguments of `grapevine peer`.
 #[derive(Debug, Args)]

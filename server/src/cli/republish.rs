@@ -1,11 +1,11 @@
 //! The flags of `grapevine republish`.
 
 use clap::Args;
+use grapevine_client::endpoint::Endpoint;
 use jiff::Timestamp;
 
 use crate::cli::ClientFlags;
 use crate::cli::values::time;
-use crate::site::Endpoint;
 
 /// Arguments of `grapevine republish`.
 #[derive(Debug, Args)]

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use axum::http::HeaderName;
 use clap::{Args, value_parser};
+use grapevine_api::public_url::{AllowedHost, BasePath};
+use grapevine_net::dial::HostPort;
 use ipnet::IpNet;
 
 use crate::cli::cluster::DATA_DIR;
@@ -12,8 +14,6 @@ use crate::cli::contents::ContentFlags;
 use crate::cli::limits::LimitFlags;
 use crate::cli::values::{amqp_url, net, queue};
 use crate::cli::{CaFlags, OverlayFlags};
-use crate::dial::HostPort;
-use crate::front::{AllowedHost, BasePath};
 
 /// Upper bound for `--peers` and `--max-peers`. Measurements cover up to 1,000 peers in one process.
 const MAX_LOCAL_PEERS: u32 = 4096;

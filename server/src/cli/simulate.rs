@@ -1,9 +1,8 @@
 //! The flags of `grapevine simulate`.
 
 use clap::{Args, value_parser};
+use grapevine_base::flag_values::count;
 use shared::sim::scenario::ScenarioName;
-
-use crate::flag_values::count;
 
 /// Arguments of `grapevine simulate`.
 #[derive(Debug, Args)]

@@ -1,10 +1,10 @@
 //! The flags of `grapevine trace`.
 
 use clap::Args;
+use grapevine_client::endpoint::Endpoint;
 use shared::ids::UserId;
 
 use crate::cli::ClientFlags;
-use crate::site::Endpoint;
 
 /// Arguments of `grapevine trace`.
 #[derive(Debug, Args)]

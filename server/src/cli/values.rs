@@ -6,14 +6,13 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use grapevine_base::flag_values::size;
+use grapevine_net::dial::HostPort;
 use ipnet::IpNet;
 use jiff::{Span, SpanRelativeTo};
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
 use shared::ids::{FileId, Version};
-
-use crate::dial::HostPort;
-use crate::flag_values::size;
 
 /// Parses a CIDR network or a single IP address.
 pub(super) fn net(text: &str) -> Result<IpNet, String> {

@@ -1,9 +1,9 @@
 //! The flags of `grapevine watch`.
 
 use clap::Args;
+use grapevine_client::endpoint::Endpoint;
 
 use crate::cli::ClientFlags;
-use crate::site::Endpoint;
 
 /// Arguments of `grapevine watch`.
 #[derive(Debug, Args)]

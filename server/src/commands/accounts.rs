@@ -3,15 +3,15 @@
 use std::io::Write as _;
 use std::path::absolute;
 
+use grapevine_base::clock;
+use grapevine_storage::accounts::{add_user, change_role, create_token, load, remove_user, revoke_token};
+use grapevine_storage::store::opening::CATALOGUE_FILE;
 use shared::wire::accounts::Accounts;
 
-use crate::accounts::{add_user, change_role, create_token, load, remove_user, revoke_token};
 use crate::cli::accounts::{Token, User};
 use crate::cli::cluster::DataDirFlag;
 use crate::commands::BadInput;
 use crate::output::Output;
-use crate::store::opening::CATALOGUE_FILE;
-use crate::wall;
 
 pub(super) fn run_user(command: User) -> anyhow::Result<()> {
     let mut out = Output::default();
@@ -66,7 +66,7 @@ pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
         Token::List(directory) => {
             for (id, token) in accounts(&directory)?.tokens {
                 let scope = if token.reads_only { "reads" } else { "writes" };
-                let time = |ms: Option<u64>, without: &str| ms.map_or_else(|| without.to_owned(), wall::rfc3339);
+                let time = |ms: Option<u64>, without: &str| ms.map_or_else(|| without.to_owned(), clock::rfc3339);
                 let (until, used) = (time(token.expires_ms, "revoked"), time(token.used_ms, "never"));
                 writeln!(out, "{id}  {}  {scope}  until {until}  last used {used}", token.user)?;
             }

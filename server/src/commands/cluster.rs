@@ -6,6 +6,15 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use grapevine_base::clock;
+use grapevine_base::error_chain::explain;
+use grapevine_net::dial::HostPort;
+use grapevine_net::pki::admin::{self, Revoked};
+use grapevine_net::pki::backup::{self, RecoveryKey};
+use grapevine_net::pki::invitation::EncodedInvitation;
+use grapevine_net::pki::receipts::{ReceiptVerifier, VerifiedReceipt, hash_of};
+use grapevine_net::pki::rotation::{self, Rotated};
+use grapevine_net::pki::{self, ClusterError, renewal};
 use shared::ids::PeerId;
 use shared::wire::enrolment::{MemberOut, Role, Status};
 use shared::wire::receipts::ReceiptsOut;
@@ -14,18 +23,9 @@ use crate::cli::cluster::{
     Backup, Cluster as Command, DataDirFlag, Init, Invite, Join, Members, Renew, Restore, Revoke,
     Status as StatusFlags, Verify,
 };
-use crate::cluster::admin::{self, Revoked};
-use crate::cluster::backup::{self, RecoveryKey};
-use crate::cluster::invitation::EncodedInvitation;
-use crate::cluster::receipts::{ReceiptVerifier, VerifiedReceipt, hash_of};
-use crate::cluster::rotation::{self, Rotated};
-use crate::cluster::{self, ClusterError, renewal};
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
-use crate::dial::HostPort;
-use crate::error_chain::explain;
 use crate::output::Output;
-use crate::wall;
 
 /// A member that has not renewed for this long (twice the renewal interval) is probably offline or unreachable.
 const RENEWAL_OVERDUE: Duration = Duration::from_hours(48);
@@ -56,13 +56,13 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
 fn init(Init { name, directory }: &Init) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let _lock = lock(dir)?;
-    let machine = cluster::init(dir, name).map_err(BadInput::from)?;
+    let machine = pki::init(dir, name).map_err(BadInput::from)?;
     let mut out = Output::default();
     writeln!(out, "Created the cluster {name}. Its first member is this machine, {}.", machine.short())?;
     writeln!(
         out,
         "Keep the CA key {} private: anyone who can read it can enrol machines.",
-        cluster::authority_key(dir).display()
+        pki::authority_key(dir).display()
     )?;
     let dir = dir.display();
     writeln!(out, "Start the server: grapevine serve --data-dir {dir} --peer-host 0.0.0.0")?;
@@ -90,7 +90,7 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
 async fn join(Join { invitation: EncodedInvitation(invitation), directory }: Join) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let _lock = lock(dir)?;
-    let admission = cluster::join(dir, &invitation).await.map_err(classify_join_error)?;
+    let admission = pki::join(dir, &invitation).await.map_err(classify_join_error)?;
     let mut out = Output::default();
     writeln!(out, "This machine is now a member of the cluster {}.", admission.cluster)?;
     let start = match admission.role {
@@ -114,7 +114,7 @@ fn members(Members { json, directory }: &Members) -> anyhow::Result<()> {
     if *json {
         return Ok(writeln!(out, "{}", serde_json::to_string(&members)?)?);
     }
-    let own = cluster::status(&directory.data_dir)?.machine;
+    let own = pki::status(&directory.data_dir)?.machine;
     for member in members {
         writeln!(out, "{}{}", format_member(&member), if member.machine == own { "  (this machine)" } else { "" })?;
     }
@@ -197,11 +197,11 @@ fn prompt_recovery_key() -> anyhow::Result<RecoveryKey> {
 
 async fn renew_through(Renew { address, directory }: Renew) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
-    let could_invite = cluster::status(dir).map_err(BadInput::from)?.invites;
+    let could_invite = pki::status(dir).map_err(BadInput::from)?.invites;
     renewal::renew_through(dir, &address).await.map_err(classify_join_error)?;
     let mut out = Output::default();
     writeln!(out, "Renewed this machine's certificate.")?;
-    if could_invite && !cluster::status(dir)?.invites {
+    if could_invite && !pki::status(dir)?.invites {
         writeln!(out, "This machine can no longer enrol others. To enable that again, restore a new CA backup.")?;
     }
     Ok(())
@@ -212,7 +212,7 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
     let mut out = Output::default();
     writeln!(out, "Rotated the CA key. These machines will switch to it when they next renew through this machine:")?;
     let cutoff =
-        wall::rfc3339(wall::now_ms().saturating_sub(u64::try_from(RENEWAL_OVERDUE.as_millis()).unwrap_or_default()));
+        clock::rfc3339(clock::now_ms().saturating_sub(u64::try_from(RENEWAL_OVERDUE.as_millis()).unwrap_or_default()));
     for member in follow {
         let overdue_note = if member.renewed < cutoff {
             "  (no renewal for over 48 hours; it may be offline or unable to reach this machine)"
@@ -277,7 +277,7 @@ fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
 }
 
 fn format_proof(VerifiedReceipt { receipt, peer, machine, is_revoked }: &VerifiedReceipt) -> String {
-    let (at, since) = (wall::rfc3339(receipt.at_ms), if *is_revoked { " (now revoked)" } else { "" });
+    let (at, since) = (clock::rfc3339(receipt.at_ms), if *is_revoked { " (now revoked)" } else { "" });
     format!(
         "{at}  {} on machine {}{since} held {} bytes with the BLAKE3 hash {}",
         peer.short(),
@@ -289,13 +289,13 @@ fn format_proof(VerifiedReceipt { receipt, peer, machine, is_revoked }: &Verifie
 
 fn leave(dir: &Path) -> anyhow::Result<()> {
     let _lock = lock(dir)?;
-    let cluster = cluster::leave(dir).map_err(BadInput::from)?;
+    let cluster = pki::leave(dir).map_err(BadInput::from)?;
     Ok(writeln!(Output::default(), "Left the cluster {cluster} (data directory {}).", dir.display())?)
 }
 
 fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
     let (dir, mut out) = (&directory.data_dir, Output::default());
-    let status = cluster::status(dir).map_err(BadInput::from)?;
+    let status = pki::status(dir).map_err(BadInput::from)?;
     if *json {
         writeln!(out, "{}", serde_json::to_string(&status)?)?;
         return Ok(());
@@ -308,7 +308,7 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
     } else if status.revoked {
         " This machine was revoked, so other members reject its connections.".to_owned()
     } else if status.superseded {
-        format!(" Warning: {}.", cluster::SUPERSEDED)
+        format!(" Warning: {}.", pki::SUPERSEDED)
     } else if status.invites {
         " This machine holds the CA key and can enrol others.".to_owned()
     } else {

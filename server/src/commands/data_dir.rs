@@ -5,11 +5,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use grapevine_base::private_file;
+use grapevine_storage::store::LOCK_FILE;
 use rustix::process::geteuid;
 
 use crate::commands::BadInput;
-use crate::private_file;
-use crate::store::LOCK_FILE;
 
 /// Prevents root from using another user's data directory. That user's server could not use files written by root, and
 /// their symlinks could redirect root's writes.

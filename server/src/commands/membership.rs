@@ -7,6 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::clock;
+use grapevine_base::error_chain::explain;
+use grapevine_base::events::Hub;
+use grapevine_base::file_watch::watch_file;
+use grapevine_base::log_throttle::LogThrottle;
+use grapevine_base::shutdown::Tasks;
+use grapevine_net::dial::HostPort;
+use grapevine_net::pki::renewal::{self, Renewed};
+use grapevine_net::pki::revocations::Revocations;
+use grapevine_net::pki::{self, Cluster, ClusterError, rotation};
 use shared::ids::ClusterName;
 use shared::wire::condition::Condition;
 use shared::wire::enrolment::Role;
@@ -17,17 +27,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::cli::cluster::DATA_DIR;
-use crate::cluster::renewal::{self, Renewed};
-use crate::cluster::revocations::Revocations;
-use crate::cluster::{self, Cluster, ClusterError, rotation};
 use crate::commands::BadInput;
-use crate::dial::HostPort;
-use crate::error_chain::explain;
-use crate::follow::watch_file;
-use crate::hub::Hub;
-use crate::outage::LogThrottle;
-use crate::shutdown::Tasks;
-use crate::wall;
 
 /// Interval between routine certificate renewals.
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(24);
@@ -49,7 +49,7 @@ const UNTRUSTED_PEERS_DETAIL: &str = "some peers present untrusted certificates:
 pub(super) async fn load(name: &ClusterName, data_dir: Option<&Path>, needed: Role) -> Result<Cluster, BadInput> {
     let open = || Ok(Cluster::open(name.clone()));
     let Some(dir) = data_dir else {
-        if let Ok(Some(member)) = cluster::admission(Path::new(DATA_DIR)) {
+        if let Ok(Some(member)) = pki::admission(Path::new(DATA_DIR)) {
             warn!(
                 "[Cluster] {DATA_DIR} has credentials for the cluster {}, but they are unused; pass \
                  --data-dir {DATA_DIR} to run as a member",
@@ -111,12 +111,12 @@ async fn report_revocation(revocations: Arc<Revocations>, hub: Hub) {
 
 /// Raises the `AuthoritySuperseded` condition while the CA key in `dir` is outdated.
 async fn report_superseded_ca(dir: PathBuf, hub: Hub) -> Infallible {
-    let file = cluster::superseded_file(&dir);
+    let file = pki::superseded_file(&dir);
     let check = {
         let file = file.clone();
         move || {
             if file.try_exists()? {
-                hub.raise(Condition::AuthoritySuperseded, cluster::SUPERSEDED);
+                hub.raise(Condition::AuthoritySuperseded, pki::SUPERSEDED);
             } else {
                 hub.clear(Condition::AuthoritySuperseded);
             }
@@ -128,7 +128,7 @@ async fn report_superseded_ca(dir: PathBuf, hub: Hub) -> Infallible {
 
 /// Reloads the cluster credentials whenever they change on disk.
 async fn watch_credentials(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> Infallible {
-    let path = cluster::member_file(&dir);
+    let path = pki::member_file(&dir);
     let reload = move || {
         let ca_rotated = cluster.refresh(&dir)?;
         if let Some(hub) = hub.as_ref().filter(|_| ca_rotated) {
@@ -144,7 +144,7 @@ async fn watch_credentials(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> 
 async fn renewal_loop(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> Infallible {
     let (mut outage, mut backoff, mut raised_at) = (LogThrottle::default(), MIN_BACKOFF, None::<Instant>);
     loop {
-        let began = (wall::now_ms(), Instant::now());
+        let began = (clock::now_ms(), Instant::now());
         let renewed = renew(&dir, &mut outage).await;
         if renewed.is_some() {
             reload_certificate(&dir, &cluster).await;
@@ -195,7 +195,7 @@ async fn renewal_loop(dir: PathBuf, cluster: Cluster, hub: Option<Hub>) -> Infal
 async fn wait_until_renewal_due((began_ms, began): (u64, Instant)) {
     let clock_stepped = || {
         let passed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        wall::now_ms().abs_diff(began_ms.saturating_add(passed_ms)) > CLOCK_STEP_MS
+        clock::now_ms().abs_diff(began_ms.saturating_add(passed_ms)) > CLOCK_STEP_MS
     };
     while began.elapsed() < RENEWAL_INTERVAL && !clock_stepped() {
         sleep(MAX_BACKOFF).await;
@@ -214,13 +214,13 @@ async fn reload_certificate(dir: &Path, cluster: &Cluster) {
 /// Asks peers whether another machine has rotated the CA key. Returns whether our key is known to be superseded.
 async fn detect_ca_rotation(dir: &Path, addresses: Vec<HostPort>) -> bool {
     match rotation::detect_rotation(dir, addresses).await {
-        Ok(Some(address)) => warn!("[Cluster] according to {address}, {}", cluster::SUPERSEDED),
+        Ok(Some(address)) => warn!("[Cluster] according to {address}, {}", pki::SUPERSEDED),
         Ok(None) => {}
         Err(error) => {
             warn!(error = &error as &dyn Error, "[Cluster] failed to check whether the CA key was rotated");
         }
     }
-    cluster::superseded_file(dir).exists()
+    pki::superseded_file(dir).exists()
 }
 
 /// Attempts one certificate renewal. On failure, logs a throttled warning and returns `None`.
@@ -233,7 +233,7 @@ async fn renew(dir: &Path, outage: &mut LogThrottle) -> Option<Renewed> {
         Err(error) => error,
     };
     if let Some(reason) = outage.failed(&explain(&error), Instant::now()) {
-        let expiry = cluster::admission(dir).ok().flatten().map(|old| wall::rfc3339(old.until_ms)).unwrap_or_default();
+        let expiry = pki::admission(dir).ok().flatten().map(|old| clock::rfc3339(old.until_ms)).unwrap_or_default();
         warn!(
             "[Cluster] failed to renew this machine's certificate: {reason}. The current one is valid until \
              {expiry}, unless the CA key was rotated. If the CA has moved, run `grapevine cluster renew` with \

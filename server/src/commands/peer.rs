@@ -4,6 +4,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
+use grapevine_api::limits::Limits;
+use grapevine_api::peer_ui::{self, PeerUi};
+use grapevine_api::{HttpConfig, listener};
+use grapevine_base::events::Hub;
+use grapevine_base::log_lines::Line;
+use grapevine_base::shutdown::{StopSignals, Tasks};
+use grapevine_p2p::peer::event_publisher::EventPublisher;
+use grapevine_p2p::peer::known_files::KnownFiles;
+use grapevine_p2p::peer::log::PeerLoggers;
+use grapevine_p2p::peer::metrics::EventCounters;
+use grapevine_p2p::peer::observer::Observers;
+use grapevine_p2p::peer::{self, PeerConfig};
+use grapevine_p2p::transfer::TransferConfig;
+use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
+use grapevine_storage::blobs::BlobStore;
+use grapevine_storage::store::opening::CATALOGUE_FILE;
 use shared::wire::enrolment::Role;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -16,22 +32,6 @@ use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, content_rules, gossip_config, listen, membership,
     start_exporter,
 };
-use crate::contents::BlobStore;
-use crate::http::limits::Limits;
-use crate::http::window::{self, PeerUi};
-use crate::http::{self, HttpConfig};
-use crate::hub::Hub;
-use crate::log_lines::Line;
-use crate::peer::event_publisher::EventPublisher;
-use crate::peer::known_files::KnownFiles;
-use crate::peer::log::PeerLoggers;
-use crate::peer::metrics::EventCounters;
-use crate::peer::observer::Observers;
-use crate::peer::{self, PeerConfig, listener};
-use crate::shutdown::{StopSignals, Tasks};
-use crate::store::opening::CATALOGUE_FILE;
-use crate::transfer::TransferConfig;
-use crate::transfer::shared_blobs::SharedBlobs;
 
 /// Runs the peer until a shutdown signal arrives.
 pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle) -> anyhow::Result<()> {
@@ -48,7 +48,7 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle)
     let _lock = flags.data_dir.as_deref().map(lock).transpose()?;
     membership::spawn_maintenance(&cluster, data_dir, None, &tasks);
     let address = SocketAddr::new(flags.host, flags.port);
-    let listener = listener::bind(address).map_err(|source| BadInput::Listen(address, source))?;
+    let listener = peer::listener::bind(address).map_err(|source| BadInput::Listen(address, source))?;
     let exporter = match &flags.data_dir {
         Some(dir) => start_exporter(&flags.contents, dir, &tasks).await?,
         None => None,
@@ -98,8 +98,8 @@ fn start_dashboard(
     let (hub, known) = (Hub::of_a_peer(MAX_OVERVIEW_FILES), Arc::new(KnownFiles::default()));
     let window = PeerUi { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
     let config = HttpConfig::new(0, address.ip(), Vec::new());
-    let routes = window::router(window, config, DASHBOARD);
-    tasks.spawn(http::door::serve(listener, routes, Limits::default(), None, tasks.clone()));
+    let routes = peer_ui::router(window, config, DASHBOARD);
+    tasks.spawn(listener::serve(listener, routes, Limits::default(), None, tasks.clone()));
     info!("{}", Line::Ready(Some(("http", address))));
     Ok(observers.and(Arc::new(EventPublisher::new(hub))).and(known))
 }

@@ -4,6 +4,30 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use grapevine_api::headers::forwarded::Proxies;
+use grapevine_api::headers::idempotency::InFlightKeys;
+use grapevine_api::limits::Limits;
+use grapevine_api::public_url::AllowedHost;
+use grapevine_api::{AppState, HttpConfig, listener};
+use grapevine_base::events::Hub;
+use grapevine_base::log_lines::Line;
+use grapevine_base::rlimit;
+use grapevine_base::shutdown::{StopSignals, Tasks};
+use grapevine_lab::concurrency::Lab;
+use grapevine_net::pki::Cluster;
+use grapevine_net::tls::{ServerCertificate, self_signed};
+use grapevine_p2p::repair;
+use grapevine_p2p::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
+use grapevine_pipeline::bridge::{self, BridgeConfig};
+use grapevine_pipeline::broker::Broker;
+use grapevine_pipeline::broker::amqp::Amqp;
+use grapevine_pipeline::broker::amqp::inspector::Depths;
+use grapevine_pipeline::broker::embedded::Embedded;
+use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig};
+use grapevine_pipeline::{outbox_depth, relay};
+use grapevine_storage::accounts::AccountRegistry;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::{Store, StoreConfig};
 use shared::wire::condition::Condition;
 use shared::wire::enrolment::Role;
 use tokio::runtime::Handle;
@@ -12,36 +36,14 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
-use crate::accounts::AccountRegistry;
 use crate::assets::DASHBOARD;
-use crate::bridge::{self, BridgeConfig};
-use crate::broker::Broker;
-use crate::broker::amqp::Amqp;
-use crate::broker::amqp::inspector::Depths;
-use crate::broker::embedded::Embedded;
 use crate::cli::limits::LimitFlags;
 use crate::cli::serve::Serve;
-use crate::cluster::Cluster;
 use crate::commands::data_dir::lock;
 use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, content_rules, gossip_config, listen,
     membership, start_exporter,
 };
-use crate::concurrency::Lab;
-use crate::front::AllowedHost;
-use crate::http::forwarded::Proxies;
-use crate::http::idempotency::InFlightKeys;
-use crate::http::limits::Limits;
-use crate::http::{self, AppState, HttpConfig, door};
-use crate::hub::Hub;
-use crate::log_lines::Line;
-use crate::lookout::{self, QueueMonitorConfig};
-use crate::shutdown::{StopSignals, Tasks};
-use crate::store::error::StoreError;
-use crate::store::{Store, StoreConfig};
-use crate::swarm::{LocalBlobConfig, Supervisor, SupervisorConfig};
-use crate::tls::{ServerCertificate, self_signed};
-use crate::{gauge, mender, open_files, relay};
 
 /// Shutdown timeout for the bridge, which only has pending waits to cancel.
 const BRIDGE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -64,7 +66,7 @@ pub(super) async fn run(
     check_exposure(flags.host, flags.overlay.allow_unauthenticated || requires_auth)?;
     let peer_host = flags.peer_host.unwrap_or(flags.host);
     check_exposure(peer_host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
-    if let Some(path) = http::conflicting_route(&flags.base_path) {
+    if let Some(path) = grapevine_api::conflicting_route(&flags.base_path) {
         return Err(BadInput::BasePath(flags.base_path, path).into());
     }
     flags.allowed_host.extend(AllowedHost::own(flags.port));
@@ -122,7 +124,7 @@ pub(super) async fn run(
         tasks: tasks.clone(),
     };
     let bound = listener.local_addr().context("failed to get the listen address")?;
-    tasks.spawn(door::serve(listener, http::router(state, DASHBOARD), limits, certificate, tasks.clone()));
+    tasks.spawn(listener::serve(listener, grapevine_api::router(state, DASHBOARD), limits, certificate, tasks.clone()));
     log_ready(scheme, bound, requires_auth);
     signals.asked_to_stop().await;
     info!("stopping");
@@ -216,7 +218,7 @@ async fn open_store(flags: &Serve, hub: &Hub) -> anyhow::Result<Store> {
 /// Builds the HTTP limits from flags, capping connections to fit the open file limit.
 fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
     let limits = Limits::of(&flags.limits);
-    let capacity = open_files::connections_within(open_files, flags.peers);
+    let capacity = rlimit::connections_within(open_files, flags.peers);
     let connections = limits.connections.min(usize::try_from(capacity).unwrap_or(usize::MAX));
     if connections < limits.connections {
         hub.raise(
@@ -268,8 +270,8 @@ impl PipelineParts<'_> {
     fn start_queue_monitor(&self, broker: Amqp) -> watch::Receiver<Option<Depths>> {
         let (found, depths) = watch::channel(None);
         let (store, hub, alone_from) = (self.store.clone(), self.hub.clone(), self.alone_from.subscribe());
-        let parts = lookout::QueueMonitorDeps { broker, store, hub, depths: found, alone_from };
-        self.tasks.spawn(lookout::run(parts, QueueMonitorConfig::default(), self.tasks.token().clone()));
+        let parts = queue_monitor::QueueMonitorDeps { broker, store, hub, depths: found, alone_from };
+        self.tasks.spawn(queue_monitor::run(parts, QueueMonitorConfig::default(), self.tasks.token().clone()));
         depths
     }
 
@@ -291,8 +293,8 @@ impl PipelineParts<'_> {
         };
         let content_at = self.swarm.content_at();
         self.tasks.spawn(relay::run(self.store.clone(), broker, self.hub.clone(), content_at, token.clone()));
-        self.tasks.spawn(gauge::run(self.store.clone(), self.hub.clone(), token.clone()));
-        self.tasks.spawn(mender::run(self.store.clone(), self.hub.clone(), cluster, token.clone()));
+        self.tasks.spawn(outbox_depth::run(self.store.clone(), self.hub.clone(), token.clone()));
+        self.tasks.spawn(repair::run(self.store.clone(), self.hub.clone(), cluster, token.clone()));
         Ok(bridge)
     }
 }

@@ -6,12 +6,13 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use crate::contents::{BlobStore, DAMAGED_DIR, hashes_in, move_non_directory};
-use crate::db::quarantine::quarantine;
-use crate::export;
+use grapevine_p2p::export;
+use grapevine_p2p::peer::state;
+use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, hashes_in, move_non_directory};
+use grapevine_storage::sqlite::quarantine::quarantine;
+use grapevine_storage::store::opening::CATALOGUE_FILE;
+
 use crate::fsck::{Check, FsckError, files_in, root_cause, verify_blob};
-use crate::peer::state;
-use crate::store::opening::CATALOGUE_FILE;
 
 /// Returns whether `dir` is a peer's data directory rather than a server's.
 pub(super) fn is_peer_dir(dir: &Path) -> bool {

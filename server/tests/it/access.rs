@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use futures_util::StreamExt as _;
+use grapevine_storage::accounts::{FILE, add_user, create_token, revoke_token};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
-use server::accounts::{FILE, add_user, create_token, revoke_token};
 use shared::ids::Version;
 use shared::wire::accounts::UserRole;
 use shared::wire::event::Event;

@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use grapevine_base::log_lines::Line;
 use rustix::process::{Pid, Signal, kill_process};
-use server::log_lines::Line;
 
 use crate::support::app::App;
 

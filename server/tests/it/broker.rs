@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use server::broker::embedded::{CAPACITY, Embedded};
-use server::broker::{
+use grapevine_pipeline::broker::embedded::{CAPACITY, Embedded};
+use grapevine_pipeline::broker::{
     Broker, BrokerError, Deliveries, Delivery, Message, Outcome, PREFETCH, Publisher, REDELIVERY_LIMIT, WINDOW,
 };
 use tokio::time::{sleep, timeout};

@@ -11,9 +11,9 @@ mod search;
 use std::io::Write;
 use std::path::Path;
 
+use grapevine_base::log_lines::Line;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method, RequestBuilder};
-use server::log_lines::Line;
 use shared::wire::condition::Condition;
 use shared::wire::rest::FileOut;
 use tempfile::NamedTempFile;

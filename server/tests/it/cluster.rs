@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime};
 
+use grapevine_base::log_lines::Line;
+use grapevine_base::shutdown::Tasks;
+use grapevine_net::pki::{self, admin};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, GeneralSubtree, IsCa, Issuer, KeyPair,
     NameConstraints, PKCS_ED25519,
@@ -21,9 +24,6 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
-use server::cluster::{self, admin};
-use server::log_lines::Line;
-use server::shutdown::Tasks;
 use shared::ids::{FileId, Version};
 use shared::wire::enrolment::{Admission, Role, Status};
 use shared::wire::frame;
@@ -64,7 +64,7 @@ pub(crate) fn path(dir: &TempDir) -> &str {
 /// Creates a cluster and starts a server that holds its CA key.
 pub(crate) fn first_member() -> Server {
     let dir = tempfile::tempdir().unwrap();
-    cluster::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
+    pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     Server::start_in(dir, 1, &[])
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn member(server: &Server, role: Role) -> TempDir {
     let (dir, target) =
         (tempfile::tempdir().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)));
     let invitation = admin::invite(server.dir(), &target.into(), role, 1, HOUR).unwrap();
-    cluster::join(dir.path(), &invitation).await.unwrap();
+    pki::join(dir.path(), &invitation).await.unwrap();
     dir
 }
 
@@ -331,7 +331,7 @@ async fn expired_certificate_is_renewed_only_for_its_key_holder() {
     let path = dir.path().join("cluster/member.json");
     let read = || serde_json::from_slice::<Admission>(&std::fs::read(&path).unwrap()).unwrap();
     let fresh = read();
-    assert!(!cluster::renewal::is_needed(dir.path()).unwrap(), "a new certificate needs no renewal");
+    assert!(!pki::renewal::is_needed(dir.path()).unwrap(), "a new certificate needs no renewal");
     let old = Admission { until_ms: 0, ..fresh.clone() };
     std::fs::write(&path, serde_json::to_vec(&old).unwrap()).unwrap();
     let [port] = free_ports();
@@ -344,8 +344,8 @@ async fn expired_certificate_is_renewed_only_for_its_key_holder() {
     // The certificate is public, so it is not enough without the private key.
     std::fs::write(&path, serde_json::to_vec(&old).unwrap()).unwrap();
     std::fs::remove_file(dir.path().join("identity.key")).unwrap();
-    server::cluster::key::Key::of(dir.path(), false).unwrap();
-    let refused = cluster::renewal::renew(dir.path()).await.unwrap_err().to_string();
+    grapevine_base::identity::Key::of(dir.path(), false).unwrap();
+    let refused = pki::renewal::renew(dir.path()).await.unwrap_err().to_string();
     assert!(refused.contains("has to be invited"), "{refused}");
 }
 
@@ -393,15 +393,15 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
     let again = admin::invite(server.dir(), &target.into(), Role::Peer, 1, HOUR).unwrap();
     drop(revoked);
     let backup = dirs[0].path().join("backup");
-    let recovery_key = cluster::backup::save(server.dir(), &backup).unwrap();
-    let refused = cluster::backup::restore(dirs[1].path(), &backup, &recovery_key).unwrap_err().to_string();
+    let recovery_key = pki::backup::save(server.dir(), &backup).unwrap();
+    let refused = pki::backup::restore(dirs[1].path(), &backup, &recovery_key).unwrap_err().to_string();
     assert!(refused.contains("was revoked"), "{refused}");
     let key = dirs[1].path().join("identity.key");
     let old = std::fs::read(&key).unwrap();
     assert_eq!(run(&["leave", "--data-dir", path(&dirs[1])]).0, 0);
-    server::private_file::write(&key, &old).unwrap();
-    let refused = cluster::join(dirs[1].path(), &again).await.unwrap_err().to_string();
+    grapevine_base::private_file::write(&key, &old).unwrap();
+    let refused = pki::join(dirs[1].path(), &again).await.unwrap_err().to_string();
     assert!(refused.contains("it needs another key"), "{refused}");
     std::fs::remove_file(&key).unwrap();
-    cluster::join(dirs[1].path(), &again).await.unwrap();
+    pki::join(dirs[1].path(), &again).await.unwrap();
 }

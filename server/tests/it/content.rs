@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use server::log_lines::Line;
+use grapevine_base::log_lines::Line;
 use shared::ids::Version;
 use shared::rng::Rng;
 use shared::wire::event::PeerState;

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use futures_util::StreamExt as _;
+use grapevine_base::events::Hub;
+use grapevine_base::log_lines::Line;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::{Store, StoreConfig};
 use reqwest::Method;
 use serde_json::Value;
-use server::hub::Hub;
-use server::log_lines::Line;
-use server::store::error::StoreError;
-use server::store::{Store, StoreConfig};
 use tempfile::TempDir;
 
 use crate::support::app::{App, UPLOAD_MAX, assert_problem, eventually, form};

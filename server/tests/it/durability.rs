@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use grapevine_base::events::Hub;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::{Store, StoreConfig};
 use reqwest::Method;
 use rusqlite::Connection;
 use serde_json::Value;
-use server::hub::Hub;
-use server::store::error::StoreError;
-use server::store::{Store, StoreConfig};
 use shared::wire::queue::ChangeKind;
 use tempfile::TempDir;
 
@@ -197,7 +197,7 @@ async fn confirmed_rows_are_deleted_from_the_outbox() {
 fn serve(dir: &Path) -> (Process, String) {
     let dir = dir.to_str().unwrap();
     let server = Process::start(&["serve", "--port", "0", "--peers", "2", "--peer-port", "0", "--data-dir", dir]);
-    let line = server.wait_for_log(server::log_lines::Line::Ready(None));
+    let line = server.wait_for_log(grapevine_base::log_lines::Line::Ready(None));
     let url = line.split_once("open ").unwrap().1.split_once("/ui/").unwrap().0.to_owned();
     (server, url)
 }

@@ -1,10 +1,10 @@
 //! The file API: upload, download, list, replace and delete, and cleanup after rejected requests.
 
+use grapevine_storage::blobs::error::BlobError;
+use grapevine_storage::store::Store;
+use grapevine_storage::store::error::StoreError;
 use reqwest::{Method, Response};
 use serde_json::Value;
-use server::contents::error::BlobError;
-use server::store::Store;
-use server::store::error::StoreError;
 use shared::wire::queue::ChangeKind;
 use shared::wire::rest::FileOut;
 use tokio::io::AsyncWriteExt as _;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use grapevine_storage::store::StoreConfig;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use server::store::StoreConfig;
 use shared::wire::rest::FileOut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -209,7 +209,7 @@ fn server_process_starts_on_a_full_disk() {
         let args = ["serve", "--port", "0", "--peer-port", "0", "--data-dir", &data, "--disk-reserve-bytes", "2000000"];
         let start = |peers: &str| {
             let server = Process::start(&[&args[..], &["--peers", peers]].concat());
-            let line = server.wait_for_log(server::log_lines::Line::Ready(None));
+            let line = server.wait_for_log(grapevine_base::log_lines::Line::Ready(None));
             let url = line.split_once("open ").unwrap().1.split_once("/ui/").unwrap().0.to_owned();
             (server, url)
         };

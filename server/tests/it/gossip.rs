@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use server::dial::{HostPort, Resolver};
-use server::hub::Hub;
-use server::peer::event_publisher::EventPublisher;
-use server::peer::observer::Observers;
-use server::peer::{self, PeerConfig, PeerHandle};
-use server::shutdown::Tasks;
-use server::wall;
+use grapevine_base::clock;
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_net::dial::{HostPort, Resolver};
+use grapevine_p2p::peer::event_publisher::EventPublisher;
+use grapevine_p2p::peer::observer::Observers;
+use grapevine_p2p::peer::{self, PeerConfig, PeerHandle};
 use shared::ids::{FileId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::event::PeerState;
@@ -208,8 +208,8 @@ async fn duplicate_identity_is_reported_and_newer_peer_stands_by() {
     }
     let first = older.peer(None, one).await;
     // Incarnations are ordered by their start time in milliseconds.
-    let began_ms = wall::now_ms();
-    while wall::now_ms() == began_ms {
+    let began_ms = clock::now_ms();
+    while clock::now_ms() == began_ms {
         tokio::task::yield_now().await;
     }
     let second = younger.peer(Some(&first), other).await;

@@ -9,12 +9,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_p2p::peer::event_publisher::EventPublisher;
+use grapevine_p2p::peer::observer::Observers;
+use grapevine_p2p::peer::{self, PeerConfig, PeerHandle};
 use serde_json::{Value, json};
-use server::hub::Hub;
-use server::peer::event_publisher::EventPublisher;
-use server::peer::observer::Observers;
-use server::peer::{self, PeerConfig, PeerHandle};
-use server::shutdown::Tasks;
 use shared::gossip::config::Config;
 use shared::ids::{FileId, Version};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

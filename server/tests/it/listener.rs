@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use grapevine_api::limits::Limits;
+use grapevine_base::rlimit;
 use rustix::process::Signal;
-use server::http::limits::Limits;
-use server::open_files;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -28,7 +28,7 @@ async fn health(app: &App) -> RawResponse {
 #[tokio::test(flavor = "multi_thread")]
 async fn health_responds_with_two_thousand_open_sockets() {
     const SOCKETS: usize = 2_000;
-    if open_files::raise_limit() < 3 * SOCKETS as u64 {
+    if rlimit::raise_limit() < 3 * SOCKETS as u64 {
         eprintln!("SKIPPED health_responds_with_two_thousand_open_sockets: the open file limit is too low");
         return;
     }

@@ -4,22 +4,22 @@
 
 use std::time::Duration;
 
+use grapevine_base::error_chain::explain;
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_pipeline::bridge;
+use grapevine_pipeline::broker::amqp::inspector::Depths;
+use grapevine_pipeline::broker::amqp::publisher::AmqpPublisher;
+use grapevine_pipeline::broker::amqp::{Amqp, LEGACY_UNROUTED};
+use grapevine_pipeline::broker::{Broker as _, BrokerError, Deliveries as _, Message, Outcome, Publisher as _};
+use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig};
+use grapevine_storage::store::{NewContent, Store, StoreConfig};
 use lapin::options::{
     BasicPublishOptions, ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions,
     QueuePurgeOptions,
 };
 use lapin::types::{AMQPValue, FieldTable, ShortString};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, ExchangeKind};
-use server::bridge;
-use server::broker::amqp::inspector::Depths;
-use server::broker::amqp::publisher::AmqpPublisher;
-use server::broker::amqp::{Amqp, LEGACY_UNROUTED};
-use server::broker::{Broker as _, BrokerError, Deliveries as _, Message, Outcome, Publisher as _};
-use server::error_chain::explain;
-use server::hub::Hub;
-use server::lookout::{self, QueueMonitorConfig};
-use server::shutdown::Tasks;
-use server::store::{NewContent, Store, StoreConfig};
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PartState};
@@ -593,14 +593,14 @@ impl MonitorFixture {
             taken_after: Duration::from_millis(50),
         };
         let (alone_from, from) = watch::channel(None);
-        let parts = lookout::QueueMonitorDeps {
+        let parts = queue_monitor::QueueMonitorDeps {
             broker,
             store: store.clone(),
             hub: hub.clone(),
             depths: found,
             alone_from: from,
         };
-        tasks.spawn(lookout::run(parts, config, tasks.token().clone()));
+        tasks.spawn(queue_monitor::run(parts, config, tasks.token().clone()));
         Self { hub, depths, alone_from, tasks, store, dir }
     }
 

@@ -38,7 +38,6 @@ mod released_paths;
 mod schema;
 mod scripts;
 mod shares;
-mod store;
 mod stream;
 mod support;
 mod trace;

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use server::log_lines::{HOLDS, LISTENING, Line, READY};
+use grapevine_base::log_lines::{HOLDS, LISTENING, Line, READY};
 use shared::wire::rest::{FileOut, HoldersOut};
 use tempfile::TempDir;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use grapevine_base::log_lines::Line;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
-use server::log_lines::Line;
 use shared::wire::event::PeerState;
 use shared::wire::lab::{LabRunOut, LabState};
 use shared::wire::rest::{PeerDetailOut, PeerOut, TopologyOut};

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use grapevine_base::log_lines::Line;
 use reqwest::StatusCode;
 use reqwest::multipart::{Form, Part};
-use server::log_lines::Line;
 use shared::gossip::config::VERSION_STEP;
 use shared::ids::Version;
 use shared::wire::condition::Condition;

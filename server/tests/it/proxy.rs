@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
+use grapevine_base::log_lines::Line;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
-use server::log_lines::Line;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -228,9 +228,9 @@ async fn forwarded_headers_are_ignored() {
 #[test]
 fn base_path_that_shadows_a_route_is_rejected() {
     for path in ["/files", "/files/x", "/ui", "/docs/", "/lab", "/openapi.json"] {
-        assert!(server::http::conflicting_route(&path.parse().unwrap()).is_some(), "{path}");
+        assert!(grapevine_api::conflicting_route(&path.parse().unwrap()).is_some(), "{path}");
     }
-    assert_eq!(server::http::conflicting_route(&"/grapevine/files".parse().unwrap()), None);
+    assert_eq!(grapevine_api::conflicting_route(&"/grapevine/files".parse().unwrap()), None);
     let refused = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(["serve", "--base-path", "/files"]).output();
     let refused = refused.unwrap();
     assert_eq!(refused.status.code(), Some(2));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use server::log_lines::Line;
+use grapevine_base::log_lines::Line;
 use shared::ids::Version;
 use shared::wire::enrolment::Role;
 use shared::wire::receipts::ReceiptsOut;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use grapevine_base::log_lines::Line;
 use reqwest::StatusCode;
-use server::log_lines::Line;
 use shared::ids::Version;
 use shared::wire::rest::{FileOut, HoldersOut, RecoverOut};
 

@@ -6,12 +6,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use grapevine_base::events::Hub;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::schema::{VERSION, version};
+use grapevine_storage::store::{Store, StoreConfig};
 use rusqlite::Connection;
-use server::hub::Hub;
-use server::store::error::StoreError;
-use server::store::metadata::FileRecord;
-use server::store::schema::{VERSION, version};
-use server::store::{Store, StoreConfig};
 use shared::ids::{UserId, Version};
 use shared::wire::queue::ChangeKind;
 use tempfile::TempDir;

@@ -3,9 +3,10 @@
 use std::io::Cursor;
 
 use futures_util::{SinkExt as _, StreamExt as _};
+use grapevine_base::shutdown::Tasks;
+use grapevine_client::watch;
+use grapevine_pipeline::outbox_depth;
 use serde_json::Value;
-use server::shutdown::Tasks;
-use server::{gauge, watch};
 use shared::ids::PeerId;
 use shared::wire::event::{Entry, Event};
 use shared::wire::stream::{HEARTBEAT_TIMEOUT, OutboxView, StreamFrame};
@@ -139,7 +140,7 @@ async fn shutdown_sends_a_close_frame() {
 async fn heartbeats_report_outbox_depth() {
     let app = App::start().await;
     let (store, hub, token) = (app.state.store.clone(), app.state.hub.clone(), app.state.tasks.token().clone());
-    app.state.tasks.spawn(gauge::run(store, hub, token));
+    app.state.tasks.spawn(outbox_depth::run(store, hub, token));
     let (mut socket, _) = connect_async(format!("ws://{}/ws", app.address)).await.unwrap();
     app.upload("alice", "a", "x").await;
     let mut reported = async |waiting: u64| {

@@ -1,7 +1,6 @@
 //! Fixtures and utilities shared by the integration tests.
 
 pub(crate) mod app;
-pub(crate) mod backend;
 pub(crate) mod browser;
 pub(crate) mod clock;
 pub(crate) mod disk;

@@ -1,6 +1,6 @@
 //! The dashboard during a RabbitMQ outage.
 
-use server::broker::{Broker as _, Message, Publisher as _};
+use grapevine_pipeline::broker::{Broker as _, Message, Publisher as _};
 use uuid::Uuid;
 
 use crate::browser::file;

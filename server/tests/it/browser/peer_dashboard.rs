@@ -1,8 +1,8 @@
 //! The read-only dashboard of a standalone peer.
 
+use grapevine_base::log_lines::Line;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method};
-use server::log_lines::Line;
 use shared::wire::rest::{FileOut, PeerOut};
 
 use crate::browser::{request_as_alice, serve};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use grapevine_base::log_lines::Line;
 use reqwest::Method;
 use reqwest::multipart::{Form, Part};
 use serde_json::json;
-use server::log_lines::Line;
 
 use crate::browser::{request_as_alice, serve};
 use crate::support::browser::Browser;

@@ -3,11 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
-use server::cluster::certificates::LeafKind;
-use server::cluster::{self, admin, rotation};
-use server::connection::Connection;
-use server::dial::Resolver;
-use server::log_lines::Line;
+use grapevine_base::log_lines::Line;
+use grapevine_net::connection::Connection;
+use grapevine_net::dial::Resolver;
+use grapevine_net::pki::certificates::LeafKind;
+use grapevine_net::pki::{self, admin, rotation};
 use shared::ids::{FileId, Version};
 use shared::wire::enrolment::{Admission, Role};
 use tempfile::TempDir;
@@ -50,7 +50,7 @@ async fn ca_can_be_restored_on_another_machine() {
         peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
     }
     let stranger = tempfile::tempdir().unwrap();
-    cluster::init(stranger.path(), &CLUSTER.parse().unwrap()).unwrap();
+    pki::init(stranger.path(), &CLUSTER.parse().unwrap()).unwrap();
     let (code, output) = run(&["renew", &address, "--data-dir", path(&stranger)]);
     assert!(code == 1 && output.contains("no peer of this cluster's authority"), "{output}");
 }
@@ -74,7 +74,7 @@ async fn members_reconnect_without_the_ca_machine() {
 #[test]
 fn new_ca_discards_old_members_and_invitations() {
     let dir = tempfile::tempdir().unwrap();
-    let begin = || cluster::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
+    let begin = || pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let (former, folder) = (begin(), dir.path().join("cluster"));
     admin::invite(dir.path(), &"127.0.0.1:9".parse().unwrap(), Role::Peer, 1, HOUR).unwrap();
     for file in ["member.json", "authority.key", "../identity.key"] {
@@ -89,11 +89,11 @@ fn new_ca_discards_old_members_and_invitations() {
 #[test]
 fn revocations_survive_restoring_a_rotated_key() {
     let [first, second, files] = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let own = cluster::init(first.path(), &CLUSTER.parse().unwrap()).unwrap().to_string();
+    let own = pki::init(first.path(), &CLUSTER.parse().unwrap()).unwrap().to_string();
     let hand_on = |name: &str| {
         let file = files.path().join(name);
-        let key = cluster::backup::save(first.path(), &file).unwrap();
-        cluster::backup::restore(second.path(), &file, &key).unwrap();
+        let key = pki::backup::save(first.path(), &file).unwrap();
+        pki::backup::restore(second.path(), &file, &key).unwrap();
     };
     hand_on("before");
     let thief = "ab".repeat(32);
@@ -115,7 +115,7 @@ fn revocations_survive_restoring_a_rotated_key() {
 async fn certificate_is_reloaded_without_restart() {
     let server = first_member();
     let dir = member(&server, Role::Peer).await;
-    let member = cluster::Cluster::of(dir.path()).unwrap().unwrap();
+    let member = pki::Cluster::of(dir.path()).unwrap().unwrap();
     let credentials = member.passing(LeafKind::Peer).unwrap();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)).into();
     let try_dial = async || Connection::dial(&address, &Resolver::System, &credentials).await.map(drop);
@@ -152,12 +152,12 @@ async fn members_follow_key_rotation_without_losing_updates() {
     };
     // An attacker enrols a machine with a stolen CA key.
     let (backup, thiefs) = (files.path().join("stolen"), tempfile::tempdir().unwrap());
-    let first_key = cluster::backup::save(server.dir(), &backup).unwrap();
-    cluster::backup::restore(thiefs.path(), &backup, &first_key).unwrap();
+    let first_key = pki::backup::save(server.dir(), &backup).unwrap();
+    pki::backup::restore(thiefs.path(), &backup, &first_key).unwrap();
     let (peer, thief) = (starts(&follows), starts(&thiefs));
     let renews = || run(&["renew", &address, "--data-dir", path(&thiefs)]);
     assert_eq!(renews().0, 0, "a certificate signed by the current CA key must be renewable");
-    let id = cluster::status(thiefs.path()).unwrap().machine.short();
+    let id = pki::status(thiefs.path()).unwrap().machine.short();
 
     let dir = path_of(server.dir()).to_owned();
     let rotated = spawn_blocking(move || run(&["rotate", "--data-dir", &dir]));
@@ -185,14 +185,14 @@ async fn members_follow_key_rotation_without_losing_updates() {
         assert_eq!(run(&["rotate", "--data-dir", path_of(server.dir())]).0, 0);
     }
     starts(&away).wait_for_log(Line::Holds(&last, Version(1)));
-    let again = cluster::backup::restore(server.dir(), &backup, &first_key);
+    let again = pki::backup::restore(server.dir(), &backup, &first_key);
     assert!(again.is_err(), "a backup of the old key was restored");
     let (code, output) = renews();
     assert!(code == 1 && output.contains("isn't known as a member"), "{output}");
     drop(thief);
     let new_backup = files.path().join("new");
-    let key = cluster::backup::save(server.dir(), &new_backup).unwrap();
-    cluster::backup::restore(thiefs.path(), &new_backup, &key).unwrap();
+    let key = pki::backup::save(server.dir(), &new_backup).unwrap();
+    pki::backup::restore(thiefs.path(), &new_backup, &key).unwrap();
     starts(&thiefs).wait_for_log(Line::Holds(&last, Version(1)));
 }
 
@@ -200,8 +200,8 @@ async fn members_follow_key_rotation_without_losing_updates() {
 async fn second_ca_machine_reports_superseded_key() {
     let (first, files, dir) = (first_member(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (file, address) = (files.path().join("backup"), format!("127.0.0.1:{}", first.peer_port().await));
-    let key = cluster::backup::save(first.dir(), &file).unwrap();
-    cluster::backup::restore(dir.path(), &file, &key).unwrap();
+    let key = pki::backup::save(first.dir(), &file).unwrap();
+    pki::backup::restore(dir.path(), &file, &key).unwrap();
     let second = Server::start_in(dir, 1, &["--peer", &address]);
     second.process().wait_for_log("[P2P] connected ");
     let member = member(&second, Role::Peer).await;
@@ -249,8 +249,8 @@ async fn unreachable_ca_is_reported_until_renewal() {
 async fn superseded_ca_machine_becomes_an_ordinary_member() {
     let (mut first, files) = (first_member(), tempfile::tempdir().unwrap());
     let (dir, file) = (member(&first, Role::Peer).await, files.path().join("backup"));
-    let key = cluster::backup::save(first.dir(), &file).unwrap();
-    cluster::backup::restore(dir.path(), &file, &key).unwrap();
+    let key = pki::backup::save(first.dir(), &file).unwrap();
+    pki::backup::restore(dir.path(), &file, &key).unwrap();
     let (address, [port]) = (format!("127.0.0.1:{}", first.peer_port().await), free_ports());
     let second = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir), "--peer", &address]);
     second.wait_for_log("[P2P] connected ");
@@ -258,7 +258,7 @@ async fn superseded_ca_machine_becomes_an_ordinary_member() {
     let rotate = || assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
     rotate();
     second.wait_for_log("got another key on another machine");
-    let outdated = cluster::backup::restore(dir.path(), &file, &key).unwrap_err().to_string();
+    let outdated = pki::backup::restore(dir.path(), &file, &key).unwrap_err().to_string();
     assert!(outdated.contains("was made before"), "{outdated}");
     let (code, output) = run(&["renew", &address, "--data-dir", path(&dir)]);
     assert!(code == 0 && output.contains("can't let others in any more"), "{output}");

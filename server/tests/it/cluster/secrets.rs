@@ -4,9 +4,9 @@ use std::os::unix::fs::{MetadataExt as _, chown, lchown, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use server::accounts::{add_user, create_token};
-use server::cluster::invitation::EncodedInvitation;
-use server::cluster::{self, admin};
+use grapevine_net::pki::invitation::EncodedInvitation;
+use grapevine_net::pki::{self, admin};
+use grapevine_storage::accounts::{add_user, create_token};
 use shared::wire::accounts::UserRole;
 use shared::wire::enrolment::Role;
 
@@ -23,7 +23,7 @@ fn pem_lines(file: &Path) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_never_appear_in_logs_errors_or_responses() {
     let dir = tempfile::tempdir().unwrap();
-    cluster::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
+    pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let ann = "ann".parse().unwrap();
     add_user(dir.path(), &ann, UserRole::Admin).unwrap();
     let token = create_token(dir.path(), &ann, false, None).unwrap();

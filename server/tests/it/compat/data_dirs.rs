@@ -5,9 +5,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use grapevine_base::log_lines::{LISTENING, READY};
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::Value;
-use server::log_lines::{LISTENING, READY};
 use tempfile::TempDir;
 
 use super::{assert_contains, fixture_path, read_fixture};

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 use clap::{Command, CommandFactory as _};
+use grapevine_api::error::ApiError;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use server::cli::Cli;
 use server::config::{self, ConfigError};
-use server::http::error::ApiError;
 use shared::ids::Version;
 use shared::wire::accounts::UserRole;
 use shared::wire::condition::Condition;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use server::transfer::MAX_INBOUND_CONNECTIONS;
+use grapevine_p2p::transfer::MAX_INBOUND_CONNECTIONS;
 use shared::content::scanner::Scanner;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::frame::{encode, read};

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use server::wall;
+use grapevine_base::clock;
 use shared::ids::{ChunkHash, ContentHash, ManifestHash, PeerId, Version};
 use shared::stamp::Clock;
 use shared::wire::content::{Blob, ContentMessage, Held, Refusal, Run};
@@ -42,7 +42,7 @@ impl MockSource {
 
     /// Builds a file update that refers to the blob.
     fn update(&self) -> FileUpdate {
-        let stamp = Clock::default().tick(wall::now_ms());
+        let stamp = Clock::default().tick(clock::now_ms());
         let update = FileUpdate::injected("giant".parse().unwrap(), Version::FIRST, stamp, PeerId([7; 32]));
         let root = Root::verify(self.name, &self.root).unwrap();
         FileUpdate { size_bytes: root.size_bytes, content: Some(root.content), manifest: Some(self.name), ..update }

@@ -4,19 +4,19 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use grapevine_api::headers::idempotency::InFlightKeys;
+use grapevine_api::limits::Limits;
+use grapevine_api::{AppState, HttpConfig, listener, router};
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_lab::concurrency::Lab;
+use grapevine_net::pki::Cluster;
+use grapevine_p2p::supervisor::{Supervisor, SupervisorConfig};
+use grapevine_storage::accounts::AccountRegistry;
+use grapevine_storage::store::{Store, StoreConfig};
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::Value;
-use server::accounts::AccountRegistry;
-use server::cluster::Cluster;
-use server::concurrency::Lab;
-use server::http::idempotency::InFlightKeys;
-use server::http::limits::Limits;
-use server::http::{AppState, HttpConfig, door, router};
-use server::hub::Hub;
-use server::shutdown::Tasks;
-use server::store::{Store, StoreConfig};
-use server::swarm::{Supervisor, SupervisorConfig};
 use shared::gossip::config::Config;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
@@ -106,7 +106,7 @@ impl App {
             tasks: tasks.clone(),
         };
         state.store.start_upkeep(&tasks);
-        tasks.spawn(door::serve(
+        tasks.spawn(listener::serve(
             listener,
             router(state.clone(), server::assets::DASHBOARD),
             limits,

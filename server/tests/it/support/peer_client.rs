@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use server::wall;
+use grapevine_base::clock;
 use shared::ids::{PeerId, Version};
 use shared::stamp::Clock;
 use shared::wire::frame::{self, Decoder};
@@ -76,7 +76,7 @@ impl PeerClient {
     pub(crate) async fn submit(&mut self, files: &[String]) {
         let mut clock = Clock::default();
         for (request, file) in (0..).zip(files) {
-            let stamp = clock.tick(wall::now_ms());
+            let stamp = clock.tick(clock::now_ms());
             let update = FileUpdate::injected(file.parse().unwrap(), Version::FIRST, stamp, ID);
             self.send(&PeerMessage::Submit { request, update: update.into(), content_at: None }).await;
         }

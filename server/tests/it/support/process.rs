@@ -6,8 +6,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use grapevine_base::log_lines::Line;
 use rustix::process::{Pid, Signal, kill_process};
-use server::log_lines::Line;
 use shared::ids::Version;
 
 /// Hang timeout for a log line or an exit, generous enough for a busy machine.

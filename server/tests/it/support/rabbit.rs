@@ -11,11 +11,11 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::Duration;
 
+use grapevine_pipeline::broker::Broker as _;
+use grapevine_pipeline::broker::amqp::{Amqp, DEFAULT_QUEUE};
 use lapin::options::QueuePurgeOptions;
 use lapin::{Connection, ConnectionProperties};
 use rustix::process::{Pid, Signal, kill_process_group};
-use server::broker::Broker as _;
-use server::broker::amqp::{Amqp, DEFAULT_QUEUE};
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard, OnceCell, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::task::spawn_blocking;

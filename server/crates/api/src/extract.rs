@@ -1,0 +1,5 @@
+//! Extractors for request bodies and path parameters.
+
+pub mod json;
+pub mod multipart;
+pub mod path;

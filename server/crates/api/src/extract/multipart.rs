@@ -1,0 +1,254 @@
+//! Streams a multipart upload to disk with bounded memory. Nothing is committed until the whole body has been read and
+//! validated.
+
+mod epilogue;
+
+use std::error::Error;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use axum::body::{Body, BodyDataStream};
+use axum::http::{HeaderMap, header};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _};
+use grapevine_storage::store::NewContent;
+use grapevine_storage::store::metadata::DEFAULT_MEDIA_TYPE;
+use multer::{Field, Multipart};
+use shared::wire::update::MAX_NAME_BYTES;
+use tokio::time::{Instant, timeout};
+
+use crate::AppState;
+use crate::error::ApiError;
+use crate::extract::multipart::epilogue::Epilogue;
+use crate::headers::disposition::FormField;
+use crate::headers::single_value::single;
+use crate::min_rate::MinRate;
+
+/// Accepted names for the file field: the documented one and a common client default.
+const FIELDS: [&str; 2] = ["uploaded", "file"];
+/// Maximum multipart overhead, such as part headers and other fields. Many times [`MAX_NAME_BYTES`].
+const MAX_OVERHEAD_BYTES: u64 = 64 * 1024;
+
+/// Writes the file in a multipart body to disk.
+///
+/// # Errors
+///
+/// Fails if the body does not contain exactly one file, is too large, malformed or too slow, or if a disk write fails.
+/// No partial file remains.
+pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Result<NewContent, ApiError> {
+    refuse_encoded(headers)?;
+    let (bytes_max, announced) = (state.config.max_upload_bytes, content_length(headers));
+    if announced.is_some_and(|bytes| bytes > bytes_max.saturating_add(MAX_OVERHEAD_BYTES)) {
+        return Err(ApiError::TooLarge(bytes_max));
+    }
+    let form = Form::new(state, headers, body)?;
+    state.store.admit(announced.unwrap_or_default()).await?;
+    form.receive(state).await
+}
+
+/// Returns the `Content-Length`, if present.
+fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok())
+}
+
+/// Returns whether `Content-Length` is consistent with an upload of `size_bytes`.
+pub fn may_contain(headers: &HeaderMap, size_bytes: u64) -> bool {
+    content_length(headers)
+        .is_none_or(|bytes| (size_bytes..=size_bytes.saturating_add(MAX_OVERHEAD_BYTES)).contains(&bytes))
+}
+
+/// Rejects compressed request bodies.
+///
+/// # Errors
+///
+/// Fails if `Content-Encoding` is anything other than `identity`.
+pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), ApiError> {
+    let codings = headers.get_all(header::CONTENT_ENCODING);
+    let is_plain = codings.iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(b"identity"));
+    if is_plain { Ok(()) } else { Err(ApiError::EncodedBody) }
+}
+
+struct Form {
+    multipart: Multipart<'static>,
+    body: SharedBody,
+    /// Bytes that the parser may still read before it must yield file data.
+    allowance: Arc<AtomicU64>,
+    min_rate: MinRate,
+}
+
+impl Form {
+    fn new(state: &AppState, headers: &HeaderMap, body: Body) -> Result<Self, ApiError> {
+        let content_type = single(headers, &header::CONTENT_TYPE)?.and_then(|value| value.to_str().ok());
+        let boundary = multer::parse_boundary(content_type.unwrap_or_default())
+            .map_err(|_other| ApiError::UnsupportedMediaType("send the file as multipart/form-data".to_owned()))?;
+        let allowance = Arc::new(AtomicU64::new(MAX_OVERHEAD_BYTES));
+        let body = SharedBody(Arc::new(Mutex::new(BodyState {
+            body: body.into_data_stream(),
+            epilogue: Epilogue::new(&boundary),
+        })));
+        let pieces = BoundedBody { body: body.clone(), allowance: Arc::clone(&allowance), should_yield: false };
+        Ok(Self { multipart: Multipart::new(pieces, boundary), body, allowance, min_rate: state.config.limits.pace() })
+    }
+
+    async fn receive(mut self, state: &AppState) -> Result<NewContent, ApiError> {
+        let mut file = None;
+        while let Some(mut field) = self.field().await? {
+            let form_field = FormField::read(field.headers());
+            if !form_field.name.as_deref().is_some_and(|name| FIELDS.contains(&name)) {
+                refuse_other_file(&form_field)?;
+                continue;
+            }
+            if file.is_some() {
+                return Err(ApiError::Invalid("the body contains several files; upload one per request".to_owned()));
+            }
+            let name = checked_name(form_field.filename)?;
+            let content_type = field.content_type().map_or_else(|| DEFAULT_MEDIA_TYPE.to_owned(), ToString::to_string);
+            let mut content = state.store.receive(state.config.max_upload_bytes).await?;
+            while let Some(chunk) = self.next_chunk(&mut field).await? {
+                content.write(chunk).await?;
+            }
+            file = Some(NewContent { name, content_type, received: content.finish().await? });
+        }
+        self.finish().await?;
+        file.ok_or_else(|| ApiError::Invalid(format!("the body has no file in a field named {}", FIELDS.join(" or "))))
+    }
+
+    /// Reads the rest of the body and checks that it is complete and has no data after the closing boundary.
+    async fn finish(&mut self) -> Result<(), ApiError> {
+        let mut rest =
+            BoundedBody { body: self.body.clone(), allowance: Arc::clone(&self.allowance), should_yield: false };
+        while read_with_timeout(&mut self.min_rate, async { rest.next().await.transpose() }).await?.is_some() {}
+        if self.body.lock().epilogue.has_trailing_data() {
+            return Err(ApiError::BrokenBody("unexpected data after the closing multipart boundary".to_owned()));
+        }
+        Ok(())
+    }
+
+    async fn field(&mut self) -> Result<Option<Field<'static>>, ApiError> {
+        read_with_timeout(&mut self.min_rate, self.multipart.next_field()).await
+    }
+
+    async fn next_chunk(&mut self, field: &mut Field<'static>) -> Result<Option<Bytes>, ApiError> {
+        self.allowance.store(MAX_OVERHEAD_BYTES, Ordering::Relaxed);
+        let chunk = read_with_timeout(&mut self.min_rate, field.chunk()).await?;
+        self.min_rate.pay_back(chunk.as_ref().map_or(0, Bytes::len));
+        Ok(chunk)
+    }
+}
+
+async fn read_with_timeout<T, E: Error + 'static>(
+    min_rate: &mut MinRate,
+    next: impl Future<Output = Result<T, E>>,
+) -> Result<T, ApiError> {
+    let started = Instant::now();
+    let next = timeout(min_rate.left(), next).await;
+    min_rate.count(started.elapsed());
+    match next {
+        Ok(Ok(next)) => Ok(next),
+        Ok(Err(error)) => Err(ApiError::BrokenBody(root_cause(&error))),
+        Err(_elapsed) => Err(ApiError::TooSlow),
+    }
+}
+
+/// Returns the root cause of `error`, which the multipart parser's own message omits.
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    let mut reason = error;
+    while let Some(source) = reason.source() {
+        reason = source;
+    }
+    reason.to_string()
+}
+
+/// Rejects a file in an unrecognised field, which would otherwise be dropped silently.
+fn refuse_other_file(field: &FormField) -> Result<(), ApiError> {
+    if field.filename.is_none() {
+        return Ok(());
+    }
+    let name = field.name.as_deref().unwrap_or_default();
+    Err(ApiError::Invalid(format!("unexpected file in field {name:?}; name the field {}", FIELDS.join(" or "))))
+}
+
+/// Bidirectional control characters (Unicode Standard Annex 9, section 2), which can disguise a file's extension.
+/// Right-to-left scripts do not need them.
+const BIDI_CONTROLS: [char; 9] =
+    ['\u{202a}', '\u{202b}', '\u{202c}', '\u{202d}', '\u{202e}', '\u{2066}', '\u{2067}', '\u{2068}', '\u{2069}'];
+
+fn checked_name(name: Option<String>) -> Result<String, ApiError> {
+    let name = name.unwrap_or_default();
+    if name.is_empty() {
+        return Err(ApiError::Invalid("the file has no name".to_owned()));
+    }
+    if name.len() > MAX_NAME_BYTES {
+        return Err(ApiError::Invalid(format!("the file name is longer than {MAX_NAME_BYTES} bytes")));
+    }
+    if name.chars().any(|c| c.is_control() || BIDI_CONTROLS.contains(&c)) {
+        return Err(ApiError::Invalid("the file name contains control characters".to_owned()));
+    }
+    Ok(name)
+}
+
+/// The request body, shared between the multipart parser and the check for trailing data.
+#[derive(Clone)]
+struct SharedBody(Arc<Mutex<BodyState>>);
+
+struct BodyState {
+    body: BodyDataStream,
+    epilogue: Epilogue,
+}
+
+impl SharedBody {
+    fn poll(&self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, axum::Error>>> {
+        let mut state = self.lock();
+        let next = Pin::new(&mut state.body).poll_next(context);
+        if let Poll::Ready(Some(Ok(chunk))) = &next {
+            state.epilogue.feed(chunk);
+        }
+        next
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BodyState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A body stream that bounds the multipart parser's buffering.
+///
+/// The parser reads for as long as data is ready, so this stream yields after each chunk. The parser also buffers part
+/// headers without limit, so `allowance` caps them.
+struct BoundedBody {
+    body: SharedBody,
+    allowance: Arc<AtomicU64>,
+    should_yield: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum BodyError {
+    #[error("multipart headers and extra fields exceed {MAX_OVERHEAD_BYTES} bytes")]
+    Head,
+    #[error("the connection closed before the upload was complete")]
+    Body(#[source] axum::Error),
+}
+
+impl Stream for BoundedBody {
+    type Item = Result<Bytes, BodyError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if std::mem::take(&mut self.should_yield) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let next = self.body.poll(context);
+        let Poll::Ready(Some(Ok(chunk))) = next else {
+            return next.map(|end| end.map(|result| result.map_err(BodyError::Body)));
+        };
+        self.should_yield = true;
+        let left = self.allowance.load(Ordering::Relaxed);
+        if left == 0 {
+            return Poll::Ready(Some(Err(BodyError::Head)));
+        }
+        self.allowance.store(left.saturating_sub(u64::try_from(chunk.len()).unwrap_or(u64::MAX)), Ordering::Relaxed);
+        Poll::Ready(Some(Ok(chunk)))
+    }
+}

@@ -1,0 +1,10 @@
+//! Parsing and generation of HTTP headers.
+
+pub mod disposition;
+pub mod etag;
+pub mod forwarded;
+pub mod idempotency;
+pub mod pagination;
+pub mod preconditions;
+pub mod range;
+pub mod single_value;

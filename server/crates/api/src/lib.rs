@@ -1,0 +1,272 @@
+//! The HTTP API: route table, middleware stack and shared handler state.
+
+pub mod error;
+pub mod extract;
+pub mod headers;
+pub mod limits;
+pub mod listener;
+pub mod middleware;
+pub mod min_rate;
+pub mod peer_ui;
+pub mod public_url;
+pub mod routes;
+mod visibility;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::FromRef;
+use axum::http::{Extensions, HeaderMap, StatusCode, Version, header};
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::response::Redirect;
+use axum::routing::get;
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_lab::concurrency::Lab;
+use grapevine_p2p::supervisor::Supervisor;
+use grapevine_pipeline::broker::amqp::Amqp;
+use grapevine_pipeline::broker::amqp::inspector::Depths;
+use grapevine_storage::accounts::AccountRegistry;
+use grapevine_storage::store::Store;
+use shared::ids::FileId;
+use tokio::sync::watch;
+use tower_http::catch_panic::CatchPanicLayer;
+use tower_http::compression::CompressionLayer;
+use tower_http::compression::predicate::{Predicate as _, SizeAbove};
+use tower_http::trace::TraceLayer;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use uuid::Uuid;
+
+use crate::error::ApiError;
+use crate::headers::forwarded::Proxies;
+use crate::headers::idempotency::InFlightKeys;
+use crate::limits::Limits;
+use crate::middleware::auth::{self, Authenticator};
+use crate::middleware::{base_path, cache, origin_check};
+use crate::public_url::{AllowedHost, BasePath};
+use crate::routes::ui::{self, Asset};
+use crate::routes::{
+    accounts, download, events, faults, files, health, history, holders, lab, openapi, peers, recover, republish,
+    shares, signin, stream,
+};
+
+/// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
+pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
+
+/// Settings of the HTTP API.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HttpConfig {
+    max_upload_bytes: u64,
+    /// Accept only loopback names and `allowed_hosts` in `Host`. Set for loopback listeners to prevent DNS rebinding.
+    local_only: bool,
+    /// Additional hosts accepted in the `Host` and `Origin` headers.
+    allowed_hosts: Arc<[AllowedHost]>,
+    base_path: BasePath,
+    limits: Limits,
+    /// Whether the listener uses TLS.
+    uses_tls: bool,
+    proxies: Proxies,
+}
+
+impl HttpConfig {
+    /// Creates the configuration for a server that listens on `host`, with default limits and no TLS or proxy.
+    pub fn new(max_upload_bytes: u64, host: IpAddr, allowed_hosts: Vec<AllowedHost>) -> Self {
+        Self {
+            max_upload_bytes,
+            local_only: host.is_loopback(),
+            allowed_hosts: allowed_hosts.into(),
+            base_path: BasePath::default(),
+            limits: Limits::default(),
+            uses_tls: false,
+            proxies: Proxies::default(),
+        }
+    }
+
+    /// Sets whether the listener uses TLS.
+    #[must_use]
+    pub fn encrypting(self, uses_tls: bool) -> Self {
+        Self { uses_tls, ..self }
+    }
+
+    /// Sets the trusted reverse proxies.
+    #[must_use]
+    pub fn behind(self, proxies: Proxies) -> Self {
+        Self { proxies, ..self }
+    }
+
+    /// Sets the URL prefix used by a reverse proxy.
+    #[must_use]
+    pub fn under(self, base_path: BasePath) -> Self {
+        Self { base_path, ..self }
+    }
+
+    #[must_use]
+    pub fn with_limits(self, limits: Limits) -> Self {
+        Self { limits, ..self }
+    }
+}
+
+/// State shared by all request handlers.
+#[derive(Debug, Clone)]
+pub struct AppState {
+    pub store: Store,
+    pub hub: Hub,
+    /// Supervisor of the local peers.
+    pub swarm: Supervisor,
+    /// The RabbitMQ client, or `None` with the embedded broker.
+    pub rabbit: Option<Amqp>,
+    /// The latest RabbitMQ queue depths, or `None` with the embedded broker.
+    pub depths: Option<watch::Receiver<Option<Depths>>>,
+    pub lab: Lab,
+    /// Idempotency keys of uploads in progress.
+    pub keys: InFlightKeys,
+    /// Runs tasks that outlive their request.
+    pub tasks: Tasks,
+    pub accounts: AccountRegistry,
+    pub config: HttpConfig,
+}
+
+/// State for the read-only event and topology routes, which standalone peers also serve.
+#[derive(Debug, Clone)]
+pub struct MonitorState {
+    hub: Hub,
+    /// Used to check which files a user may see. `None` disables filtering.
+    store: Option<Store>,
+    accounts: AccountRegistry,
+    /// Runs tasks that outlive their request.
+    tasks: Tasks,
+}
+
+impl FromRef<AppState> for MonitorState {
+    fn from_ref(state: &AppState) -> Self {
+        let (hub, accounts, tasks) = (state.hub.clone(), state.accounts.clone(), state.tasks.clone());
+        Self { hub, store: Some(state.store.clone()), accounts, tasks }
+    }
+}
+
+/// Builds the server's router: API, API docs, sign-in page and dashboard.
+pub fn router(state: AppState, assets: &'static [Asset]) -> Router {
+    let (routes, description) = api().split_for_parts();
+    let config = state.config.clone();
+    let authenticator = Authenticator::new(state.accounts.clone(), config.uses_tls, config.proxies.clone());
+    let routes = routes.merge(openapi::pages(openapi::finish(description, &config.base_path)));
+    finish_router(
+        routes.merge(signin::pages(authenticator.clone())).merge(ui::pages(assets)),
+        state,
+        config,
+        authenticator,
+    )
+}
+
+/// Adds the root redirect, fallbacks and middleware to `routes`.
+fn finish_router<S: Clone + Send + Sync + 'static>(
+    routes: Router<S>,
+    state: S,
+    config: HttpConfig,
+    authenticator: Authenticator,
+) -> Router {
+    let base_path = config.base_path.clone();
+    let routes = routes
+        .route("/", get(async || Redirect::temporary("/ui/")))
+        .fallback(async || ApiError::NoSuchPage)
+        .method_not_allowed_fallback(async || ApiError::MethodNotAllowed)
+        .layer(from_fn_with_state(authenticator, auth::check))
+        .layer(from_fn_with_state(config, origin_check::check))
+        .layer(from_fn(cache::apply))
+        .layer(CompressionLayer::new().compress_when(SizeAbove::new(MIN_COMPRESS_BYTES).and(is_json)))
+        .layer(CatchPanicLayer::custom(error::panicked))
+        .layer(TraceLayer::new_for_http())
+        .with_state(state);
+    base_path::serve_under(base_path, routes)
+}
+
+/// Returns a route that conflicts with `base_path`, if any.
+pub fn conflicting_route(base_path: &BasePath) -> Option<String> {
+    let api = api().into_openapi();
+    let others = ["/ui", "/docs", "/openapi.json"].map(str::to_owned);
+    api.paths.paths.into_keys().chain(others).find(|path| base_path.is_taken_by(path))
+}
+
+/// Restricts compression to JSON, because entity tags and ranges of file content refer to the uploaded bytes.
+fn is_json(_status: StatusCode, _version: Version, headers: &HeaderMap, _extensions: &Extensions) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes() == b"application/json")
+}
+
+/// Returns the routes listed in the OpenAPI document.
+fn api() -> OpenApiRouter<AppState> {
+    OpenApiRouter::with_openapi(openapi::base_document())
+        .routes(routes!(files::upload, files::list))
+        .routes(routes!(download::download, files::replace, files::delete))
+        .routes(routes!(history::meta))
+        .routes(routes!(holders::holders))
+        .routes(routes!(holders::receipts))
+        .routes(routes!(holders::from_peer))
+        .routes(routes!(history::history))
+        .routes(routes!(history::trace))
+        .routes(routes!(history::way))
+        .routes(routes!(recover::recover))
+        .routes(routes!(republish::republish))
+        .routes(routes!(republish::requeue))
+        .routes(routes!(shares::share, shares::list))
+        .routes(routes!(shares::unshare))
+        .routes(routes!(peers::list, peers::start))
+        .routes(routes!(peers::detail, peers::remove))
+        .routes(routes!(peers::act))
+        .routes(routes!(faults::list, faults::make, faults::heal_all))
+        .routes(routes!(faults::heal))
+        .routes(routes!(lab::start))
+        .routes(routes!(lab::get, lab::cancel))
+        .routes(routes!(accounts::users, accounts::add))
+        .routes(routes!(accounts::remove))
+        .routes(routes!(accounts::tokens, accounts::create))
+        .routes(routes!(accounts::revoke))
+        .routes(routes!(health::health))
+        .routes(routes!(health::ready))
+        .merge(monitor_routes())
+}
+
+/// Returns the read-only event and topology routes.
+fn monitor_routes<S: Clone + Send + Sync + 'static>() -> OpenApiRouter<S>
+where
+    MonitorState: FromRef<S>,
+{
+    OpenApiRouter::new()
+        .routes(routes!(peers::topology))
+        .routes(routes!(stream::stream))
+        .routes(routes!(stream::recording))
+        .routes(routes!(events::list))
+}
+
+/// Parses a file ID from a path segment. Anything other than a UUID yields 404.
+fn file_id(text: &str) -> Result<FileId, ApiError> {
+    let id = Uuid::parse_str(text).map_err(|_not_an_id| ApiError::NotFound)?;
+    id.to_string().parse().map_err(|_too_long| ApiError::NotFound)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+    use std::path::Path;
+
+    use url::Url;
+
+    use super::api;
+
+    #[test]
+    fn trunk_proxies_every_route() {
+        let ancestors = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+        let file = ancestors.map(|dir| dir.join("Trunk.toml")).find(|file| file.is_file()).unwrap();
+        let config: toml::Table = toml::from_str(&fs::read_to_string(file).unwrap()).unwrap();
+        let backends = config["proxy"].as_array().unwrap().iter().map(|proxy| proxy["backend"].as_str().unwrap());
+        let proxied: BTreeSet<_> = backends.map(|backend| Url::parse(backend).unwrap().path().to_owned()).collect();
+
+        // Trunk serves the dashboard (`/ui`) itself.
+        let pages = ["/docs", "/openapi.json", "/signin", "/signout"].map(str::to_owned);
+        let paths = api().into_openapi().paths.paths.into_keys().chain(pages);
+        let routes: BTreeSet<_> = paths.map(|path| format!("/{}", path.split('/').nth(1).unwrap())).collect();
+        assert_eq!(proxied, routes, "Trunk.toml needs one proxy per top-level route");
+    }
+}

@@ -1,0 +1,7 @@
+//! Layers that apply to every request.
+
+pub mod audit;
+pub mod auth;
+pub mod base_path;
+pub mod cache;
+pub mod origin_check;

@@ -1,0 +1,110 @@
+//! The audit log: one JSON line in the data directory per mutating or denied request.
+//!
+//! API requests are not logged while authentication is off.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::http::{Method, StatusCode};
+use grapevine_base::clock;
+use grapevine_net::rate_limit::RateLimiter;
+use grapevine_storage::accounts::SignedIn;
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+/// Name of the audit log in the data directory.
+pub const FILE: &str = "audit.log";
+const ROTATED_FILE: &str = "audit.log.1";
+/// Size at which the log is rotated: roughly 50,000 entries.
+const BYTES_MAX: u64 = 10 << 20;
+
+/// Methods and paths are truncated to this many bytes. Valid ones are shorter.
+const TEXT_MAX: usize = 200;
+/// Maximum unauthenticated requests logged per address per minute, so that a flood cannot rotate other entries out.
+const MAX_ANONYMOUS_PER_MINUTE: u32 = 60;
+
+/// A request to record in the audit log.
+#[derive(Debug)]
+pub(crate) struct AuditEntry {
+    /// `None` if authentication failed.
+    pub(crate) identity: Option<SignedIn>,
+    pub(crate) from: Option<IpAddr>,
+    pub(crate) method: Method,
+    pub(crate) path: String,
+    pub(crate) status: StatusCode,
+}
+
+impl AuditEntry {
+    /// Returns whether the request attempted a change or was denied.
+    pub(crate) fn should_log(&self) -> bool {
+        let is_refused = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::TOO_MANY_REQUESTS];
+        // A forged proxy user header yields 400.
+        let is_forged = self.identity.is_none() && self.status == StatusCode::BAD_REQUEST;
+        let changes = !matches!(self.method, Method::GET | Method::HEAD | Method::OPTIONS);
+        changes || is_forged || is_refused.contains(&self.status)
+    }
+
+    fn line(&self) -> String {
+        let Self { identity, from, method, path, status } = self;
+        let line = json!({
+            "at": clock::rfc3339(clock::now_ms()),
+            "user": identity.as_ref().map(|identity| identity.user.as_str()),
+            "token": identity.as_ref().and_then(|identity| identity.token.as_deref()),
+            "from": from,
+            "method": truncate(method.as_str()),
+            "path": truncate(path),
+            "status": status.as_u16(),
+        });
+        format!("{line}\n")
+    }
+}
+
+fn truncate(text: &str) -> &str {
+    text.get(..text.floor_char_boundary(TEXT_MAX)).unwrap_or_default()
+}
+
+/// Writer for the audit log. Clones share state.
+#[derive(Debug, Clone)]
+pub(crate) struct AuditLog {
+    /// The data directory. The lock serialises appends and rotation.
+    dir: Arc<Mutex<PathBuf>>,
+    /// Rate limiter for unauthenticated requests.
+    anonymous: Arc<RateLimiter>,
+}
+
+impl AuditLog {
+    pub(crate) fn new(dir: &Path) -> Self {
+        let anonymous = RateLimiter::new(MAX_ANONYMOUS_PER_MINUTE, Duration::from_mins(1));
+        Self { dir: Arc::new(Mutex::new(dir.to_owned())), anonymous: anonymous.into() }
+    }
+
+    /// Appends an entry and waits for the write to finish.
+    pub(crate) async fn record(&self, entry: AuditEntry) {
+        if entry.identity.is_none() && entry.from.is_some_and(|from| self.anonymous.count(from)) {
+            return;
+        }
+        let dir = Arc::clone(&self.dir);
+        let written = spawn_blocking(move || {
+            let dir = dir.lock().unwrap_or_else(PoisonError::into_inner);
+            write(&dir, &entry.line())
+        });
+        if let Ok(Err(error)) = written.await {
+            warn!(%error, "failed to write to {FILE}");
+        }
+    }
+}
+
+fn write(dir: &Path, line: &str) -> io::Result<()> {
+    let path = dir.join(FILE);
+    if fs::metadata(&path).is_ok_and(|found| found.len() >= BYTES_MAX) {
+        fs::rename(&path, dir.join(ROTATED_FILE))?;
+    }
+    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+    file.write_all(line.as_bytes())
+}

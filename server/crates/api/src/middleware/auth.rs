@@ -1,0 +1,286 @@
+//! Authentication and role-based authorisation.
+//!
+//! With accounts, clients send a token in the `Authorization` header or in the cookie set by [`signin`](crate::routes::signin).
+//! Without accounts, the server trusts `X-User-Id` and grants full access, so it should listen only on loopback.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequestParts, MatchedPath, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, Method, Response, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Redirect};
+use grapevine_net::rate_limit::RateLimiter;
+use grapevine_storage::accounts::{AccountRegistry, AccountsError, SignedIn};
+use shared::ids::UserId;
+use shared::wire::accounts::UserRole;
+use shared::wire::rest::USER_HEADER;
+
+use crate::error::ApiError;
+use crate::headers::forwarded::{Proxies, header_text};
+use crate::headers::single_value::single;
+use crate::middleware::audit::{AuditEntry, AuditLog};
+
+/// Invalid tokens allowed per address within [`FAILURE_WINDOW`] before the server responds with 429. Valid tokens still work.
+const MAX_FAILURES: u32 = 10;
+const FAILURE_WINDOW: Duration = Duration::from_mins(1);
+
+/// The permission that a route requires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Permission {
+    Public,
+    /// Check server readiness.
+    Health,
+    /// Read server state, and files that the user owns or that are shared with them.
+    Read,
+    /// Read events about all users' files.
+    ReadAll,
+    /// Upload, change and share the user's own files.
+    WriteFiles,
+    /// Full administrative access.
+    Admin,
+}
+
+/// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 31] = [
+    ("/events", Permission::Read, Permission::Admin),
+    ("/faults", Permission::Read, Permission::Admin),
+    ("/faults/{number}", Permission::Read, Permission::Admin),
+    ("/files", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/history", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/holders", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/meta", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/receipts", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/trace", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/way", Permission::Read, Permission::WriteFiles),
+    ("/health", Permission::Public, Permission::Public),
+    ("/lab/runs", Permission::Read, Permission::Admin),
+    ("/lab/runs/{id}", Permission::Read, Permission::Admin),
+    ("/peers", Permission::Read, Permission::Admin),
+    ("/peers/{id}", Permission::Read, Permission::Admin),
+    ("/peers/{id}/actions", Permission::Read, Permission::Admin),
+    ("/peers/{id}/files/{file_id}", Permission::Read, Permission::Admin),
+    ("/ready", Permission::Health, Permission::Health),
+    ("/recording", Permission::ReadAll, Permission::Admin),
+    ("/recover", Permission::Read, Permission::Admin),
+    ("/republish", Permission::Read, Permission::Admin),
+    ("/requeue", Permission::Read, Permission::Admin),
+    ("/shares/{id}", Permission::Read, Permission::WriteFiles),
+    ("/shares/{id}/{user}", Permission::Read, Permission::WriteFiles),
+    ("/tokens", Permission::Admin, Permission::Admin),
+    ("/tokens/{id}", Permission::Admin, Permission::Admin),
+    ("/topology", Permission::Read, Permission::Admin),
+    ("/users", Permission::Admin, Permission::Admin),
+    ("/users/{name}", Permission::Admin, Permission::Admin),
+    ("/ws", Permission::Read, Permission::Admin),
+];
+
+/// Path prefixes served without authentication. These pages contain no secrets.
+const PUBLIC_PATHS: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json", "/signin", "/signout"];
+/// Unauthenticated requests for this path are redirected to the sign-in page.
+const DASHBOARD: &str = "/ui/";
+/// Name of the cookie that holds a browser's token.
+pub(crate) const COOKIE: &str = "grapevine";
+
+impl Permission {
+    fn required_for(path: &str, method: &Method) -> Self {
+        if PUBLIC_PATHS
+            .iter()
+            .any(|open| path == *open || path.strip_prefix(open).is_some_and(|rest| rest.starts_with('/')))
+        {
+            return Self::Public;
+        }
+        let found = ROUTE_PERMISSIONS.iter().find(|(known, ..)| *known == path);
+        found.map_or(Self::Admin, |(_, read, change)| if is_read(method) { *read } else { *change })
+    }
+
+    fn is_granted_to(self, role: UserRole) -> bool {
+        match role {
+            UserRole::Admin => true,
+            UserRole::User => matches!(self, Self::Public | Self::Health | Self::Read | Self::WriteFiles),
+            UserRole::Viewer => matches!(self, Self::Public | Self::Health | Self::Read | Self::ReadAll),
+            UserRole::Monitor => matches!(self, Self::Public | Self::Health),
+        }
+    }
+}
+
+fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
+}
+
+/// Authenticates requests by token or trusted proxy header. Clones share state.
+#[derive(Debug, Clone)]
+pub struct Authenticator {
+    accounts: AccountRegistry,
+    /// Counts invalid tokens per client address.
+    failures: Arc<RateLimiter>,
+    /// Whether the listener uses TLS.
+    pub(crate) uses_tls: bool,
+    proxies: Proxies,
+    audit: Option<AuditLog>,
+}
+
+impl Authenticator {
+    pub fn new(accounts: AccountRegistry, uses_tls: bool, proxies: Proxies) -> Self {
+        let audit = accounts.dir().map(AuditLog::new);
+        let failures = Arc::new(RateLimiter::new(MAX_FAILURES, FAILURE_WINDOW));
+        Self { accounts, failures, uses_tls, proxies, audit }
+    }
+
+    /// Returns the client's address, taking trusted proxies into account.
+    pub(crate) fn address(&self, parts: &Parts) -> Option<IpAddr> {
+        self.proxies.address(parts)
+    }
+
+    /// Verifies a token sent from the address `from`.
+    ///
+    /// # Errors
+    ///
+    /// An invalid token yields 401, or 429 after too many failures from that address.
+    pub(crate) fn verify_token(&self, token: &str, from: Option<IpAddr>) -> Result<SignedIn, ApiError> {
+        let signed_in = self.accounts.signed_in(token)?;
+        signed_in.ok_or_else(|| {
+            let is_too_many = from.is_some_and(|from| self.failures.count(from));
+            if is_too_many { ApiError::TooManyAttempts } else { ApiError::WrongToken }
+        })
+    }
+
+    /// Authenticates a request. Returns `None` if neither accounts nor proxy authentication are configured.
+    fn identify(&self, parts: &Parts) -> Result<Option<SignedIn>, ApiError> {
+        // A bearer token takes precedence over the proxy header because it may be read-only.
+        if let Some(user) = self.proxies.user(parts)?
+            && bearer(&parts.headers)?.is_none()
+        {
+            let vouched_for = self.accounts.vouched_for(user);
+            return vouched_for.map(Some).map_err(|error| match error {
+                AccountsError::NoUser(user) => ApiError::NoAccount(user),
+                error => error.into(),
+            });
+        }
+        if self.accounts.now()?.is_none() && !self.proxies.authenticates_users() {
+            return Ok(None);
+        }
+        let token = token(&parts.headers)?.ok_or(ApiError::NoToken)?;
+        let mut signed_in = self.verify_token(&token, self.address(parts))?;
+        // Admins may act as any user.
+        if let Some(user) = requested_user(&parts.headers)?
+            && user != signed_in.user
+        {
+            if signed_in.role != UserRole::Admin {
+                return Err(ApiError::SomebodyElse(signed_in.user));
+            }
+            signed_in.user = user;
+        }
+        Ok(Some(signed_in))
+    }
+
+    /// Writes a mutating or denied request to the audit log.
+    pub(crate) async fn record(self, entry: AuditEntry) {
+        if let Some(audit) = self.audit.filter(|_| entry.should_log()) {
+            audit.record(entry).await;
+        }
+    }
+}
+
+/// Middleware that authorises and audits a request, and passes [`SignedIn`] to handlers as an extension.
+pub(crate) async fn check(State(authenticator): State<Authenticator>, request: Request, next: Next) -> Response<Body> {
+    let (mut parts, body) = request.into_parts();
+    let path = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
+    if path.as_deref() == Some(DASHBOARD)
+        && matches!(authenticator.identify(&parts), Err(error) if error.needs_sign_in())
+    {
+        return Redirect::to("../signin").into_response();
+    }
+    // Unmatched paths yield 404 and need no permission.
+    let permission = path.map_or(Permission::Public, |path| Permission::required_for(&path, &parts.method));
+    if permission == Permission::Public {
+        return next.run(Request::from_parts(parts, body)).await;
+    }
+    let (from, method, path) = (authenticator.address(&parts), parts.method.clone(), parts.uri.path().to_owned());
+    let (identity, response) = match authenticator.identify(&parts) {
+        Ok(None) => return next.run(Request::from_parts(parts, body)).await,
+        Ok(Some(identity))
+            if !permission.is_granted_to(identity.role) || (identity.reads_only && !is_read(&method)) =>
+        {
+            let refusal = ApiError::NotAllowed(identity.role).into_response();
+            (Some(identity), refusal)
+        }
+        Ok(Some(identity)) => {
+            parts.extensions.insert(identity.clone());
+            (Some(identity), next.run(Request::from_parts(parts, body)).await)
+        }
+        Err(error) => (None, error.into_response()),
+    };
+    authenticator.record(AuditEntry { identity, from, method, path, status: response.status() }).await;
+    response
+}
+
+/// Returns the bearer token (RFC 6750, section 2.1), falling back to the sign-in cookie.
+fn token(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
+    Ok(bearer(headers)?.or_else(|| cookie(headers)))
+}
+
+/// Returns the bearer token in `Authorization`. Other schemes are ignored because they may be meant for a proxy.
+fn bearer(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
+    let value = single(headers, &header::AUTHORIZATION)?.and_then(|value| value.to_str().ok()?.split_once(' '));
+    let token = value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    Ok(token.map(|(_, token)| token.trim().to_owned()))
+}
+
+fn cookie(headers: &HeaderMap) -> Option<String> {
+    let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
+    let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
+    cookies.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
+}
+
+/// Parses the `X-User-Id` header, if present.
+fn requested_user(headers: &HeaderMap) -> Result<Option<UserId>, ApiError> {
+    Ok(header_text(headers, &HeaderName::from_static(USER_HEADER))?.map(str::parse).transpose()?)
+}
+
+/// Extractor for the user on whose behalf the request runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caller(pub UserId);
+
+impl<S: Sync> FromRequestParts<S> for Caller {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
+        let user = match parts.extensions.get::<SignedIn>() {
+            Some(signed_in) => Some(signed_in.user.clone()),
+            None => requested_user(&parts.headers)?,
+        };
+        user.map(Self).ok_or(ApiError::MissingUser)
+    }
+}
+
+impl From<AccountsError> for ApiError {
+    fn from(error: AccountsError) -> Self {
+        match error {
+            AccountsError::NoUser(_) | AccountsError::NoToken(_) => Self::NotFound,
+            AccountsError::Taken(_) | AccountsError::FirstAdmin | AccountsError::LastAdmin(_) => {
+                Self::Conflict(error.to_string())
+            }
+            AccountsError::File(..)
+            | AccountsError::Damaged(..)
+            | AccountsError::Exposed(_)
+            | AccountsError::Random(_) => Self::Internal(error.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api;
+
+    #[test]
+    fn every_route_has_permissions() {
+        let paths: Vec<String> = api().into_openapi().paths.paths.into_keys().collect();
+        assert_eq!(paths, ROUTE_PERMISSIONS.map(|(path, ..)| path));
+    }
+}

@@ -1,0 +1,120 @@
+//! Middleware for cache headers (RFC 9111) and conditional JSON responses.
+//!
+//! It also converts the framework's own error responses to problem details.
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::extract::Request;
+use axum::http::{HeaderValue, Method, Response, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::IntoResponse;
+use http_body::Body as _;
+use shared::wire::rest::USER_HEADER;
+
+use crate::MIN_COMPRESS_BYTES;
+use crate::error::{self, ApiError};
+use crate::headers::etag::Tags;
+
+/// Largest JSON body that gets an `ETag`. Estimated from a full page of files with long names.
+const MAX_ETAG_BODY_BYTES: usize = 2 << 20;
+
+/// Sets `Cache-Control`, `Vary` and `ETag` on the response.
+pub async fn apply(request: Request, next: Next) -> Response<Body> {
+    // HEAD responses still have their body here; it is dropped later.
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let scope = CacheScope::of(request.uri().path());
+    let if_match = Tags::read(request.headers(), &header::IF_MATCH);
+    let if_none_match = Tags::read(request.headers(), &header::IF_NONE_MATCH);
+    let mut response = next.run(request).await;
+    if scope.has_tags() && is_read && response.status() == StatusCode::OK && is_untagged_json(&response) {
+        response = with_etag(response, if_match, if_none_match).await;
+    }
+    let is_error = response.status().is_client_error() || response.status().is_server_error();
+    if is_error {
+        response = error::as_problem(response).await;
+    }
+    // Some error statuses are cacheable by default (RFC 9110, section 15.1), but these errors may be transient.
+    let policy = if is_error { Some("no-store") } else { scope.policy() };
+    let headers = response.headers_mut();
+    if let Some(policy) = policy {
+        headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static(policy));
+    }
+    if scope == CacheScope::Private {
+        headers.append(header::VARY, HeaderValue::from_static(USER_HEADER));
+    }
+    response
+}
+
+/// Selects the cache policy for a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CacheScope {
+    /// The response depends on the requesting user.
+    Private,
+    /// The response may be cached but must be revalidated.
+    Shared,
+    /// The response must never be cached.
+    Uncached,
+    /// Dashboard and API docs assets, which set their own cache headers.
+    Asset,
+}
+
+impl CacheScope {
+    fn of(path: &str) -> Self {
+        match path.trim_start_matches('/').split('/').next().unwrap_or_default() {
+            "files" | "shares" => Self::Private,
+            "health" | "ready" => Self::Uncached,
+            "ui" | "docs" => Self::Asset,
+            _ => Self::Shared,
+        }
+    }
+
+    fn has_tags(self) -> bool {
+        matches!(self, Self::Private | Self::Shared)
+    }
+
+    /// Returns the `Cache-Control` value.
+    fn policy(self) -> Option<&'static str> {
+        match self {
+            Self::Private => Some("private, no-cache"),
+            Self::Shared => Some("no-cache"),
+            Self::Uncached => Some("no-store"),
+            Self::Asset => None,
+        }
+    }
+}
+
+fn is_untagged_json(response: &Response<Body>) -> bool {
+    let headers = response.headers();
+    let is_json = headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes() == b"application/json");
+    let bytes_max = u64::try_from(MAX_ETAG_BODY_BYTES).unwrap_or(u64::MAX);
+    let is_small = response.body().size_hint().upper().is_some_and(|bytes| bytes <= bytes_max);
+    is_json && is_small && !headers.contains_key(header::ETAG)
+}
+
+/// Adds an `ETag` hashed from the body and evaluates the preconditions. The tag is weak because the body may be
+/// compressed later.
+async fn with_etag(response: Response<Body>, if_match: Option<Tags>, if_none_match: Option<Tags>) -> Response<Body> {
+    // Strong comparison: no weak tag matches (RFC 9110, section 13.1.1).
+    if if_match.is_some_and(|tags| tags != Tags::Any) {
+        return ApiError::PreconditionFailed.into_response();
+    }
+    let (mut parts, body) = response.into_parts();
+    let bytes: Bytes = match to_bytes(body, MAX_ETAG_BODY_BYTES).await {
+        Ok(bytes) => bytes,
+        Err(error) => return ApiError::Internal(error.into()).into_response(),
+    };
+    let opaque = format!("\"{}\"", &blake3::hash(&bytes).to_hex().get(..32).unwrap_or_default());
+    if let Ok(tag) = HeaderValue::try_from(format!("W/{opaque}")) {
+        parts.headers.insert(header::ETAG, tag);
+    }
+    if if_none_match.is_some_and(|tags| tags.have(&opaque)) {
+        parts.status = StatusCode::NOT_MODIFIED;
+        parts.headers.remove(header::CONTENT_TYPE);
+        parts.headers.remove(header::CONTENT_LENGTH);
+        // Send the same `Vary` as the full response, which could be compressed.
+        if u64::try_from(bytes.len()).is_ok_and(|length| length >= MIN_COMPRESS_BYTES) {
+            parts.headers.append(header::VARY, HeaderValue::from_static(header::ACCEPT_ENCODING.as_str()));
+        }
+        return Response::from_parts(parts, Body::empty());
+    }
+    Response::from_parts(parts, Body::from(bytes))
+}

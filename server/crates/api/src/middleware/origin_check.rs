@@ -1,0 +1,99 @@
+//! Protects against DNS rebinding and cross-site requests.
+//!
+//! A loopback server accepts only known `Host` names. Mutating requests and WebSocket handshakes must not come from a
+//! foreign `Origin`.
+
+use std::net::IpAddr;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderValue, Method, Response, Version, header};
+use axum::middleware::Next;
+use axum::response::IntoResponse;
+
+use crate::HttpConfig;
+use crate::error::ApiError;
+use crate::headers::single_value::single;
+
+/// Default port, implied when a URL has none.
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
+/// Middleware that responds with 403 to a foreign `Host` or `Origin`, and with 400 to an ambiguous one.
+pub async fn check(State(config): State<HttpConfig>, request: Request, next: Next) -> Response<Body> {
+    let mut response = match validate(&config, &request) {
+        Ok(()) => next.run(request).await,
+        Err(error) => error.into_response(),
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static("frame-ancestors 'none'"));
+    response
+}
+
+fn validate(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
+    let Some(host) = host(request)? else {
+        return if is_health_check(request) {
+            Ok(())
+        } else {
+            Err(ApiError::ForeignCaller("the Host header is required except for /health and /ready".to_owned()))
+        };
+    };
+    if config.local_only && !is_local(&host) && !is_allowed(config, &host, &[HTTP_PORT, HTTPS_PORT]) {
+        return Err(ApiError::ForeignCaller(format!("host {host} is not allowed; see serve --allowed-host")));
+    }
+    let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    if is_safe && request.uri().path() != "/ws" {
+        return Ok(());
+    }
+    match single(request.headers(), &header::ORIGIN)? {
+        None => Ok(()),
+        Some(origin) if is_trusted_origin(config, origin, &host) => Ok(()),
+        Some(origin) => {
+            Err(ApiError::ForeignCaller(format!("origin {origin:?} is not allowed; see serve --allowed-host")))
+        }
+    }
+}
+
+/// Matches the routes that need no `Host`. Some load balancers check health over HTTP/1.0, which browsers never use.
+fn is_health_check(request: &Request) -> bool {
+    matches!(request.uri().path(), "/health" | "/ready")
+}
+
+/// Returns the authority of the request target, or else the `Host` header (RFC 9112, section 3.2). HTTP/1.0 requests
+/// may have neither.
+fn host(request: &Request) -> Result<Option<Authority>, ApiError> {
+    let header = match single(request.headers(), &header::HOST)? {
+        Some(host) => Some(host.to_str().ok().and_then(|host| host.parse().ok()).ok_or_else(bad_host)?),
+        None if request.version() > Version::HTTP_10 => return Err(bad_host()),
+        None => None,
+    };
+    Ok(request.uri().authority().cloned().or(header))
+}
+
+fn bad_host() -> ApiError {
+    ApiError::BadRequest("the Host header is missing or invalid".to_owned())
+}
+
+fn is_local(host: &Authority) -> bool {
+    let name = host.host();
+    let address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    name.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Returns whether `host` is in the allow list, assuming the given default ports if it has none.
+fn is_allowed(config: &HttpConfig, host: &Authority, default_ports: &[u16]) -> bool {
+    let port = host.port_u16();
+    let ports = port.as_ref().map_or(default_ports, std::slice::from_ref);
+    config.allowed_hosts.iter().any(|allowed| allowed.covers(host.host(), ports))
+}
+
+fn is_trusted_origin(config: &HttpConfig, origin: &HeaderValue, host: &Authority) -> bool {
+    let (authority, port) = match origin.to_str().unwrap_or_default().split_once("://") {
+        Some(("http", authority)) => (authority, HTTP_PORT),
+        Some(("https", authority)) => (authority, HTTPS_PORT),
+        _ => return false,
+    };
+    authority.parse().is_ok_and(|authority| authority == *host || is_allowed(config, &authority, &[port]))
+}

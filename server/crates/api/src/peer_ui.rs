@@ -1,0 +1,155 @@
+//! The read-only dashboard of a standalone peer, showing its view of the overlay and its files.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{FromRef, Query, State};
+use axum::http::Response;
+use axum::http::request::Parts;
+use axum::response::IntoResponse as _;
+use axum::routing::get;
+use axum::{Json, Router};
+use grapevine_base::clock;
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_p2p::peer::known_files::KnownFiles;
+use grapevine_storage::accounts::AccountRegistry;
+use grapevine_storage::blobs::BlobStore;
+use grapevine_storage::blobs::error::BlobError;
+use grapevine_storage::blobs::fault::BlobFault;
+use grapevine_storage::blobs::reader::BlobRange;
+use grapevine_storage::store::metadata::FileRecord;
+use shared::wire::rest::{FileOrder, FileOut};
+use shared::wire::update::FileUpdate;
+use tracing::warn;
+
+use crate::error::ApiError;
+use crate::extract::path::Path;
+use crate::headers::forwarded::Proxies;
+use crate::headers::pagination;
+use crate::middleware::auth::Authenticator;
+use crate::routes::files::ListQuery;
+use crate::routes::ui::{self, Asset};
+use crate::routes::{download, health};
+use crate::{HttpConfig, MonitorState, file_id, finish_router, monitor_routes};
+
+/// Handler state for a peer's dashboard.
+#[derive(Debug, Clone)]
+pub struct PeerUi {
+    pub hub: Hub,
+    pub known: Arc<KnownFiles>,
+    /// The peer's blobs, or `None` if it stores none or must not serve them without authentication.
+    pub contents: Option<BlobStore>,
+    /// Runs the WebSocket connections.
+    pub tasks: Tasks,
+}
+
+impl FromRef<PeerUi> for MonitorState {
+    fn from_ref(ui: &PeerUi) -> Self {
+        Self { hub: ui.hub.clone(), store: None, accounts: AccountRegistry::none(), tasks: ui.tasks.clone() }
+    }
+}
+
+/// Builds the router for a peer's dashboard.
+pub fn router(ui: PeerUi, config: HttpConfig, assets: &'static [Asset]) -> Router {
+    let (routes, _description) = monitor_routes::<PeerUi>().split_for_parts();
+    let routes = routes
+        .route("/health", get(health::health))
+        .route("/files", get(files))
+        .route("/files/{id}", get(download))
+        .route("/files/{id}/history", get(history));
+    finish_router(
+        routes.merge(ui::pages(assets)),
+        ui,
+        config,
+        Authenticator::new(AccountRegistry::none(), false, Proxies::default()),
+    )
+}
+
+/// Lists files like the server's `GET /files`, but for all owners.
+async fn files(
+    State(ui): State<PeerUi>,
+    query: Result<Query<ListQuery>, QueryRejection>,
+) -> Result<Response<Body>, ApiError> {
+    let Query(ListQuery { limit, after, name, sort }) = query?;
+    let limit = pagination::limit(limit)?;
+    let wanted = name.as_deref().unwrap_or_default().to_ascii_lowercase();
+    let is_wanted = |update: &FileUpdate| update.name.to_ascii_lowercase().contains(&wanted);
+    let mut found = ui.known.which(is_wanted);
+    match sort {
+        FileOrder::Newest => {}
+        FileOrder::Name => found.sort_by_key(|update| update.name.to_ascii_lowercase()),
+        FileOrder::Largest => found.sort_by_key(|update| Reverse(update.size_bytes)),
+    }
+    let index = after.map(|after| found.iter().position(|update| update.file.as_str() == after));
+    // If the `after` file no longer exists, return an empty page.
+    let first = index.map_or(0, |index| index.map_or(found.len(), |index| index + 1));
+    let length = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1);
+    let mut files: Vec<FileOut> = found.iter().skip(first).take(length).map(|update| ui.describe(update)).collect();
+    let rest = pagination::parameter("name", name.as_deref()) + pagination::order(sort);
+    let link = pagination::paginate(&mut files, limit, |last| format!("/files?limit={limit}{rest}&after={}", last.id));
+    Ok((link, Json(files)).into_response())
+}
+
+/// Returns only the latest version, because peers keep no history.
+async fn history(State(ui): State<PeerUi>, Path(id): Path<String>) -> Result<Json<[FileOut; 1]>, ApiError> {
+    let latest = ui.find(&id)?;
+    Ok(Json([ui.describe(&latest)]))
+}
+
+/// Downloads the latest version, like the server's `GET /files/{id}`.
+async fn download(
+    State(ui): State<PeerUi>,
+    Path(id): Path<String>,
+    request: Parts,
+) -> Result<Response<Body>, ApiError> {
+    let update = ui.find(&id)?;
+    let file = FileRecord::told(&update, update.stamp.wall_ms()).ok_or(ApiError::NotFound)?;
+    let reason = "this peer does not serve downloads because it stores no content or belongs to a cluster; download from \
+     the server";
+    let contents = ui.contents.ok_or_else(|| ApiError::Conflict(reason.to_owned()))?;
+    let hash = file.content.ok_or(ApiError::NotFound)?;
+    let open = async |part| {
+        let wanted = BlobRange { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
+        contents.read(wanted).await.map_err(|error| match error {
+            BlobError::Bad(BlobFault::Missing) => {
+                ApiError::Conflict("this peer has not finished fetching the file".to_owned())
+            }
+            error => ApiError::Internal(error.into()),
+        })
+    };
+    let name = file.name.clone();
+    let report = move |error: &BlobError| {
+        warn!(error = error as &dyn std::error::Error, name, "download from the peer dashboard failed");
+    };
+    download::respond(&request, &file, open, report).await
+}
+
+impl PeerUi {
+    fn find(&self, id: &str) -> Result<Arc<FileUpdate>, ApiError> {
+        let id = file_id(id)?;
+        self.known.which(|update| update.file == id).pop().ok_or(ApiError::NotFound)
+    }
+
+    fn describe(&self, update: &FileUpdate) -> FileOut {
+        let (file, version) = (&update.file, update.version);
+        let (peers_reached, peers_holding) =
+            self.hub.read(|overview| (overview.reached(file, version), overview.holding(file, version)));
+        FileOut {
+            id: file.to_string(),
+            filename: update.name.clone(),
+            // Gossip carries neither the media type nor the creation time.
+            content_type: String::new(),
+            created_at: String::new(),
+            owner_id: update.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+            version: version.0,
+            size_bytes: update.size_bytes,
+            content_hash: update.content.map(|hash| hash.to_string()).unwrap_or_default(),
+            updated_at: clock::rfc3339(update.stamp.wall_ms()),
+            peers_reached,
+            peers_holding,
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! Request handlers, one module per resource.
+
+pub mod accounts;
+pub mod download;
+pub mod events;
+pub mod faults;
+pub mod files;
+pub mod health;
+pub mod history;
+pub mod holders;
+pub mod lab;
+pub mod openapi;
+pub mod peers;
+pub mod recover;
+pub mod republish;
+pub mod shares;
+pub mod signin;
+pub mod stream;
+pub mod ui;

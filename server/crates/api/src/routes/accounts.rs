@@ -1,0 +1,150 @@
+//! Admin routes for users and tokens.
+//!
+//! The first user must be added with the CLI. Until then the API is unauthenticated, so any client could lock out the
+//! others.
+
+use std::path::{Path as Directory, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use grapevine_base::clock;
+use grapevine_storage::accounts::{AccountsError, add_user, create_token, remove_user, revoke_token};
+use shared::ids::UserId;
+use shared::wire::accounts::{Accounts, NewTokenOut, TokenIn, TokenOut, UserIn, UserOut};
+use tokio::task::spawn_blocking;
+
+use crate::AppState;
+use crate::error::ApiError;
+use crate::extract::json::JsonBody;
+use crate::extract::path::Path;
+
+const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add NAME --role admin` on its machine";
+
+/// List users
+#[utoipa::path(get, path = "/users", tag = "accounts",
+    responses(
+        (status = 200, description = "The users and their roles", body = Vec<UserOut>),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 409, description = "This server has no accounts"),
+    ))]
+pub(crate) async fn users(State(state): State<AppState>) -> Result<Json<Vec<UserOut>>, ApiError> {
+    let (_dir, accounts) = accounts(&state)?;
+    Ok(Json(accounts.users.iter().map(|(name, role)| UserOut { name: name.to_string(), role: *role }).collect()))
+}
+
+/// Add a user
+#[utoipa::path(post, path = "/users", tag = "accounts", request_body = UserIn,
+    responses(
+        (status = 201, description = "User created; create a token to let them sign in", body = UserOut),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The user already exists, or the server has no accounts"),
+        (status = 413, description = "The body is larger than 64 KiB"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Invalid name or role, or unknown field"),
+    ))]
+pub(crate) async fn add(
+    State(state): State<AppState>,
+    body: Result<JsonBody<UserIn>, ApiError>,
+) -> Result<(StatusCode, Json<UserOut>), ApiError> {
+    let UserIn { name, role } = body?.0;
+    let user: UserId = name.parse()?;
+    change(&state, move |dir| add_user(dir, &user, role)).await?;
+    Ok((StatusCode::CREATED, Json(UserOut { name, role })))
+}
+
+/// Remove a user
+///
+/// Revokes the user's tokens and keeps their files.
+#[utoipa::path(delete, path = "/users/{name}", tag = "accounts", params(("name" = String, Path, description = "User name")),
+    responses(
+        (status = 204, description = "User removed"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "User not found"),
+        (status = 409, description = "The user is the last admin, or the server has no accounts"),
+    ))]
+pub(crate) async fn remove(State(state): State<AppState>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
+    let user: UserId = name.parse().map_err(|_not_a_name| ApiError::NotFound)?;
+    change(&state, move |dir| remove_user(dir, &user)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List tokens
+///
+/// Returns metadata only. Token secrets are not stored.
+#[utoipa::path(get, path = "/tokens", tag = "accounts",
+    responses(
+        (status = 200, description = "The tokens with their owners and expiry times", body = Vec<TokenOut>),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 409, description = "This server has no accounts"),
+    ))]
+pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<TokenOut>>, ApiError> {
+    let (_dir, accounts) = accounts(&state)?;
+    let tokens = accounts.tokens.iter().map(|(id, token)| TokenOut {
+        id: id.clone(),
+        user: token.user.to_string(),
+        reads_only: token.reads_only,
+        created_at: clock::rfc3339(token.created_ms),
+        expires_at: token.expires_ms.map(clock::rfc3339),
+        used_at: token.used_ms.map(clock::rfc3339),
+    });
+    Ok(Json(tokens.collect()))
+}
+
+/// Create a token
+///
+/// The token is returned once and cannot be retrieved later.
+#[utoipa::path(post, path = "/tokens", tag = "accounts", request_body = TokenIn,
+    responses(
+        (status = 201, description = "The token", body = NewTokenOut),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "User not found"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "This server has no accounts"),
+        (status = 413, description = "The body is larger than 64 KiB"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Unknown field or wrong field type"),
+    ))]
+pub(crate) async fn create(
+    State(state): State<AppState>,
+    body: Result<JsonBody<TokenIn>, ApiError>,
+) -> Result<(StatusCode, Json<NewTokenOut>), ApiError> {
+    let TokenIn { user, reads_only, valid_s } = body?.0;
+    let user: UserId = user.parse()?;
+    let token = change(&state, move |dir| {
+        create_token(dir, &user, reads_only, valid_s.map(|valid_s| Duration::from_secs(valid_s.get())))
+    });
+    Ok((StatusCode::CREATED, Json(NewTokenOut { token: token.await? })))
+}
+
+/// Revoke a token
+#[utoipa::path(delete, path = "/tokens/{id}", tag = "accounts",
+    params(("id" = String, Path, description = "Token ID")),
+    responses(
+        (status = 204, description = "Token revoked"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "Token not found"),
+        (status = 409, description = "This server has no accounts"),
+    ))]
+pub(crate) async fn revoke(State(state): State<AppState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
+    change(&state, move |dir| revoke_token(dir, &id)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns the data directory and the current accounts, or 409 if the server has none.
+fn accounts(state: &AppState) -> Result<(PathBuf, Arc<Accounts>), ApiError> {
+    let there = state.accounts.dir().map(Directory::to_owned).zip(state.accounts.now()?);
+    there.ok_or_else(|| ApiError::Conflict(NO_ACCOUNTS.to_owned()))
+}
+
+async fn change<T: Send + 'static>(
+    state: &AppState,
+    change: impl FnOnce(&Directory) -> Result<T, AccountsError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let (dir, _accounts) = accounts(state)?;
+    let changed = spawn_blocking(move || change(&dir)).await;
+    Ok(changed.map_err(|error| ApiError::Internal(error.into()))??)
+}

@@ -1,0 +1,125 @@
+//! File downloads, including range and conditional requests.
+
+use std::ops::Range;
+
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
+use axum::response::IntoResponse;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use grapevine_base::clock;
+use grapevine_storage::blobs::error::BlobError;
+use grapevine_storage::blobs::reader::BlobReader;
+use grapevine_storage::store::metadata::FileRecord;
+use serde::Deserialize;
+use shared::ids::Version;
+use utoipa::IntoParams;
+
+use crate::error::ApiError;
+use crate::extract::path::Path;
+use crate::headers::{disposition, etag, preconditions, range};
+use crate::middleware::auth::Caller;
+use crate::routes::files::insert_header;
+use crate::{AppState, file_id};
+
+/// Query parameters for a download.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct VersionQuery {
+    /// Version to download. Defaults to the latest.
+    version: Option<u64>,
+}
+
+/// Download a file
+///
+/// Supports `HEAD`, a single byte range and all RFC 9110 preconditions. A request for multiple ranges, or for a range
+/// of an empty file, returns the whole file. Each chunk is verified before it is sent; a corrupt chunk aborts the
+/// connection.
+#[utoipa::path(get, path = "/files/{id}", tag = "files", security(("user" = [])),
+    params(("id" = String, Path, description = "File ID"), VersionQuery,
+        ("range" = Option<String>, Header, description = "A single byte range, such as `bytes=0-99`"),
+        ("if-range" = Option<String>, Header, description = "Apply `Range` only if this `ETag` matches"),
+        ("if-match" = Option<String>, Header, description = "Return 412 unless one of these ETags, or `*`, matches"),
+        ("if-none-match" = Option<String>, Header, description = "Return 304 if one of these ETags, or `*`, matches"),
+        ("if-modified-since" = Option<String>, Header, description = "Return 304 unless modified after this date"),
+        ("if-unmodified-since" = Option<String>, Header, description = "Return 412 if modified after this date")),
+    responses(
+        (status = 200, description = "The file content", body = Vec<u8>, content_type = "application/octet-stream",
+            headers(("etag" = String, description = "The version in quotes"),
+                ("last-modified" = String, description = "When this version was uploaded"),
+                ("repr-digest" = String, description = "SHA-256 of the whole content"))),
+        (status = 206, description = "The requested byte range"),
+        (status = 304, description = "Not modified (If-None-Match, If-Modified-Since)"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file or version does not exist, or you do not have access"),
+        (status = 412, description = "Precondition failed (If-Match, If-Unmodified-Since)"),
+        (status = 416, description = "The range is outside the file"),
+        (status = 422, description = "A parameter is invalid"),
+        (status = 500, description = "The file content is missing or corrupt on the server's disk"),
+    ))]
+pub(crate) async fn download(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(id): Path<String>,
+    query: Result<Query<VersionQuery>, QueryRejection>,
+    request: Parts,
+) -> Result<Response<Body>, ApiError> {
+    let version = query?.0.version.map(|version| version.to_string().parse::<Version>()).transpose()?;
+    let file = state.store.file(file_id(&id)?, user, version).await?;
+    let (store, requested) = (state.store.clone(), file.clone());
+    let open = async |part| Ok(state.store.open_content(&file, part).await?);
+    respond(&request, &file, open, move |error| store.report_content(&requested, error)).await
+}
+
+/// Builds a download response. `open` opens the requested byte range, and `report` receives errors that occur while
+/// streaming.
+///
+/// # Errors
+///
+/// Fails if a precondition fails, the range is unsatisfiable or the blob cannot be opened.
+pub(crate) async fn respond(
+    request: &Parts,
+    file: &FileRecord,
+    open: impl AsyncFnOnce(Range<u64>) -> Result<BlobReader, ApiError>,
+    report: impl Fn(&BlobError) + Send + 'static,
+) -> Result<Response<Body>, ApiError> {
+    let headers = &request.headers;
+    if preconditions::is_not_modified(headers, file)? {
+        return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, etag::of(file.version))]).into_response());
+    }
+    let may_have_range = request.method == Method::GET && preconditions::if_range_matches(headers, file.version);
+    let part = if may_have_range { range::requested(headers, file.size_bytes)? } else { None };
+    let bytes = part.clone().unwrap_or(0..file.size_bytes);
+    let content = open(bytes.clone()).await?;
+    let length = bytes.end - bytes.start;
+    let body =
+        if request.method == Method::HEAD { Body::empty() } else { Body::from_stream(content.into_blocks(report)) };
+    let mut response = (content_headers(file), body).into_response();
+    response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+    if part.is_some() {
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        let content_range = format!("bytes {}-{}/{}", bytes.start, bytes.end - 1, file.size_bytes);
+        insert_header(response.headers_mut(), header::CONTENT_RANGE, content_range);
+    }
+    Ok(response)
+}
+
+/// Returns the response headers that describe a file's content.
+pub(crate) fn content_headers(file: &FileRecord) -> HeaderMap {
+    let mut head = HeaderMap::new();
+    insert_header(&mut head, header::ETAG, etag::of(file.version));
+    insert_header(&mut head, header::LAST_MODIFIED, clock::http_date(file.stored_ms));
+    insert_header(&mut head, header::CONTENT_TYPE, disposition::safe_type(&file.content_type).to_owned());
+    insert_header(&mut head, header::CONTENT_DISPOSITION, disposition::attachment(&file.name));
+    insert_header(&mut head, header::ACCEPT_RANGES, "bytes".to_owned());
+    insert_header(&mut head, header::CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'".to_owned());
+    if let Some(sha256) = file.sha256 {
+        let digest = format!("sha-256=:{}:", STANDARD.encode(sha256));
+        insert_header(&mut head, HeaderName::from_static("repr-digest"), digest);
+    }
+    head
+}

@@ -1,0 +1,258 @@
+//! Routes to upload, list, replace and delete files. See [`download`](crate::routes::download) and [`history`](crate::routes::history)
+//! for reads.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use axum::response::IntoResponse;
+use grapevine_base::clock;
+use grapevine_base::events::Hub;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::{Created, NewContent};
+use serde::Deserialize;
+use shared::ids::UserId;
+use shared::wire::overview::Overview;
+use shared::wire::rest::{FileOrder, FileOut};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::error::ApiError;
+use crate::extract::multipart;
+use crate::extract::path::Path;
+use crate::headers::idempotency::{self, KeyGuard};
+use crate::headers::{etag, pagination, preconditions};
+use crate::middleware::auth::Caller;
+use crate::{AppState, file_id};
+
+/// The multipart body of an upload.
+#[derive(Debug, ToSchema)]
+#[expect(dead_code, reason = "only describes the OpenAPI schema; uploads are parsed as a stream")]
+pub struct UploadForm {
+    /// The file to upload.
+    #[schema(value_type = String, format = Binary)]
+    uploaded: Vec<u8>,
+}
+
+/// Query parameters for listing files.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct ListQuery {
+    /// Page size, from 1 to 500. Defaults to 100.
+    pub(crate) limit: Option<u32>,
+    /// Start the page after the file with this ID.
+    pub(crate) after: Option<String>,
+    /// Return only files whose name contains this text.
+    pub(crate) name: Option<String>,
+    /// Sort order. Defaults to newest first.
+    #[serde(default)]
+    #[param(inline)]
+    pub(crate) sort: FileOrder,
+}
+
+/// Upload a new file
+///
+/// Streams one file to disk. Its content, metadata and event are durable before the server responds. Send an
+/// `Idempotency-Key` to retry without creating a duplicate.
+#[utoipa::path(post, path = "/files", tag = "files", security(("user" = [])),
+    params(("idempotency-key" = Option<String>, Header,
+        description = "A unique string of up to 255 characters. Uploading the same file with the same key within 24 hours \
+         returns the original response")),
+    request_body(content = UploadForm, content_type = "multipart/form-data"),
+    responses(
+        (status = 201, description = "File stored", body = FileOut,
+            headers(("location" = String, description = "The file's path"), ("etag" = String, description = "`\"1\"`"),
+                ("idempotency-replayed" = String, description = "`true` if an earlier request created the file"))),
+        (status = 400, description = "Malformed or incomplete body, or invalid idempotency key"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "An upload with this idempotency key is in progress"),
+        (status = 410, description = "The file created with this idempotency key has been deleted"),
+        (status = 413, description = "The file is larger than allowed"),
+        (status = 415, description = "The body must be uncompressed multipart/form-data"),
+        (status = 422, description = "The body does not contain exactly one file, the file name is invalid, or the idempotency key was \
+         used for another file"),
+        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 507, description = "The disk is full"),
+    ))]
+pub(crate) async fn upload(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response<Body>, ApiError> {
+    let key = state.keys.take(&headers, &user)?;
+    let new = multipart::receive(&state, &headers, body).await?;
+    let Created { file, is_repeated } = create(&state, user, new, key).await?;
+    let location = format!("/files/{}", file.id);
+    let mut head = HeaderMap::new();
+    insert_header(&mut head, header::LOCATION, location);
+    insert_header(&mut head, header::ETAG, etag::of(file.version));
+    if is_repeated {
+        insert_header(&mut head, HeaderName::from_static(idempotency::REPLAYED_HEADER), "true".to_owned());
+    }
+    Ok((StatusCode::CREATED, head, Json(describe_latest(&state.hub, &file))).into_response())
+}
+
+/// Creates the file, or returns the one already created with this idempotency key.
+async fn create(state: &AppState, user: UserId, new: NewContent, key: Option<KeyGuard>) -> Result<Created, ApiError> {
+    let store = state.store.clone();
+    run_to_completion(state, async move { store.create(user, new, key.as_ref().map(|key| key.key().to_owned())).await })
+        .await
+}
+
+/// List the files that you own or that were shared with you
+///
+/// Sorted newest first by default. The `Link` header points to the next page.
+#[utoipa::path(get, path = "/files", tag = "files", security(("user" = [])), params(ListQuery),
+    responses(
+        (status = 200, description = "A page of files", body = Vec<FileOut>,
+            headers(("link" = String, description = "URL of the next page, if any"))),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 422, description = "A parameter is invalid"),
+    ))]
+pub(crate) async fn list(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    query: Result<Query<ListQuery>, QueryRejection>,
+) -> Result<Response<Body>, ApiError> {
+    let Query(ListQuery { limit, after, name, sort }) = query?;
+    let limit = pagination::limit(limit)?;
+    let after = after.map(|id| file_id(&id)).transpose();
+    let after = after.map_err(|_not_an_id| ApiError::Invalid("`after` must be a file ID".to_owned()))?;
+    let mut files = if name.is_none() && sort == FileOrder::Newest {
+        state.store.list(user, after, limit + 1).await?
+    } else {
+        state.store.find(user, (name.clone().unwrap_or_default(), sort), after, limit + 1).await?
+    };
+    let rest = pagination::parameter("name", name.as_deref()) + pagination::order(sort);
+    let link = pagination::paginate(&mut files, limit, |last| format!("/files?limit={limit}{rest}&after={}", last.id));
+    let files: Vec<FileOut> = files.iter().map(|file| describe_latest(&state.hub, file)).collect();
+    Ok((link, Json(files)).into_response())
+}
+
+/// Replace a file's content
+///
+/// `If-Match` must identify the version to replace, which prevents lost updates. The file takes the name and media type
+/// of the upload. Retrying after a lost response does not create another version.
+#[utoipa::path(put, path = "/files/{id}", tag = "files", security(("user" = [])),
+    params(("id" = String, Path, description = "File ID"),
+        ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`"),
+        ("if-none-match" = Option<String>, Header, description = "Return 412 if this `ETag` matches")),
+    request_body(content = UploadForm, content_type = "multipart/form-data"),
+    responses(
+        (status = 200, description = "File stored", body = FileOut,
+            headers(("etag" = String, description = "The new version in quotes"))),
+        (status = 400, description = "Malformed or incomplete body"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may replace the file"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 412, description = "Version mismatch; `ETag` holds the current version"),
+        (status = 413, description = "The file is larger than allowed"),
+        (status = 415, description = "The body must be uncompressed multipart/form-data"),
+        (status = 422, description = "The body does not contain exactly one file, or the file name is invalid"),
+        (status = 428, description = "If-Match is missing"),
+        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 507, description = "The disk is full"),
+    ))]
+pub(crate) async fn replace(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response<Body>, ApiError> {
+    // Reject the request before reading the body if possible.
+    let file = owned_file(&state, &id, &user).await?;
+    let precondition = preconditions::for_write(&headers, &file).or_else(|refused| {
+        // This may be a retry of the latest write, which only the body can confirm.
+        let may_be_done = multipart::may_contain(&headers, file.size_bytes);
+        preconditions::for_retried_write(&headers, &file).filter(|_| may_be_done).ok_or(refused)
+    })?;
+    let new = multipart::receive(&state, &headers, body).await?;
+    let store = state.store.clone();
+    let file = run_to_completion(&state, async move { store.replace(file.id, user, precondition, new).await }).await?;
+    Ok(([(header::ETAG, etag::of(file.version))], Json(describe_latest(&state.hub, &file))).into_response())
+}
+
+/// Delete a file
+///
+/// Deletes all versions. The deletion propagates to peers like any other update.
+#[utoipa::path(delete, path = "/files/{id}", tag = "files", security(("user" = [])),
+    params(("id" = String, Path, description = "File ID"),
+        ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`")),
+    responses(
+        (status = 204, description = "File deleted"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may delete the file"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 412, description = "Version mismatch; `ETag` holds the current version"),
+        (status = 428, description = "If-Match is missing"),
+        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 507, description = "The disk is full and the reserved space is used up"),
+    ))]
+pub(crate) async fn delete(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+) -> Result<StatusCode, ApiError> {
+    let file = owned_file(&state, &id, &user).await?;
+    let precondition = preconditions::for_write(&headers, &file)?;
+    let store = state.store.clone();
+    run_to_completion(&state, async move { store.delete(file.id, user, precondition).await }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns the file if `user` owns it. This is an early check; the write transaction checks again.
+async fn owned_file(state: &AppState, id: &str, user: &UserId) -> Result<FileRecord, ApiError> {
+    let file = state.store.file(file_id(id)?, user.clone(), None).await?;
+    if file.owner == *user { Ok(file) } else { Err(ApiError::NotOwner) }
+}
+
+/// Runs a write in its own task, so that it completes and emits its event even if the client disconnects.
+async fn run_to_completion<T: Send + 'static>(
+    state: &AppState,
+    work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+) -> Result<T, ApiError> {
+    let task = state.tasks.spawn(work);
+    Ok(task.await.map_err(|error| ApiError::Internal(error.into()))??)
+}
+
+/// Inserts a header, or logs an error if the value is invalid.
+pub(crate) fn insert_header(headers: &mut HeaderMap, name: HeaderName, value: String) {
+    match HeaderValue::try_from(value) {
+        Ok(value) => drop(headers.insert(name, value)),
+        Err(error) => tracing::error!(%name, %error, "omitted a response header with an invalid value"),
+    }
+}
+
+/// Describes a file's latest version, including its replication progress.
+pub(crate) fn describe_latest(hub: &Hub, file: &FileRecord) -> FileOut {
+    let read =
+        |overview: &Overview| (overview.reached(&file.id, file.version), overview.holding(&file.id, file.version));
+    let (peers_reached, peers_holding) = hub.read(read);
+    describe(file, peers_reached, peers_holding)
+}
+
+/// Converts a file version to its API representation.
+pub(crate) fn describe(file: &FileRecord, peers_reached: Option<u32>, peers_holding: Option<u32>) -> FileOut {
+    FileOut {
+        id: file.id.to_string(),
+        filename: file.name.clone(),
+        content_type: file.content_type.clone(),
+        owner_id: file.owner.to_string(),
+        version: file.version.0,
+        size_bytes: file.size_bytes,
+        content_hash: file.content.map(|hash| hash.to_string()).unwrap_or_default(),
+        created_at: clock::rfc3339(file.created_ms),
+        updated_at: clock::rfc3339(file.stored_ms),
+        peers_reached,
+        peers_holding,
+    }
+}

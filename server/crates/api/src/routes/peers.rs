@@ -1,0 +1,175 @@
+//! Routes to manage local peers and read the overlay topology.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::{Response, StatusCode, header};
+use axum::response::IntoResponse;
+use serde::Deserialize;
+use shared::ids::PeerId;
+use shared::wire::event::PeerState;
+use shared::wire::overview::Overview;
+use shared::wire::peer_view::PeerView;
+use shared::wire::rest::{PeerAction, PeerActionIn, PeerDetailOut, PeerOut, TopologyOut};
+use utoipa::IntoParams;
+
+use crate::error::ApiError;
+use crate::extract::json::{EmptyBody, JsonBody};
+use crate::extract::path::Path;
+use crate::{AppState, MonitorState};
+
+/// List local peers
+#[utoipa::path(get, path = "/peers", tag = "peers",
+    responses(
+        (status = 200, description = "This server's running and stopped peers", body = Vec<PeerOut>),
+        (status = 304, description = "Not modified (If-None-Match)"),
+    ))]
+pub(crate) async fn list(State(state): State<AppState>) -> Json<Vec<PeerOut>> {
+    Json(state.hub.read(|overview| {
+        let is_listed = |state: PeerState| state.is_ours() && state != PeerState::Origin;
+        let peers = overview.peers.iter().filter(|(_, view)| is_listed(view.state));
+        peers.map(|(id, view)| describe(*id, view)).collect()
+    }))
+}
+
+/// Start a local peer
+///
+/// The peer joins through a running peer. It is temporary: after a restart, the server runs only the number set by
+/// `--peers`. Its data and ID stay on disk and are reused by the next peer started in the same slot.
+#[utoipa::path(post, path = "/peers", tag = "peers",
+    responses(
+        (status = 201, description = "Peer started", body = PeerOut,
+            headers(("location" = String, description = "The peer's path"))),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The maximum number of peers is already running"),
+        (status = 413, description = "The body is larger than 64 KiB"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Unexpected field in the body"),
+        (status = 507, description = "The disk is full"),
+    ))]
+pub(crate) async fn start(
+    State(state): State<AppState>,
+    body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
+) -> Result<Response<Body>, ApiError> {
+    let _nothing = body?;
+    let swarm = state.swarm.clone();
+    // Use a task so that a client disconnect cannot leave the peer half started.
+    let task = state.tasks.spawn(async move { swarm.start_peer().await });
+    let id = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    let location = [(header::LOCATION, format!("/peers/{id}"))];
+    Ok((StatusCode::CREATED, location, Json(find_peer(&state, id)?)).into_response())
+}
+
+/// Query parameters for removing a peer.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveQuery {
+    /// Permanently delete a stopped peer and its data. The peer cannot rejoin.
+    #[serde(default)]
+    forget: bool,
+}
+
+/// Get a peer
+///
+/// Includes the links, round-trip times and counters that the peer reports.
+#[utoipa::path(get, path = "/peers/{id}", tag = "peers",
+    params(("id" = String, Path, description = "Peer ID")),
+    responses(
+        (status = 200, description = "The peer's details", body = PeerDetailOut),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 404, description = "Peer not found"),
+    ))]
+pub(crate) async fn detail(
+    State(state): State<AppState>,
+    Path(id): Path<String>,
+) -> Result<Json<PeerDetailOut>, ApiError> {
+    let id = peer_id(&id)?;
+    Ok(Json(PeerDetailOut { peer: find_peer(&state, id)?, says: state.swarm.describe(id).await? }))
+}
+
+/// Stop or delete a peer
+///
+/// The peer leaves the overlay gracefully and can rejoin later. With `forget=true`, permanently deletes a stopped peer.
+#[utoipa::path(delete, path = "/peers/{id}", tag = "peers",
+    params(("id" = String, Path, description = "Peer ID"), RemoveQuery),
+    responses(
+        (status = 204, description = "Peer stopped or deleted"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "Local peer not found"),
+        (status = 409, description = "The peer is already stopped or, with `forget`, still running"),
+        (status = 422, description = "A parameter is invalid"),
+    ))]
+pub(crate) async fn remove(
+    State(state): State<AppState>,
+    Path(id): Path<String>,
+    query: Result<Query<RemoveQuery>, QueryRejection>,
+) -> Result<StatusCode, ApiError> {
+    let (swarm, id, forget) = (state.swarm.clone(), peer_id(&id)?, query?.0.forget);
+    let task = state.tasks.spawn(async move { if forget { swarm.forget(id).await } else { swarm.leave(id).await } });
+    task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Kill or restart a peer
+#[utoipa::path(post, path = "/peers/{id}/actions", tag = "peers",
+    params(("id" = String, Path, description = "Peer ID")), request_body = PeerActionIn,
+    responses(
+        (status = 200, description = "The peer's state after the action", body = PeerOut),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "Local peer not found"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The peer's current state does not allow the action"),
+        (status = 413, description = "The body is larger than 64 KiB"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Unknown action or field"),
+    ))]
+pub(crate) async fn act(
+    State(state): State<AppState>,
+    Path(id): Path<String>,
+    body: Result<JsonBody<PeerActionIn>, ApiError>,
+) -> Result<Json<PeerOut>, ApiError> {
+    let (swarm, id, action) = (state.swarm.clone(), peer_id(&id)?, body?.0.action);
+    let task = state.tasks.spawn(async move {
+        match action {
+            PeerAction::Kill => swarm.kill(id).await.map(|()| id),
+            PeerAction::Rejoin => swarm.rejoin(id).await,
+        }
+    });
+    // The peer gets a new ID if its stored state was corrupt.
+    let id = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    Ok(Json(find_peer(&state, id)?))
+}
+
+/// Get the overlay topology
+///
+/// Returns the current state of local peers, including the origin peer, and the last reported state of remote peers.
+#[utoipa::path(get, path = "/topology", tag = "peers",
+    responses(
+        (status = 200, description = "Peers and links", body = TopologyOut),
+        (status = 304, description = "Not modified (If-None-Match)"),
+    ))]
+pub(crate) async fn topology(State(state): State<MonitorState>) -> Json<TopologyOut> {
+    Json(state.hub.read(|overview: &Overview| TopologyOut {
+        peers: overview.peers.iter().map(|(id, view)| describe(*id, view)).collect(),
+        links: overview.links().iter().map(|(a, b)| (a.to_string(), b.to_string())).collect(),
+    }))
+}
+
+pub(crate) fn peer_id(text: &str) -> Result<PeerId, ApiError> {
+    text.parse().map_err(|_not_an_id| ApiError::NotFound)
+}
+
+/// Returns a peer's last reported state.
+fn find_peer(state: &AppState, id: PeerId) -> Result<PeerOut, ApiError> {
+    let peer = state.hub.read(|overview| overview.peers.get(&id).map(|view| describe(id, view)));
+    peer.ok_or(ApiError::NotFound)
+}
+
+fn describe(id: PeerId, view: &PeerView) -> PeerOut {
+    // Peers report their file count and neighbours together, so without a count the neighbours are unknown.
+    let neighbours = view.files.map(|_count| view.neighbours.iter().map(ToString::to_string).collect());
+    PeerOut { id: id.to_string(), addr: view.addr, state: view.state, files: view.files, neighbours }
+}

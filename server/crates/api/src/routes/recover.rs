@@ -1,0 +1,60 @@
+//! Recovers files missing from the catalogue from peers.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use serde::Deserialize;
+use shared::wire::rest::RecoverOut;
+use utoipa::IntoParams;
+
+use crate::AppState;
+use crate::error::ApiError;
+use crate::extract::json::{EmptyBody, JsonBody};
+
+/// Query parameters for recovery.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct RecoverQuery {
+    /// ID of a permanently lost server whose files this server should adopt. Defaults to this server's ID.
+    origin: Option<String>,
+}
+
+/// Recover files from peers
+///
+/// Use this after restoring an older catalogue or starting with an empty one. Peers supply the latest version, owner
+/// and content of each missing file. Shares and older versions cannot be recovered.
+#[utoipa::path(post, path = "/recover", tag = "files", params(RecoverQuery),
+    responses(
+        (status = 200, description = "Catalogue updated; missing content is being fetched from peers", body = RecoverOut),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 413, description = "The body is larger than 64 KiB"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "Invalid `origin`, or unexpected field in the body"),
+        (status = 502, description = "The origin peer is too busy to list its files"),
+        (status = 507, description = "The disk is full"),
+    ))]
+pub(crate) async fn recover(
+    State(state): State<AppState>,
+    query: Result<Query<RecoverQuery>, QueryRejection>,
+    body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
+) -> Result<Json<RecoverOut>, ApiError> {
+    let _nothing = body?;
+    let here = state.store.node();
+    let origin = query?.0.origin.map_or(Ok(here), |id| id.parse());
+    let origin = origin.map_err(|error| ApiError::Invalid(format!("`origin` must be a server ID: {error}")))?;
+    let silent = || ApiError::PeerSilent("the origin peer is too busy to list its files; retry later".to_owned());
+    let known = state.swarm.known().await?.ok_or_else(silent)?;
+    let mut elsewhere = BTreeMap::new();
+    for update in known.iter().filter(|update| update.origin != here && update.content.is_some()) {
+        *elsewhere.entry(update.origin.to_string()).or_default() += 1;
+    }
+    let store = state.store.clone();
+    // Use a task so that recovery completes even if the client disconnects.
+    let task = state.tasks.spawn(async move { store.recover(&known, origin).await });
+    let files = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    Ok(Json(RecoverOut { files, elsewhere }))
+}

@@ -1,0 +1,172 @@
+//! Filters events by the files that a client may see.
+//!
+//! The `user` role sees only its own and shared files. Users who could see a file also see its deletion propagate.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use grapevine_base::events::Hub;
+use grapevine_base::events::frame::Frame;
+use grapevine_storage::accounts::SignedIn;
+use grapevine_storage::store::Store;
+use grapevine_storage::store::error::StoreError;
+use shared::ids::{FileId, UserId};
+use shared::wire::accounts::UserRole;
+use shared::wire::event::{Entry, Event};
+use shared::wire::overview::{Overview, RestoredFiles};
+use shared::wire::stream::StreamFrame;
+
+use crate::MonitorState;
+
+/// Maximum deleted files tracked per client. Assumed to exceed the number of deletions propagating at once.
+const DELETED_MAX: usize = 1000;
+
+/// Determines which events a client may see.
+#[derive(Debug)]
+pub(crate) enum Visibility {
+    All,
+    /// Events about files that the user can access, and events unrelated to files.
+    User(UserVisibility),
+}
+
+/// State of the event filter for one user.
+#[derive(Debug)]
+pub(crate) struct UserVisibility {
+    store: Store,
+    user: UserId,
+    /// Deleted files that the user had access to.
+    deleted: BTreeSet<FileId>,
+    /// Whether the set of visible files has changed.
+    has_changed: bool,
+}
+
+impl Visibility {
+    /// Returns the filter for a client's role.
+    pub(crate) fn for_client(state: &MonitorState, identity: Option<&SignedIn>) -> Self {
+        match (&state.store, identity) {
+            (Some(store), Some(identity)) if identity.role == UserRole::User => {
+                let recorded =
+                    state.hub.recorded(u64::MAX, u32::MAX, |event| event.deletion_for(&identity.user).is_some());
+                let mut visibility = UserVisibility {
+                    store: store.clone(),
+                    user: identity.user.clone(),
+                    deleted: BTreeSet::new(),
+                    has_changed: false,
+                };
+                visibility.track_deletions(recorded.iter().rev().map(|entry| &entry.event));
+                Self::User(visibility)
+            }
+            _ => Self::All,
+        }
+    }
+
+    /// Removes the data that the client may not see from `frame`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalogue query fails.
+    pub(crate) async fn filter_frame(&mut self, frame: Arc<Frame>) -> Result<Arc<Frame>, StoreError> {
+        let Self::User(visibility) = self else { return Ok(frame) };
+        let visible = match frame.content() {
+            StreamFrame::Snapshot { format, began_ms, missed, overview } => {
+                visibility.track_deletions(overview.log.iter().map(|entry| &entry.event));
+                let files = overview.files.keys().chain(overview.log.iter().filter_map(|entry| entry.event.file()));
+                let visible = visibility.visible(files).await?;
+                let log = overview.log.iter().map(|entry| redact(entry, &visible, &visibility.user));
+                let log = log.filter(|entry| !entry.event.is_hidden()).collect();
+                let overview = Box::new(Overview { log, ..overview.seen(|file| visible.contains(file)) });
+                StreamFrame::Snapshot { format: *format, began_ms: *began_ms, missed: *missed, overview }
+            }
+            StreamFrame::Batch { entries } => {
+                visibility.track_deletions(entries.iter().map(|entry| &entry.event));
+                visibility.has_changed |= entries.iter().any(|entry| entry.event.is_share_with(&visibility.user));
+                let visible = visibility.visible(entries.iter().filter_map(|entry| entry.event.file())).await?;
+                StreamFrame::Batch {
+                    entries: entries.iter().map(|entry| redact(entry, &visible, &visibility.user)).collect(),
+                }
+            }
+            StreamFrame::Kept(kept) => {
+                let visible = visibility.visible(kept.versions.iter().map(|(file, ..)| file)).await?;
+                let versions = kept.versions.iter().filter(|(file, ..)| visible.contains(file)).cloned().collect();
+                StreamFrame::Kept(RestoredFiles { versions, ..*kept })
+            }
+            StreamFrame::Heartbeat { .. } => return Ok(frame),
+        };
+        Ok(Arc::new(Frame::new(visible)))
+    }
+
+    /// Returns whether the set of visible files changed since the last call. If so, the client needs a new snapshot.
+    pub(crate) fn has_changed(&mut self) -> bool {
+        match self {
+            Self::All => false,
+            Self::User(visibility) => std::mem::take(&mut visibility.has_changed),
+        }
+    }
+
+    /// Returns a filter for the events recorded so far.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalogue query fails.
+    pub(crate) async fn for_recorded(&self, hub: &Hub) -> Result<RecordedVisibility, StoreError> {
+        let Self::User(visibility) = self else { return Ok(RecordedVisibility::All) };
+        let about_files = hub.recorded(u64::MAX, u32::MAX, |event| event.file().is_some());
+        let files = about_files.iter().filter_map(|entry| entry.event.file());
+        Ok(RecordedVisibility::User(visibility.visible(files).await?, visibility.user.clone()))
+    }
+}
+
+impl UserVisibility {
+    fn track_deletions<'a>(&mut self, events: impl Iterator<Item = &'a Event>) {
+        for file in events.filter_map(|event| event.deletion_for(&self.user)) {
+            if self.deleted.len() == DELETED_MAX {
+                self.deleted.clear();
+            }
+            self.deleted.insert(file.clone());
+        }
+    }
+
+    /// Returns the subset of `files` that the user may see.
+    async fn visible<'a>(&self, files: impl Iterator<Item = &'a FileId>) -> Result<BTreeSet<FileId>, StoreError> {
+        let (deleted, others): (BTreeSet<_>, BTreeSet<_>) =
+            files.cloned().partition(|file| self.deleted.contains(file));
+        let mut visible = self.store.visible_of(others, self.user.clone()).await?;
+        visible.extend(deleted);
+        Ok(visible)
+    }
+}
+
+/// A filter for recorded events, with file access already looked up.
+#[derive(Debug)]
+pub(crate) enum RecordedVisibility {
+    All,
+    /// Events about these files, events addressed to this user, and events unrelated to files.
+    User(BTreeSet<FileId>, UserId),
+}
+
+impl RecordedVisibility {
+    /// Returns whether any part of `event` is visible.
+    pub(crate) fn is_visible(&self, event: &Event) -> bool {
+        match self {
+            Self::All => true,
+            Self::User(files, user) => !redact_event(event, files, user).is_hidden(),
+        }
+    }
+
+    /// Removes the data that the client may not see from `entries`.
+    pub(crate) fn redact(&self, entries: Vec<Entry>) -> Vec<Entry> {
+        match self {
+            Self::All => entries,
+            Self::User(files, user) => entries.iter().map(|entry| redact(entry, files, user)).collect(),
+        }
+    }
+}
+
+/// Redacts an entry for `user`, who may see `files`. The entry itself is kept so that sequence numbers have no gaps.
+fn redact(entry: &Entry, files: &BTreeSet<FileId>, user: &UserId) -> Entry {
+    Entry { event: redact_event(&entry.event, files, user), ..*entry }
+}
+
+fn redact_event(event: &Event, files: &BTreeSet<FileId>, user: &UserId) -> Event {
+    event.seen(|file| files.contains(file) || event.is_for(user))
+}

@@ -1,0 +1,244 @@
+//! The in-process event hub. Maintains the [`Overview`] and recent history, and fans events out in frames that are
+//! encoded once for all subscribers.
+
+pub mod frame;
+mod recording;
+pub mod subscription;
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use shared::wire::condition::Condition;
+use shared::wire::event::{Entry, Event};
+use shared::wire::overview::{Overview, RestoredFiles};
+use shared::wire::stream::{OutboxView, StreamPosition};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::clock;
+use crate::events::recording::Recording;
+use crate::events::subscription::Subscription;
+
+/// How long the encoded recording is cached, so that a burst of requests costs one encoding.
+const RECORDING_CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// The hub's current state and recent history.
+#[derive(Debug)]
+struct HubState {
+    overview: Overview,
+    recording: Recording,
+    /// The latest outbox counts.
+    outbox: Option<OutboxView>,
+    /// Number of bulk loads, which change the overview without emitting an event.
+    loads: u64,
+    /// Sequence number of the last event before the latest bulk load.
+    loaded_after: u64,
+    /// Whether new events are discarded.
+    is_closed: bool,
+}
+
+/// Collects events and distributes them to subscribers. Clones share state.
+#[derive(Debug, Clone)]
+pub struct Hub {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    /// When sequence numbering started, in Unix milliseconds.
+    began_ms: u64,
+    /// Locked briefly, never across an await.
+    state: Mutex<HubState>,
+    /// The cached JSON recording and its creation time.
+    cached_recording: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
+    /// Wakes subscribers when there is something to send.
+    wakeup: watch::Sender<()>,
+}
+
+impl Hub {
+    /// Creates an empty hub that tracks at most `file_limit` files.
+    pub fn new(file_limit: u32, bridge: bool) -> Self {
+        Self::from_overview(Overview::new(file_limit, bridge))
+    }
+
+    /// Creates a hub for a standalone peer, which has no broker or bridge.
+    pub fn of_a_peer(file_limit: u32) -> Self {
+        Self::from_overview(Overview { broker: None, ..Overview::new(file_limit, false) })
+    }
+
+    fn from_overview(overview: Overview) -> Self {
+        let recording = Recording::starting_from(&overview);
+        let state =
+            Mutex::new(HubState { overview, recording, outbox: None, loads: 0, loaded_after: 0, is_closed: false });
+        let (began_ms, wakeup) = (clock::now_ms(), watch::Sender::new(()));
+        Self { inner: Arc::new(Inner { began_ms, state, cached_recording: tokio::sync::Mutex::default(), wakeup }) }
+    }
+
+    /// Publishes an event with the current time.
+    pub fn emit(&self, event: Event) {
+        let mut state = self.lock();
+        if state.is_closed {
+            return;
+        }
+        let entry = Entry { seq: state.overview.seq + 1, at_ms: clock::now_ms(), event };
+        state.overview.apply(entry.clone());
+        let is_first = state.recording.record(entry);
+        drop(state);
+        // Wake subscribers only once per batch.
+        if is_first {
+            self.inner.wakeup.send_replace(());
+        }
+    }
+
+    /// Discards all further events. Called at shutdown, so that subscribers do not mistake stopping components for
+    /// network failures.
+    pub fn close(&self) {
+        self.lock().is_closed = true;
+    }
+
+    /// Raises a health condition. Publishes and logs it only if it is new or its human-readable `detail` changed.
+    pub fn raise(&self, condition: Condition, detail: impl Into<String>) {
+        let detail = detail.into();
+        if self.begin(condition, detail.clone()) {
+            warn!("{condition}: {detail}");
+        }
+    }
+
+    /// Clears a health condition. Publishes and logs the change if the condition was active.
+    pub fn clear(&self, condition: Condition) {
+        if self.end(condition) {
+            info!("condition cleared: {condition}");
+        }
+    }
+
+    /// Like [`Hub::raise`], without logging. Returns whether the condition is new or changed.
+    pub fn begin(&self, condition: Condition, detail: String) -> bool {
+        let known = self.read(|overview| overview.conditions.get(&condition).is_some_and(|now| now.detail == detail));
+        if !known {
+            self.emit(Event::ConditionRaised { condition, detail });
+        }
+        !known
+    }
+
+    /// Like [`Hub::clear`], without logging. Returns whether the condition was active.
+    pub fn end(&self, condition: Condition) -> bool {
+        let was_active = self.read(|overview| overview.conditions.contains_key(&condition));
+        if was_active {
+            self.emit(Event::ConditionCleared { condition });
+        }
+        was_active
+    }
+
+    /// Updates the outbox counts. Subscribers receive changed counts immediately.
+    pub fn count_outbox(&self, counted: OutboxView) {
+        self.lock().outbox = Some(counted);
+        self.inner.wakeup.send_replace(());
+    }
+
+    /// Loads the file versions that a peer restored from disk into the overview, without emitting an event for each.
+    pub fn load(&self, kept: RestoredFiles) {
+        let recorded = recording::newest_of(&kept);
+        let mut state = self.lock();
+        let last = state.overview.seq;
+        state.recording.record_restored(recorded, last);
+        state.overview.load(kept);
+        state.loads += 1;
+        state.loaded_after = last;
+        drop(state);
+        self.inner.wakeup.send_replace(());
+    }
+
+    /// Returns recent history as a JSON array of frames. The result is large, so it is cached briefly.
+    ///
+    /// # Errors
+    ///
+    /// Fails if serialisation fails.
+    pub async fn recording(&self) -> io::Result<Bytes> {
+        // Hold the lock while encoding, so that concurrent callers share the result.
+        let mut cached = self.inner.cached_recording.lock().await;
+        if let Some((at, json)) = &*cached
+            && at.elapsed() < RECORDING_CACHE_TTL
+        {
+            return Ok(json.clone());
+        }
+        let recording = self.recent_history();
+        let json = spawn_blocking(move || recording.json()).await??;
+        Ok(cached.insert((Instant::now(), json.into())).1.clone())
+    }
+
+    /// Returns up to `limit` matching entries with sequence numbers below `before`, newest first.
+    pub fn recorded(&self, before: u64, limit: u32, predicate: impl Fn(&Event) -> bool) -> Vec<Entry> {
+        let recording = self.recent_history();
+        let wanted = recording.newest_first().filter(|entry| entry.seq < before && predicate(&entry.event));
+        wanted.take(usize::try_from(limit).unwrap_or(usize::MAX)).cloned().collect()
+    }
+
+    fn recent_history(&self) -> Recording {
+        let mut state = self.lock();
+        state.recording.close_batch();
+        state.recording.clone()
+    }
+
+    /// Calls `read` on the overview under the hub's lock, so it must return quickly.
+    pub fn read<T>(&self, read: impl FnOnce(&Overview) -> T) -> T {
+        read(&self.lock().overview)
+    }
+
+    /// Subscribes to events, starting with a snapshot.
+    pub fn subscribe(&self) -> Subscription {
+        Subscription::new(self.clone(), None)
+    }
+
+    /// Resumes the stream at an earlier position, or starts with a snapshot if that position is unavailable.
+    pub fn resume(&self, position: StreamPosition) -> Subscription {
+        Subscription::new(self.clone(), Some(position))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HubState> {
+        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::ids::PeerId;
+    use shared::wire::stream::StreamFrame;
+
+    use super::*;
+
+    fn learned(port: u16) -> Event {
+        Event::PeerLearned { peer: PeerId([1; 32]), addr: ([127, 0, 0, 1], port).into() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn recording_is_cached_briefly() {
+        let hub = Hub::new(10, true);
+        hub.emit(learned(1));
+        let first = hub.recording().await.unwrap();
+        hub.emit(learned(2));
+        assert_eq!(hub.recording().await.unwrap(), first);
+        tokio::time::advance(RECORDING_CACHE_TTL).await;
+        let frames: Vec<StreamFrame> = serde_json::from_slice(&hub.recording().await.unwrap()).unwrap();
+        assert!(matches!(
+            &frames[..],
+            [StreamFrame::Snapshot { .. }, StreamFrame::Batch { .. }, StreamFrame::Batch { .. }]
+        ));
+    }
+
+    #[test]
+    fn conditions_emit_events_only_on_change() {
+        let hub = Hub::new(10, true);
+        hub.raise(Condition::LostContents, "two");
+        hub.raise(Condition::LostContents, "two");
+        assert_eq!(hub.read(|overview| (overview.seq, overview.conditions.len())), (1, 1));
+        hub.raise(Condition::LostContents, "three");
+        assert_eq!(hub.read(|overview| overview.conditions[&Condition::LostContents].detail.clone()), "three");
+        hub.clear(Condition::LostContents);
+        hub.clear(Condition::LostContents);
+        assert_eq!(hub.read(|overview| (overview.seq, overview.conditions.len())), (3, 0));
+    }
+}

@@ -1,0 +1,92 @@
+//! Records the steps of a lab run and emits them as events in the same order.
+
+use std::sync::Mutex;
+
+use shared::wire::event::Event;
+use shared::wire::lab::{DeadlockOut, LabConfig, LabRunOut, LabState, LabStep, LabThread, RaceOut, TurnsOut};
+
+use crate::concurrency::lock;
+
+/// Collects the steps and results of one run from all its threads.
+pub(super) struct Recorder<'a> {
+    id: String,
+    config: LabConfig,
+    run: &'a Mutex<LabRunOut>,
+    emit: &'a (dyn Fn(Event) + Sync),
+}
+
+impl<'a> Recorder<'a> {
+    /// Creates a recorder that stores results in `run` and passes events to the callback.
+    pub(super) fn new(run: &'a Mutex<LabRunOut>, emit: &'a (dyn Fn(Event) + Sync)) -> Self {
+        let (id, config) = {
+            let run = lock(run);
+            (run.id.clone(), run.config.clone())
+        };
+        Self { id, config, run, emit }
+    }
+
+    pub(super) fn config(&self) -> &LabConfig {
+        &self.config
+    }
+
+    /// Records and emits a producer or consumer step.
+    pub(super) fn step(&self, thread: LabThread, step: LabStep) {
+        let line = log_line(thread, &step);
+        let mut run = lock(self.run);
+        run.log.extend(line);
+        // Emit under the lock, so that the log and the events have the same order.
+        (self.emit)(Event::Lab { run: self.id.clone(), thread, step });
+    }
+
+    /// Appends a line about the run as a whole to the log.
+    pub(super) fn log(&self, line: String) {
+        lock(self.run).log.push(line);
+    }
+
+    /// Records the result of the producer-consumer demonstration.
+    pub(super) fn pipeline(&self, shared_log: Vec<String>, max_active_producers: u32) {
+        let mut run = lock(self.run);
+        run.shared_log = shared_log;
+        run.max_active_producers = max_active_producers;
+    }
+
+    /// Records and emits the result of one increment method.
+    pub(super) fn race(&self, result: RaceOut) {
+        let mut run = lock(self.run);
+        run.race.push(result.clone());
+        (self.emit)(Event::LabRace { run: self.id.clone(), result });
+    }
+
+    /// Records the result of one semaphore fairness policy.
+    pub(super) fn turns(&self, result: TurnsOut) {
+        lock(self.run).turns.push(result);
+    }
+
+    /// Records the result of one lock order.
+    pub(super) fn deadlock(&self, result: DeadlockOut) {
+        lock(self.run).deadlocks.push(result);
+    }
+
+    /// Marks the run as finished and emits the final event.
+    pub(super) fn finish(&self) {
+        let mut run = lock(self.run);
+        run.state = LabState::Finished;
+        (self.emit)(Event::LabFinished { run: self.id.clone() });
+    }
+}
+
+/// Returns the log line for a step, if it has one, worded as in the legacy Python demo.
+pub(super) fn log_line(thread: LabThread, step: &LabStep) -> Option<String> {
+    match step {
+        LabStep::Generated { .. } | LabStep::Logged { .. } => Some(format!("{thread} {step}")),
+        LabStep::WaitsForPermit
+        | LabStep::Works
+        | LabStep::Queued { .. }
+        | LabStep::ReleasedPermit
+        | LabStep::WaitsForPacket
+        | LabStep::Took { .. }
+        | LabStep::WaitsForLock
+        | LabStep::Writes
+        | LabStep::Finished => None,
+    }
+}

@@ -1,0 +1,4 @@
+//! Concurrency lab and the simulator command.
+
+pub mod concurrency;
+pub mod simulate;

@@ -1,0 +1,442 @@
+//! TCP connections for the peer protocol, with mutual TLS between cluster members. Peers and the bridge connect only
+//! through [`Connection::dial`] and [`Connection::accept`].
+//!
+//! The first plaintext byte selects the protocol:
+//!
+//! ```text
+//! 0                binary frames (gossip, bridge)
+//! { or whitespace  legacy JSON lines
+//! C                blob transfer (`bulk`)
+//! other            rejected
+//! ```
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use rustls::pki_types::ServerName;
+use rustls::server::Acceptor;
+use shared::wire::frame;
+use shared::wire::peer::PeerMessage;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
+
+use crate::connection::codec::Codec;
+use crate::connection::session::Session;
+use crate::dial::{self, HostPort, Resolver};
+use crate::pki::certificates::{LeafKind, Member};
+use crate::pki::credentials::{Credentials, ENROLMENT_ALPN, TlsContext};
+use crate::pki::enrolment::Applicant;
+
+pub mod bulk;
+pub mod codec;
+mod session;
+
+/// Connect timeout for an IP address: twice that of legacy peers.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Connect timeout for a host name, covering all its addresses.
+const DIAL_NAME_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the TLS handshake and for the hello message.
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a write may stall before the connection counts as broken. Slightly longer than the idle timeout of a link.
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Size of the read buffer.
+const READ_BYTES: usize = 16 * 1024;
+/// Read size when peeking at the first byte.
+const PEEK_BYTES: usize = 1024;
+/// First byte of a TLS connection: the handshake record type (RFC 8446, section 5.1).
+pub const TLS_HANDSHAKE_BYTE: u8 = 22;
+
+/// A peer connection, closed on drop.
+#[derive(Debug)]
+pub struct Connection {
+    remote: SocketAddr,
+    stream: TcpStream,
+    /// TLS state, if both ends are cluster members.
+    session: Option<Arc<Session>>,
+}
+
+/// The read half of a connection.
+#[derive(Debug)]
+pub struct Input(OwnedReadHalf, Option<Arc<Session>>);
+
+/// The write half of a connection. Dropping it shuts down the write direction.
+#[derive(Debug)]
+pub struct Output(OwnedWriteHalf, Option<Arc<Session>>);
+
+/// An inbound connection after the handshake.
+#[derive(Debug)]
+pub enum Arrival {
+    /// A peer or bridge.
+    Member(Connection),
+    /// A machine requesting enrolment or renewal.
+    Applicant(Applicant),
+}
+
+impl Connection {
+    /// Connects to `to`, trying all its addresses, and authenticates with `credentials`. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no address responds in time or the remote end is not a member of this cluster.
+    pub async fn dial(to: &HostPort, resolver: &Resolver, credentials: &Credentials) -> io::Result<Self> {
+        let limit = if to.addr().is_some() { DIAL_TIMEOUT } else { DIAL_NAME_TIMEOUT };
+        let (stream, addr) = dial::connect(to, resolver, limit).await?;
+        let connection = Self::new(stream, addr);
+        let Some(tls_context) = credentials.tls_context() else { return Ok(connection) };
+        let name = ServerName::try_from(LeafKind::Peer.name()).map_err(io::Error::other)?;
+        let handshake = timeout(
+            HELLO_TIMEOUT,
+            TlsConnector::from(Arc::clone(&tls_context.client)).connect(name, connection.stream),
+        );
+        let handshake = handshake.await?.map_err(|error| {
+            if cause(&error).is_some_and(session::is_unknown_ca) {
+                credentials.report_untrusted(to);
+            }
+            explain_handshake_error(&error)
+        });
+        let (stream, tls) = handshake?.into_inner();
+        let connection = Self::encrypted(stream, addr, tls.into(), &tls_context)?;
+        connection.check()?;
+        Ok(connection)
+    }
+
+    /// Accepts the next connection from `listener`. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the `accept` system call fails.
+    pub async fn accept(listener: &TcpListener) -> io::Result<Self> {
+        let (stream, mut remote) = listener.accept().await?;
+        // A dual-stack listener reports IPv4 clients as IPv4-mapped IPv6 addresses.
+        remote.set_ip(remote.ip().to_canonical());
+        Ok(Self::new(stream, remote))
+    }
+
+    fn new(stream: TcpStream, remote: SocketAddr) -> Self {
+        // A failure only affects latency.
+        drop(stream.set_nodelay(true));
+        Self { remote, stream, session: None }
+    }
+
+    fn encrypted(
+        stream: TcpStream,
+        remote: SocketAddr,
+        tls: rustls::Connection,
+        tls_context: &TlsContext,
+    ) -> io::Result<Self> {
+        let session = Session::new(tls, tls_context).map_err(io::Error::other)?;
+        Ok(Self { remote, stream, session: Some(Arc::new(session)) })
+    }
+
+    /// Performs the server side of the TLS handshake, or none in an unauthenticated cluster. May be cancelled.
+    ///
+    /// # Errors
+    ///
+    /// Fails if only one end uses TLS or the client is not a member of this cluster.
+    pub async fn identify(self, credentials: &Credentials) -> io::Result<Arrival> {
+        let encrypts = self.first_byte().await == Some(TLS_HANDSHAKE_BYTE);
+        let Some(tls_context) = credentials.tls_context() else {
+            return if encrypts {
+                Err(io::Error::other("the remote end uses TLS, but this peer belongs to no cluster"))
+            } else {
+                Ok(Arrival::Member(self))
+            };
+        };
+        if !encrypts {
+            return Err(io::Error::other("the remote end does not use TLS, which this cluster requires"));
+        }
+        let start = LazyConfigAcceptor::new(Acceptor::default(), self.stream)
+            .await
+            .map_err(|error| explain_handshake_error(&error))?;
+        let is_enrolment = start
+            .client_hello()
+            .alpn()
+            .is_some_and(|mut protocols| protocols.any(|protocol| protocol == ENROLMENT_ALPN));
+        if let Some((config, authority)) = tls_context.enrolment.as_ref().filter(|_| is_enrolment) {
+            let stream =
+                start.into_stream(Arc::clone(config)).await.map_err(|error| explain_handshake_error(&error))?;
+            return Ok(Arrival::Applicant(Applicant::new(stream, authority.clone())));
+        }
+        let handshake = start
+            .into_stream(Arc::clone(&tls_context.server))
+            .await
+            .map_err(|error| explain_handshake_error(&error))?;
+        let (stream, tls) = handshake.into_inner();
+        let mut connection = Self::encrypted(stream, self.remote, tls.into(), &tls_context)?;
+        if let Err(revoked) = connection.check() {
+            connection.notify_revoked().await;
+            return Err(revoked);
+        }
+        Ok(Arrival::Member(connection))
+    }
+
+    /// Fails if either machine was revoked or the CA key was rotated.
+    fn check(&self) -> io::Result<()> {
+        self.session.as_ref().map_or(Ok(()), |session| session.check())
+    }
+
+    /// Sends a revoked machine the revocation list and a goodbye, so that it can report why it is refused.
+    async fn notify_revoked(&mut self) {
+        let reason = "this machine was revoked from the cluster".to_owned();
+        let goodbye = PeerMessage::Goodbye { reason, leaving: false, others: Vec::new() };
+        let Some(session) = self.session.as_ref().filter(|session| session.is_revoked()) else { return };
+        let list = session.revoked().map(PeerMessage::Revocations);
+        let frames: Vec<u8> =
+            list.iter().chain([&goodbye]).filter_map(|message| frame::encode(message).ok()).flatten().collect();
+        if let Ok(sealed) = session.encrypt(&frames) {
+            // Best effort.
+            drop(write_all(&self.stream, &sealed).await);
+        }
+    }
+
+    /// Returns the authenticated remote identity, or `None` without TLS.
+    pub fn member(&self) -> Option<Member> {
+        self.session.as_ref().map(|session| session.member)
+    }
+
+    /// Peeks at the first plaintext byte. Returns `None` if the connection closes first. Cancel safe.
+    pub async fn first_byte(&self) -> Option<u8> {
+        let mut first = [0];
+        let Some(session) = &self.session else {
+            let count = self.stream.peek(&mut first).await.ok()?;
+            return first.first().copied().filter(|_| count > 0);
+        };
+        let mut sealed = [0; PEEK_BYTES];
+        loop {
+            if let Some(first) = session.peek() {
+                return Some(first);
+            }
+            self.stream.readable().await.ok()?;
+            match self.stream.try_read(&mut sealed) {
+                Ok(0) => return None,
+                Ok(count) => drop(session.decrypt(sealed.get(..count)?, &mut []).ok()?),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(_broken) => return None,
+            }
+        }
+    }
+
+    pub fn remote(&self) -> SocketAddr {
+        self.remote
+    }
+
+    /// Reads available data into `codec`. Returns the byte count, or 0 at end of stream. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection is broken.
+    pub async fn hear(&mut self, codec: &mut Codec) -> io::Result<usize> {
+        hear(&mut self.stream, self.session.as_deref(), codec).await
+    }
+
+    /// Writes all of `bytes`. Not cancel safe: discard the connection if the future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the write stalls for [`WRITE_TIMEOUT`] or the connection is broken.
+    pub async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        write_all(&self.stream, &encrypt_if_tls(self.session.as_deref(), bytes)?).await
+    }
+
+    /// Splits the connection into independent read and write halves.
+    pub fn split(self) -> (Input, Output) {
+        let (input, output) = self.stream.into_split();
+        (Input(input, self.session.clone()), Output(output, self.session))
+    }
+}
+
+impl Input {
+    /// See [`Connection::hear`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection is broken.
+    pub async fn hear(&mut self, codec: &mut Codec) -> io::Result<usize> {
+        hear(&mut self.0, self.1.as_deref(), codec).await
+    }
+
+    /// Discards incoming data until end of stream.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection is broken.
+    pub async fn ignore(&mut self) -> io::Result<()> {
+        tokio::io::copy(&mut self.0, &mut tokio::io::sink()).await.map(drop)
+    }
+}
+
+impl Output {
+    /// Encrypts `bytes` if the connection uses TLS. The results must be written in full and in order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection is broken.
+    pub fn seal<'a>(&self, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
+        encrypt_if_tls(self.1.as_deref(), bytes)
+    }
+
+    /// Writes output of [`Self::seal`] without waiting. Returns the byte count.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket buffer is full ([`io::ErrorKind::WouldBlock`]) or the connection is broken.
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    /// Writes output of [`Self::seal`] once the socket is writable. Returns the byte count. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the write stalls for [`WRITE_TIMEOUT`] or the connection is broken.
+    pub async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
+        write(self.0.as_ref(), bytes).await
+    }
+}
+
+/// Reads available data into `codec`. Returns the byte count, or 0 at end of stream.
+async fn hear(
+    stream: &mut (impl AsyncRead + Unpin),
+    session: Option<&Session>,
+    codec: &mut Codec,
+) -> io::Result<usize> {
+    poll_fn(|context| match session {
+        None => poll_read(Pin::new(stream), context, |bytes| {
+            codec.push(bytes);
+            Ok(bytes.len())
+        }),
+        Some(session) => loop {
+            // Drain buffered plaintext first.
+            let mut read = |sealed: &[u8]| {
+                PLAINTEXT_BUFFER.with_borrow_mut(|plain| {
+                    let count = session.decrypt(sealed, plain)?;
+                    codec.push(plain.get(..count.unwrap_or_default()).unwrap_or_default());
+                    Ok(count)
+                })
+            };
+            let mut received = read(&[])?;
+            if received == Some(0) {
+                let stream = Pin::new(&mut *stream);
+                received = ready!(poll_read(stream, context, |sealed| if sealed.is_empty() {
+                    Ok(None)
+                } else {
+                    read(sealed)
+                }))?;
+            }
+            // A partial TLS record yields no plaintext.
+            if received != Some(0) {
+                return Poll::Ready(Ok(received.unwrap_or_default()));
+            }
+        },
+    })
+    .await
+}
+
+/// Reads into the thread's shared buffer and passes the bytes to `take`.
+fn poll_read<T>(
+    stream: Pin<&mut impl AsyncRead>,
+    context: &mut Context<'_>,
+    take: impl FnOnce(&[u8]) -> io::Result<T>,
+) -> Poll<io::Result<T>> {
+    READ_BUFFER.with_borrow_mut(|chunk| {
+        let mut buffer = ReadBuf::new(chunk);
+        ready!(stream.poll_read(context, &mut buffer))?;
+        Poll::Ready(take(buffer.filled()))
+    })
+}
+
+fn encrypt_if_tls<'a>(session: Option<&Session>, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
+    let Some(session) = session else { return Ok(Cow::Borrowed(bytes)) };
+    session.check()?;
+    Ok(Cow::Owned(session.encrypt(bytes)?))
+}
+
+/// Extracts the rustls error from a failed handshake.
+fn cause(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Rewrites a handshake error for operators.
+fn explain_handshake_error(error: &io::Error) -> io::Error {
+    let message = match cause(error) {
+        Some(cause) => session::explain(cause),
+        None if error.kind() == io::ErrorKind::UnexpectedEof => {
+            "the remote end closed the connection during the TLS handshake".to_owned()
+        }
+        None => error.to_string(),
+    };
+    io::Error::new(error.kind(), message)
+}
+
+async fn write_all(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let written = write(stream, bytes).await?;
+        bytes = bytes.get(written..).unwrap_or_default();
+    }
+    Ok(())
+}
+
+async fn write(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+    loop {
+        timeout(WRITE_TIMEOUT, stream.writable()).await??;
+        match stream.try_write(bytes) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            written => return written,
+        }
+    }
+}
+
+thread_local! {
+    /// Read buffer shared by the thread's connections, each of which needs it for one read only.
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    /// Plaintext buffer, sized for one read plus a partial record from an earlier one.
+    static PLAINTEXT_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; 2 * READ_BYTES]);
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::ids::PeerId;
+
+    use super::*;
+
+    /// Both ends of a connection over loopback.
+    async fn pair() -> (Connection, Connection) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let place = listener.local_addr().unwrap().into();
+        let credentials = Credentials::of_nobody(PeerId([1; 32]));
+        let (dialled, accepted) =
+            tokio::join!(Connection::dial(&place, &Resolver::System, &credentials), Connection::accept(&listener));
+        (dialled.unwrap(), accepted.unwrap())
+    }
+
+    #[tokio::test]
+    async fn written_data_is_read_until_eof() {
+        let (mut near, mut far) = pair().await;
+        near.write_all(b"{\"type\": \"hello\", \"from\": \"127.0.0.1:9\", \"ts\": 1}\n").await.unwrap();
+        let mut codec = Codec::Unknown { original: true };
+        assert!(far.hear(&mut codec).await.unwrap() > 0);
+        assert!(matches!(codec, Codec::Lines(_)) && codec.take().0.count() == 1);
+        drop(near);
+        assert_eq!(far.hear(&mut codec).await.unwrap(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_write_times_out() {
+        let (near, _far) = pair().await;
+        let (_input, output) = near.split();
+        while output.try_write(&[0; 16_384]).is_ok() {}
+        let start = tokio::time::Instant::now();
+        let refused = output.write(&[0]).await.unwrap_err();
+        assert_eq!((refused.kind(), start.elapsed()), (io::ErrorKind::TimedOut, WRITE_TIMEOUT));
+    }
+}

@@ -1,0 +1,163 @@
+//! A framed client connection to a peer, which the bridge uses to submit changes.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+
+use shared::wire::frame::{self, FrameError};
+use shared::wire::peer::{DURABLE, Hello, MAJOR, MINOR, Mismatch, PeerMessage, Purpose};
+use tokio::time::timeout;
+
+use crate::connection::codec::{Codec, Decoded};
+use crate::connection::{Connection, HELLO_TIMEOUT, WRITE_TIMEOUT};
+use crate::dial::{HostPort, Resolver};
+use crate::pki::certificates::Member;
+use crate::pki::credentials::{Credentials, FORGED_REVOCATIONS};
+
+/// An error communicating with a peer.
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    #[error("failed to connect to the peer")]
+    Unreachable(#[source] io::Error),
+    #[error("lost the connection to the peer")]
+    Broken(#[source] io::Error),
+    #[error("the peer closed the connection")]
+    Closed,
+    #[error("timed out waiting for the peer to {0}")]
+    Silent(&'static str),
+    #[error("the peer disconnected: {0}")]
+    Goodbye(String),
+    #[error("failed to encode peer message")]
+    Frame(#[from] FrameError),
+    #[error("the peer sent an invalid message: {0}")]
+    Unreadable(String),
+    #[error("the peer's first message was not a hello")]
+    NoHello,
+    #[error("the peer uses the legacy JSON lines protocol and cannot be the bridge's entry peer")]
+    Original,
+    /// The remote end uses another protocol, such as HTTP.
+    #[error("the remote end is not a Grapevine peer: {0}")]
+    NoPeer(String),
+    #[error("certificate does not match the claimed peer ID")]
+    Another,
+    #[error("the peer uses protocol version {0}, expected {MAJOR}")]
+    Major(u16),
+    #[error("the peer belongs to the cluster {0:?}")]
+    Cluster(String),
+}
+
+/// A client connection that has completed the hello exchange.
+#[derive(Debug)]
+pub struct Link {
+    /// The peer's address as configured.
+    pub entry: HostPort,
+    /// The resolved address in use.
+    pub addr: SocketAddr,
+    /// Whether the peer persists the changes it accepts.
+    pub durable: bool,
+    me: Credentials,
+    connection: Connection,
+    codec: Codec,
+    /// Decoded messages not yet returned to the caller.
+    pending: VecDeque<PeerMessage>,
+    /// Decoding error to return after the pending messages.
+    failure: Option<LinkError>,
+}
+
+impl Link {
+    /// Connects to `entry` with the credentials `me` and exchanges hellos.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address is unreachable or is not a compatible peer of `cluster`.
+    pub async fn open(entry: HostPort, me: &Credentials, cluster: &str) -> Result<Self, LinkError> {
+        let connection = Connection::dial(&entry, &Resolver::System, me).await.map_err(LinkError::Unreachable)?;
+        let mut link = Self {
+            entry,
+            addr: connection.remote(),
+            durable: false,
+            me: me.clone(),
+            connection,
+            codec: Codec::Unknown { original: true },
+            pending: VecDeque::new(),
+            failure: None,
+        };
+        let hello = Hello {
+            major: MAJOR,
+            minor: MINOR,
+            cluster: cluster.to_owned(),
+            peer: me.peer(),
+            listen: None,
+            purpose: Purpose::Submit,
+            presence: None,
+            features: Vec::new(),
+        };
+        link.send(&PeerMessage::Hello(hello)).await?;
+        let first =
+            timeout(HELLO_TIMEOUT, link.receive()).await.map_err(|_elapsed| LinkError::Silent("send its hello"))??;
+        link.durable = check_hello(first, cluster, link.connection.member())?;
+        Ok(link)
+    }
+
+    /// Sends one message.
+    ///
+    /// # Errors
+    ///
+    /// Fails if encoding or writing fails. The link stays usable only after [`LinkError::Frame`].
+    pub async fn send(&mut self, message: &PeerMessage) -> Result<(), LinkError> {
+        let frame = frame::encode(message)?;
+        let written = timeout(WRITE_TIMEOUT, self.connection.write_all(&frame)).await;
+        written.map_err(|_elapsed| LinkError::Silent("accept a frame"))?.map_err(LinkError::Broken)
+    }
+
+    /// Receives the next message. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection closes or the peer sends invalid data.
+    pub async fn receive(&mut self) -> Result<PeerMessage, LinkError> {
+        loop {
+            match self.pending.pop_front() {
+                Some(PeerMessage::Revocations(list)) if self.me.tls_context().is_some() => {
+                    if !self.me.take(list).await {
+                        return Err(LinkError::Unreadable(FORGED_REVOCATIONS.to_owned()));
+                    }
+                    continue;
+                }
+                Some(message) => return Ok(message),
+                None => {}
+            }
+            if let Some(failure) = self.failure.take() {
+                return Err(failure);
+            }
+            if self.connection.hear(&mut self.codec).await.map_err(LinkError::Broken)? == 0 {
+                return Err(LinkError::Closed);
+            }
+            let (decoded, failure) = self.codec.take();
+            match decoded {
+                Decoded::Messages(messages) => self.pending.extend(messages),
+                Decoded::Lines(_) => return Err(LinkError::Original),
+            }
+            self.failure = failure.map(|reason| match &self.codec {
+                Codec::Neither(_) => LinkError::NoPeer(reason),
+                Codec::Unknown { .. } | Codec::Frames(_) | Codec::Lines(_) => LinkError::Unreadable(reason),
+            });
+        }
+    }
+}
+
+/// Validates the peer's hello and returns whether the peer persists changes.
+fn check_hello(first: PeerMessage, cluster: &str, member: Option<Member>) -> Result<bool, LinkError> {
+    match first {
+        PeerMessage::Hello(hello) if member.is_some_and(|member| member.disagrees_with(&hello).is_some()) => {
+            Err(LinkError::Another)
+        }
+        PeerMessage::Hello(hello) => match hello.check(cluster) {
+            Ok(()) => Ok(hello.offers(DURABLE).is_some()),
+            Err(Mismatch::Major(theirs)) => Err(LinkError::Major(theirs)),
+            Err(Mismatch::Cluster(theirs)) => Err(LinkError::Cluster(theirs)),
+        },
+        PeerMessage::Goodbye { reason, .. } => Err(LinkError::Goodbye(reason)),
+        _ => Err(LinkError::NoHello),
+    }
+}

@@ -1,0 +1,368 @@
+//! Cluster membership and its public key infrastructure. An enrolled machine has these files in its data directory:
+//!
+//! ```text
+//! identity.key           the machine's private key
+//! cluster/member.json    cluster name, role and certificates
+//! cluster/authority.key  private key of the certificate authority (CA machines only)
+//! cluster/invitations/   open invitations (CA machines only)
+//! cluster/members/       member registry (CA machines only)
+//! ```
+//!
+//! After a CA key rotation, the last two are in a subdirectory named after the new key.
+
+use std::future::pending;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
+use grapevine_base::private_file;
+use shared::ids::{ClusterName, PeerId};
+use shared::wire::enrolment::{Admission, Invitation, Role, Status};
+use tokio::sync::watch;
+
+use crate::dial::HostPort;
+use crate::pki::authority::Authority;
+use crate::pki::backup::BackupError;
+use crate::pki::certificates::LeafKind;
+use crate::pki::credentials::{Credentials, CredentialsError, Machine};
+use crate::pki::enrolment::JoinError;
+use crate::pki::revocations::{RevocationError, Revocations};
+
+pub mod admin;
+pub mod authority;
+pub mod backup;
+pub mod certificates;
+pub mod credentials;
+pub mod enrolment;
+pub mod invitation;
+mod key_chain;
+pub mod member_registry;
+pub mod open_invitations;
+mod receipt_signer;
+pub mod receipts;
+pub mod renewal;
+pub mod revocations;
+pub mod rotation;
+
+/// Subdirectory of the data directory that holds the membership files.
+const DIR: &str = "cluster";
+/// File that stores the machine's [`Admission`].
+const MEMBER_FILE: &str = "member.json";
+/// Message for a machine whose CA key was rotated on another machine.
+pub const SUPERSEDED: &str = "the cluster's CA key was rotated on another machine, so this machine can no longer enrol or revoke members. \
+ If you rotated it, restore a new backup of that machine here. If not, the key was stolen: run `grapevine \
+ cluster rotate` here";
+
+/// An error creating, joining or administering a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    #[error("{dir} already belongs to the cluster {cluster}; run `grapevine cluster leave` first")]
+    Member { dir: PathBuf, cluster: ClusterName },
+    #[error(
+        "{0} belongs to no cluster: run `cluster init` or `cluster join`, or choose another directory with \
+         --data-dir"
+    )]
+    NoMember(PathBuf),
+    /// Continuing would overwrite an existing CA key.
+    #[error(
+        "{0} holds a cluster's CA key, but member.json is missing; move it away before creating or joining \
+         another cluster"
+    )]
+    HasAuthority(PathBuf),
+    #[error("the CA key of the cluster {0} is not on this machine; run this command on a machine that has it")]
+    NoAuthority(ClusterName),
+    #[error("{0} is damaged: {1}")]
+    Damaged(PathBuf, String),
+    #[error("failed to access {0}")]
+    File(PathBuf, #[source] io::Error),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error("{0}")]
+    Join(#[from] JoinError),
+    /// An ID prefix matches no machine, or more than one.
+    #[error(
+        "{count} machines enrolled here match the ID prefix {id}; see `grapevine cluster members`. Use the \
+         full ID for a machine enrolled elsewhere"
+    )]
+    WhichMachine { id: String, count: usize },
+    /// Leaving the cluster would delete its CA key.
+    #[error(
+        "cannot leave the cluster {cluster}: this machine holds its CA key. If another machine also has the \
+         key, or you are retiring the cluster, remove {folder} and the identity.key next to it"
+    )]
+    Leave { cluster: ClusterName, folder: PathBuf },
+    /// The CA key was rotated on another machine.
+    #[error("{SUPERSEDED}")]
+    Superseded,
+    /// A CA machine tried to revoke itself, which could not be undone.
+    #[error("this machine holds the cluster's CA key and cannot revoke itself")]
+    Itself,
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error(transparent)]
+    Revocation(#[from] RevocationError),
+}
+
+/// The cluster this process belongs to: its name and, on an enrolled machine, the credentials. Clones share state.
+#[derive(Debug, Clone, Default)]
+pub struct Cluster {
+    name: ClusterName,
+    member: Option<Arc<Member>>,
+}
+
+#[derive(Debug)]
+struct Member {
+    machine: Arc<Machine>,
+    role: Role,
+    peers: watch::Sender<Vec<HostPort>>,
+}
+
+impl Cluster {
+    /// Creates an unauthenticated cluster, open to any peer that knows its name.
+    pub fn open(name: ClusterName) -> Self {
+        Self { name, member: None }
+    }
+
+    /// Loads the membership from the data directory `dir`, or returns `None` if the machine is not enrolled. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key or certificates are unreadable or invalid.
+    pub fn of(dir: &Path) -> Result<Option<Self>, ClusterError> {
+        let Some((key, admission, authority)) = load_membership(dir)? else { return Ok(None) };
+        let peers = watch::Sender::new(peers_of(dir, &admission)?);
+        let machine = Arc::new(Machine::new(key, &admission, authority, &dir.join(DIR))?);
+        let member = Member { machine, role: admission.role, peers };
+        Ok(Some(Self { name: admission.cluster, member: Some(Arc::new(member)) }))
+    }
+
+    /// Reloads the certificates from `dir` and returns whether the CA key changed. Open connections survive unless it
+    /// did. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the new certificates are unusable. The previous ones then stay in effect.
+    pub fn refresh(&self, dir: &Path) -> Result<bool, ClusterError> {
+        let mut ca_key_changed = false;
+        if let Some((member, (_key, admission, authority))) = self.member.as_ref().zip(load_membership(dir)?) {
+            let peers = peers_of(dir, &admission)?;
+            ca_key_changed = !member.machine.revocations().trusts(&credentials::ca_public_key(&admission)?);
+            member.machine.replace(&admission, authority)?;
+            member.peers.send_if_modified(|known| std::mem::replace(known, peers.clone()) != peers);
+        }
+        Ok(ca_key_changed)
+    }
+
+    pub fn name(&self) -> &ClusterName {
+        &self.name
+    }
+
+    /// Returns this machine's role, or `None` in an unauthenticated cluster.
+    pub fn role(&self) -> Option<Role> {
+        self.member.as_ref().map(|member| member.role)
+    }
+
+    /// Returns the peer addresses of the CA machine that renews this machine's certificate.
+    pub fn peers(&self) -> Vec<HostPort> {
+        self.member.as_ref().map_or_else(Vec::new, |member| member.peers.borrow().clone())
+    }
+
+    /// Subscribes to changes of [`Self::peers`]. Returns `None` in an unauthenticated cluster.
+    pub fn watch_peers(&self) -> Option<watch::Receiver<Vec<HostPort>>> {
+        self.member.as_ref().map(|member| member.peers.subscribe())
+    }
+
+    /// Waits until a dialled peer presents a certificate from an unknown CA, and returns the addresses of such peers.
+    /// Never completes in an unauthenticated cluster.
+    pub async fn doubted(&self) -> Vec<HostPort> {
+        match &self.member {
+            Some(member) => member.machine.wait_for_untrusted().await,
+            None => pending().await,
+        }
+    }
+
+    /// Returns the revocation state, or `None` in an unauthenticated cluster.
+    pub fn revocations(&self) -> Option<&Arc<Revocations>> {
+        self.member.as_ref().map(|member| member.machine.revocations())
+    }
+
+    /// Issues credentials for a peer or bridge on this machine that uses `key`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the leaf certificate cannot be issued.
+    pub fn credentials(&self, key: &Key, speaker: LeafKind) -> Result<Credentials, CredentialsError> {
+        Credentials::new(key, speaker, self.member.as_ref().map(|member| Arc::clone(&member.machine)))
+    }
+
+    /// Issues credentials with an ephemeral key, for one connection or process.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key or certificate cannot be generated.
+    pub fn passing(&self, speaker: LeafKind) -> Result<Credentials, CredentialsError> {
+        self.credentials(&Key::generate()?, speaker)
+    }
+}
+
+/// Parses the CA machine's peer addresses from `admission`.
+fn peers_of(dir: &Path, admission: &Admission) -> Result<Vec<HostPort>, ClusterError> {
+    let peers = admission.peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>();
+    peers.map_err(|reason| ClusterError::Damaged(member_file(dir), reason))
+}
+
+/// Creates a cluster with `dir` as its CA and first member. Returns the machine ID. Blocking.
+///
+/// # Errors
+///
+/// Fails if `dir` already belongs to a cluster or is not writable.
+pub fn init(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
+    ensure_not_enrolled(dir)?;
+    let folder = dir.join(DIR);
+    let made = private_file::make_folder(&folder).and_then(|()| clear_ca_records(&folder));
+    made.map_err(|error| ClusterError::File(folder.clone(), error))?;
+    Key::generate()?.write(&folder.join(key_chain::KEY))?;
+    enrol_self(dir, name, Role::Api, Vec::new())
+}
+
+/// Deletes the members and invitations left by a previous CA, so that a new cluster does not inherit them. Blocking.
+fn clear_ca_records(folder: &Path) -> io::Result<()> {
+    for subdir in [member_registry::FOLDER, open_invitations::FOLDER] {
+        match fs::remove_dir_all(folder.join(subdir)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    key_chain::clear_superseded(folder)
+}
+
+/// Returns the path of the marker file that exists once the CA key was rotated on another machine.
+pub fn superseded_file(dir: &Path) -> PathBuf {
+    key_chain::superseded_file(&dir.join(DIR))
+}
+
+/// Enrols this machine with `invitation` and stores its certificates in `dir`.
+///
+/// # Errors
+///
+/// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
+pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, ClusterError> {
+    ensure_not_enrolled(dir)?;
+    Key::of(dir, false)?;
+    // Check the key's permissions first: failing later would waste the invitation.
+    let key = Key::read_private(&dir.join(IDENTITY_FILE))?;
+    let admission = enrolment::join(invitation, &key).await?;
+    let admission = Admission { peers: vec![invitation.place.clone()], ..admission };
+    save_admission(dir, &admission)?;
+    Ok(admission)
+}
+
+/// Deletes the local membership and the identity key, which may have been revoked. Returns the cluster's name. Other
+/// members are not notified. Blocking.
+///
+/// # Errors
+///
+/// Fails if `dir` belongs to no cluster or holds the current CA key.
+pub fn leave(dir: &Path) -> Result<ClusterName, ClusterError> {
+    let (admission, folder) = (admission(dir)?, dir.join(DIR));
+    let Admission { cluster, .. } = admission.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
+    if authority_key(dir).exists() && !superseded_file(dir).exists() {
+        return Err(ClusterError::Leave { cluster, folder });
+    }
+    let key = dir.join(IDENTITY_FILE);
+    match fs::remove_file(&key) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ClusterError::File(key, error)),
+        _ => {}
+    }
+    fs::remove_dir_all(&folder).map_err(|error| ClusterError::File(folder, error))?;
+    Ok(cluster)
+}
+
+/// Enrols this machine with its own CA key and returns the machine ID.
+fn enrol_self(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String>) -> Result<PeerId, ClusterError> {
+    let (folder, key) = (dir.join(DIR), Key::of(dir, false)?);
+    let authority = Authority::load(&folder, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
+    let admission = authority.sign(role, key.public()).map_err(CredentialsError::from)?;
+    let host = open_invitations::host();
+    authority.register(key.peer(), role, &host, String::new()).map_err(|error| ClusterError::File(folder, error))?;
+    save_admission(dir, &Admission { peers, ..admission })?;
+    Ok(key.peer())
+}
+
+/// Loads the machine's key, its certificates and, if present, the CA.
+fn load_membership(dir: &Path) -> Result<Option<(Key, Admission, Option<Authority>)>, ClusterError> {
+    let Some(admission) = admission(dir)? else { return Ok(None) };
+    let (key, authority) =
+        (Key::read_private(&dir.join(IDENTITY_FILE))?, Authority::load(&dir.join(DIR), &admission.cluster)?);
+    let admission = match &authority {
+        // A CA machine reissues its own certificate, so it never expires.
+        Some(authority) => {
+            let reissued = authority.sign(admission.role, key.public()).map_err(CredentialsError::from)?;
+            Admission { peers: admission.peers, ..reissued }
+        }
+        None => admission,
+    };
+    Ok(Some((key, admission, authority)))
+}
+
+/// Reads `member.json`, or returns `None` if the machine is not enrolled. Blocking.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or corrupt.
+pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
+    let path = member_file(dir);
+    match fs::read(&path) {
+        Ok(bytes) => match serde_json::from_slice(&bytes) {
+            Ok(admission) => Ok(Some(admission)),
+            Err(error) => Err(ClusterError::Damaged(path, error.to_string())),
+        },
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(ClusterError::File(path, error)),
+    }
+}
+
+/// Returns the membership status of the data directory `dir`. Blocking.
+///
+/// # Errors
+///
+/// Fails if `dir` belongs to no cluster.
+pub fn status(dir: &Path) -> Result<Status, ClusterError> {
+    let (key, admission, authority) = load_membership(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
+    let (machine, folder) = (key.peer(), dir.join(DIR));
+    let list = revocations::read(&folder, &admission.cluster, &credentials::ca_public_key(&admission)?);
+    let revoked = list.map_err(|error| ClusterError::File(folder, error))?.machines.contains(&machine);
+    let Admission { cluster, role, .. } = admission;
+    let invites = authority.is_some();
+    let superseded = invites && superseded_file(dir).exists();
+    Ok(Status { cluster, machine, role, invites, revoked, superseded })
+}
+
+/// Returns the path of `member.json`, the last file written when credentials change.
+pub fn member_file(dir: &Path) -> PathBuf {
+    dir.join(DIR).join(MEMBER_FILE)
+}
+
+/// Returns the path of the CA's private key.
+pub fn authority_key(dir: &Path) -> PathBuf {
+    dir.join(DIR).join(key_chain::KEY)
+}
+
+fn ensure_not_enrolled(dir: &Path) -> Result<(), ClusterError> {
+    let member = |Admission { cluster, .. }| Err(ClusterError::Member { dir: dir.to_owned(), cluster });
+    admission(dir)?.map_or(Ok(()), member)?;
+    let key = authority_key(dir);
+    if key.exists() { Err(ClusterError::HasAuthority(key)) } else { Ok(()) }
+}
+
+/// Writes `member.json`, which completes enrolment.
+fn save_admission(dir: &Path, admission: &Admission) -> Result<(), ClusterError> {
+    let path = member_file(dir);
+    let text =
+        serde_json::to_vec_pretty(admission).map_err(|error| ClusterError::Damaged(path.clone(), error.to_string()))?;
+    let written = private_file::make_folder(&dir.join(DIR)).and_then(|()| private_file::write(&path, &text));
+    written.map_err(|error| ClusterError::File(path, error))
+}

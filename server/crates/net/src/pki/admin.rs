@@ -1,0 +1,121 @@
+//! CA administration: inviting, listing and revoking machines.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use shared::ids::PeerId;
+use shared::wire::enrolment::{Invitation, MemberOut, Role, Status};
+
+use crate::dial::HostPort;
+use crate::pki::authority::{self, Authority};
+use crate::pki::member_registry::MemberRecord;
+use crate::pki::{ClusterError, DIR, key_chain, status};
+
+/// Shortest ID prefix accepted for revocation, to guard against typos.
+const MIN_ID_PREFIX: usize = 6;
+
+/// Creates an invitation to enrol through the given peer address. Blocking.
+///
+/// # Errors
+///
+/// Fails if `dir` has no current CA key or the invitation cannot be stored.
+pub fn invite(
+    dir: &Path,
+    place: &HostPort,
+    role: Role,
+    uses: u32,
+    validity: Duration,
+) -> Result<Invitation, ClusterError> {
+    let (authority, folder, _lock) = lock_current_ca(dir)?;
+    let secret =
+        authority.invitations().create(role, uses, validity).map_err(|error| ClusterError::File(folder, error))?;
+    Ok(Invitation {
+        place: place.to_string(),
+        cluster: authority.cluster().clone(),
+        authority: authority.public(),
+        secret,
+    })
+}
+
+/// Lists the machines enrolled by the CA in `dir`. Blocking.
+///
+/// # Errors
+///
+/// Fails if `dir` has no CA key.
+pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
+    let (authority, folder, _lock) = lock_ca(dir)?;
+    members_of(&authority).map_err(|error| ClusterError::File(folder, error))
+}
+
+/// Lists the machines enrolled by `authority`. Blocking.
+///
+/// # Errors
+///
+/// Fails if the registry or revocation list cannot be read.
+pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {
+    let (members, list) = (authority.registry().all()?, authority.revoked()?.machines);
+    let member = |(machine, MemberRecord { role, since, host, renewed, revoked, .. }): (PeerId, MemberRecord)| {
+        let revoked = revoked || list.contains(&machine);
+        MemberOut { machine, role, since, host, renewed, revoked }
+    };
+    Ok(members.into_iter().map(member).collect())
+}
+
+/// The result of revoking a machine.
+#[derive(Debug)]
+pub struct Revoked {
+    pub machine: PeerId,
+    /// Whether the machine was in the local member registry.
+    pub is_known: bool,
+    /// Unrevoked machines that enrolled with the same invitation.
+    pub companions: Vec<PeerId>,
+}
+
+/// Revokes the machine whose ID starts with `id`. Blocking.
+///
+/// # Errors
+///
+/// Fails if the prefix does not match exactly one machine, or `dir` has no current CA key.
+pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
+    let (authority, folder, _lock) = lock_current_ca(dir)?;
+    let known = authority.registry().all().map_err(|error| ClusterError::File(folder, error))?;
+    let id = id.to_ascii_lowercase();
+    let matches_prefix = |machine: &&PeerId| id.len() >= MIN_ID_PREFIX && machine.to_string().starts_with(&id);
+    let found: Vec<_> = known.keys().filter(matches_prefix).copied().collect();
+    // Accept an unknown full ID: another CA machine may have enrolled it.
+    let machine = match (&found[..], id.parse()) {
+        ([machine], _) => *machine,
+        ([], Ok(machine)) => machine,
+        _ => return Err(ClusterError::WhichMachine { id, count: found.len() }),
+    };
+    if machine == status(dir)?.machine {
+        return Err(ClusterError::Itself);
+    }
+    authority.revoke(machine)?;
+    let invitation = known.get(&machine).map(|known| &known.invitation).filter(|invitation| !invitation.is_empty());
+    let same_invitation = |(other, record): &(&PeerId, &MemberRecord)| {
+        **other != machine && !record.revoked && Some(&record.invitation) == invitation
+    };
+    let companions = known.iter().filter(same_invitation).map(|(other, _)| *other).collect();
+    Ok(Revoked { machine, is_known: !found.is_empty(), companions })
+}
+
+/// Loads and locks the CA in `dir`. Returns the CA, its directory and the lock guard.
+pub(super) fn lock_ca(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
+    let (Status { cluster, .. }, folder) = (status(dir)?, dir.join(DIR));
+    let guard = authority::lock(&folder).map_err(|error| ClusterError::File(folder.clone(), error))?;
+    let authority = Authority::load(&folder, &cluster)?;
+    Ok((authority.ok_or(ClusterError::NoAuthority(cluster))?, folder, guard))
+}
+
+/// Like [`lock_ca`], but fails if the CA key has been superseded.
+pub(super) fn lock_current_ca(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
+    let (authority, folder, guard) = lock_ca(dir)?;
+    if key_chain::superseded_file(&folder).exists() {
+        Err(ClusterError::Superseded)
+    } else {
+        Ok((authority, folder, guard))
+    }
+}

@@ -1,0 +1,61 @@
+//! The CA key file and the chain of cross-certificates that links it to earlier keys.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use grapevine_base::private_file;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use crate::pki::certificates::{self, MAX_MISSED_ROTATIONS};
+
+/// File name of the CA's private key.
+pub(super) const KEY: &str = "authority.key";
+
+/// Marker file that exists once the CA key was rotated on another machine.
+const SUPERSEDED: &str = "superseded";
+
+/// Writes the CA key file and clears the superseded marker. Blocking.
+///
+/// # Errors
+///
+/// Fails if `folder` is not writable.
+pub(super) fn install(folder: &Path, key: &[u8]) -> io::Result<()> {
+    clear_superseded(folder)?;
+    private_file::write(&folder.join(KEY), key)
+}
+
+/// Removes the marker that flags the local CA key as superseded. Blocking.
+///
+/// # Errors
+///
+/// Fails if the marker exists and cannot be removed.
+pub(super) fn clear_superseded(folder: &Path) -> io::Result<()> {
+    match fs::remove_file(superseded_file(folder)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the path of the marker that flags the local CA key as superseded.
+pub(super) fn superseded_file(folder: &Path) -> PathBuf {
+    folder.join(SUPERSEDED)
+}
+
+/// Parses the cross-certificates from a CA key file (PEM), newest first.
+///
+/// # Errors
+///
+/// Fails if they are malformed.
+pub(super) fn parse_cross_certificates(file: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
+    CertificateDer::pem_slice_iter(file)
+        .take(MAX_MISSED_ROTATIONS.into())
+        .collect::<Result<_, _>>()
+        .map_err(io::Error::other)
+}
+
+/// Follows cross-certificates from the `known` CA public key to the newest one.
+pub(super) fn newest_key(known: [u8; 32], certificates: &[CertificateDer<'_>]) -> [u8; 32] {
+    let follow = |known, certificate| certificates::cross_signed_key(certificate, known).unwrap_or(known);
+    certificates.iter().rev().fold(known, follow)
+}

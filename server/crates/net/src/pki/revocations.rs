@@ -1,0 +1,359 @@
+//! The CA-signed list of revoked machines. Peers gossip the newest list, and a connection to a listed machine closes on
+//! its next read or write.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::{fs, io};
+
+use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use grapevine_base::file_watch::watch_file;
+use grapevine_base::identity::Key;
+use grapevine_base::private_file;
+use rcgen::SigningKey as _;
+use shared::ids::{ClusterName, PeerId};
+use shared::wire::enrolment;
+use shared::wire::revocations::{MAX_REVOKED, RevocationList};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+/// Name of the revocation list file in the cluster directory.
+const FILE: &str = "revoked";
+/// Lock file held while replacing the list.
+const LOCK: &str = "revoked.lock";
+
+/// An error revoking a machine.
+#[derive(Debug, thiserror::Error)]
+pub enum RevocationError {
+    #[error("the revocation list is full ({MAX_REVOKED} machines): run `grapevine cluster rotate` to start a new one")]
+    Full,
+    #[error("failed to read or write the revocation list")]
+    File(#[from] io::Error),
+}
+
+/// The CA key that revocation lists must be signed with.
+#[derive(Debug, Clone)]
+pub(super) struct CaKey {
+    pub(super) public: [u8; 32],
+    /// The private key, on a CA machine.
+    pub(super) key: Option<Key>,
+}
+
+/// Tracks the newest revocation list known to this machine.
+#[derive(Debug)]
+pub struct Revocations {
+    cluster: ClusterName,
+    authority: RwLock<CaKey>,
+    /// Serialises updates to the list and the CA key. Held during file I/O.
+    update_lock: Mutex<()>,
+    /// This machine's ID.
+    own: PeerId,
+    /// The cluster directory.
+    folder: PathBuf,
+    newest: watch::Sender<Option<Arc<RevocationList>>>,
+}
+
+impl Revocations {
+    /// Loads the revocation list stored in `folder`. `own` is this machine's ID. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the list cannot be read.
+    pub(super) fn load(folder: &Path, cluster: &ClusterName, authority: CaKey, own: PeerId) -> io::Result<Self> {
+        let (folder, newest, authority) = (folder.to_owned(), watch::Sender::new(None), RwLock::new(authority));
+        let revocations =
+            Self { cluster: cluster.clone(), authority, update_lock: Mutex::new(()), own, folder, newest };
+        revocations.reload()?;
+        Ok(revocations)
+    }
+
+    /// Switches to accepting only lists signed by `authority`. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stored list cannot be read.
+    pub(super) fn trust(&self, authority: CaKey) -> io::Result<()> {
+        let _lock = self.update_lock();
+        let list = Arc::new(read(&self.folder, &self.cluster, &authority.public)?);
+        let is_other = !self.trusts(&authority.public);
+        *self.authority.write().unwrap_or_else(PoisonError::into_inner) = authority;
+        if is_other {
+            info!("[Cluster] the CA key was rotated; reopening connections that used the previous key");
+            self.newest.send_replace(Some(list).filter(|list| list.serial > 0));
+        } else {
+            self.apply(list);
+        }
+        Ok(())
+    }
+
+    /// Returns whether `authority` is the currently trusted CA public key.
+    pub(crate) fn trusts(&self, authority: &[u8; 32]) -> bool {
+        self.authority().public == *authority
+    }
+
+    fn authority(&self) -> RwLockReadGuard<'_, CaKey> {
+        self.authority.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update_lock(&self) -> MutexGuard<'_, ()> {
+        self.update_lock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether `machine` or this machine is revoked.
+    pub fn part(&self, machine: &PeerId) -> bool {
+        self.has(machine) || self.has_own()
+    }
+
+    /// Returns whether this machine is revoked.
+    pub fn has_own(&self) -> bool {
+        self.has(&self.own)
+    }
+
+    fn has(&self, machine: &PeerId) -> bool {
+        is_listed(self.newest.borrow().as_ref(), machine)
+    }
+
+    /// Waits until `machine` or this machine is revoked.
+    pub async fn parted(&self, machine: &PeerId) {
+        // Cannot fail: `self` owns the sender. The predicate runs under the channel's lock and must not borrow it
+        // again.
+        let is_over = |newest: &Option<_>| is_listed(newest.as_ref(), machine) || is_listed(newest.as_ref(), &self.own);
+        drop(self.watch().wait_for(is_over).await);
+    }
+
+    pub fn newest(&self) -> Option<Arc<RevocationList>> {
+        self.newest.borrow().clone()
+    }
+
+    /// Subscribes to updates of the revocation list.
+    pub fn watch(&self) -> watch::Receiver<Option<Arc<RevocationList>>> {
+        self.newest.subscribe()
+    }
+
+    /// Adopts a list received from a peer if it is newer. Returns `false` if its signature is invalid; stale lists are
+    /// ignored unverified.
+    pub async fn take(self: &Arc<Self>, list: Arc<RevocationList>) -> bool {
+        // Another CA machine may have revoked members concurrently, in which case the lists are merged.
+        let is_other = self.authority().key.is_some() && list.machines.iter().any(|machine| !self.has(machine));
+        if !is_other && self.newest().is_some_and(|known| !list.replaces(&known)) {
+            return true;
+        }
+        let known = Arc::clone(self);
+        // The runtime has already reported any panic.
+        spawn_blocking(move || known.replace(list)).await.unwrap_or(false)
+    }
+
+    fn replace(&self, list: Arc<RevocationList>) -> bool {
+        let _lock = self.update_lock();
+        let authority = self.authority().clone();
+        if !is_signed(&list, &self.cluster, &authority.public) {
+            return false;
+        }
+        let replaced = private_file::lock(&self.folder.join(LOCK)).and_then(|_lock| {
+            let stored = read(&self.folder, &self.cluster, &authority.public)?;
+            let merged = authority.key.as_ref().map(|key| merged(&stored, &list, &self.cluster, key)).transpose()?;
+            let newest = merged.flatten().unwrap_or_else(|| (*list).clone());
+            if newest.replaces(&stored) {
+                write(&self.folder, &newest)?;
+            }
+            Ok(Arc::new(newest))
+        });
+        self.apply(replaced.unwrap_or_else(|error| {
+            warn!(%error, "failed to save the revocation list; it applies only until this process exits");
+            list
+        }));
+        true
+    }
+
+    /// Puts `list` into effect if it is newer than the current one.
+    fn apply(&self, list: Arc<RevocationList>) {
+        self.newest.send_if_modified(|newest| {
+            let is_newer = newest.as_ref().map_or(list.serial > 0, |known| list.replaces(known));
+            if is_newer {
+                if list.machines.contains(&self.own) {
+                    warn!("[Cluster] this machine was revoked; other members now refuse its connections");
+                } else {
+                    info!("[Cluster] revoked machines: {}", list.machines.len());
+                }
+                *newest = Some(list);
+            }
+            is_newer
+        });
+    }
+
+    /// Reloads the list from disk, where a CLI command may have changed it.
+    fn reload(&self) -> io::Result<()> {
+        let _lock = self.update_lock();
+        let authority = self.authority().public;
+        self.apply(Arc::new(read(&self.folder, &self.cluster, &authority)?));
+        Ok(())
+    }
+
+    /// Reloads the list whenever its file changes. Runs until dropped.
+    pub async fn look_for_others(self: Arc<Self>) -> Infallible {
+        let path = self.folder.join(FILE);
+        watch_file(&path, move || self.reload()).await
+    }
+}
+
+fn is_listed(list: Option<&Arc<RevocationList>>, machine: &PeerId) -> bool {
+    list.is_some_and(|list| list.machines.binary_search(machine).is_ok())
+}
+
+fn is_signed(list: &RevocationList, cluster: &ClusterName, authority: &[u8; 32]) -> bool {
+    let key = UnparsedPublicKey::new(&ED25519, authority);
+    list.signed_part(cluster).is_ok_and(|part| key.verify(&part, &list.signature).is_ok())
+}
+
+/// Signs the union of two lists. Returns `None` if the newer list is already complete or the union is too large.
+fn merged(
+    stored: &RevocationList,
+    other: &RevocationList,
+    cluster: &ClusterName,
+    authority: &Key,
+) -> io::Result<Option<RevocationList>> {
+    let newest = if other.replaces(stored) { other } else { stored };
+    let all: BTreeSet<PeerId> = stored.machines.iter().chain(&other.machines).copied().collect();
+    if all.len() == newest.machines.len() || all.len() > MAX_REVOKED {
+        return Ok(None);
+    }
+    sign(newest.serial.saturating_add(1), all.into_iter().collect(), cluster, authority).map(Some)
+}
+
+/// Signs a revocation list. `machines` must be sorted.
+///
+/// # Errors
+///
+/// Fails if the list cannot be encoded or signed.
+pub(super) fn sign(
+    serial: u64,
+    machines: Vec<PeerId>,
+    cluster: &ClusterName,
+    authority: &Key,
+) -> io::Result<RevocationList> {
+    let list = RevocationList { serial, machines, signature: Vec::new() };
+    let part = list.signed_part(cluster).map_err(io::Error::other)?;
+    let signature = authority.pair().sign(&part).map_err(io::Error::other)?;
+    Ok(RevocationList { signature, ..list })
+}
+
+/// Stores a list from a CA backup, unless the local one is newer. Blocking.
+///
+/// # Errors
+///
+/// Fails if the list cannot be written.
+pub(super) fn import(
+    folder: &Path,
+    cluster: &ClusterName,
+    authority: &[u8; 32],
+    list: &RevocationList,
+) -> io::Result<()> {
+    let _lock = private_file::lock(&folder.join(LOCK))?;
+    if list.replaces(&read(folder, cluster, authority)?) { write(folder, list) } else { Ok(()) }
+}
+
+/// Reads the stored list. Returns an empty list if the file is missing or not signed by `authority`. Blocking.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read.
+pub(super) fn read(folder: &Path, cluster: &ClusterName, authority: &[u8; 32]) -> io::Result<RevocationList> {
+    let list: RevocationList = match fs::read(folder.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(RevocationList::default()),
+        // If the file is corrupt, peers will send the list again.
+        read => enrolment::read(&read?).unwrap_or_default(),
+    };
+    Ok(if is_signed(&list, cluster, authority) { list } else { RevocationList::default() })
+}
+
+fn write(folder: &Path, list: &RevocationList) -> io::Result<()> {
+    private_file::write(&folder.join(FILE), &enrolment::write(list).map_err(io::Error::other)?)
+}
+
+/// Adds `machine` to the stored revocation list and signs it. Blocking.
+///
+/// # Errors
+///
+/// Fails if the list is full or cannot be written.
+pub(super) fn revoke(
+    folder: &Path,
+    cluster: &ClusterName,
+    authority: &Key,
+    machine: PeerId,
+) -> Result<(), RevocationError> {
+    let _lock = private_file::lock(&folder.join(LOCK))?;
+    let mut list = read(folder, cluster, &authority.public())?;
+    let Err(index) = list.machines.binary_search(&machine) else { return Ok(()) };
+    if list.machines.len() >= MAX_REVOKED {
+        return Err(RevocationError::Full);
+    }
+    list.machines.insert(index, machine);
+    Ok(write(folder, &sign(list.serial.saturating_add(1), list.machines, cluster, authority)?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Returns four successive lists, followed by a forged one.
+    fn lists(authority: &Key) -> Vec<Arc<RevocationList>> {
+        let (dir, cluster) = (tempfile::tempdir().unwrap(), ClusterName::default());
+        let mut lists = Vec::new();
+        for machine in [3, 1, 4, 2] {
+            revoke(dir.path(), &cluster, authority, PeerId([machine; 32])).unwrap();
+            lists.push(Arc::new(read(dir.path(), &cluster, &authority.public()).unwrap()));
+        }
+        let mut forged = RevocationList { serial: 9, machines: vec![PeerId([9; 32])], signature: Vec::new() };
+        forged.signature = Key::generate().unwrap().pair().sign(&forged.signed_part(&cluster).unwrap()).unwrap();
+        lists.push(Arc::new(forged));
+        lists
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn newest_signed_list_wins_in_any_order(
+            order in proptest::collection::vec(0..5_usize, 0..12)
+        ) {
+            let (dir, authority) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
+            let lists = lists(&authority);
+            let known = || {
+                let signer = CaKey { public: authority.public(), key: None };
+                let known = Revocations::load(dir.path(), &ClusterName::default(), signer, PeerId([0; 32]));
+                Arc::new(known.unwrap())
+            };
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let first = known();
+            for place in &order {
+                let is_signed = runtime.block_on(first.take(lists[*place].clone()));
+                prop_assert_eq!(is_signed, *place < 4);
+            }
+            let newest = order.iter().filter(|place| **place < 4).max().map(|place| lists[*place].clone());
+            let again = known();
+            prop_assert_eq!([first, again].map(|known| known.newest()), [newest.clone(), newest]);
+        }
+    }
+
+    #[tokio::test]
+    async fn concurrent_revocations_on_two_ca_machines_merge() {
+        let (authority, cluster) = (Key::generate().unwrap(), ClusterName::default());
+        let (dirs, machines) =
+            ([1, 2].map(|_| tempfile::tempdir().unwrap()), [1, 2].map(|machine| PeerId([machine; 32])));
+        let mut known = Vec::new();
+        for (dir, machine) in dirs.iter().zip(machines) {
+            revoke(dir.path(), &cluster, &authority, machine).unwrap();
+            let signer = CaKey { public: authority.public(), key: Some(authority.clone()) };
+            known.push(Arc::new(Revocations::load(dir.path(), &cluster, signer, PeerId([0; 32])).unwrap()));
+        }
+        let lists: Vec<_> = known.iter().map(|known| known.newest().unwrap()).collect();
+        assert!(known[0].take(lists[1].clone()).await && known[1].take(lists[0].clone()).await);
+        for known in &known {
+            assert_eq!((known.newest().unwrap().serial, &known.newest().unwrap().machines[..]), (2, &machines[..]));
+        }
+        assert_eq!(known[0].newest(), known[1].newest());
+    }
+}

@@ -1,0 +1,245 @@
+//! TLS outside the cluster PKI: trust roots for outbound connections, the HTTPS certificate and an optionally encrypted
+//! stream. The crypto provider (aws-lc-rs) is passed explicitly, so no process-wide default is needed.
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use grapevine_base::private_file::FileStamp;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tracing::{info, warn};
+
+pub mod self_signed;
+
+/// An error setting up TLS certificates or trust roots.
+#[derive(Debug, thiserror::Error)]
+pub enum TrustError {
+    #[error("failed to read PEM file {path}")]
+    File { path: PathBuf, source: pem::Error },
+    #[error("no CA certificate found in {0}")]
+    Empty(PathBuf),
+    #[error("no system CA certificates found; install them (on Debian, the ca-certificates package) or pass --ca-file")]
+    NoAuthorities,
+    #[error("the key in {0} does not match the certificate")]
+    Mismatch(PathBuf),
+    #[error("failed to generate a self-signed certificate")]
+    Make(#[from] rcgen::Error),
+    #[error("failed to write the certificate to {0}")]
+    Write(PathBuf, #[source] io::Error),
+    #[error("failed to configure TLS")]
+    Setup(#[from] rustls::Error),
+}
+
+/// The CAs trusted for outbound TLS connections. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Trust {
+    config: Arc<ClientConfig>,
+}
+
+impl Trust {
+    /// Trusts only the CAs in `ca_file` (PEM), or the system's CAs if no file is given.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no CA certificate can be loaded.
+    pub fn new(ca_file: Option<&Path>) -> Result<Self, TrustError> {
+        let mut roots = RootCertStore::empty();
+        if let Some(path) = ca_file {
+            let failed = |source| TrustError::File { path: path.to_owned(), source };
+            for certificate in CertificateDer::pem_file_iter(path).map_err(failed)? {
+                roots.add_parsable_certificates([certificate.map_err(failed)?]);
+            }
+        } else {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        if roots.is_empty() {
+            return Err(ca_file.map_or(TrustError::NoAuthorities, |path| TrustError::Empty(path.to_owned())));
+        }
+        let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        Ok(Self { config: Arc::new(config) })
+    }
+
+    /// Returns the client configuration, for libraries that perform their own handshake.
+    pub fn config(&self) -> Arc<ClientConfig> {
+        self.config.clone()
+    }
+
+    /// Performs a TLS handshake on `stream`, verifying the server's certificate for `host`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is untrusted or does not use TLS. No application data has been sent then.
+    pub async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
+        let name = ServerName::try_from(strip_brackets(host).to_owned());
+        let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let handshake = TlsConnector::from(self.config()).connect(name, stream).await;
+        handshake
+            .map(|stream| Stream::Encrypted(Box::new(stream.into())))
+            .map_err(|error| handshake_error(host, &error))
+    }
+}
+
+/// Strips the brackets from an IPv6 host, as certificates omit them.
+pub fn strip_brackets(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+}
+
+/// Adds the host and a suggested remedy to a TLS handshake error.
+pub fn handshake_error(host: &str, error: &io::Error) -> io::Error {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    let hint = match cause {
+        Some(rustls::Error::InvalidCertificate(reason)) if format!("{reason:?}").contains("CaUsedAsEndEntity") => {
+            "; the server presented a CA certificate: recreate it with -addext basicConstraints=critical,CA:FALSE"
+        }
+        Some(rustls::Error::InvalidCertificate(_)) => "; use --ca-file to trust a private CA",
+        Some(rustls::Error::InvalidMessage(_)) => "; check that this port uses TLS",
+        Some(_) | None => "",
+    };
+    io::Error::new(error.kind(), format!("TLS handshake with {host} failed: {error}{hint}"))
+}
+
+/// A server's TLS certificate and key, reloaded when their files change. Clones share state.
+#[derive(Debug, Clone)]
+pub struct ServerCertificate(Arc<Files>);
+
+#[derive(Debug)]
+struct Files {
+    certificate: PathBuf,
+    key: PathBuf,
+    /// The files' last seen metadata and the active configuration.
+    read: Mutex<(Option<[FileStamp; 2]>, Arc<ServerConfig>)>,
+}
+
+impl ServerCertificate {
+    /// Loads a certificate chain and its private key from PEM files. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file is unreadable or the key does not match the certificate.
+    pub fn new(certificate: &Path, key: &Path) -> Result<Self, TrustError> {
+        let read = Mutex::new((file_stamps(certificate, key), load_server_config(certificate, key)?));
+        Ok(Self(Arc::new(Files { certificate: certificate.to_owned(), key: key.to_owned(), read })))
+    }
+
+    /// Performs the server side of a TLS handshake on `stream`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client does not complete the handshake.
+    pub async fn encrypt(&self, stream: TcpStream) -> io::Result<Stream> {
+        let handshake = TlsAcceptor::from(self.config()).accept(stream).await?;
+        Ok(Stream::Encrypted(Box::new(handshake.into())))
+    }
+
+    fn config(&self) -> Arc<ServerConfig> {
+        let Files { certificate, key, read } = &*self.0;
+        let mut read = read.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamps = file_stamps(certificate, key);
+        if stamps != read.0 {
+            read.0 = stamps;
+            match load_server_config(certificate, key) {
+                Ok(config) => {
+                    info!("loaded the new certificate from {}", certificate.display());
+                    read.1 = config;
+                }
+                Err(error) => warn!(
+                    error = &error as &dyn std::error::Error,
+                    "failed to reload the certificate; still using the previous one"
+                ),
+            }
+        }
+        Arc::clone(&read.1)
+    }
+}
+
+fn file_stamps(certificate: &Path, key: &Path) -> Option<[FileStamp; 2]> {
+    Some([FileStamp::of(certificate).ok()?, FileStamp::of(key).ok()?])
+}
+
+fn load_server_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TrustError> {
+    let failed = |path: &Path| {
+        let path = path.to_owned();
+        move |source| TrustError::File { path, source }
+    };
+    let certificates =
+        CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect).map_err(failed(certificate))?;
+    let (path, key) = (key, PrivateKeyDer::from_pem_file(key).map_err(failed(key))?);
+    let mut config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(certificates, key)
+        .map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => TrustError::Mismatch(path.to_owned()),
+            error => error.into(),
+        })?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// A TCP stream with or without TLS.
+#[derive(Debug)]
+pub enum Stream {
+    Plain(TcpStream),
+    Encrypted(Box<TlsStream<TcpStream>>),
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::Encrypted(stream) => Pin::new(stream).poll_read(context, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Encrypted(stream) => Pin::new(stream).poll_write(context, bytes),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, pieces),
+            Self::Encrypted(stream) => Pin::new(stream).poll_write_vectored(context, pieces),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match self {
+            Self::Plain(stream) => stream.is_write_vectored(),
+            Self::Encrypted(stream) => stream.is_write_vectored(),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_flush(context),
+            Self::Encrypted(stream) => Pin::new(stream).poll_flush(context),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::Encrypted(stream) => Pin::new(stream).poll_shutdown(context),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Runs the user's export hook without a shell, passing the file's details as arguments and environment variables.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use shared::ids::{ContentHash, FileId, Version};
+use shared::wire::update::FileUpdate;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+/// A program to run for each exported version.
+#[derive(Debug, Clone)]
+pub struct Hook {
+    /// Path of the executable.
+    pub path: PathBuf,
+    /// Time after which the hook is killed.
+    pub limit: Duration,
+}
+
+/// The file details passed to a hook.
+#[derive(Debug, Clone)]
+pub(super) struct HookArgs {
+    pub(super) file: FileId,
+    pub(super) version: Version,
+    /// The file name as uploaded. Untrusted input.
+    pub(super) name: String,
+    /// Path of the file's content on disk.
+    pub(super) path: PathBuf,
+    pub(super) content: ContentHash,
+}
+
+impl HookArgs {
+    pub(super) fn new(update: &FileUpdate, content: ContentHash, path: PathBuf) -> Self {
+        // Arguments cannot contain NUL.
+        let (file, version, name) = (update.file.clone(), update.version, update.name.replace('\0', "\u{FFFD}"));
+        Self { file, version, name, path, content }
+    }
+}
+
+/// Kills the hook's process group on drop, unless the hook has exited.
+struct ProcessGroupGuard(Option<Pid>);
+
+impl Drop for ProcessGroupGuard {
+    fn drop(&mut self) {
+        if let Some(leader) = self.0 {
+            // The process may already have exited.
+            let _ended = kill_process_group(leader, Signal::KILL);
+        }
+    }
+}
+
+impl Hook {
+    /// Runs the hook to completion.
+    ///
+    /// # Errors
+    /// Returns a message if the hook cannot start, fails or times out.
+    pub(super) async fn run(&self, args: &HookArgs) -> Result<(), String> {
+        let HookArgs { file, version, name, path, content } = args;
+        let (version, content) = (version.0.to_string(), content.to_string());
+        let variables: [(&str, &Path); 5] = [
+            ("GRAPEVINE_FILE", Path::new(file.as_str())),
+            ("GRAPEVINE_VERSION", Path::new(&version)),
+            ("GRAPEVINE_NAME", Path::new(name)),
+            ("GRAPEVINE_PATH", path),
+            ("GRAPEVINE_HASH", Path::new(&content)),
+        ];
+        let mut command = Command::new(&self.path);
+        command.args(variables.iter().map(|(_, value)| value)).envs(variables).stdin(Stdio::null()).process_group(0);
+        let mut child = command.spawn().map_err(|error| format!("failed to start the hook: {error}"))?;
+        let mut group = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        let ended = timeout(self.limit, child.wait()).await;
+        if ended.is_ok() {
+            group.0 = None;
+        }
+        match ended {
+            Ok(Ok(status)) if status.success() => Ok(()),
+            Ok(Ok(status)) => Err(format!("the hook failed with {status}")),
+            Ok(Err(error)) => Err(format!("failed to wait for the hook: {error}")),
+            Err(_elapsed) => Err(format!("the hook timed out and was killed after {:?}", self.limit)),
+        }
+    }
+}

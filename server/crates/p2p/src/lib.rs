@@ -1,0 +1,8 @@
+//! Gossip driver, blob transfer and file export.
+
+pub mod export;
+pub mod fault_injection;
+pub mod peer;
+pub mod repair;
+pub mod supervisor;
+pub mod transfer;

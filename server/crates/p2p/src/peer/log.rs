@@ -1,0 +1,229 @@
+//! Logs peer events. Links between peers of this process and already logged addresses use debug level. [`warning_throttle`]
+//! throttles recurring warnings.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use grapevine_base::log_lines::Line;
+use shared::content::io::SourceFault;
+use shared::gossip::catalogue::Catalogue;
+use shared::gossip::io::NodeEvent;
+use shared::gossip::stats::Stats;
+use shared::ids::PeerId;
+use shared::wire::event::PeerState;
+use shared::wire::update::FileUpdate;
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+
+use crate::peer::PeerError;
+use crate::peer::conditions::{self, ConditionChange, PeerConditions};
+use crate::peer::log::warning_throttle::WarningThrottle;
+use crate::peer::observer::{Observer, PeerEndpoint};
+use crate::transfer::events::ContentEvent;
+
+mod warning_throttle;
+
+/// Maximum addresses remembered for log deduplication. Only fabricated addresses should reach this limit.
+const MAX_LOGGED_ADDRS: usize = 16_384;
+
+/// Logging state shared by all peers of a process.
+#[derive(Debug, Clone, Default)]
+pub struct PeerLoggers {
+    process: Arc<Mutex<Process>>,
+}
+
+#[derive(Debug, Default)]
+struct Process {
+    /// Peers that run or have run in this process.
+    local_peers: BTreeSet<PeerId>,
+    /// Addresses already logged, at most [`MAX_LOGGED_ADDRS`].
+    learned: BTreeSet<SocketAddr>,
+}
+
+impl PeerLoggers {
+    /// Creates a logger for one peer.
+    pub fn of_a_peer(&self) -> Arc<PeerLogger> {
+        Arc::new(PeerLogger { logs: self.clone(), state: Mutex::default() })
+    }
+
+    fn is_local(&self, peer: &PeerId) -> bool {
+        self.lock().local_peers.contains(peer)
+    }
+
+    /// Records `addr` and returns whether it is new to this process.
+    fn insert_addr(&self, addr: SocketAddr) -> bool {
+        let learned = &mut self.lock().learned;
+        if learned.len() >= MAX_LOGGED_ADDRS {
+            learned.clear();
+        }
+        learned.insert(addr)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Process> {
+        self.process.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An observer that logs the events of one peer.
+#[derive(Debug)]
+pub struct PeerLogger {
+    logs: PeerLoggers,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    throttle: WarningThrottle,
+    conditions: PeerConditions,
+}
+
+impl Observer for PeerLogger {
+    fn started(&self, at: PeerEndpoint, _kept: &Catalogue) {
+        self.logs.lock().local_peers.insert(at.peer);
+        let known = if at.bound.ip().is_unspecified() && at.addr.ip().is_loopback() {
+            ", advertised at the address that neighbours observe".to_owned()
+        } else if at.bound == at.addr {
+            String::new()
+        } else {
+            format!(", advertised as {}", at.addr)
+        };
+        info!(peer.id = %at.peer.short(), "{}{known}", Line::Listening(at.bound));
+    }
+
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
+        if let Some(change) = conditions::change(at, event) {
+            self.log_condition(at, change);
+        }
+        self.log_event(at, event);
+    }
+
+    fn stopped(&self, at: PeerEndpoint, _state: PeerState, _stats: &Stats) {
+        self.log_condition(at, conditions::CLEAR_ON_STOP);
+        info!(peer.addr = %at.addr, "[P2P] stopped");
+    }
+
+    fn state_was_damaged(&self, quarantined: &Path, cause: &PeerError) {
+        warn!(
+            error = cause as &dyn std::error::Error,
+            "[P2P] a peer's state is damaged: {}",
+            conditions::damaged_state_message(quarantined)
+        );
+    }
+
+    fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
+        let me = at.addr;
+        match event {
+            ContentEvent::Held { update, took, fetched_bytes } => {
+                let FileUpdate { file, version, size_bytes, .. } = &**update;
+                let duration_ms = took.as_millis();
+                info!(peer.addr = %me, size_bytes, fetched_bytes, duration_ms, "{}", Line::Holds(file, *version));
+            }
+            ContentEvent::Waits { update, reason } | ContentEvent::Failed { update, reason } => {
+                warn!(peer.addr = %me, "[P2P] cannot download {} v{}: {reason}", update.file, update.version);
+            }
+            ContentEvent::Left { peer, fault: SourceFault::Lied } => {
+                warn!(peer.addr = %me, "[P2P] peer {} sent corrupt data; temporarily excluded from downloads", peer.short());
+            }
+            ContentEvent::Left { peer, fault } => {
+                debug!(peer.addr = %me, "[P2P] stopped downloading from peer {}: {fault}", peer.short());
+            }
+            ContentEvent::Kept(files, _) => {
+                debug!(peer.addr = %me, files = files.len(), "[P2P] file content is already on disk");
+            }
+            ContentEvent::Came { .. }
+            | ContentEvent::Stored(..)
+            | ContentEvent::Gone(_)
+            | ContentEvent::Damaged { .. } => {}
+        }
+    }
+}
+
+impl PeerLogger {
+    fn log_condition(&self, at: PeerEndpoint, change: ConditionChange) {
+        for (condition, fault) in self.lock().conditions.apply(at.peer, change) {
+            if let Some(fault) = fault {
+                warn!(peer.addr = %at.addr, "{condition}: {fault}");
+            } else {
+                info!(peer.addr = %at.addr, "condition cleared: {condition}");
+            }
+        }
+    }
+
+    fn log_event(&self, at: PeerEndpoint, event: &NodeEvent) {
+        let me = at.addr;
+        match event {
+            NodeEvent::Applied { update, .. } => {
+                info!(peer.addr = %me, "{}", Line::Applied(&update.file, update.version));
+            }
+            NodeEvent::Learned { addr } if self.logs.insert_addr(*addr) => {
+                info!(peer.addr = %me, "{}, discovered by {me}", Line::Learned(*addr));
+            }
+            NodeEvent::Learned { addr } => debug!(peer.addr = %me, "{}, discovered by {me}", Line::Learned(*addr)),
+            NodeEvent::NeighbourUp { peer, addr, content: _ } => {
+                self.log_link(at, *peer, &Line::Connected(*addr));
+                if let Some(text) = self.lock().throttle.joined(*peer, Instant::now()) {
+                    info!(peer.addr = %me, "[P2P] joined {text}");
+                }
+            }
+            NodeEvent::NeighbourDown { peer, addr, reason } => {
+                self.lock().throttle.lost(peer);
+                self.log_link(at, *peer, &Line::Lost(&peer.short(), *addr, &reason.to_string()));
+            }
+            NodeEvent::Suspected { peer, addr } => {
+                warn!(peer.addr = %me, "[P2P] neighbour {} at {addr} is not responding", peer.short());
+            }
+            NodeEvent::Slow { peer } => warn!(peer.addr = %me, "[P2P] neighbour {} is falling behind", peer.short()),
+            NodeEvent::KeepsUp { peer, withheld } => {
+                info!(peer.addr = %me, withheld, "[P2P] neighbour {} is no longer congested and is catching up", peer.short());
+            }
+            NodeEvent::Rejected { file, reason } => {
+                warn!(peer.addr = %me, "[P2P] rejected an update to {file}: {reason}");
+            }
+            NodeEvent::SeenAt { addr } => info!(peer.addr = %me, "[P2P] neighbours see this peer at {addr}"),
+            NodeEvent::Unreached { .. }
+            | NodeEvent::Misbehaved { .. }
+            | NodeEvent::NotUnderstood { .. }
+            | NodeEvent::Twin { .. }
+            | NodeEvent::Twins { .. } => self.log_throttled(at, event),
+            // These appear only in the event stream, or are logged as conditions.
+            NodeEvent::Received { .. }
+            | NodeEvent::Recorded { .. }
+            | NodeEvent::Unrecorded { .. }
+            | NodeEvent::NoTwin
+            | NodeEvent::Alone { .. }
+            | NodeEvent::ClockWrong { .. }
+            | NodeEvent::ClocksAgree => {}
+        }
+    }
+
+    fn log_link(&self, at: PeerEndpoint, peer: PeerId, line: &Line<'_>) {
+        if self.logs.is_local(&peer) {
+            debug!(peer.addr = %at.addr, "{line}");
+        } else {
+            info!(peer.addr = %at.addr, "{line}");
+        }
+    }
+
+    fn log_throttled(&self, at: PeerEndpoint, event: &NodeEvent) {
+        let me = at.addr;
+        match (self.lock().throttle.warning_for(at.peer, event, Instant::now()), event) {
+            (Some(text), NodeEvent::Misbehaved { remote, offences, .. }) => {
+                warn!(peer.addr = %me, offences, "{}", Line::Refused(*remote, &text));
+            }
+            (Some(text), NodeEvent::NotUnderstood { lines, .. }) => {
+                warn!(peer.addr = %me, lines, "[P2P] invalid legacy message: {text}");
+            }
+            (Some(text), _) => warn!(peer.addr = %me, "[P2P] {text}"),
+            (None, NodeEvent::Unreached { place, reason, .. }) => {
+                debug!(peer.addr = %me, "[P2P] can't join through {place}: {reason}");
+            }
+            (None, _) => {}
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,74 @@
+//! The callback interface for peer events, used for logging, the event hub, counters and export.
+
+use std::fmt::Debug;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use shared::gossip::catalogue::Catalogue;
+use shared::gossip::io::NodeEvent;
+use shared::gossip::stats::Stats;
+use shared::ids::PeerId;
+use shared::wire::event::PeerState;
+
+use crate::peer::PeerError;
+use crate::transfer::events::ContentEvent;
+
+/// The ID and addresses of the local peer that emitted an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerEndpoint {
+    pub peer: PeerId,
+    /// Address at which to dial the peer. Loopback if it listens on all interfaces.
+    pub addr: SocketAddr,
+    /// Address that the listener is bound to.
+    pub bound: SocketAddr,
+}
+
+/// Receives each peer's events in order. Callbacks run on the peer's event loop and must not block.
+pub trait Observer: Debug + Send + Sync {
+    /// Called when a peer starts, with the catalogue it loaded.
+    fn started(&self, at: PeerEndpoint, kept: &Catalogue);
+    /// Called for each gossip protocol event.
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent);
+    /// Called when a peer has stopped, with its final statistics.
+    fn stopped(&self, at: PeerEndpoint, state: PeerState, counted: &Stats);
+    /// Called after a peer's corrupt state has been quarantined. The peer starts with an empty catalogue.
+    fn state_was_damaged(&self, aside: &Path, why: &PeerError);
+    /// Called for each blob transfer event, from the transfer threads.
+    fn content(&self, _at: PeerEndpoint, _event: &ContentEvent) {}
+}
+
+/// Forwards every event to a list of observers, in order.
+#[derive(Debug, Clone, Default)]
+pub struct Observers(Vec<Arc<dyn Observer>>);
+
+impl Observers {
+    /// Appends an observer.
+    #[must_use]
+    pub fn and(mut self, observer: Arc<dyn Observer>) -> Self {
+        self.0.push(observer);
+        self
+    }
+}
+
+impl Observer for Observers {
+    fn started(&self, at: PeerEndpoint, catalogue: &Catalogue) {
+        self.0.iter().for_each(|observer| observer.started(at, catalogue));
+    }
+
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
+        self.0.iter().for_each(|observer| observer.observe(at, event));
+    }
+
+    fn stopped(&self, at: PeerEndpoint, state: PeerState, counters: &Stats) {
+        self.0.iter().for_each(|observer| observer.stopped(at, state, counters));
+    }
+
+    fn state_was_damaged(&self, quarantined: &Path, cause: &PeerError) {
+        self.0.iter().for_each(|observer| observer.state_was_damaged(quarantined, cause));
+    }
+
+    fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
+        self.0.iter().for_each(|observer| observer.content(at, event));
+    }
+}

@@ -1,0 +1,546 @@
+//! Supervises the local peers of `serve` and the origin peer, which serves uploaded files to other peers. One actor
+//! owns them and handles commands in order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_net::dial::{HostPort, wildcard_to_loopback};
+use grapevine_net::pki::Cluster;
+use grapevine_storage::store::Store;
+use shared::gossip::config::Config;
+use shared::ids::PeerId;
+use shared::wire::event::Event;
+use shared::wire::rest::PeerSaysOut;
+use shared::wire::update::FileUpdate;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::export::Exporter;
+use crate::fault_injection::FaultInjection;
+use crate::peer::event_publisher::{EventPublisher, OriginEventPublisher};
+use crate::peer::interner::Interner;
+use crate::peer::log::PeerLoggers;
+use crate::peer::metrics::EventCounters;
+use crate::peer::observer::{Observer, Observers};
+use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
+use crate::transfer::shared_blobs::SharedBlobs;
+use crate::transfer::{Follow, TransferConfig, TransferPolicy};
+
+mod startup;
+
+/// Capacity of the command queue. Each sender waits for its reply.
+const COMMAND_QUEUE: usize = 16;
+/// Number of ports to try before giving up on starting a peer.
+const MAX_PORT_ATTEMPTS: u16 = 100;
+
+/// Timeout for a peer's status reply. A frozen peer never replies.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for copying the origin peer's catalogue. A million entries take under a second, but the peer may be busy.
+const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of stopped peers retained for a restart.
+const MAX_STOPPED: usize = 1000;
+
+/// An error managing a local peer.
+#[derive(Debug, thiserror::Error)]
+pub enum SupervisorError {
+    #[error("there is no local peer {0}")]
+    NotFound(PeerId),
+    /// The operation is not valid in the peer's current state.
+    #[error("the peer {0}")]
+    WrongState(&'static str),
+    #[error("the limit of {0} running peers has been reached (--max-peers)")]
+    Full(u32),
+    #[error("the limit of {0} stopped peers has been reached; remove some with DELETE /peers/ID?forget=true")]
+    Crowded(usize),
+    /// The peer's data directory could not be removed, so the peer stays registered.
+    #[error("failed to remove the peer's data directory {dir}")]
+    Forget { dir: PathBuf, source: io::Error },
+    #[error("failed to listen on {addr}")]
+    Bind { addr: SocketAddr, source: io::Error },
+    #[error("failed to start the peer")]
+    Start(#[from] PeerError),
+    #[error("the server is shutting down")]
+    ShuttingDown,
+}
+
+/// Configuration for the server's local peers.
+#[derive(Debug, Clone)]
+pub struct SupervisorConfig {
+    /// IP address on which the peers listen.
+    pub host: IpAddr,
+    /// Port of the first peer; later peers use the following ports. 0 selects any free port.
+    pub first_port: u16,
+    /// Maximum number of running peers.
+    pub limit: u32,
+    /// Parent of the per-peer data directories. With `None`, nothing is persisted.
+    pub data_dir: Option<PathBuf>,
+    /// Gives newly started peers a new ID, ignoring stored keys. Rejoining peers keep their ID.
+    pub new_identity: bool,
+    /// Bootstrap peers on other machines.
+    pub contacts: Vec<HostPort>,
+    pub cluster: Cluster,
+    /// Gossip protocol parameters.
+    pub gossip: Config,
+    /// Blob storage settings. With `None`, peers replicate metadata only and there is no origin peer.
+    pub contents: Option<LocalBlobConfig>,
+}
+
+/// Blob storage settings for local peers.
+#[derive(Debug, Clone)]
+pub struct LocalBlobConfig {
+    /// The server's store of uploaded files.
+    pub store: Store,
+    /// Stores a separate copy of each blob per peer instead of hard-linking.
+    pub own_copies: bool,
+    /// Download filter, bandwidth limits and quota.
+    pub rules: TransferPolicy,
+    /// Runtime for blob transfers.
+    pub runtime: Handle,
+}
+
+/// Handle to the supervisor of the local peers. Clones share state.
+#[derive(Debug, Clone)]
+pub struct Supervisor {
+    commands: mpsc::Sender<Command>,
+    entries: watch::Receiver<Vec<HostPort>>,
+    content_at: watch::Receiver<Option<SocketAddr>>,
+    cluster: Cluster,
+    faults: FaultInjection,
+}
+
+type Reply<T> = oneshot::Sender<Result<T, SupervisorError>>;
+
+#[derive(Debug)]
+enum Command {
+    Start(Reply<PeerId>),
+    StartOrigin(Reply<()>),
+    Leave(PeerId, Reply<()>),
+    Forget(PeerId, Reply<()>),
+    Kill(PeerId, Reply<()>),
+    Rejoin(PeerId, Reply<PeerId>),
+    Describe(PeerId, Reply<Option<oneshot::Receiver<PeerSaysOut>>>),
+    Known(Reply<Option<oneshot::Receiver<Vec<Arc<FileUpdate>>>>>),
+    Close(Reply<()>),
+}
+
+impl Supervisor {
+    /// Starts a supervisor with no peers. `exporter` is notified of the files that its peers store.
+    pub fn new(config: SupervisorConfig, exporter: Option<Arc<Exporter>>, hub: Hub, tasks: &Tasks) -> Self {
+        let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
+        let (running, entries) = watch::channel(Vec::new());
+        let (origin_at, content_at) = watch::channel(None);
+        let (next_port, cluster) = (config.first_port, config.cluster.clone());
+        let (peers, interner) = (BTreeMap::new(), Interner::default());
+        let (logs, publisher) = (PeerLoggers::default(), Arc::new(EventPublisher::new(hub.clone())));
+        let faults = FaultInjection::new(hub.clone());
+        let (shared_blobs, origin, tasks_of_peers) = (SharedBlobs::default(), None, tasks.clone());
+        if let Some(contents) = &config.contents {
+            shared_blobs.add(contents.store.contents_dir());
+        }
+        let actor = Actor {
+            config,
+            exporter,
+            faults: faults.clone(),
+            hub,
+            logs,
+            publisher,
+            tasks: tasks_of_peers,
+            peers,
+            origin,
+            running,
+            origin_at,
+            next_port,
+            interner,
+            shared_blobs,
+        };
+        tasks.spawn(actor.run(inbox));
+        Self { commands, entries, content_at, cluster, faults }
+    }
+
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Returns the fault injector for the local peers.
+    pub fn faults(&self) -> &FaultInjection {
+        &self.faults
+    }
+
+    /// Watches the addresses of all running peers, origin peer first.
+    pub fn entries(&self) -> watch::Receiver<Vec<HostPort>> {
+        self.entries.clone()
+    }
+
+    /// Watches the origin peer's address. `None` while it is not running or is bound to a wildcard address.
+    pub fn content_at(&self) -> watch::Receiver<Option<SocketAddr>> {
+        self.content_at.clone()
+    }
+
+    /// Starts another local peer, which joins through a running one.
+    ///
+    /// # Errors
+    /// Fails if a peer limit is reached or the peer cannot start.
+    pub async fn start_peer(&self) -> Result<PeerId, SupervisorError> {
+        self.request(Command::Start).await
+    }
+
+    /// Starts the origin peer, which serves uploaded files. It cannot be stopped individually and does not count as a
+    /// local peer. Does nothing if blob storage is disabled.
+    ///
+    /// # Errors
+    /// Fails if the peer cannot start.
+    pub async fn start_origin(&self) -> Result<(), SupervisorError> {
+        self.request(Command::StartOrigin).await
+    }
+
+    /// Shuts a peer down gracefully.
+    ///
+    /// # Errors
+    /// Fails if the peer is unknown, stopped or frozen.
+    pub async fn leave(&self, peer: PeerId) -> Result<(), SupervisorError> {
+        self.request(|reply| Command::Leave(peer, reply)).await
+    }
+
+    /// Removes a stopped peer and deletes its data directory.
+    ///
+    /// # Errors
+    /// Fails if the peer is unknown or running, or the directory cannot be removed.
+    pub async fn forget(&self, peer: PeerId) -> Result<(), SupervisorError> {
+        self.request(|reply| Command::Forget(peer, reply)).await
+    }
+
+    /// Stops a peer without notifying its neighbours or flushing its state.
+    ///
+    /// # Errors
+    /// Fails if the peer is unknown or stopped.
+    pub async fn kill(&self, peer: PeerId) -> Result<(), SupervisorError> {
+        self.request(|reply| Command::Kill(peer, reply)).await
+    }
+
+    /// Restarts a stopped peer with its previous address and state. Returns its ID, which changes if its key was
+    /// corrupt.
+    ///
+    /// # Errors
+    /// Fails if the peer is unknown, is running or cannot start.
+    pub async fn rejoin(&self, peer: PeerId) -> Result<PeerId, SupervisorError> {
+        self.request(|reply| Command::Rejoin(peer, reply)).await
+    }
+
+    /// Returns a peer's links and counters, or `None` if it is not running here or does not reply.
+    ///
+    /// # Errors
+    /// Fails if the server is shutting down.
+    pub async fn describe(&self, peer: PeerId) -> Result<Option<PeerSaysOut>, SupervisorError> {
+        Ok(await_reply(self.request(|reply| Command::Describe(peer, reply)).await?, REPLY_TIMEOUT).await)
+    }
+
+    /// Returns the origin peer's catalogue, including tombstones, or `None` if it is not running or does not reply.
+    ///
+    /// # Errors
+    /// Fails if the server is shutting down.
+    pub async fn known(&self) -> Result<Option<Vec<Arc<FileUpdate>>>, SupervisorError> {
+        Ok(await_reply(self.request(Command::Known).await?, CATALOGUE_TIMEOUT).await)
+    }
+
+    /// Shuts down all peers gracefully and stops the supervisor.
+    pub async fn close(&self) {
+        // An error means that the supervisor has already stopped.
+        drop(self.request(Command::Close).await);
+    }
+
+    async fn request<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, SupervisorError> {
+        let (reply, response) = oneshot::channel();
+        self.commands.send(command(reply)).await.map_err(|_gone| SupervisorError::ShuttingDown)?;
+        response.await.map_err(|_gone| SupervisorError::ShuttingDown)?
+    }
+}
+
+/// Waits up to `limit` for a peer's reply.
+async fn await_reply<T>(response: Option<oneshot::Receiver<T>>, limit: Duration) -> Option<T> {
+    timeout(limit, response?).await.ok()?.ok()
+}
+
+#[derive(Debug)]
+struct Actor {
+    config: SupervisorConfig,
+    exporter: Option<Arc<Exporter>>,
+    faults: FaultInjection,
+    hub: Hub,
+    logs: PeerLoggers,
+    publisher: Arc<EventPublisher>,
+    tasks: Tasks,
+    /// Running and stopped peers. A stopped peer keeps its address and slot number.
+    peers: BTreeMap<PeerId, Slot>,
+    /// The origin peer and its listening address.
+    origin: Option<(SocketAddr, PeerHandle)>,
+    running: watch::Sender<Vec<HostPort>>,
+    origin_at: watch::Sender<Option<SocketAddr>>,
+    next_port: u16,
+    interner: Interner,
+    shared_blobs: SharedBlobs,
+}
+
+#[derive(Debug)]
+struct Slot {
+    number: usize,
+    addr: SocketAddr,
+    handle: Option<PeerHandle>,
+}
+
+impl Actor {
+    /// Handles commands until the supervisor is closed or all handles are dropped.
+    async fn run(mut self, mut inbox: mpsc::Receiver<Command>) {
+        while let Some(command) = inbox.recv().await {
+            // Ignore send errors: the requester may have gone.
+            match command {
+                Command::Start(reply) => drop(reply.send(self.start().await)),
+                Command::StartOrigin(reply) => drop(reply.send(self.start_origin().await)),
+                Command::Leave(peer, reply) => drop(reply.send(self.leave(peer).await)),
+                Command::Forget(peer, reply) => drop(reply.send(self.forget(peer).await)),
+                Command::Kill(peer, reply) => drop(reply.send(self.kill(peer).await)),
+                Command::Rejoin(peer, reply) => drop(reply.send(self.rejoin(peer).await)),
+                Command::Describe(peer, reply) => drop(reply.send(Ok(self.describe(peer)))),
+                Command::Known(reply) => drop(reply.send(Ok(self.known()))),
+                Command::Close(reply) => {
+                    self.close().await;
+                    drop(reply.send(Ok(())));
+                    return;
+                }
+            }
+            self.publish_addrs();
+        }
+    }
+
+    fn describe(&self, peer: PeerId) -> Option<oneshot::Receiver<PeerSaysOut>> {
+        let running = self.peers.values().filter_map(|slot| slot.handle.as_ref());
+        let mut running = running.chain(self.origin.as_ref().map(|(_, origin)| origin));
+        running.find(|handle| handle.id() == peer)?.describe()
+    }
+
+    fn known(&self) -> Option<oneshot::Receiver<Vec<Arc<FileUpdate>>>> {
+        let (_, origin) = self.origin.as_ref()?;
+        origin.known()
+    }
+
+    async fn start(&mut self) -> Result<PeerId, SupervisorError> {
+        self.check_peer_limit()?;
+        if self.peers.len() - self.running_count() >= MAX_STOPPED {
+            return Err(SupervisorError::Crowded(MAX_STOPPED));
+        }
+        let (first, listener) = (self.next_port, self.bind_next()?);
+        let taken: BTreeSet<usize> = self.peers.values().map(|slot| slot.number).collect();
+        let number = (1..=self.peers.len()).find(|number| !taken.contains(number)).unwrap_or(self.peers.len() + 1);
+        let started = self.spawn(number, listener, self.config.new_identity).await;
+        if started.is_err() {
+            // Reuse the port on the next attempt, since other peers may know it.
+            self.next_port = first;
+        }
+        started
+    }
+
+    fn check_peer_limit(&self) -> Result<(), SupervisorError> {
+        let limit = usize::try_from(self.config.limit).unwrap_or(usize::MAX);
+        if self.running_count() >= limit { Err(SupervisorError::Full(self.config.limit)) } else { Ok(()) }
+    }
+
+    fn running_count(&self) -> usize {
+        self.peers.values().filter(|slot| slot.handle.is_some()).count()
+    }
+
+    /// Binds the next port, skipping ports that are in use.
+    fn bind_next(&mut self) -> Result<TcpListener, SupervisorError> {
+        let mut tried = 0;
+        loop {
+            let addr = SocketAddr::new(self.config.host, self.next_port);
+            let bound = listener::bind(addr);
+            if self.next_port != 0 {
+                self.next_port = self.next_port.checked_add(1).unwrap_or(self.config.first_port);
+            }
+            tried += 1;
+            match bound {
+                Ok(listener) => return Ok(listener),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && tried < MAX_PORT_ATTEMPTS => {
+                    warn!("[P2P] {addr} is in use; trying the next port");
+                }
+                Err(source) => return Err(SupervisorError::Bind { addr, source }),
+            }
+        }
+    }
+
+    async fn start_origin(&mut self) -> Result<(), SupervisorError> {
+        let Some(LocalBlobConfig { store, runtime, rules, .. }) = self.config.contents.clone() else { return Ok(()) };
+        let (first, listener) = (self.next_port, self.bind_next()?);
+        let addr = listener.local_addr().map_err(PeerError::Listen)?;
+        let (shared_blobs, rules) = (self.shared_blobs.clone(), TransferPolicy { follow: Follow::Origin, ..rules });
+        let config = PeerConfig {
+            key: Some(store.key().clone()),
+            transfer: Some(TransferConfig {
+                dir: store.contents_dir().to_owned(),
+                depot: shared_blobs,
+                rules,
+                runtime,
+            }),
+            ..self.peer_config("origin")
+        };
+        let observers = self.observers(Arc::new(OriginEventPublisher(self.publisher.clone(), store)));
+        let started = peer::spawn(listener, config, observers, &self.tasks).await;
+        if started.is_err() {
+            self.next_port = first;
+        }
+        self.origin = Some((addr, started?));
+        Ok(())
+    }
+
+    /// Builds the configuration of the peer whose data directory is `name`.
+    fn peer_config(&self, name: &str) -> PeerConfig {
+        let running = self.peers.values().filter(|slot| slot.handle.is_some()).map(|slot| slot.addr);
+        let first_running = running.chain(self.origin.as_ref().map(|(addr, _)| *addr)).next();
+        let first_running = first_running.map(|addr| wildcard_to_loopback(addr).into());
+        PeerConfig {
+            contacts: first_running.into_iter().chain(self.config.contacts.iter().cloned()).collect(),
+            data_dir: self.config.data_dir.as_ref().map(|dir| dir.join(name)),
+            gossip: self.config.gossip.clone(),
+            cluster: self.config.cluster.clone(),
+            pool: Some(self.interner.clone()),
+            faults: self.faults.faults(),
+            ..PeerConfig::default()
+        }
+    }
+
+    /// Builds the transfer configuration of the peer whose data directory is `name`.
+    fn transfer(&self, name: &str) -> Option<TransferConfig> {
+        let (contents, dir) = (self.config.contents.as_ref()?, self.config.data_dir.as_ref()?);
+        let shared_blobs = if contents.own_copies { SharedBlobs::default() } else { self.shared_blobs.clone() };
+        let (rules, runtime) = (contents.rules.clone(), contents.runtime.clone());
+        Some(TransferConfig { dir: dir.join(name).join("contents"), depot: shared_blobs, rules, runtime })
+    }
+
+    /// Starts the peer in slot `number`. The slot names its data directory, so its state survives a port change.
+    async fn spawn(
+        &mut self,
+        number: usize,
+        listener: TcpListener,
+        new_identity: bool,
+    ) -> Result<PeerId, SupervisorError> {
+        let addr = listener.local_addr().map_err(PeerError::Listen)?;
+        let name = number.to_string();
+        let config = PeerConfig { new_identity, transfer: self.transfer(&name), ..self.peer_config(&name) };
+        let handle = peer::spawn(listener, config, self.observers(self.publisher.clone()), &self.tasks).await?;
+        let id = handle.id();
+        self.peers.retain(|_, slot| slot.number != number);
+        self.peers.insert(id, Slot { number, addr, handle: Some(handle) });
+        Ok(id)
+    }
+
+    /// Builds the observers for a new peer.
+    fn observers(&self, publisher: Arc<dyn Observer>) -> Observers {
+        let observers =
+            Observers::default().and(self.logs.of_a_peer()).and(publisher).and(Arc::new(EventCounters::default()));
+        match &self.exporter {
+            Some(exporter) => observers.and(exporter.clone()),
+            None => observers,
+        }
+    }
+
+    async fn leave(&mut self, peer: PeerId) -> Result<(), SupervisorError> {
+        let slot = self.peers.get_mut(&peer).ok_or(SupervisorError::NotFound(peer))?;
+        if slot.handle.is_some() && self.faults.faults().is_frozen(&peer) {
+            return Err(SupervisorError::WrongState(
+                "is frozen and cannot shut down gracefully; heal the fault first, or kill the peer",
+            ));
+        }
+        let handle = slot
+            .handle
+            .take()
+            .ok_or(SupervisorError::WrongState("is already stopped; add ?forget=true to remove it and its data"))?;
+        handle.leave().await;
+        Ok(())
+    }
+
+    async fn forget(&mut self, peer: PeerId) -> Result<(), SupervisorError> {
+        let slot = self.peers.get(&peer).ok_or(SupervisorError::NotFound(peer))?;
+        if slot.handle.is_some() {
+            return Err(SupervisorError::WrongState("is running; stop it before removing it"));
+        }
+        if let Some(dir) = self.config.data_dir.as_deref().map(|peers| peers.join(slot.number.to_string())) {
+            let removed = dir.clone();
+            let gone = tokio::task::spawn_blocking(move || remove_dir_atomically(&removed)).await;
+            gone.map_err(io::Error::other).flatten().map_err(|source| SupervisorError::Forget { dir, source })?;
+        }
+        self.peers.remove(&peer);
+        self.hub.emit(Event::PeerForgotten { peer });
+        Ok(())
+    }
+
+    async fn kill(&mut self, peer: PeerId) -> Result<(), SupervisorError> {
+        self.take(peer)?.kill().await;
+        Ok(())
+    }
+
+    async fn rejoin(&mut self, peer: PeerId) -> Result<PeerId, SupervisorError> {
+        let slot = self.peers.get(&peer).ok_or(SupervisorError::NotFound(peer))?;
+        if slot.handle.is_some() {
+            return Err(SupervisorError::WrongState("is already running"));
+        }
+        self.check_peer_limit()?;
+        let (number, addr) = (slot.number, slot.addr);
+        let listener = listener::bind(addr).map_err(|source| SupervisorError::Bind { addr, source })?;
+        self.spawn(number, listener, false).await
+    }
+
+    async fn close(&mut self) {
+        // Frozen peers cannot shut down gracefully.
+        self.faults.heal_all();
+        // Stop them concurrently, so that none tries to reconnect to the others.
+        let origin = self.origin.take().map(|(_, handle)| handle);
+        let handles: Vec<PeerHandle> =
+            self.peers.values_mut().filter_map(|slot| slot.handle.take()).chain(origin).collect();
+        let leaving: Vec<_> = handles.into_iter().map(|handle| self.tasks.spawn(handle.leave())).collect();
+        for left in leaving {
+            // The runtime has already reported any panic.
+            drop(left.await);
+        }
+    }
+
+    fn take(&mut self, peer: PeerId) -> Result<PeerHandle, SupervisorError> {
+        let slot = self.peers.get_mut(&peer).ok_or(SupervisorError::NotFound(peer))?;
+        slot.handle.take().ok_or(SupervisorError::WrongState("is not running"))
+    }
+
+    fn publish_addrs(&self) {
+        let running = self.peers.values().filter(|slot| slot.handle.is_some()).map(|slot| slot.addr);
+        // Prefer the origin peer for publishing uploads: the others may be partitioned or killed.
+        let origin = self.origin.iter().map(|(addr, _)| *addr);
+        self.running.send_replace(origin.chain(running).map(|addr| wildcard_to_loopback(addr).into()).collect());
+        let at = self.origin.as_ref().map(|(addr, _)| *addr).filter(|addr| !addr.ip().is_unspecified());
+        self.origin_at.send_if_modified(|known| std::mem::replace(known, at) != at);
+    }
+}
+
+/// Removes a directory atomically by renaming it before deleting its files.
+fn remove_dir_atomically(dir: &Path) -> io::Result<()> {
+    let mut name = dir.file_name().unwrap_or_default().to_owned();
+    name.push(".forgotten");
+    let trash = dir.with_file_name(name);
+    // Left over from an interrupted removal.
+    if trash.try_exists()? {
+        fs::remove_dir_all(&trash)?;
+    }
+    match fs::rename(dir, &trash) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        renamed => renamed?,
+    }
+    if let Some(parent) = dir.parent() {
+        fs::File::open(parent)?.sync_all()?;
+    }
+    fs::remove_dir_all(&trash)
+}

@@ -1,0 +1,156 @@
+//! Transfers blobs between peers. Performs the I/O for [`shared::content::fetch`], which schedules requests.
+//!
+//! Transfers use their own threads and connections, so that disk I/O and bulk data never delay gossip. The gossip actor
+//! posts file updates, peer addresses and incoming connections to a mailbox. The transfer actor feeds them to the
+//! fetcher and sends its requests. Each connection's task verifies and writes received chunks, and serves remote
+//! requests from the peer's blob inventory.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use glob::Pattern;
+use grapevine_base::shutdown::Tasks;
+use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
+use grapevine_net::pki::credentials::Credentials;
+use shared::ids::ClusterName;
+use shared::wire::content::ContentMessage;
+use shared::wire::content::frame::encode;
+use shared::wire::update::FileUpdate;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::fault_injection::InjectedFaults;
+use crate::transfer::actor::Actor;
+use crate::transfer::events::Reporter;
+use crate::transfer::mailbox::Mailbox;
+use crate::transfer::session::LinkError;
+use crate::transfer::shared_blobs::SharedBlobs;
+use crate::transfer::throttle::Throttle;
+
+mod actor;
+mod announce;
+pub mod blob_client;
+mod blob_dir;
+mod blob_file;
+mod blob_refs;
+mod connecting;
+mod delta;
+pub mod events;
+mod inventory;
+mod local_blob;
+mod mailbox;
+mod reader;
+mod recv_buffer;
+mod responder;
+mod session;
+pub mod shared_blobs;
+pub mod throttle;
+mod writer;
+
+/// Maximum incoming transfer connections per peer. Further ones are closed, and their peers try elsewhere or retry.
+/// Several times the neighbour count, to leave capacity for non-neighbours searching for a blob.
+pub const MAX_INBOUND_CONNECTIONS: usize = 256;
+
+/// A peer's blob storage and transfer settings.
+#[derive(Debug, Clone)]
+pub struct TransferConfig {
+    /// The peer's blob directory.
+    pub dir: PathBuf,
+    /// Blobs of other peers in this process that can be hard-linked.
+    pub depot: SharedBlobs,
+    pub rules: TransferPolicy,
+    /// Runtime for transfer tasks.
+    pub runtime: Handle,
+}
+
+/// Download filter and resource limits. Clones share the bandwidth limits.
+#[derive(Debug, Clone, Default)]
+pub struct TransferPolicy {
+    /// Selects the files to download.
+    pub follow: Follow,
+    /// Upload bandwidth limit.
+    pub up: Arc<Throttle>,
+    /// Download bandwidth limit.
+    pub down: Arc<Throttle>,
+    /// Maximum total size of one peer's blobs.
+    pub quota_bytes: Option<u64>,
+    /// Disk space to leave free. Defaults to 1% of the disk, at most 1 GiB.
+    pub keep_free_bytes: Option<u64>,
+}
+
+/// Selects the files whose content a peer downloads.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Follow {
+    #[default]
+    All,
+    /// Downloads files whose names match the pattern.
+    Matching(Pattern),
+    /// Replicates metadata only.
+    Nothing,
+    /// Downloads nothing and serves the blobs that the server's store writes to the directory.
+    Origin,
+}
+
+impl Follow {
+    /// Whether a file with this name should be downloaded.
+    fn wants(&self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Matching(pattern) => pattern.matches(name),
+            Self::Nothing | Self::Origin => false,
+        }
+    }
+}
+
+/// Handle to a peer's transfer task. Clones share state.
+#[derive(Debug, Clone)]
+pub struct Transfer {
+    mailbox: Arc<Mailbox>,
+}
+
+/// Rejects a transfer connection to a metadata-only peer with a goodbye message.
+pub async fn decline(connection: Connection) {
+    let decline = async {
+        let bulk = connection.detach()?.attach()?;
+        // Unread input would cause a reset that discards the reply.
+        bulk.read(&mut [0; 1024]).await?;
+        let reason = "this peer does not store file content".to_owned();
+        Ok::<_, LinkError>(bulk.write_all(&encode(&ContentMessage::Goodbye { reason })?).await?)
+    };
+    // The remote peer may have disconnected.
+    drop(timeout(HELLO_TIMEOUT, decline).await);
+}
+
+impl Transfer {
+    /// Starts serving and downloading blobs, beginning with the files in `known`, until `tasks` is cancelled. The
+    /// returned task completes after its last disk write.
+    ///
+    /// # Errors
+    /// Fails if system randomness is unavailable.
+    pub fn start(
+        (me, cluster, faults): (Credentials, &ClusterName, InjectedFaults),
+        config: TransferConfig,
+        known: Vec<Arc<FileUpdate>>,
+        reporter: Reporter,
+        tasks: &Tasks,
+    ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
+        let runtime = config.runtime.clone();
+        let hello = session::hello(me.peer(), cluster);
+        let actor = Actor::new(hello, me, faults, config, reporter, getrandom::u64()?, tasks.clone());
+        Ok((Self { mailbox: actor.mailbox() }, tasks.spawn_on(&runtime, actor.run(known))))
+    }
+
+    /// Hands an incoming connection to the transfer task.
+    pub fn take(&self, connection: Connection) {
+        // A connection that cannot move to the transfer runtime is closed.
+        if let Ok(connection) = connection.detach() {
+            self.mailbox.connected(connection);
+        }
+    }
+
+    /// Returns the mailbox for notifying the transfer task of file and peer changes.
+    pub fn news(&self) -> &Mailbox {
+        &self.mailbox
+    }
+}

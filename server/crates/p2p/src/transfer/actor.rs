@@ -1,0 +1,504 @@
+//! The transfer event loop. It passes events to [`Fetcher::handle`] and performs the resulting I/O. Disk operations are
+//! in [`downloads`].
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use grapevine_base::shutdown::Tasks;
+use grapevine_net::pki::credentials::Credentials;
+use grapevine_storage::blobs::fault::Inode;
+use shared::content::fetch::Fetcher;
+use shared::content::io::{Input, Output, RequestId, SourceFault, SourceId, State};
+use shared::ids::{ManifestHash, PeerId};
+use shared::rng::Rng;
+use shared::time::Instant;
+use shared::wire::content::{ContentHello, ContentMessage, Held, Run};
+use shared::wire::update::FileUpdate;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::sleep_until;
+use tracing::debug;
+
+use crate::fault_injection::InjectedFaults;
+use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::announce::{self, Announcer};
+use crate::transfer::blob_dir::BlobDir;
+use crate::transfer::blob_refs::BlobRefs;
+use crate::transfer::connecting::{Contacts, Context};
+use crate::transfer::events::{ContentEvent, Progress, Reporter};
+use crate::transfer::inventory::BlobInventory;
+use crate::transfer::mailbox::{Mailbox, PendingChanges};
+use crate::transfer::session::{Event, Link};
+use crate::transfer::{MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy};
+
+mod downloads;
+mod maintenance;
+mod removal;
+mod reports;
+
+/// Capacity of the connection event queue. A full queue applies backpressure to remote peers.
+const EVENT_QUEUE: usize = 1024;
+/// Maximum connection events handled per loop iteration.
+const MAX_BATCH_EVENTS: usize = 256;
+/// Interval of periodic work such as free space checks and checkpoints.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The loop runs at least every [`MAINTENANCE_INTERVAL`], so a gap this long means that the process was suspended.
+const SUSPEND_THRESHOLD: Duration = Duration::from_millis(1500);
+/// Idle time after which unused outgoing connections are closed.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
+/// Delay before a download is reported as stalled, to allow time for connecting.
+const STALL_REPORT_DELAY: Duration = Duration::from_secs(2);
+
+/// Owns a peer's downloads and transfer connections.
+#[derive(Debug)]
+pub(super) struct Actor {
+    me: PeerId,
+    policy: TransferPolicy,
+    context: Context,
+    inbox: mpsc::Receiver<Event>,
+    mailbox: Arc<Mailbox>,
+    reporter: Reporter,
+    tasks: Tasks,
+    /// Origin of the fetcher's clock. Moved forward to exclude time during which the process was suspended.
+    clock_origin: tokio::time::Instant,
+    /// When the loop last ran.
+    ran_at: tokio::time::Instant,
+    rng: Rng,
+    fetcher: Fetcher,
+    files: BlobRefs,
+    inventory: Arc<BlobInventory>,
+    contacts: Contacts,
+    links: BTreeMap<SourceId, Link>,
+    inbound_permits: Arc<Semaphore>,
+    last_source: u64,
+    announcer: Announcer,
+    progress: Progress,
+    /// Start time and reason of each stalled download. The time is cleared once the stall is reported.
+    stalled: BTreeMap<ManifestHash, (Option<tokio::time::Instant>, String)>,
+    /// Previous versions whose chunks each download can reuse.
+    previous: BTreeMap<ManifestHash, Vec<ManifestHash>>,
+    /// Pending downloads for which a peer has offered at least one chunk.
+    offered: BTreeSet<ManifestHash>,
+    /// Origin blobs that the store has yet to provide, with the inode of any corrupt copy.
+    missing: BTreeMap<ManifestHash, Option<Inode>>,
+    /// Files whose blobs were found on disk and have not been reported yet.
+    already_stored: Vec<Arc<FileUpdate>>,
+    /// Disk jobs running on the blocking pool.
+    jobs: JoinSet<JobResult>,
+    /// Complete blobs waiting to be synced and renamed.
+    commit_queue: Vec<ManifestHash>,
+    /// Verified blobs held back because the commit queue is full.
+    verified: Vec<ManifestHash>,
+    is_committing: bool,
+    /// Earliest time for the next manifest rebuild. `None` while one is running.
+    rebuild_at: Option<tokio::time::Instant>,
+    busy_blobs: BTreeSet<ManifestHash>,
+    /// Retry times of downloads suspended by a disk error.
+    retry_at: BTreeMap<ManifestHash, tokio::time::Instant>,
+    maintenance_at: tokio::time::Instant,
+    busy_at: tokio::time::Instant,
+    /// When free space was last checked.
+    space_checked_at: Option<tokio::time::Instant>,
+    /// Position of the periodic scan over complete blobs.
+    scan_cursor: ManifestHash,
+    /// Position of the periodic scan over missing origin blobs.
+    missing_cursor: ManifestHash,
+}
+
+impl Actor {
+    /// Creates the actor without starting it. `seed` determines all its random choices.
+    pub(super) fn new(
+        hello: ContentHello,
+        credentials: Credentials,
+        faults: InjectedFaults,
+        config: TransferConfig,
+        reporter: Reporter,
+        seed: u64,
+        tasks: Tasks,
+    ) -> Self {
+        let (events, inbox) = mpsc::channel(EVENT_QUEUE);
+        let (me, now) = (hello.peer, tokio::time::Instant::now());
+        let inventory = Arc::new(BlobInventory::new(BlobDir::new(config.dir, config.depot)));
+        let (up, down) = (Arc::clone(&config.rules.up), Arc::clone(&config.rules.down));
+        let (token, known) = (tasks.token().clone(), Arc::clone(&inventory));
+        let context = Context { hello, credentials, faults, inventory: known, events, up, down, token };
+        Self {
+            me,
+            policy: config.rules,
+            context,
+            inbox,
+            mailbox: Arc::default(),
+            reporter,
+            tasks,
+            clock_origin: now,
+            ran_at: now,
+            rng: Rng::from_seed(seed),
+            fetcher: Fetcher::new(me, seed, Instant::START),
+            files: BlobRefs::default(),
+            inventory,
+            contacts: Contacts::default(),
+            links: BTreeMap::new(),
+            inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)),
+            last_source: 0,
+            announcer: Announcer::default(),
+            progress: Progress::default(),
+            stalled: BTreeMap::new(),
+            previous: BTreeMap::new(),
+            offered: BTreeSet::new(),
+            missing: BTreeMap::new(),
+            already_stored: Vec::new(),
+            jobs: JoinSet::new(),
+            commit_queue: Vec::new(),
+            verified: Vec::new(),
+            is_committing: false,
+            rebuild_at: Some(now),
+            busy_blobs: BTreeSet::new(),
+            retry_at: BTreeMap::new(),
+            maintenance_at: now,
+            space_checked_at: None,
+            scan_cursor: ManifestHash([0; 32]),
+            missing_cursor: ManifestHash([0; 32]),
+            busy_at: now,
+        }
+    }
+
+    pub(super) fn mailbox(&self) -> Arc<Mailbox> {
+        Arc::clone(&self.mailbox)
+    }
+
+    /// Runs until the peer stops, then waits for running disk jobs.
+    pub(super) async fn run(mut self, known: Vec<Arc<FileUpdate>>) {
+        let token = self.tasks.token().clone();
+        token.run_until_cancelled(self.work(known)).await;
+        while self.jobs.join_next().await.is_some() {}
+    }
+
+    async fn work(&mut self, known: Vec<Arc<FileUpdate>>) {
+        self.open(known).await;
+        loop {
+            let wake_at = self.wake_at();
+            tokio::select! {
+                changes = self.mailbox.next() => self.apply_changes(changes),
+                Some(event) = self.inbox.recv() => self.handle_events(event),
+                Some(done) = self.jobs.join_next() => {
+                    // The runtime has already reported any panic.
+                    if let Ok(done) = done {
+                        self.on_job_done(done);
+                    }
+                }
+                () = sleep_until(wake_at) => self.feed(Input::Wake),
+            }
+            self.context.faults.thawed(&self.me).await;
+            self.run_due_work();
+        }
+    }
+
+    fn wake_at(&self) -> tokio::time::Instant {
+        let fetcher = self.fetcher.next_wake().map(|at| self.clock_origin + (at - Instant::START));
+        let waiting =
+            self.stalled.values().filter_map(|(since, _)| since.map(|since| since + STALL_REPORT_DELAY)).min();
+        let dial = if self.fetcher.is_idle() {
+            None
+        } else {
+            self.contacts.next_due(|peer| is_excluded(&self.links, &self.fetcher, peer))
+        };
+        let due = [fetcher, waiting, dial, self.announcer.next_due(), self.progress.next_due()];
+        due.into_iter().flatten().chain([self.maintenance_at]).min().unwrap_or(self.maintenance_at)
+    }
+
+    /// Runs after every event: performs any dials, announcements, reports and maintenance that are due.
+    fn run_due_work(&mut self) {
+        let now = tokio::time::Instant::now();
+        self.discount_suspension(now);
+        if !self.fetcher.is_idle() {
+            self.busy_at = now;
+            for (peer, addr) in self.contacts.due(now, |peer| is_excluded(&self.links, &self.fetcher, peer)) {
+                self.dial(peer, addr);
+            }
+        }
+        for (source, message) in self.announcer.due(now) {
+            self.send(source, message);
+        }
+        self.report_progress(now);
+        if now >= self.maintenance_at {
+            self.maintenance_at = now + MAINTENANCE_INTERVAL;
+            self.run_maintenance(now);
+        }
+    }
+
+    /// Excludes time when this process was suspended or starved of CPU, so that sources do not time out because of it.
+    fn discount_suspension(&mut self, now: tokio::time::Instant) {
+        let pause = now - self.ran_at;
+        self.ran_at = now;
+        if pause >= SUSPEND_THRESHOLD {
+            self.clock_origin += pause;
+        }
+    }
+
+    fn apply_changes(&mut self, changes: PendingChanges) {
+        for (peer, addr) in changes.neighbours {
+            self.contacts.set_neighbour(peer, addr);
+        }
+        for (peer, addr) in changes.others {
+            self.contacts.set_other(peer, addr);
+        }
+        for connection in changes.connections {
+            let Ok(permit) = Arc::clone(&self.inbound_permits).try_acquire_owned() else { continue };
+            let serve = self.context.clone().accept(self.next_source(), connection);
+            self.tasks.spawn(async move {
+                serve.await;
+                drop(permit);
+            });
+        }
+        for update in changes.files.into_values() {
+            self.on_file_changed(update);
+        }
+        self.report_already_stored();
+    }
+
+    fn next_source(&mut self) -> SourceId {
+        self.last_source += 1;
+        SourceId(self.last_source)
+    }
+
+    fn dial(&mut self, peer: PeerId, addr: std::net::SocketAddr) {
+        let source = self.next_source();
+        debug!(%peer, %addr, "opening a transfer connection");
+        self.tasks.spawn(self.context.clone().dial(source, peer, addr));
+    }
+
+    fn send(&self, source: SourceId, message: ContentMessage) {
+        if let Some(link) = self.links.get(&source) {
+            link.send(message);
+        }
+    }
+
+    /// Registers a connection. Of two connections to one peer, both sides keep the one dialled by the smaller ID. If
+    /// the same peer dialled both, it has lost the older one, so the newer wins.
+    fn on_connected(&mut self, source: SourceId, link: Link) {
+        let peer = link.peer;
+        debug!(%peer, "transfer connection opened");
+        if link.dialled.is_some() {
+            self.contacts.dialled(peer, true, &mut self.rng);
+        }
+        let dialler = |link: &Link| if link.dialled.is_some() { self.me } else { link.peer };
+        let other = self.links.iter().find(|(_, other)| other.peer == peer);
+        if let Some((other, is_better)) = other.map(|(other, old)| (*other, dialler(&link) <= dialler(old))) {
+            if !is_better {
+                return link.close("duplicate connection");
+            }
+            self.close(other, "duplicate connection");
+        }
+        self.links.insert(source, link);
+        self.feed(Input::SourceUp { source, peer });
+    }
+
+    fn close(&mut self, source: SourceId, reason: &str) {
+        if let Some(link) = self.links.remove(&source) {
+            link.close(reason);
+            self.announcer.closed(source);
+            self.feed(Input::SourceDown { source });
+        }
+    }
+
+    /// Closes outgoing connections that neither side is using.
+    fn close_idle(&mut self, now: tokio::time::Instant) {
+        if now < self.busy_at + IDLE_TIMEOUT {
+            return;
+        }
+        let idle = self
+            .links
+            .iter()
+            .filter(|(source, link)| link.dialled.is_some() && !self.announcer.is_interested(**source));
+        for source in idle.map(|(source, _)| *source).collect::<Vec<_>>() {
+            self.close(source, "no downloads pending");
+        }
+    }
+
+    fn handle_events(&mut self, event: Event) {
+        self.handle_event(event);
+        for _ in 1..MAX_BATCH_EVENTS {
+            let Ok(event) = self.inbox.try_recv() else { return };
+            self.handle_event(event);
+        }
+    }
+
+    fn handle_event(&mut self, event: Event) {
+        match event {
+            Event::Up { source, link } => self.on_connected(source, link),
+            Event::DialFailed { peer, reason } => {
+                debug!(%peer, reason, "failed to open a transfer connection");
+                self.contacts.dialled(peer, false, &mut self.rng);
+            }
+            Event::Message { source, message } => self.handle_message(source, message),
+            Event::Received { source, request, bytes, chunk } => {
+                self.feed(Input::Bytes { source, request, count: bytes });
+                let Some(received) = chunk else { return };
+                if received.is_valid {
+                    let (run, now) = (Run { first: received.number, count: 1 }, tokio::time::Instant::now());
+                    // A late chunk may belong to a download that has ended.
+                    if self.inventory.partial(received.manifest).is_some() {
+                        self.announcer.add_chunks(received.manifest, run, now);
+                    }
+                    if let Some(link) = self.links.get(&source) {
+                        self.progress.record(received.manifest, link.peer, received.transferred_bytes);
+                    }
+                } else {
+                    self.send(source, ContentMessage::Damaged { manifest: received.manifest, chunk: received.number });
+                }
+                self.feed(Input::Chunk { source, request, chunk: received.number, is_right: received.is_valid });
+            }
+            Event::DiskFailed { manifest, error } => self.disk_failed(manifest, &error),
+            Event::Down { source, reason } => {
+                if let Some(link) = self.links.remove(&source) {
+                    debug!(peer = %link.peer, reason = explain(&reason), "transfer connection closed");
+                    self.contacts.dialled(link.peer, false, &mut self.rng);
+                    self.announcer.closed(source);
+                    self.feed(Input::SourceDown { source });
+                }
+            }
+        }
+    }
+
+    fn handle_message(&mut self, source: SourceId, message: ContentMessage) {
+        match message {
+            ContentMessage::Interest { manifest } => {
+                if !self.announcer.subscribe(source, manifest) {
+                    return self.close(source, "too many interests");
+                }
+                let is_whole = self.inventory.complete(manifest).is_some();
+                let messages = if is_whole {
+                    self.announcer.unsubscribe(source, manifest);
+                    vec![ContentMessage::Have { manifest, held: Held::All }]
+                } else {
+                    announce::initial_announcement(manifest, self.inventory.partial(manifest).as_deref())
+                };
+                for message in messages {
+                    self.send(source, message);
+                }
+            }
+            ContentMessage::NoInterest { manifest } => self.announcer.unsubscribe(source, manifest),
+            ContentMessage::Have { manifest, held } => {
+                if self.previous.contains_key(&manifest) && held != Held::Runs(Vec::new()) {
+                    self.offered.insert(manifest);
+                }
+                self.feed(Input::Have { source, manifest, held });
+            }
+            ContentMessage::Gone { manifest } => self.feed(Input::Gone { source, manifest }),
+            ContentMessage::Root { request, bytes } => {
+                self.feed(Input::Root { source, request: RequestId(request), bytes: bytes.0 });
+            }
+            ContentMessage::Page { request, number, bytes } => {
+                self.feed(Input::Page { source, request: RequestId(request), number, bytes: bytes.0 });
+            }
+            ContentMessage::Refused { request, why } => {
+                self.feed(Input::Refused { source, request: RequestId(request), why });
+            }
+            ContentMessage::Damaged { manifest, chunk } => self.inspect_chunk(manifest, chunk),
+            // The reader handles these messages itself.
+            ContentMessage::Hello(_)
+            | ContentMessage::Goodbye { .. }
+            | ContentMessage::AskRoot { .. }
+            | ContentMessage::AskPages { .. }
+            | ContentMessage::AskChunks { .. }
+            | ContentMessage::AskReceipt { .. }
+            | ContentMessage::Receipt { .. }
+            | ContentMessage::Cancel { .. }
+            | ContentMessage::Chunks { .. }
+            | ContentMessage::Leaves { .. }
+            | ContentMessage::Unknown { .. } => {}
+        }
+    }
+
+    /// Passes an input to the fetcher and executes its outputs, feeding back any inputs they produce.
+    fn feed(&mut self, input: Input) {
+        self.discount_suspension(tokio::time::Instant::now());
+        let mut inputs = VecDeque::from([input]);
+        while let Some(input) = inputs.pop_front() {
+            self.fetcher.handle(Instant::START + self.clock_origin.elapsed(), input);
+            while let Some(output) = self.fetcher.poll_output() {
+                inputs.extend(self.execute(output));
+            }
+        }
+    }
+
+    fn execute(&mut self, output: Output) -> Option<Input> {
+        match output {
+            Output::Interest { source, manifest } => self.send(source, ContentMessage::Interest { manifest }),
+            Output::NoInterest { source, manifest } => self.send(source, ContentMessage::NoInterest { manifest }),
+            Output::AskRoot { source, request, manifest } => {
+                self.send(source, ContentMessage::AskRoot { request: request.0, manifest });
+            }
+            Output::AskPages { source, request, manifest, pages } => {
+                self.send(source, ContentMessage::AskPages { request: request.0, manifest, pages });
+            }
+            Output::AskChunks { source, request, manifest, chunks } => {
+                if let (Some(link), Some(blob)) = (self.links.get(&source), self.inventory.partial(manifest)) {
+                    link.request_chunks(request, blob, chunks);
+                }
+            }
+            Output::Cancel { source, request } => {
+                if let Some(link) = self.links.get(&source) {
+                    link.cancel(request);
+                }
+            }
+            Output::Leave { source, peer, fault } => self.drop_source(source, peer, fault),
+            Output::Look { manifest } => self.prepare(manifest),
+            Output::Check { manifest } => self.verify(manifest),
+            Output::Seek { manifest } => self.seek(manifest),
+            Output::Rest { manifest } => self.close_empty(manifest),
+            Output::State { manifest, state } => self.on_state_changed(manifest, state),
+            Output::Slow { source, time } => debug!(source = source.0, ?time, "a download source is slow"),
+        }
+        None
+    }
+
+    /// Disconnects a source that the fetcher has dropped.
+    fn drop_source(&mut self, source: SourceId, peer: PeerId, fault: SourceFault) {
+        self.contacts.dialled(peer, false, &mut self.rng);
+        if let Some(link) = self.links.remove(&source) {
+            link.close(&fault.to_string());
+        }
+        self.announcer.closed(source);
+        self.report(ContentEvent::Left { peer, fault });
+    }
+
+    /// Dials the origin and other peers when no connected peer has a blob. Does nothing while neighbours are being
+    /// dialled.
+    fn seek(&mut self, manifest: ManifestHash) {
+        let Some(origin) = self.files.referring_to(manifest).next().map(|update| update.origin) else { return };
+        if self.contacts.is_dialling_neighbours() {
+            return;
+        }
+        let exclude = |peer| is_excluded(&self.links, &self.fetcher, peer);
+        let found = self.contacts.seek(origin, exclude, &mut self.rng);
+        for (peer, addr) in found {
+            self.dial(peer, addr);
+        }
+    }
+
+    fn on_state_changed(&mut self, manifest: ManifestHash, state: State) {
+        let now = tokio::time::Instant::now();
+        let reason = match state {
+            State::Waiting | State::Checking | State::Fetching => None,
+            State::NoRoom => Some("not enough disk space or quota".to_owned()),
+            State::NoSource(lack) => Some(lack.to_string()),
+            State::Done => return self.on_complete(manifest),
+            State::Failed(failure) => return self.on_failed(manifest, &explain(&failure)),
+        };
+        match reason {
+            None => drop(self.stalled.remove(&manifest)),
+            Some(reason) => match self.stalled.get_mut(&manifest) {
+                Some((_, known)) => *known = reason,
+                None => drop(self.stalled.insert(manifest, (Some(now), reason))),
+            },
+        }
+    }
+}
+
+/// Whether a peer should not be dialled, because it is already connected or the fetcher avoids it.
+fn is_excluded(links: &BTreeMap<SourceId, Link>, fetcher: &Fetcher, peer: PeerId) -> bool {
+    links.values().any(|link| link.peer == peer) || fetcher.avoids(peer)
+}

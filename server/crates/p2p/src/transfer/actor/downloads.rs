@@ -1,0 +1,386 @@
+//! The lifecycle of a download: prepare, verify and commit. Slow disk operations run on the blocking pool.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use grapevine_storage::blobs::error::BlobError;
+use shared::content::io::Input;
+use shared::ids::ManifestHash;
+use shared::wire::content::{ContentMessage, Held, Run};
+use shared::wire::update::FileUpdate;
+use tokio::task;
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+
+use crate::transfer::Follow;
+use crate::transfer::actor::{Actor, MAINTENANCE_INTERVAL};
+use crate::transfer::blob_dir::{BlobDir, CompleteBlob, PreviousVersions};
+use crate::transfer::blob_refs::RefChange;
+use crate::transfer::events::ContentEvent;
+use crate::transfer::local_blob::LocalBlob;
+
+/// Maximum complete blobs waiting to be committed. Bounds open files while still allowing batched syncs.
+const MAX_PENDING_COMMITS: usize = 256;
+/// Delay before retrying a download after a disk error.
+const DISK_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The result of a background disk job.
+#[derive(Debug)]
+pub(super) enum JobResult {
+    /// A download's file was opened and filled with locally available chunks.
+    Prepared(ManifestHash, io::Result<LocalBlob>),
+    /// A fully downloaded blob was checked against its content hash.
+    Verified(ManifestHash, io::Result<Verdict>),
+    /// A batch of blobs was committed, with a result for each.
+    Committed(Vec<(Arc<LocalBlob>, io::Result<()>)>),
+    /// A download's progress was checkpointed.
+    Checkpointed(ManifestHash, io::Result<()>),
+    /// A chunk reported as corrupt was rechecked. Contains the blob if the report was correct.
+    Inspected(ManifestHash, u32, Option<Arc<LocalBlob>>),
+    /// A missing manifest was rebuilt.
+    ManifestRebuilt(ManifestHash, Result<(), BlobError>),
+    /// The files of an unreferenced blob were deleted.
+    Removed,
+}
+
+/// The result of verifying a fully downloaded blob.
+#[derive(Debug)]
+pub(super) enum Verdict {
+    Valid,
+    /// Every chunk matches the manifest, but the blob does not match its content hash.
+    HashMismatch,
+    /// The listed chunks are corrupt. The others were copied to a new file.
+    Damaged(Arc<LocalBlob>, Vec<Run>),
+}
+
+impl Actor {
+    /// Loads the initial catalogue and deletes unreferenced blobs, except previous versions of pending downloads.
+    /// Deletes nothing if the catalogue is empty, since the blobs may be the only copies.
+    pub(super) async fn open(&mut self, files: Vec<Arc<FileUpdate>>) {
+        let wanted = files.iter().filter_map(|update| Some((update.manifest?, update.content?))).collect();
+        if self.policy.follow != Follow::Origin {
+            let (inventory, is_known) = (Arc::clone(&self.inventory), !files.is_empty());
+            let tidy = move || {
+                inventory.blob_dir.create()?;
+                if is_known {
+                    inventory.blob_dir.remove_unreferenced(&wanted)
+                } else {
+                    Ok((0, PreviousVersions::new()))
+                }
+            };
+            match task::spawn_blocking(tidy).await {
+                Ok(Ok((removed, previous_versions))) => {
+                    if removed > 0 {
+                        info!(removed, "removed blobs of superseded or deleted files");
+                    }
+                    for (name, previous) in previous_versions {
+                        for (previous, whole) in &previous {
+                            self.inventory.insert_complete(*previous, *whole);
+                        }
+                        self.previous.insert(name, previous.into_iter().map(|(previous, _)| previous).collect());
+                    }
+                }
+                Ok(Err(error)) => warn!(%error, "failed to clean up the blob directory"),
+                // The runtime has already reported the panic.
+                Err(_) => {}
+            }
+        }
+        for update in files {
+            self.on_file_changed(update);
+        }
+        self.report_already_stored();
+    }
+
+    /// Reports the files whose blobs were found to be stored already.
+    pub(super) fn report_already_stored(&mut self) {
+        if !self.already_stored.is_empty() {
+            let kept = std::mem::take(&mut self.already_stored);
+            self.report(ContentEvent::Kept(kept, self.inventory.blob_dir.dir()));
+        }
+    }
+
+    /// Runs a disk job on the blocking pool.
+    pub(super) fn spawn_disk_job(&mut self, job: impl FnOnce(&BlobDir) -> JobResult + Send + 'static) {
+        let inventory = Arc::clone(&self.inventory);
+        self.jobs.spawn_blocking(move || job(&inventory.blob_dir));
+    }
+
+    /// Handles a new version or the deletion of a file.
+    pub(super) fn on_file_changed(&mut self, update: Arc<FileUpdate>) {
+        if update.deleted || update.manifest.is_none() {
+            self.report(ContentEvent::Gone(Arc::clone(&update)));
+        }
+        let name = update.manifest;
+        match self.files.apply(Arc::clone(&update)) {
+            RefChange { added: Some(new), released } => {
+                let previous = released.map(|previous| self.supersede(previous)).unwrap_or_default();
+                self.start_download(new, previous);
+            }
+            RefChange { added: None, released } => {
+                if let Some(name) = name.filter(|_| !update.deleted) {
+                    self.on_new_reference(name, update);
+                }
+                if let Some(previous) = released {
+                    self.release_blob(previous);
+                }
+            }
+        }
+    }
+
+    /// Handles another file referring to a known blob. The blob may be stored already, or may only now match the
+    /// download filter.
+    fn on_new_reference(&mut self, name: ManifestHash, update: Arc<FileUpdate>) {
+        if self.inventory.complete(name).is_some() {
+            self.already_stored.push(update);
+        } else if self.fetcher.rest_bytes(name).is_none() {
+            match self.inventory.partial(name) {
+                None => self.start_download(name, Vec::new()),
+                // Complete and waiting to be committed.
+                Some(blob) if blob.servable_runs().is_none() => {
+                    self.report(ContentEvent::Held { update, took: Duration::ZERO, fetched_bytes: 0 });
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Stops downloading a superseded blob. Returns it and its predecessors, whose chunks the new version can reuse.
+    fn supersede(&mut self, name: ManifestHash) -> Vec<ManifestHash> {
+        let mut previous = self.previous.remove(&name).unwrap_or_default();
+        self.feed(Input::Forget { manifest: name });
+        self.clear_download_state(name);
+        previous.push(name);
+        previous
+    }
+
+    /// Starts downloading a blob unless it is already stored or filtered out. Chunks are reused from the versions in
+    /// `previous`.
+    pub(super) fn start_download(&mut self, name: ManifestHash, mut previous: Vec<ManifestHash>) {
+        // A file may have reverted to earlier content.
+        previous.retain(|previous| *previous != name);
+        let Some(update) = self.files.referring_to(name).next().cloned() else { return };
+        let Some(content) = update.content else { return };
+        let size_bytes = update.size_bytes;
+        let on_disk = self.inventory.blob_dir.find(content, size_bytes);
+        if on_disk.is_some() && on_disk != self.missing.get(&name).copied().flatten() {
+            self.missing.remove(&name);
+            self.inventory.insert_complete(name, CompleteBlob { content, size_bytes });
+            self.announce_complete(name);
+            previous.extend(self.previous.remove(&name).unwrap_or_default());
+            for previous in previous {
+                self.release_blob(previous);
+            }
+            return self.already_stored.extend(self.files.referring_to(name).cloned());
+        }
+        if self.policy.follow == Follow::Origin {
+            self.missing.entry(name).or_insert(None);
+        }
+        // Files with different names can share a blob.
+        if !self.files.referring_to(name).any(|update| self.policy.follow.wants(&update.name)) {
+            if self.policy.follow != Follow::Origin {
+                self.report_files(name, ContentEvent::Gone);
+            }
+            for previous in previous {
+                self.release_blob(previous);
+            }
+            return;
+        }
+        if !previous.is_empty() {
+            self.retain_previous(name, previous);
+        }
+        self.previous.entry(name).or_default();
+        self.progress.begin(name, Instant::now());
+        let is_near = self.inventory.blob_dir.is_local(name, content, size_bytes);
+        // Free space is not polled while idle. Between polls, the fetcher accounts for new downloads.
+        let now = Instant::now();
+        if self.space_checked_at.is_none_or(|at| now >= at + MAINTENANCE_INTERVAL) {
+            self.update_space_budget(now);
+        }
+        self.feed(Input::Want { manifest: name, content, size_bytes, is_near });
+    }
+
+    /// Retains previous versions until the blob is downloaded, even across a restart.
+    fn retain_previous(&mut self, name: ManifestHash, previous: Vec<ManifestHash>) {
+        let all = self.previous.entry(name).or_default();
+        all.extend(previous);
+        let whole = |name: &ManifestHash| Some((*name, self.inventory.complete(*name)?));
+        if let Err(error) =
+            self.inventory.blob_dir.save_previous(name, &all.iter().filter_map(whole).collect::<Vec<_>>())
+        {
+            debug!(%error, manifest = %name, "failed to record a blob's previous versions; they will not be reused after a restart");
+        }
+    }
+
+    /// Opens a download's file and collects locally available chunks, once the manifest is known.
+    pub(super) fn prepare(&mut self, name: ManifestHash) {
+        let Some(manifest) = self.fetcher.manifest(name).cloned() else { return };
+        let (previous, inventory) =
+            (self.previous.get(&name).cloned().unwrap_or_default(), Arc::clone(&self.inventory));
+        self.spawn_disk_job(move |blob_dir| {
+            let previous: Vec<_> = previous.into_iter().filter_map(|previous| inventory.find(previous)).collect();
+            JobResult::Prepared(name, blob_dir.prepare(manifest, &previous))
+        });
+    }
+
+    /// Closes the file of a paused download that has no chunks yet.
+    pub(super) fn close_empty(&mut self, name: ManifestHash) {
+        if self.inventory.partial(name).is_some_and(|blob| blob.runs().is_empty()) {
+            self.inventory.remove(name);
+        }
+    }
+
+    /// Verifies a fully downloaded blob in the background.
+    pub(super) fn verify(&mut self, name: ManifestHash) {
+        let Some(blob) = self.inventory.partial(name) else { return };
+        self.spawn_disk_job(move |blob_dir| JobResult::Verified(name, verify_blob(blob_dir, &blob)));
+    }
+
+    /// Announces a complete, verified blob and queues it to be committed.
+    pub(super) fn on_complete(&mut self, name: ManifestHash) {
+        let (took, fetched_bytes) = self.progress.end(name, Instant::now());
+        self.stalled.remove(&name);
+        if let Some(blob) = self.inventory.partial(name) {
+            blob.mark_complete();
+        }
+        self.announce_complete(name);
+        self.report_files(name, |update| ContentEvent::Held { update, took, fetched_bytes });
+        self.commit_queue.push(name);
+        self.commit_pending();
+    }
+
+    fn announce_complete(&mut self, name: ManifestHash) {
+        for source in self.announcer.finish(name) {
+            self.send(source, ContentMessage::Have { manifest: name, held: Held::All });
+        }
+    }
+
+    fn commit_pending(&mut self) {
+        if self.is_committing || self.commit_queue.is_empty() {
+            return;
+        }
+        self.is_committing = true;
+        let names = std::mem::take(&mut self.commit_queue);
+        let contents: Vec<_> = names.iter().filter_map(|name| self.inventory.partial(*name)).collect();
+        self.spawn_disk_job(move |blob_dir| {
+            let kept = blob_dir.commit(&contents);
+            JobResult::Committed(contents.into_iter().zip(kept).collect())
+        });
+    }
+
+    /// Handles the result of a background disk job.
+    pub(super) fn on_job_done(&mut self, done: JobResult) {
+        match done {
+            JobResult::Prepared(name, Ok(blob)) => self.on_prepared(name, blob),
+            JobResult::Verified(name, Ok(verdict)) => self.on_verified(name, verdict),
+            JobResult::Prepared(name, Err(error)) | JobResult::Verified(name, Err(error)) => {
+                self.disk_failed(name, &error);
+            }
+            JobResult::Committed(contents) => self.on_committed(contents),
+            JobResult::Checkpointed(name, result) => {
+                self.busy_blobs.remove(&name);
+                if let Err(error) = result {
+                    warn!(%error, manifest = %name, "failed to checkpoint a download; its progress would be lost in a crash");
+                }
+            }
+            JobResult::Inspected(name, chunk, damaged) => self.on_inspected(name, chunk, damaged.as_deref()),
+            JobResult::ManifestRebuilt(name, cut) => self.on_manifest_rebuilt(name, &cut),
+            JobResult::Removed => {}
+        }
+    }
+
+    fn on_prepared(&mut self, name: ManifestHash, blob: LocalBlob) {
+        if self.fetcher.manifest(name).is_none() {
+            return self.delete_files(name, None);
+        }
+        // When resuming, keep the chunks already received.
+        let known = self.inventory.partial(name).filter(|known| Arc::ptr_eq(&known.body, &blob.body));
+        let blob = known.unwrap_or_else(|| Arc::new(blob));
+        let (runs, servable) = (blob.runs(), blob.servable_runs().unwrap_or_default());
+        self.inventory.insert_partial(blob);
+        for run in servable {
+            self.announcer.add_chunks(name, run, Instant::now());
+        }
+        self.feed(Input::Present { manifest: name, runs });
+    }
+
+    fn on_verified(&mut self, name: ManifestHash, verdict: Verdict) {
+        match verdict {
+            Verdict::Valid if self.commit_queue.len() >= MAX_PENDING_COMMITS => self.verified.push(name),
+            Verdict::Valid => self.feed(Input::Checked { manifest: name, is_right: true }),
+            Verdict::HashMismatch => self.feed(Input::Checked { manifest: name, is_right: false }),
+            Verdict::Damaged(blob, runs) => {
+                warn!(manifest = %name, "a blob has corrupt chunks on disk; downloading them again");
+                self.inventory.insert_partial(blob);
+                self.feed(Input::Lost { manifest: name, runs });
+            }
+        }
+    }
+
+    fn on_committed(&mut self, contents: Vec<(Arc<LocalBlob>, io::Result<()>)>) {
+        self.is_committing = false;
+        for (blob, kept) in contents {
+            let (name, content) = (blob.manifest.name(), blob.manifest.content());
+            let files: Vec<_> = self.files.referring_to(name).cloned().collect();
+            match kept {
+                Ok(()) if !files.is_empty() => {
+                    // A file may have changed and then reverted to this blob during the commit.
+                    if self.fetcher.rest_bytes(name).is_some() {
+                        self.feed(Input::Forget { manifest: name });
+                        self.already_stored.extend(files.iter().cloned());
+                    }
+                    self.inventory
+                        .insert_complete(name, CompleteBlob { content, size_bytes: blob.manifest.size_bytes() });
+                    self.report(ContentEvent::Stored(files, self.inventory.blob_dir.dir()));
+                    for previous in self.previous.remove(&name).unwrap_or_default() {
+                        self.release_blob(previous);
+                    }
+                }
+                // No file refers to the blob any more.
+                Ok(()) => {
+                    self.inventory.remove(name);
+                    self.delete_files(name, Some(content));
+                }
+                Err(error) => self.disk_failed(name, &error),
+            }
+        }
+        self.commit_pending();
+        for name in std::mem::take(&mut self.verified) {
+            self.feed(Input::Checked { manifest: name, is_right: true });
+        }
+    }
+
+    /// Reports a download failure that no other source could resolve.
+    pub(super) fn on_failed(&mut self, name: ManifestHash, reason: &str) {
+        self.report_files(name, |update| ContentEvent::Failed { update, reason: reason.to_owned() });
+        self.stalled.remove(&name);
+        self.progress.end(name, Instant::now());
+    }
+
+    /// Suspends a download after a disk error and schedules a retry.
+    pub(super) fn disk_failed(&mut self, name: ManifestHash, error: &io::Error) {
+        if self.retry_at.contains_key(&name) || self.files.referring_to(name).next().is_none() {
+            return;
+        }
+        let reason = format!("failed to write to disk: {error}");
+        self.feed(Input::Forget { manifest: name });
+        if self.inventory.partial(name).is_some_and(|blob| blob.body.check_usable().is_err()) {
+            self.inventory.remove(name);
+            self.delete_files(name, None);
+        }
+        self.report_files(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
+        self.retry_at.insert(name, Instant::now() + DISK_RETRY_DELAY);
+    }
+}
+
+fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob) -> io::Result<Verdict> {
+    if blob.body.verify(blob.manifest.content())? {
+        return Ok(Verdict::Valid);
+    }
+    let corrupt = blob.body.corrupt_chunks(&blob.manifest)?;
+    if corrupt.is_empty() {
+        return Ok(Verdict::HashMismatch);
+    }
+    info!(manifest = %blob.manifest.name(), chunks = corrupt.len(), "found corrupt chunks in a downloaded blob");
+    Ok(Verdict::Damaged(Arc::new(blob_dir.salvage(blob, &corrupt)?), corrupt))
+}

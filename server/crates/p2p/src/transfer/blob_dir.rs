@@ -1,0 +1,369 @@
+//! A peer's blob directory. All operations block.
+//!
+//! - `CONTENT`: a complete blob, named by its hash and synced before it gets this name.
+//! - `manifests/CONTENT`: the blob's manifest.
+//! - `partial/MANIFEST`: a download in progress.
+//! - `partial/MANIFEST.former`: previous versions to retain. Each line has manifest hash, content hash and size.
+//! - `partial/MANIFEST.have`: synced chunks, as 32-bit (first, count) pairs. Verified once the blob is complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use grapevine_storage::blobs::error::BlobError;
+use grapevine_storage::blobs::fault::Inode;
+use grapevine_storage::blobs::{free_name, hashes_in, manifests, open_file};
+use rustix::fs::{statvfs, syncfs};
+use shared::content::bitset::BitSet;
+use shared::content::manifest::Manifest;
+use shared::content::scanner::Scanned;
+use shared::ids::{ContentHash, ManifestHash};
+use shared::wire::content::Run;
+
+use crate::transfer::blob_file::BlobFile;
+use crate::transfer::delta::reuse_chunks;
+use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::shared_blobs::SharedBlobs;
+
+/// Subdirectory for downloads in progress.
+const PARTIAL: &str = "partial";
+/// Extension of the file that lists the previous versions retained for a download.
+const PREVIOUS_EXTENSION: &str = "former";
+/// Upper bound of the default amount of disk space left free.
+const MAX_RESERVE_BYTES: u64 = 1 << 30;
+/// Batch size from which one `syncfs` is assumed to be cheaper than syncing each file.
+const SYNCFS_THRESHOLD: usize = 8;
+
+/// The hash and size of a complete blob.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct CompleteBlob {
+    pub(super) content: ContentHash,
+    pub(super) size_bytes: u64,
+}
+
+/// The previous versions retained for each download in progress.
+pub(super) type PreviousVersions = BTreeMap<ManifestHash, Vec<(ManifestHash, CompleteBlob)>>;
+
+/// A peer's blob directory.
+#[derive(Debug, Clone)]
+pub(super) struct BlobDir {
+    dir: Arc<Path>,
+    shared_blobs: SharedBlobs,
+}
+
+impl BlobDir {
+    /// Registers `dir` so that other peers in this process can hard-link its blobs.
+    pub(super) fn new(dir: PathBuf, shared_blobs: SharedBlobs) -> Self {
+        shared_blobs.add(&dir);
+        Self { dir: dir.into(), shared_blobs }
+    }
+
+    pub(super) fn dir(&self) -> Arc<Path> {
+        Arc::clone(&self.dir)
+    }
+
+    /// Creates the directory and its `partial_path` subdirectory.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn create(&self) -> io::Result<()> {
+        fs::create_dir_all(self.dir.join(PARTIAL))
+    }
+
+    /// Returns the inode of a complete blob if its file exists and has the expected size.
+    pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<Inode> {
+        let found = self.complete_path(content).symlink_metadata().ok()?;
+        (found.is_file() && found.len() == size_bytes).then(|| Inode::of(&found))
+    }
+
+    /// Whether any peer in this process stores or is downloading the blob.
+    pub(super) fn is_local(&self, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
+        self.shared_blobs.downloading(name).is_some() || self.shared_blobs.find(content, size_bytes).is_some()
+    }
+
+    /// Opens a complete blob. Returns `None` if it or its manifest is missing or unreadable.
+    pub(super) fn open(&self, name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<LocalBlob> {
+        let (file, found) = open_file(&self.complete_path(content)).ok()?;
+        if found.len() != size_bytes {
+            return None;
+        }
+        let manifest = manifests::load_cached(&self.dir, name, content, size_bytes)?;
+        Some(LocalBlob::complete(manifest, Arc::new(BlobFile::complete(file))))
+    }
+
+    /// Whether the manifest needed to serve a complete blob is missing.
+    pub(super) fn lacks_manifest(&self, name: ManifestHash, complete: CompleteBlob) -> bool {
+        !manifests::is_cached(&self.dir, name, complete.content, complete.size_bytes)
+    }
+
+    /// Rebuilds a manifest by reading the whole blob.
+    ///
+    /// # Errors
+    /// Fails if the blob is unreadable or corrupt.
+    pub(super) fn rebuild_manifest(&self, content: ContentHash) -> Result<(), BlobError> {
+        manifests::create(&self.dir, content).map(drop)
+    }
+
+    /// Starts or resumes a download, reusing chunks from an earlier run and from the versions in `previous`.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn prepare(&self, manifest: Manifest, previous: &[Arc<LocalBlob>]) -> io::Result<LocalBlob> {
+        let (name, path) = (manifest.name(), self.partial_path(manifest.name()));
+        // The directories may have been deleted.
+        self.create()?;
+        let resumed = load_checkpoint(&path, &manifest);
+        let near = self.shared_blobs.find(manifest.content(), manifest.size_bytes());
+        let body = self.shared_blobs.get_or_create(name, || match (near, &resumed) {
+            (Some(complete), _) => File::open(complete).map(BlobFile::complete),
+            (None, Some((file, chunks))) => Ok(BlobFile::partial(file.try_clone()?, chunks.clone())),
+            (None, None) => BlobFile::create(&path.with_extension("new"), manifest.size_bytes()),
+        })?;
+        let mut have = BitSet::default();
+        if let Some((file, chunks)) = resumed {
+            for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
+                if let Some(place) = manifest.chunk(chunk) {
+                    body.copy(chunk, &place, &file, place.offset)?;
+                    have.insert(chunk);
+                }
+            }
+        }
+        let near = reuse_chunks(&manifest, previous, &body, &mut have)?;
+        let linked = link_at(&body, &path);
+        let blob = LocalBlob::partial(manifest, body, have, near);
+        // Linking fails across mounts or if the file was deleted. Fall back to a private copy.
+        if linked.is_ok() { Ok(blob) } else { self.salvage(&blob, &[]) }
+    }
+
+    /// Copies a partial blob to a new, unshared file, omitting the chunks in `corrupt`.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn salvage(&self, damaged: &LocalBlob, corrupt: &[Run]) -> io::Result<LocalBlob> {
+        let (manifest, path) = (damaged.manifest.clone(), self.partial_path(damaged.manifest.name()));
+        let body = BlobFile::create(&path.with_extension("new"), manifest.size_bytes())?;
+        let is_wrong = |chunk: u32| corrupt.iter().any(|run| (run.first..run.end()).contains(&chunk));
+        let mut have = BitSet::default();
+        for chunk in (0..manifest.chunks()).filter(|chunk| damaged.has(*chunk) && !is_wrong(*chunk)) {
+            if let Some(place) = manifest.chunk(chunk) {
+                body.copy(chunk, &place, damaged.body.file(), place.offset)?;
+                have.insert(chunk);
+            }
+        }
+        link_at(&body, &path)?;
+        Ok(LocalBlob::partial(manifest, Arc::new(body), have, BTreeMap::new()))
+    }
+
+    /// Syncs complete blobs and renames them to their final names. Returns a result for each.
+    pub(super) fn commit(&self, contents: &[Arc<LocalBlob>]) -> Vec<io::Result<()>> {
+        let dir = File::open(&*self.dir);
+        // Without a successful `syncfs`, each file is synced separately.
+        let all = dir.as_ref().is_ok_and(|dir| contents.len() >= SYNCFS_THRESHOLD && syncfs(dir).is_ok());
+        let kept = contents.iter().map(|blob| {
+            if all { blob.body.check_usable() } else { blob.body.sync() }.and_then(|()| self.commit_one(blob))
+        });
+        let kept: Vec<_> = kept.collect();
+        match dir.and_then(|dir| dir.sync_all()) {
+            Ok(()) => kept,
+            Err(error) => kept.iter().map(|_| Err(error.kind().into())).collect(),
+        }
+    }
+
+    fn commit_one(&self, blob: &LocalBlob) -> io::Result<()> {
+        let (manifest, path) = (&blob.manifest, self.partial_path(blob.manifest.name()));
+        let (name, bytes) = (manifest.name(), manifest.to_bytes().unwrap_or_default());
+        manifests::save(&self.dir, manifest.content(), manifest.size_bytes(), &Scanned { name, bytes })?;
+        fs::rename(&path, self.complete_path(manifest.content()))?;
+        // `rename` does nothing if both paths link to the same file.
+        remove(&path)?;
+        remove(&path.with_extension(PREVIOUS_EXTENSION))?;
+        remove(&path.with_extension("have"))
+    }
+
+    /// Turns a complete blob back into a partial download that lacks only the corrupt `chunk`.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn reopen_as_partial(&self, damaged: &LocalBlob, chunk: u32) -> io::Result<()> {
+        let (manifest, path) = (&damaged.manifest, self.partial_path(damaged.manifest.name()));
+        fs::rename(self.complete_path(manifest.content()), &path)?;
+        let behind = chunk.saturating_add(1);
+        let runs =
+            [Run { first: 0, count: chunk }, Run { first: behind, count: manifest.chunks().saturating_sub(behind) }];
+        write_checkpoint(&path, &runs)
+    }
+
+    /// Syncs a partial blob and records which chunks it contains.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn checkpoint(&self, blob: &LocalBlob) -> io::Result<()> {
+        let runs = blob.runs();
+        blob.body.sync()?;
+        write_checkpoint(&self.partial_path(blob.manifest.name()), &runs)
+    }
+
+    /// Renames a blob's files and returns the paths for the caller to delete. Deletion can be slow, and the blob may be
+    /// downloaded again in the meantime.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn stage_removal(&self, name: ManifestHash, content: Option<ContentHash>) -> io::Result<Vec<PathBuf>> {
+        let partial = self.partial_path(name);
+        remove(&partial.with_extension("have"))?;
+        remove(&partial.with_extension(PREVIOUS_EXTENSION))?;
+        let mut gone: Vec<_> = self.move_to_trash(&partial)?.into_iter().collect();
+        if let Some(content) = content {
+            manifests::remove(&self.dir, content);
+            gone.extend(self.move_to_trash(&self.complete_path(content))?);
+        }
+        Ok(gone)
+    }
+
+    fn move_to_trash(&self, place: &Path) -> io::Result<Option<PathBuf>> {
+        let mut name = OsString::from("gone-");
+        name.push(place.file_name().unwrap_or_default());
+        let trash = free_name(&self.dir.join(PARTIAL).join(name));
+        match fs::rename(place, &trash) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Err(_) => Ok(None),
+            Ok(()) => Ok(Some(trash)),
+        }
+    }
+
+    /// Deletes blobs and partial files that are not in `wanted`. Returns the number of blobs deleted and the previous
+    /// versions retained for pending downloads.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn remove_unreferenced(
+        &self,
+        wanted: &BTreeMap<ManifestHash, ContentHash>,
+    ) -> io::Result<(u64, PreviousVersions)> {
+        let mut contents: BTreeSet<ContentHash> = wanted.values().copied().collect();
+        let mut previous_versions = PreviousVersions::new();
+        for entry in fs::read_dir(self.dir.join(PARTIAL))? {
+            let path = entry?.path();
+            let name = path.file_stem().and_then(OsStr::to_str).and_then(|name| name.parse().ok());
+            match name.filter(|name: &ManifestHash| wanted.contains_key(name)) {
+                None => remove(&path)?,
+                Some(name) if path.extension().is_some_and(|extension| extension == PREVIOUS_EXTENSION) => {
+                    let mut previous = parse_previous(&fs::read_to_string(path)?);
+                    previous.retain(|(_, complete)| self.find(complete.content, complete.size_bytes).is_some());
+                    contents.extend(previous.iter().map(|(_, complete)| complete.content));
+                    previous_versions.insert(name, previous);
+                }
+                Some(_) => {}
+            }
+        }
+        let mut removed = 0;
+        for content in hashes_in(&self.dir).map_err(io::Error::other)? {
+            let content = content.map_err(io::Error::other)?;
+            if !contents.contains(&content) {
+                manifests::remove(&self.dir, content);
+                remove(&self.complete_path(content))?;
+                removed += 1;
+            }
+        }
+        Ok((removed, previous_versions))
+    }
+
+    /// Records the previous versions to retain during a download. Not synced, since losing the list only deletes them
+    /// sooner.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn save_previous(
+        &self,
+        name: ManifestHash,
+        previous: &[(ManifestHash, CompleteBlob)],
+    ) -> io::Result<()> {
+        let line = |(name, complete): &(ManifestHash, CompleteBlob)| {
+            format!("{name} {} {}\n", complete.content, complete.size_bytes)
+        };
+        fs::write(
+            self.partial_path(name).with_extension(PREVIOUS_EXTENSION),
+            previous.iter().map(line).collect::<String>(),
+        )
+    }
+
+    /// Returns the free disk space minus a reserve, which defaults to 1% of the disk and at most 1 GiB.
+    ///
+    /// # Errors
+    /// Fails if `statvfs` fails.
+    pub(super) fn available_bytes(&self, kept: Option<u64>) -> io::Result<u64> {
+        let disk = statvfs(&*self.dir)?;
+        if disk.f_blocks == 0 {
+            return Ok(u64::MAX);
+        }
+        let usual = (disk.f_blocks.saturating_mul(disk.f_frsize) / 100).min(MAX_RESERVE_BYTES);
+        let kept = kept.unwrap_or(usual);
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(kept))
+    }
+
+    fn complete_path(&self, content: ContentHash) -> PathBuf {
+        self.dir.join(content.to_string())
+    }
+
+    fn partial_path(&self, name: ManifestHash) -> PathBuf {
+        self.dir.join(PARTIAL).join(name.to_string())
+    }
+}
+
+/// Parses the list written by [`BlobDir::save_previous`], skipping malformed lines.
+fn parse_previous(text: &str) -> Vec<(ManifestHash, CompleteBlob)> {
+    let line = |line: &str| {
+        let mut fields = line.split(' ');
+        let (name, content) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        Some((name, CompleteBlob { content, size_bytes: fields.next()?.parse().ok()? }))
+    };
+    text.lines().filter_map(line).collect()
+}
+
+/// Atomically writes the checkpoint of the partial blob at `path`.
+fn write_checkpoint(path: &Path, runs: &[Run]) -> io::Result<()> {
+    let bytes: Vec<u8> = runs.iter().flat_map(|run| [run.first, run.count]).flat_map(u32::to_be_bytes).collect();
+    fs::write(path.with_extension("noted"), bytes)?;
+    fs::rename(path.with_extension("noted"), path.with_extension("have"))
+}
+
+/// Opens a partial blob from an earlier run and returns it with its checkpointed chunks.
+fn load_checkpoint(path: &Path, manifest: &Manifest) -> Option<(File, BitSet)> {
+    let checkpoint = fs::read(path.with_extension("have")).ok()?;
+    let file = OpenOptions::new().read(true).write(true).open(path).ok()?;
+    if file.metadata().ok()?.len() != manifest.size_bytes() {
+        return None;
+    }
+    let mut chunks = BitSet::default();
+    for [a, b, c, d, e, f, g, h] in checkpoint.as_chunks::<8>().0 {
+        let (first, count) = (u32::from_be_bytes([*a, *b, *c, *d]), u32::from_be_bytes([*e, *f, *g, *h]));
+        chunks.insert_run(Run { first, count: count.min(manifest.chunks().saturating_sub(first)) });
+    }
+    chunks.truncate(manifest.chunks());
+    Some((file, chunks))
+}
+
+/// Links a blob file at `path`, replacing any other file.
+fn link_at(body: &BlobFile, path: &Path) -> io::Result<()> {
+    let new = path.with_extension("new");
+    if !body.is_at(path) {
+        remove(path)?;
+        match body.link(path) {
+            // Some file systems do not support hard links.
+            Err(_) if body.is_at(&new) => return fs::rename(&new, path),
+            linked => linked?,
+        }
+    }
+    remove(&new)
+}
+
+/// Removes a file if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}

@@ -1,0 +1,230 @@
+//! The file that stores a blob. Peers in one process that download the same blob write each chunk only once.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use grapevine_storage::blobs::fault::Inode;
+use rustix::fs::{AtFlags, CWD, copy_file_range, linkat};
+use shared::content::bitset::BitSet;
+use shared::content::manifest::{ChunkLocation, Manifest};
+use shared::ids::{ChunkHash, ContentHash};
+use shared::wire::content::Run;
+
+/// Read buffer size for hashing.
+const READ_BYTES: usize = 256 * 1024;
+
+/// An open blob file, complete or partial.
+#[derive(Debug)]
+pub(super) struct BlobFile {
+    file: File,
+    /// Chunks that have been written to the file.
+    written: Mutex<Written>,
+    /// Whether the whole file has been verified. Locked while hashing, so that concurrent callers hash it once.
+    checked: Mutex<bool>,
+    /// Whether the file has unsynced writes.
+    dirty: AtomicBool,
+    /// Held while syncing, so that a concurrent caller cannot return before the data is durable.
+    syncing: Mutex<()>,
+    /// Set once a sync fails. The kernel reports the failure only once, and any write may have been lost.
+    failed: AtomicBool,
+}
+
+#[derive(Debug)]
+enum Written {
+    All,
+    Chunks(BitSet),
+}
+
+impl BlobFile {
+    /// Wraps the file of a complete, durable blob.
+    pub(super) fn complete(file: File) -> Self {
+        Self::new(file, Written::All)
+    }
+
+    /// Creates a sparse file of `size_bytes` at `path`. Blocking.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn create(path: &Path, size_bytes: u64) -> io::Result<Self> {
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
+        file.set_len(size_bytes)?;
+        Ok(Self::new(file, Written::Chunks(BitSet::default())))
+    }
+
+    /// Wraps a partial file in which an earlier run stored `chunks`.
+    pub(super) fn partial(file: File, chunks: BitSet) -> Self {
+        Self::new(file, Written::Chunks(chunks))
+    }
+
+    fn new(file: File, written: Written) -> Self {
+        let (written, checked, syncing) = (Mutex::new(written), Mutex::new(false), Mutex::new(()));
+        Self { file, written, checked, dirty: AtomicBool::default(), syncing, failed: AtomicBool::default() }
+    }
+
+    pub(super) fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Whether a chunk has been written.
+    pub(super) fn has(&self, chunk: u32) -> bool {
+        match &*self.lock() {
+            Written::All => true,
+            Written::Chunks(chunks) => chunks.contains(chunk),
+        }
+    }
+
+    /// Reads exactly `len_bytes` bytes at `offset`. Blocking.
+    ///
+    /// # Errors
+    /// Fails on an I/O error or an early end of file.
+    pub(super) fn read(&self, offset: u64, len_bytes: u32) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; usize::try_from(len_bytes).unwrap_or_default()];
+        self.file.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
+    }
+
+    /// Writes a verified chunk unless it is already present. Blocking.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn write(&self, chunk: u32, location: &ChunkLocation, bytes: &[u8]) -> io::Result<()> {
+        if !self.has(chunk) {
+            self.file.write_all_at(bytes, location.offset)?;
+            self.mark_written(chunk);
+        }
+        Ok(())
+    }
+
+    /// Copies a chunk from offset `from` of `other` unless it is already present. File systems with reflinks share the
+    /// blocks. Blocking.
+    ///
+    /// # Errors
+    /// Fails on an I/O error or an early end of file.
+    pub(super) fn copy(&self, chunk: u32, location: &ChunkLocation, other: &File, mut from: u64) -> io::Result<()> {
+        if self.has(chunk) {
+            return Ok(());
+        }
+        let (mut to, mut left) = (location.offset, u64::from(location.len_bytes));
+        while left > 0 {
+            let len = usize::try_from(left).unwrap_or(usize::MAX);
+            let copied = copy_file_range(other, Some(&mut from), &self.file, Some(&mut to), len)?;
+            if copied == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            left -= u64::try_from(copied).unwrap_or(left);
+        }
+        self.mark_written(chunk);
+        Ok(())
+    }
+
+    fn mark_written(&self, chunk: u32) {
+        self.dirty.store(true, Ordering::Release);
+        if let Written::Chunks(chunks) = &mut *self.lock() {
+            chunks.insert(chunk);
+        }
+    }
+
+    /// Creates a hard link to the file at `path`. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the file system cannot create the link.
+    pub(super) fn link(&self, path: &Path) -> io::Result<()> {
+        let open = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        Ok(linkat(CWD, open, CWD, path, AtFlags::SYMLINK_FOLLOW)?)
+    }
+
+    /// Whether `path` refers to this file's inode. Blocking.
+    pub(super) fn is_at(&self, path: &Path) -> bool {
+        let id = |found: std::fs::Metadata| (found.dev(), found.ino());
+        let (Ok(own), Ok(there)) = (self.file.metadata(), path.symlink_metadata()) else { return false };
+        id(own) == id(there)
+    }
+
+    /// Whether the whole file has the hash `content`. Blocking.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn verify(&self, content: ContentHash) -> io::Result<bool> {
+        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*checked {
+            let (mut hasher, mut buffer, mut offset) = (blake3::Hasher::new(), vec![0; READ_BYTES], 0);
+            loop {
+                let count = self.file.read_at(&mut buffer, offset)?;
+                if count == 0 {
+                    break;
+                }
+                hasher.update(buffer.get(..count).unwrap_or_default());
+                offset += u64::try_from(count).unwrap_or_default();
+            }
+            *checked = hasher.finalize().as_bytes() == &content.0;
+        }
+        Ok(*checked)
+    }
+
+    /// Returns the chunks that do not match their hashes. Blocking.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn corrupt_chunks(&self, manifest: &Manifest) -> io::Result<Vec<Run>> {
+        let mut corrupt = BitSet::default();
+        for chunk in 0..manifest.chunks() {
+            if !self.verify_chunk(manifest, chunk)? {
+                corrupt.insert(chunk);
+            }
+        }
+        Ok(corrupt.runs().collect())
+    }
+
+    /// Whether a chunk matches its hash. Blocking.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn verify_chunk(&self, manifest: &Manifest, chunk: u32) -> io::Result<bool> {
+        let Some(location) = manifest.chunk(chunk) else { return Ok(false) };
+        match self.read(location.offset, location.len_bytes) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+            read => read.map(|bytes| location.hash == ChunkHash(*blake3::hash(&bytes).as_bytes())),
+        }
+    }
+
+    /// Syncs all writes to disk. Blocking.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        let _guard = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check_usable()?;
+        if self.dirty.swap(false, Ordering::AcqRel)
+            && let Err(error) = self.file.sync_data()
+        {
+            self.failed.store(true, Ordering::Release);
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// Checks that the file is still usable.
+    ///
+    /// # Errors
+    /// Fails if a sync has failed or the file was deleted. The blob must then be written to a new file.
+    pub(super) fn check_usable(&self) -> io::Result<()> {
+        if self.failed.load(Ordering::Acquire) {
+            return Err(io::Error::other("an earlier sync of the blob file failed"));
+        }
+        if self.file.metadata()?.nlink() == 0 { Err(io::Error::other("the blob file was removed")) } else { Ok(()) }
+    }
+
+    /// Returns the file's inode, or `None` if `fstat` fails.
+    pub(super) fn inode(&self) -> Option<Inode> {
+        self.file.metadata().ok().as_ref().map(Inode::of)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Written> {
+        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

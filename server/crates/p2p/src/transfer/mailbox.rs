@@ -1,0 +1,79 @@
+//! Passes changes from the gossip actor to the transfer actor without blocking. Only the latest change per file and
+//! peer is kept, which bounds memory use.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use grapevine_net::connection::bulk::Detached;
+use shared::ids::{FileId, PeerId};
+use shared::wire::update::FileUpdate;
+use tokio::sync::Notify;
+
+/// Maximum queued connections; further ones are closed. Matches the listener's handshake limit.
+const MAX_QUEUED_CONNECTIONS: usize = 64;
+
+/// Coalesces changes until the transfer actor collects them.
+#[derive(Debug, Default)]
+pub struct Mailbox {
+    pending: Mutex<PendingChanges>,
+    notify: Notify,
+}
+
+/// The changes accumulated since the mailbox was last read.
+#[derive(Debug, Default)]
+pub(super) struct PendingChanges {
+    /// The latest version of each changed file.
+    pub(super) files: BTreeMap<FileId, Arc<FileUpdate>>,
+    /// Addresses of neighbours that serve blobs. `None` marks a removal.
+    pub(super) neighbours: BTreeMap<PeerId, Option<SocketAddr>>,
+    /// Addresses of peers from the census. `None` marks a removal.
+    pub(super) others: BTreeMap<PeerId, Option<SocketAddr>>,
+    /// Incoming transfer connections.
+    pub(super) connections: Vec<Detached>,
+}
+
+impl Mailbox {
+    /// Posts a new version of a file.
+    pub fn changed(&self, update: &Arc<FileUpdate>) {
+        self.put(|pending| drop(pending.files.insert(update.file.clone(), Arc::clone(update))));
+    }
+
+    /// Posts the address of a neighbour that serves blobs, or `None` if it disconnected.
+    pub fn neighbour(&self, peer: PeerId, addr: Option<SocketAddr>) {
+        self.put(|pending| {
+            pending.neighbours.insert(peer, addr);
+        });
+    }
+
+    /// Posts the address of a peer from the census, or `None` if it left.
+    pub fn told(&self, peer: PeerId, addr: Option<SocketAddr>) {
+        self.put(|pending| {
+            pending.others.insert(peer, addr);
+        });
+    }
+
+    /// Queues an incoming connection, or closes it if the queue is full.
+    pub(super) fn connected(&self, connection: Detached) {
+        self.put(|pending| {
+            if pending.connections.len() < MAX_QUEUED_CONNECTIONS {
+                pending.connections.push(connection);
+            }
+        });
+    }
+
+    /// Waits for changes and takes all of them. Cancel safe.
+    pub(super) async fn next(&self) -> PendingChanges {
+        self.notify.notified().await;
+        std::mem::take(&mut *self.lock())
+    }
+
+    fn put(&self, put: impl FnOnce(&mut PendingChanges)) {
+        put(&mut self.lock());
+        self.notify.notify_one();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, PendingChanges> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

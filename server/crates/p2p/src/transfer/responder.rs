@@ -1,0 +1,190 @@
+//! Validates a remote peer's transfer requests and queues responses for the writer.
+//!
+//! Requests beyond the protocol's limits are refused.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use grapevine_net::pki::credentials::Credentials;
+use shared::ids::ManifestHash;
+use shared::wire::content::{Blob, ContentMessage, MAX_OPEN_BYTES, MAX_OPEN_REQUESTS, Near, Refusal, Run};
+use shared::wire::manifest::MAX_CHUNK_BYTES;
+use shared::wire::receipts::Receipt;
+use tokio::sync::mpsc;
+
+use crate::transfer::inventory::BlobInventory;
+use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::session::LinkError;
+
+/// Capacity of the response queue: one response per open request, and as many refusals.
+pub(super) const RESPONSE_QUEUE: usize = 2 * MAX_OPEN_REQUESTS;
+
+/// A queued response. The first field is the request ID.
+#[derive(Debug)]
+pub(super) enum Response {
+    Refused(u32, Refusal),
+    /// The root of a manifest.
+    Root(u32, Arc<LocalBlob>),
+    /// A range of manifest pages.
+    Pages(u32, Arc<LocalBlob>, Run),
+    /// A range of chunks. Chunks for which the requester sent base checksums are sent as deltas.
+    Chunks(u32, Arc<LocalBlob>, Run, Vec<Near>),
+    /// A signed statement that this peer stores the blob.
+    Receipt(u32, Receipt),
+}
+
+/// The remote peer's requests that have not been answered yet.
+#[derive(Debug, Default)]
+pub(super) struct OpenRequests {
+    /// Size in bytes by request ID.
+    requests: Mutex<BTreeMap<u32, u64>>,
+}
+
+/// Handles the requests received on one transfer connection.
+#[derive(Debug)]
+pub(super) struct Responder {
+    pub(super) inventory: Arc<BlobInventory>,
+    /// Used to sign receipts.
+    pub(super) credentials: Credentials,
+    pub(super) responses: mpsc::Sender<Response>,
+    pub(super) open: Arc<OpenRequests>,
+}
+
+impl OpenRequests {
+    /// Removes a request. Returns `false` if it was already cancelled or answered.
+    pub(super) fn take(&self, request: u32) -> bool {
+        self.lock().remove(&request).is_some()
+    }
+
+    fn add(&self, request: u32, bytes: u64) -> Result<(), Refusal> {
+        let mut requests = self.lock();
+        let open_bytes: u64 = requests.values().sum();
+        let is_too_much = open_bytes + bytes > MAX_OPEN_BYTES + u64::from(MAX_CHUNK_BYTES);
+        if requests.len() >= MAX_OPEN_REQUESTS || is_too_much || requests.contains_key(&request) {
+            return Err(Refusal::NotAllowed);
+        }
+        requests.insert(request, bytes);
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, u64>> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Responder {
+    /// Handles a request for a manifest's root.
+    ///
+    /// # Errors
+    /// Fails if the response queue is full.
+    pub(super) fn root(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
+        self.respond(request, manifest, |blob| Ok((0, Response::Root(request, blob))))
+    }
+
+    /// Handles a request for manifest pages.
+    ///
+    /// # Errors
+    /// Fails if the response queue is full.
+    pub(super) fn pages(&self, request: u32, manifest: ManifestHash, pages: Run) -> Result<(), LinkError> {
+        self.respond(request, manifest, |blob| {
+            let in_range = pages.end() <= blob.manifest.pages();
+            if in_range { Ok((0, Response::Pages(request, blob, pages))) } else { Err(Refusal::NotAllowed) }
+        })
+    }
+
+    /// Handles a request for chunks.
+    ///
+    /// # Errors
+    /// Fails if the response queue is full.
+    pub(super) fn chunks(
+        &self,
+        request: u32,
+        manifest: ManifestHash,
+        chunks: Run,
+        near: Vec<Near>,
+    ) -> Result<(), LinkError> {
+        self.respond(request, manifest, |blob| {
+            if chunks.end() > blob.manifest.chunks() {
+                return Err(Refusal::NotAllowed);
+            }
+            if !(chunks.first..chunks.end()).all(|chunk| blob.can_serve(chunk)) {
+                return Err(Refusal::Lacks);
+            }
+            // Queued delta base checksums also count towards the limit.
+            let near_bytes: usize = near.iter().map(|near| near.sums.0.len()).sum();
+            let bytes = blob.len_bytes(chunks) + u64::try_from(near_bytes).unwrap_or(u64::MAX);
+            Ok((bytes, Response::Chunks(request, blob, chunks, near)))
+        })
+    }
+
+    /// Handles a request for a signed receipt that this peer stores a complete blob.
+    ///
+    /// # Errors
+    /// Fails if the response queue is full.
+    pub(super) fn receipt(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
+        self.respond(request, manifest, |blob| {
+            if blob.servable_runs().is_some() {
+                return Err(Refusal::Lacks);
+            }
+            let receipt = self.credentials.receipt(blob.manifest.content(), blob.manifest.size_bytes());
+            Ok((0, Response::Receipt(request, receipt.ok_or(Refusal::NotAllowed)?)))
+        })
+    }
+
+    /// Cancels a request whose response has not been sent yet.
+    pub(super) fn cancel(&self, request: u32) {
+        self.open.take(request);
+    }
+
+    fn respond(
+        &self,
+        request: u32,
+        manifest: ManifestHash,
+        response: impl FnOnce(Arc<LocalBlob>) -> Result<(u64, Response), Refusal>,
+    ) -> Result<(), LinkError> {
+        let found = self.inventory.find(manifest).ok_or(Refusal::Lacks);
+        let response =
+            found.and_then(response).and_then(|(bytes, response)| self.open.add(request, bytes).map(|()| response));
+        let response = response.unwrap_or_else(|why| Response::Refused(request, why));
+        self.responses.try_send(response).map_err(|_full| LinkError::TooManyRequests)
+    }
+}
+
+impl Response {
+    /// Returns the ID of the open request that this answers, or `None` for a refusal.
+    pub(super) fn request(&self) -> Option<u32> {
+        match self {
+            Self::Refused(..) => None,
+            Self::Root(request, _)
+            | Self::Pages(request, ..)
+            | Self::Chunks(request, ..)
+            | Self::Receipt(request, _) => Some(*request),
+        }
+    }
+
+    /// Builds the response's messages. Empty for chunks, which the writer streams from disk.
+    pub(super) fn messages(&self) -> Vec<ContentMessage> {
+        let or_refused = |request: u32, message: Option<ContentMessage>| {
+            message.unwrap_or(ContentMessage::Refused { request, why: Refusal::Lacks })
+        };
+        match self {
+            Self::Refused(request, why) => vec![ContentMessage::Refused { request: *request, why: *why }],
+            Self::Root(request, blob) => {
+                let root =
+                    blob.manifest.root().map(|bytes| ContentMessage::Root { request: *request, bytes: Blob(bytes) });
+                vec![or_refused(*request, root)]
+            }
+            Self::Pages(request, blob, pages) => {
+                let page = |number: u32| {
+                    let bytes = Blob(blob.manifest.page_bytes(number)?);
+                    Some(ContentMessage::Page { request: *request, number, bytes })
+                };
+                (pages.first..pages.end()).map(|number| or_refused(*request, page(number))).collect()
+            }
+            Self::Receipt(request, receipt) => {
+                vec![ContentMessage::Receipt { request: *request, receipt: receipt.clone() }]
+            }
+            Self::Chunks(..) => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Shares blob files between the peers and the store of one process through hard links.
+//!
+//! Each peer has its own directory, and still announces and serves a chunk only after receiving it over the network.
+//! The file system frees a blob when its last link is removed.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use shared::ids::{ContentHash, ManifestHash};
+
+use crate::transfer::blob_file::BlobFile;
+
+/// Registry of the blob directories and active downloads in this process. Clones share state.
+#[derive(Debug, Clone, Default)]
+pub struct SharedBlobs {
+    inner: Arc<Mutex<Inner>>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    dirs: Vec<PathBuf>,
+    /// Files of downloads in progress.
+    downloading: BTreeMap<ManifestHash, Weak<BlobFile>>,
+}
+
+impl SharedBlobs {
+    /// Registers a directory whose blobs other peers may hard-link.
+    pub fn add(&self, folder: &Path) {
+        let mut inner = self.lock();
+        if !inner.dirs.iter().any(|other| other == folder) {
+            inner.dirs.push(folder.to_owned());
+        }
+    }
+
+    /// Finds a complete blob with this hash and size in any registered directory. Blocking.
+    pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<PathBuf> {
+        let folders = self.lock().dirs.clone();
+        let mut paths = folders.into_iter().map(|folder| folder.join(content.to_string()));
+        paths.find(|path| path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() == size_bytes))
+    }
+
+    /// Returns the blob's file if a peer in this process is downloading it.
+    pub(super) fn downloading(&self, name: ManifestHash) -> Option<Arc<BlobFile>> {
+        self.lock().downloading.get(&name).and_then(Weak::upgrade).filter(|body| body.check_usable().is_ok())
+    }
+
+    /// Returns the file of a download in progress, or creates it with `make`. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be created.
+    pub(super) fn get_or_create(
+        &self,
+        name: ManifestHash,
+        make: impl FnOnce() -> io::Result<BlobFile>,
+    ) -> io::Result<Arc<BlobFile>> {
+        let mut inner = self.lock();
+        inner.downloading.retain(|_, body| body.strong_count() > 0);
+        let sound = |body: &Arc<BlobFile>| body.check_usable().is_ok();
+        if let Some(body) = inner.downloading.get(&name).and_then(Weak::upgrade).filter(sound) {
+            return Ok(body);
+        }
+        // Acceptable under the lock: this only opens or creates a file.
+        let body = Arc::new(make()?);
+        inner.downloading.insert(name, Arc::downgrade(&body));
+        Ok(body)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,192 @@
+//! Writes to a transfer connection. Control messages take priority over responses. Large chunks are sent directly from
+//! the file to the socket.
+
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use grapevine_net::connection::bulk::Bulk;
+use shared::content::delta;
+use shared::content::io::RequestId;
+use shared::wire::content::frame::encode;
+use shared::wire::content::{ContentMessage, Near, Run};
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
+
+use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::responder::{OpenRequests, Response};
+use crate::transfer::session::{LinkError, SentRequests};
+use crate::transfer::throttle::Throttle;
+
+/// Chunk data up to this size is buffered with its header, which saves a system call.
+const MAX_INLINE_BYTES: u64 = 16 * 1024;
+/// Buffer size at which output is flushed.
+const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
+/// Chunk bytes sent between checks for control messages: about a millisecond's worth.
+const PART_BYTES: u64 = 1 << 20;
+
+/// The writing half of a transfer connection.
+#[derive(Debug)]
+pub(super) struct Writer {
+    pub(super) bulk: Arc<Bulk>,
+    /// Outgoing control messages. Closing this channel closes the connection.
+    pub(super) outgoing: mpsc::Receiver<ContentMessage>,
+    pub(super) sent_requests: Arc<SentRequests>,
+    /// Responses to the remote peer's requests.
+    pub(super) responses: mpsc::Receiver<Response>,
+    /// Remote requests that are neither answered nor cancelled.
+    pub(super) open: Arc<OpenRequests>,
+    /// Upload bandwidth limit.
+    pub(super) up: Arc<Throttle>,
+    /// Output buffer.
+    pub(super) out: Vec<u8>,
+}
+
+impl Writer {
+    /// Writes until the control message channel closes.
+    ///
+    /// # Errors
+    /// Fails on a socket, disk or encoding error.
+    pub(super) async fn run(mut self) -> Result<(), LinkError> {
+        loop {
+            tokio::select! {
+                biased;
+                message = self.outgoing.recv() => match message {
+                    Some(message) => self.buffer_control(message)?,
+                    None => return self.flush().await,
+                },
+                Some(response) = self.responses.recv() => self.send_response(response).await?,
+            }
+            self.drain_queues().await?;
+            self.flush().await?;
+        }
+    }
+
+    /// Adds already queued messages and responses to the output buffer.
+    async fn drain_queues(&mut self) -> Result<(), LinkError> {
+        while self.out.len() < FLUSH_THRESHOLD_BYTES {
+            match self.outgoing.try_recv() {
+                Ok(message) => self.buffer_control(message)?,
+                // Send no responses after a goodbye.
+                Err(TryRecvError::Disconnected) => break,
+                Err(TryRecvError::Empty) => match self.responses.try_recv() {
+                    Ok(response) => self.send_response(response).await?,
+                    Err(_) => break,
+                },
+            }
+        }
+        Ok(())
+    }
+
+    fn buffer_control(&mut self, mut message: ContentMessage) -> Result<(), LinkError> {
+        if let ContentMessage::AskChunks { request, near, .. } = &mut message {
+            *near = self.sent_requests.base_checksums(RequestId(*request));
+        }
+        self.buffer_message(&message)
+    }
+
+    fn buffer_message(&mut self, message: &ContentMessage) -> Result<(), LinkError> {
+        self.out.extend(encode(message)?);
+        Ok(())
+    }
+
+    async fn send_response(&mut self, response: Response) -> Result<(), LinkError> {
+        if response.request().is_some_and(|request| !self.open.take(request)) {
+            return Ok(());
+        }
+        match response {
+            Response::Chunks(request, blob, chunks, near) => self.send_chunks(request, &blob, chunks, &near).await,
+            response => response.messages().iter().try_for_each(|message| self.buffer_message(message)),
+        }
+    }
+
+    async fn send_chunks(
+        &mut self,
+        request: u32,
+        blob: &LocalBlob,
+        chunks: Run,
+        near: &[Near],
+    ) -> Result<(), LinkError> {
+        let mut first = chunks.first;
+        while first < chunks.end() {
+            if let Some(near) = near.iter().find(|near| near.chunk == first) {
+                self.send_delta(request, blob, near).await?;
+                first += 1;
+                continue;
+            }
+            let next_near = near.iter().map(|near| near.chunk).filter(|chunk| *chunk > first).min();
+            let (part, len_bytes) = next_part(blob, first, next_near.unwrap_or(u32::MAX).min(chunks.end()));
+            first = part.end();
+            let Some(offset) = blob.manifest.chunk(part.first).map(|location| location.offset) else { return Ok(()) };
+            self.buffer_message(&ContentMessage::Chunks { len_bytes, request, chunks: part })?;
+            let file = blob.body.file();
+            // When throttled, buffering would delay the data and make this peer appear stalled.
+            if u64::from(len_bytes) <= MAX_INLINE_BYTES && !self.up.is_limited() {
+                let start = self.out.len();
+                self.out.resize(start + usize::try_from(len_bytes).unwrap_or_default(), 0);
+                file.read_exact_at(self.out.get_mut(start..).unwrap_or_default(), offset)?;
+                continue;
+            }
+            self.flush().await?;
+            self.send_file_range(file, offset..offset + u64::from(len_bytes)).await?;
+            while let Ok(message) = self.outgoing.try_recv() {
+                self.buffer_control(message)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends only the leaves of a chunk that differ from the requester's delta base.
+    async fn send_delta(&mut self, request: u32, blob: &LocalBlob, near: &Near) -> Result<(), LinkError> {
+        let Some(location) = blob.manifest.chunk(near.chunk) else { return Ok(()) };
+        let bytes = blob.body.read(location.offset, location.len_bytes)?;
+        let leaves = delta::changed(&bytes, &near.sums.0);
+        let (len_bytes, delta) = (delta::len_bytes(&leaves, location.len_bytes), delta::take(&bytes, &leaves));
+        self.buffer_message(&ContentMessage::Leaves { len_bytes, request, chunk: near.chunk, leaves })?;
+        let mut left = delta.as_slice();
+        while !left.is_empty() {
+            let piece = self.up.batch_size(u64::try_from(left.len()).unwrap_or(u64::MAX));
+            let (piece, rest) = left.split_at(usize::try_from(piece).unwrap_or(usize::MAX).min(left.len()));
+            if self.up.is_limited() {
+                self.flush().await?;
+            }
+            self.up.acquire(u64::try_from(piece.len()).unwrap_or(u64::MAX)).await;
+            self.out.extend(piece);
+            left = rest;
+        }
+        if self.out.len() < FLUSH_THRESHOLD_BYTES { Ok(()) } else { self.flush().await }
+    }
+
+    async fn send_file_range(&self, file: &File, part: Range<u64>) -> Result<(), LinkError> {
+        let mut from = part.start;
+        while from < part.end {
+            let end = part.end.min(from + self.up.batch_size(PART_BYTES));
+            self.up.acquire(end - from).await;
+            self.bulk.send_file(file, from..end).await?;
+            from = end;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), LinkError> {
+        if !self.out.is_empty() {
+            self.bulk.write_all(&self.out).await?;
+            self.out.clear();
+        }
+        Ok(())
+    }
+}
+
+/// Returns the next run of chunks to send in one message, and its size in bytes.
+fn next_part(blob: &LocalBlob, first: u32, end: u32) -> (Run, u32) {
+    let (mut count, mut bytes) = (0, 0);
+    for chunk in first..end {
+        let len_bytes = blob.manifest.len_bytes(chunk);
+        if count > 0 && u64::from(bytes) + u64::from(len_bytes) > PART_BYTES {
+            break;
+        }
+        (count, bytes) = (count + 1, bytes + len_bytes);
+    }
+    (Run { first, count }, bytes)
+}

@@ -1,0 +1,253 @@
+//! The RabbitMQ broker, built on lapin.
+//!
+//! lapin's automatic recovery is off because it hangs after its last retry. Any error ends the connection, and the
+//! caller reconnects. Publishers and consumers use separate connections, because RabbitMQ stops reading from publishers
+//! when memory is low. Every request has a timeout.
+
+use std::error::Error;
+use std::fmt;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use grapevine_net::tls::Trust;
+use lapin::options::{BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions};
+use lapin::types::{FieldTable, ShortString};
+use lapin::uri::{AMQPScheme, AMQPUri};
+use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use url::{Host, Url};
+use uuid::{Builder, Uuid};
+
+use crate::broker::amqp::deliveries::AmqpDeliveries;
+use crate::broker::amqp::inspector::Inspector;
+use crate::broker::amqp::publisher::AmqpPublisher;
+use crate::broker::{Broker, BrokerError, PREFETCH};
+
+pub mod deliveries;
+pub mod inspector;
+mod message;
+mod mirror;
+pub mod publisher;
+mod requeue;
+mod topology;
+mod transport;
+
+/// The queue that the bridge consumes by default.
+pub const DEFAULT_QUEUE: &str = "grapevine.bridge";
+/// Queue in which earlier releases collected unroutable messages.
+pub const LEGACY_UNROUTED: &str = topology::LEGACY_UNROUTED;
+
+const CONNECTING: &str = "connecting to the broker";
+/// Timeout for connecting, including the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for one broker response. Confirms were measured at up to 130 ms with a full window.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Heartbeat interval; two missed heartbeats end the connection. RabbitMQ advises at least five seconds.
+const HEARTBEAT_SECONDS: u16 = 5;
+
+/// Connection settings for a RabbitMQ server and its bridge queue.
+#[derive(Clone)]
+pub struct Amqp {
+    uri: AMQPUri,
+    queue: ShortString,
+    /// Trusted CA certificates. Required for `amqps`.
+    trust: Option<Trust>,
+    /// Whether the last connection attempt timed out.
+    unresponsive: Arc<AtomicBool>,
+    /// The reason for the active resource alarm, if any.
+    alarm: Arc<watch::Sender<Option<String>>>,
+}
+
+impl fmt::Debug for Amqp {
+    /// Omits the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let authority = &self.uri.authority;
+        write!(f, "Amqp({}:{}, {})", authority.host, authority.port, self.queue)
+    }
+}
+
+impl Amqp {
+    /// Configures a broker without connecting. The publisher and the consumer must use the same queue.
+    ///
+    /// # Errors
+    /// Fails if `url` or `queue` is invalid.
+    pub fn new(url: &str, queue: &str) -> Result<Self, BrokerError> {
+        let mut uri = parse_url(url)?;
+        uri.query.heartbeat.get_or_insert(HEARTBEAT_SECONDS);
+        match ShortString::try_new(queue) {
+            Ok(queue) if !queue.as_str().is_empty() => {
+                let alarm = Arc::new(watch::Sender::new(None));
+                Ok(Self { uri, queue, trust: None, unresponsive: Arc::default(), alarm })
+            }
+            Ok(_) | Err(_) => Err(BrokerError::QueueName),
+        }
+    }
+
+    /// Sets the trusted CA certificates, which `amqps` URLs require.
+    #[must_use]
+    pub fn with_trust(self, trust: Trust) -> Self {
+        Self { trust: Some(trust), ..self }
+    }
+
+    /// Returns whether the URL uses TLS.
+    pub fn is_encrypted(&self) -> bool {
+        self.uri.scheme == AMQPScheme::AMQPS
+    }
+
+    /// Watches the reason why RabbitMQ is blocking publishers (low memory or disk), if it is.
+    pub fn alarm(&self) -> watch::Receiver<Option<String>> {
+        self.alarm.subscribe()
+    }
+
+    /// Returns the name of the bridge queue.
+    pub fn queue(&self) -> &str {
+        self.queue.as_str()
+    }
+
+    /// Returns the `rabbitmqctl` command that deletes `queue`.
+    pub fn removal(&self, queue: &str) -> String {
+        topology::delete_command(queue, &self.uri.vhost)
+    }
+
+    /// Opens a connection for querying queue depths.
+    ///
+    /// # Errors
+    /// Fails if the broker is unreachable.
+    pub async fn inspector(&self) -> Result<Inspector, BrokerError> {
+        let (connection, channel) = self.connect("grapevine inspection").await?;
+        Ok(Inspector::new(connection, channel, self.queue.clone()))
+    }
+
+    /// Checks over a raw socket that a previously unresponsive broker responds again. lapin leaks a thread and a socket
+    /// for each abandoned handshake, so it must not be used to probe.
+    async fn probe(&self) -> Result<(), BrokerError> {
+        let probing = async {
+            let mut stream = transport::dial(&self.uri).await?;
+            if self.is_encrypted() {
+                // Going further would need a TLS handshake, so settle for an accepted connection.
+                return Ok(());
+            }
+            stream.write_all(b"AMQP\x00\x00\x09\x01").await?;
+            stream.read_u8().await.map(drop)
+        };
+        match timeout(CONNECT_TIMEOUT, probing).await {
+            Ok(answered) => answered.map_err(|error| failed(CONNECTING, error)),
+            Err(_elapsed) => Err(BrokerError::TimedOut { doing: CONNECTING }),
+        }
+    }
+
+    /// Connects, declares the topology and opens a channel.
+    async fn connect(&self, name: &str) -> Result<(Connection, Channel), BrokerError> {
+        let properties = ConnectionProperties::default().with_connection_name(name.into());
+        // The connect and declare futures are large; box them to keep callers' futures small.
+        let connecting = Box::pin(transport::connect(self.uri.clone(), self.trust.as_ref(), properties));
+        if self.unresponsive.load(Ordering::Relaxed) {
+            self.probe().await?;
+        }
+        let connected = with_timeout(CONNECT_TIMEOUT, CONNECTING, connecting).await;
+        self.unresponsive.store(matches!(connected, Err(BrokerError::TimedOut { .. })), Ordering::Relaxed);
+        let connection = connected?;
+        Box::pin(topology::declare(&connection, &self.queue, &self.uri.vhost)).await?;
+        let channel = request(CONNECTING, connection.create_channel()).await?;
+        Ok((connection, channel))
+    }
+}
+
+impl Broker for Amqp {
+    type Publisher = AmqpPublisher;
+    type Deliveries = AmqpDeliveries;
+
+    fn place(&self) -> String {
+        let authority = &self.uri.authority;
+        format!("RabbitMQ at {}:{}", authority.host, authority.port)
+    }
+
+    async fn publisher(&self) -> Result<AmqpPublisher, BrokerError> {
+        let (connection, channel) = self.connect("grapevine relay").await?;
+        let confirming = channel.confirm_select(ConfirmSelectOptions::default());
+        request("enabling publisher confirms", confirming).await?;
+        Ok(AmqpPublisher::new(self.clone(), connection, channel))
+    }
+
+    async fn subscribe(&self) -> Result<AmqpDeliveries, BrokerError> {
+        let (connection, channel) = self.connect("grapevine bridge").await?;
+        let prefetching = channel.basic_qos(PREFETCH, BasicQosOptions::default());
+        request("setting the prefetch limit", prefetching).await?;
+        let options = BasicConsumeOptions::default();
+        let consuming = channel.basic_consume(self.queue.clone(), "".into(), options, FieldTable::default());
+        let consumer = request("subscribing", consuming).await?;
+        Ok(AmqpDeliveries::new(connection, consumer))
+    }
+
+    async fn waiting(&self) -> Result<u64, BrokerError> {
+        Ok(self.inspector().await?.depths().await?.bridge.messages)
+    }
+
+    async fn dead_letters(&self) -> Result<u64, BrokerError> {
+        Ok(self.inspector().await?.depths().await?.dead_letters)
+    }
+}
+
+fn parse_message_id(properties: &BasicProperties) -> Option<Uuid> {
+    properties.message_id().as_ref()?.as_str().parse().ok()
+}
+
+/// Derives a message ID from the body, so that duplicates without an ID are still detected.
+fn id_of_body(body: &[u8]) -> Uuid {
+    let [bytes @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *blake3::hash(body).as_bytes();
+    Builder::from_custom_bytes(bytes).into_uuid()
+}
+
+async fn request<T>(
+    doing: &'static str,
+    work: impl Future<Output = Result<T, lapin::Error>>,
+) -> Result<T, BrokerError> {
+    with_timeout(RESPONSE_TIMEOUT, doing, work).await
+}
+
+async fn with_timeout<T>(
+    limit: Duration,
+    doing: &'static str,
+    work: impl Future<Output = Result<T, lapin::Error>>,
+) -> Result<T, BrokerError> {
+    match timeout(limit, work).await {
+        Ok(done) => done.map_err(|error| failed(doing, error)),
+        Err(_elapsed) => Err(BrokerError::TimedOut { doing }),
+    }
+}
+
+fn failed(doing: &'static str, error: impl Error + Send + Sync + 'static) -> BrokerError {
+    BrokerError::Failed { doing, source: Box::new(error) }
+}
+
+/// Parses an AMQP URL, working around lapin's parser treating IPv6 literals as localhost.
+fn parse_url(text: &str) -> Result<AMQPUri, BrokerError> {
+    let mut uri: AMQPUri = text.parse().map_err(BrokerError::Url)?;
+    let url = Url::parse(text).map_err(|error| BrokerError::Url(error.to_string()))?;
+    if let Some(Host::Ipv6(ip)) = url.host() {
+        uri.authority.host = ip.to_string();
+    }
+    Ok(uri)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ipv6_host_is_not_parsed_as_localhost() {
+        for (url, host) in [
+            ("amqp://me:secret@[2001:db8::7]:5673/v", "2001:db8::7"),
+            ("amqps://[::1]/", "::1"),
+            ("amqp://10.0.0.7", "10.0.0.7"),
+            ("amqp://rabbit.example/", "rabbit.example"),
+            ("amqp://", "localhost"),
+        ] {
+            assert_eq!(parse_url(url).unwrap().authority.host, host, "{url}");
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Outbox relay, message brokers and the bridge to the overlay.
+
+pub mod bridge;
+pub mod broker;
+pub mod outbox_depth;
+pub mod queue_monitor;
+pub mod relay;

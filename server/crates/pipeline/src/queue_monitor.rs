@@ -1,0 +1,314 @@
+//! Monitors RabbitMQ and raises health conditions for resource alarms, dead letters, queues without consumers, lost
+//! messages and queues abandoned by earlier runs.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use grapevine_base::clock;
+use grapevine_base::error_chain::explain;
+use grapevine_base::events::Hub;
+use grapevine_storage::store::Store;
+use shared::wire::condition::Condition;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use crate::broker::BrokerError;
+use crate::broker::amqp::inspector::{Depth, Depths, Inspector};
+use crate::broker::amqp::{Amqp, LEGACY_UNROUTED};
+use crate::queue_monitor::missing::{LossDetector, LostChanges, can_observe_forwarding};
+
+mod missing;
+
+/// Maximum number of files published by earlier runs to check against the peers: half of the event bus's file limit.
+const MAX_INHERITED: u32 = 50_000;
+
+/// Intervals and thresholds of the queue monitor.
+#[derive(Debug, Clone)]
+pub struct QueueMonitorConfig {
+    /// Interval between queue depth polls. `/ready` can be this stale.
+    pub look_every: Duration,
+    /// Interval between checks for lost messages and abandoned queues.
+    pub search_every: Duration,
+    /// How long the queue may have no consumer before a condition is raised.
+    pub unread_after: Duration,
+    /// How long a confirmed change may go unforwarded before it counts as lost.
+    pub vanished_after: Duration,
+    /// Replaces `vanished_after` while the queue has consumers other than this process's bridge.
+    pub taken_after: Duration,
+}
+
+impl Default for QueueMonitorConfig {
+    fn default() -> Self {
+        Self {
+            look_every: Duration::from_secs(2),
+            search_every: Duration::from_secs(10),
+            // A bridge takes up to 2 s to reconnect and holds deliveries for up to a minute.
+            unread_after: Duration::from_secs(10),
+            vanished_after: Duration::from_mins(1),
+            // An estimate: the local bridge forwards a change, or reports failure, within milliseconds.
+            taken_after: Duration::from_secs(5),
+        }
+    }
+}
+
+/// Dependencies of the queue monitor.
+#[derive(Debug)]
+pub struct QueueMonitorDeps {
+    pub broker: Amqp,
+    pub store: Store,
+    pub hub: Hub,
+    /// Publishes the queue depths, or `None` while the broker is unreachable.
+    pub depths: watch::Sender<Option<Depths>>,
+    /// The time after which extra consumers cannot be stale subscriptions of the local bridge. `None` while no local
+    /// bridge is subscribed.
+    pub alone_from: watch::Receiver<Option<Instant>>,
+}
+
+/// Monitors the broker until `token` is cancelled.
+pub async fn run(deps: QueueMonitorDeps, config: QueueMonitorConfig, token: CancellationToken) {
+    let QueueMonitorDeps { broker, store, hub, depths, alone_from } = deps;
+    let alarms = watch_alarms(broker.alarm(), hub.clone());
+    let loss_detector = LossDetector::new(config.taken_after, config.vanished_after, clock::now_ms());
+    let monitor = QueueMonitor {
+        broker,
+        store,
+        hub,
+        depths,
+        alone_from,
+        config,
+        unread_since: None,
+        other_consumers: 0,
+        loss_detector,
+    };
+    let both = async { tokio::join!(alarms, monitor.watch_queues()) };
+    token.run_until_cancelled_owned(both).await;
+}
+
+/// Keeps [`Condition::BrokerAlarm`] raised while RabbitMQ has a resource alarm.
+async fn watch_alarms(mut alarm: watch::Receiver<Option<String>>, hub: Hub) -> Infallible {
+    loop {
+        let reason = alarm.borrow_and_update().clone();
+        match reason {
+            Some(reason) => hub.raise(
+                Condition::BrokerAlarm,
+                format!(
+                    "RabbitMQ is blocking publishers: {reason}. Uploads are still accepted; their events wait in \
+                 the outbox"
+                ),
+            ),
+            None => hub.clear(Condition::BrokerAlarm),
+        }
+        if alarm.changed().await.is_err() {
+            pending::<()>().await;
+        }
+    }
+}
+
+struct QueueMonitor {
+    broker: Amqp,
+    store: Store,
+    hub: Hub,
+    depths: watch::Sender<Option<Depths>>,
+    alone_from: watch::Receiver<Option<Instant>>,
+    config: QueueMonitorConfig,
+    unread_since: Option<Instant>,
+    /// Last logged number of consumers other than the local bridge.
+    other_consumers: u32,
+    loss_detector: LossDetector,
+}
+
+impl QueueMonitor {
+    async fn watch_queues(mut self) -> Infallible {
+        self.load_published().await;
+        loop {
+            let Err(error) = self.poll_queues().await;
+            // The relay already reports broker outages.
+            debug!("failed to inspect the queues: {}", explain(&error));
+            self.depths.send_replace(None);
+            self.unread_since = None;
+            sleep(self.config.look_every).await;
+        }
+    }
+
+    async fn poll_queues(&mut self) -> Result<Infallible, BrokerError> {
+        let mut inspector = self.broker.inspector().await?;
+        let mut left = self.previous_queues().await;
+        let mut search_at = Instant::now();
+        loop {
+            let depths = inspector.depths().await?;
+            self.depths.send_replace(Some(depths));
+            self.check_depths(depths);
+            self.check_other_consumers(depths.bridge);
+            let is_due = Instant::now() >= search_at;
+            if is_due || self.loss_detector.has_seen_others(clock::now_ms()) {
+                self.check_lost_changes(depths.bridge);
+            }
+            if is_due {
+                search_at = Instant::now() + self.config.search_every;
+                self.check_abandoned_queues(&mut inspector, &mut left).await?;
+            }
+            sleep(self.config.look_every).await;
+        }
+    }
+
+    fn check_depths(&mut self, depths: Depths) {
+        if depths.dead_letters > 0 {
+            let detail = "the RabbitMQ queue grapevine.dead holds messages that could not be forwarded; their x-death \
+             header gives the reason. Retry them with POST /requeue or from the dashboard";
+            self.hub.raise(Condition::DeadLetters, detail);
+        } else {
+            self.hub.clear(Condition::DeadLetters);
+        }
+        if depths.bridge.consumers > 0 {
+            self.unread_since = None;
+            return self.hub.clear(Condition::QueueUnread);
+        }
+        let since = *self.unread_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= self.config.unread_after {
+            let queue = self.broker.queue();
+            let detail = format!(
+                "no bridge is consuming the RabbitMQ queue {queue}; uploads will not reach peers until one does"
+            );
+            self.hub.raise(Condition::QueueUnread, detail);
+        }
+    }
+
+    /// Loads the versions published by earlier runs, so that their loss is still detected after a restart.
+    async fn load_published(&mut self) {
+        match self.store.handed_over(MAX_INHERITED).await {
+            Ok(versions) => self.loss_detector.inherit(versions),
+            Err(error) => {
+                warn!(error = &error as &dyn std::error::Error, "failed to load previously published versions");
+            }
+        }
+    }
+
+    /// Logs when other consumers share the queue with the local bridge. This is harmless if all of them feed the same
+    /// overlay, so no condition is raised until changes go missing. Skipped without a local bridge.
+    fn check_other_consumers(&mut self, queue: Depth) {
+        if !self.alone_from.borrow().is_some_and(|from| from <= Instant::now()) {
+            return;
+        }
+        let others = queue.consumers.saturating_sub(1);
+        if others > 0 {
+            self.loss_detector.saw_others(clock::now_ms());
+        }
+        if others == self.other_consumers {
+            return;
+        }
+        self.other_consumers = others;
+        let queue = self.broker.queue();
+        if others > 0 {
+            warn!(
+                "[Broker] the RabbitMQ queue {queue} has {others} consumers besides this server's bridge. \
+                 This is fine for bridges to the same peers, but another server needs its own --queue"
+            );
+        } else {
+            info!("[Broker] this server's bridge is now the only consumer of the RabbitMQ queue {queue}");
+        }
+    }
+
+    /// Raises conditions for confirmed changes that left the queue without reaching the local bridge or a local peer.
+    /// Skipped while messages are queued or deferred, because they may still arrive.
+    fn check_lost_changes(&mut self, queue: Depth) {
+        let (now_ms, loss_detector) = (clock::now_ms(), &mut self.loss_detector);
+        let missing = self.hub.read(|overview| {
+            let is_observable = can_observe_forwarding(overview);
+            let held = overview.conditions.contains_key(&Condition::ChangesDeferred);
+            (is_observable && !held && queue.messages == 0).then(|| loss_detector.missing(overview, now_ms))
+        });
+        let Some(LostChanges { taken, vanished }) = missing else { return };
+        let queue = self.broker.queue();
+        self.set_condition(
+            Condition::QueueShared,
+            (taken > 0).then(|| {
+                format!(
+                    "{taken} changes left the RabbitMQ queue {queue} without reaching this server's bridge \
+                     or a peer: another consumer took them or is holding them. If it is another server or a \
+                     bridge to other peers, give each its own --queue, then run `grapevine republish`"
+                )
+            }),
+        );
+        self.set_condition(
+            Condition::ChangesVanished,
+            (vanished > 0).then(|| {
+                format!(
+                    "{vanished} changes confirmed by RabbitMQ left the queue {queue} without reaching the \
+                     bridge or a peer. The queue was purged or deleted, a bridge to other peers consumed \
+                     them, or they were dead-lettered. Run `grapevine republish` to resend them"
+                )
+            }),
+        );
+    }
+
+    /// Records the current queue and returns those that earlier runs or releases may have left behind.
+    async fn previous_queues(&self) -> BTreeSet<String> {
+        let former = match self.store.use_queue(self.broker.queue().to_owned()).await {
+            Ok(former) => former,
+            Err(error) => {
+                warn!(error = &error as &dyn std::error::Error, "failed to load previously used queues");
+                Vec::new()
+            }
+        };
+        former.into_iter().chain([LEGACY_UNROUTED.to_owned()]).collect()
+    }
+
+    async fn check_abandoned_queues(
+        &self,
+        inspector: &mut Inspector,
+        left: &mut BTreeSet<String>,
+    ) -> Result<(), BrokerError> {
+        let (mut former, mut unrouted) = (Vec::new(), None);
+        for queue in left.clone() {
+            match inspector.depth(&queue).await? {
+                None => {
+                    left.remove(&queue);
+                    self.forget(queue).await;
+                }
+                Some(depth) if queue == LEGACY_UNROUTED => unrouted = Some(depth.messages),
+                // Still in use, possibly by another server.
+                Some(depth) if depth.consumers > 0 => {}
+                Some(depth) => former.push(format!(
+                    "{queue} ({} messages), remove with {}",
+                    depth.messages,
+                    self.broker.removal(&queue)
+                )),
+            }
+        }
+        self.set_condition(
+            Condition::FormerQueue,
+            (!former.is_empty()).then(|| {
+                format!("queues from earlier --queue settings still exist and have no consumer: {}", former.join("; "))
+            }),
+        );
+        self.set_condition(
+            Condition::UnroutedMessages,
+            unrouted.filter(|messages| *messages > 0).map(|messages| {
+                let removal = self.broker.removal(LEGACY_UNROUTED);
+                format!(
+                    "the queue {LEGACY_UNROUTED} holds {messages} unroutable messages from an earlier \
+                     release. Run `grapevine republish` to resend their changes, then remove the queue with \
+                     {removal}"
+                )
+            }),
+        );
+        Ok(())
+    }
+
+    async fn forget(&self, queue: String) {
+        if let Err(error) = self.store.forget_queue(queue).await {
+            warn!(error = &error as &dyn std::error::Error, "failed to remove the record of a deleted queue");
+        }
+    }
+
+    fn set_condition(&self, condition: Condition, detail: Option<String>) {
+        match detail {
+            Some(detail) => self.hub.raise(condition, detail),
+            None => self.hub.clear(condition),
+        }
+    }
+}

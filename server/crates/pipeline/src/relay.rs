@@ -1,0 +1,239 @@
+//! Publishes outbox rows to the broker in order, with a bounded number in flight. A row is deleted once the broker or
+//! its consumer has taken responsibility for it. During a broker outage, rows stay on disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use grapevine_base::events::Hub;
+use grapevine_base::log_throttle::LogThrottle;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::{OutboxRow, Store};
+use shared::rng::Rng;
+use shared::wire::event::{Event, PartState};
+use shared::wire::queue::ChangeKind;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+use uuid::Uuid;
+
+use crate::broker::{Broker, BrokerError, Message, Outcome, Publisher, RECONNECT_BACKOFF, WINDOW};
+
+/// Interval for polling the outbox in the absence of change notifications.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Publishes outbox rows until `token` is cancelled.
+///
+/// `content_at` holds the address of the peer that serves this server's uploads, while that peer is reachable.
+pub async fn run<B: Broker>(
+    store: Store,
+    broker: B,
+    hub: Hub,
+    content_at: watch::Receiver<Option<SocketAddr>>,
+    token: CancellationToken,
+) {
+    let changes = store.outbox_changes();
+    let mut seed = [0; 8];
+    if let Err(error) = getrandom::fill(&mut seed) {
+        warn!(%error, "failed to get a random seed for backoff jitter");
+    }
+    let rng = Rng::from_seed(u64::from_le_bytes(seed));
+    let relay = Relay {
+        broker_name: broker.place(),
+        store,
+        hub,
+        changes,
+        rng,
+        failures: 0,
+        refused: false,
+        outage: LogThrottle::default(),
+        state: None,
+        in_flight: BTreeMap::new(),
+        cursor: 0,
+        content_at,
+    };
+    token.run_until_cancelled_owned(relay.supervise(broker)).await;
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RelayError {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error("failed to access the outbox")]
+    Store(#[from] StoreError),
+    #[error("the broker refused a message: {0}")]
+    Refused(String),
+}
+
+struct Relay {
+    /// Description of the broker for log messages.
+    broker_name: String,
+    store: Store,
+    hub: Hub,
+    changes: watch::Receiver<u64>,
+    rng: Rng,
+    /// Consecutive failures since a message was last settled.
+    failures: u32,
+    /// Whether the last attempt connected but had a message refused.
+    refused: bool,
+    outage: LogThrottle,
+    /// The last reported state.
+    state: Option<PartState>,
+    /// Messages sent but not settled. At most [`WINDOW`].
+    in_flight: BTreeMap<Uuid, InFlight>,
+    /// Sequence number of the last row sent.
+    cursor: i64,
+    content_at: watch::Receiver<Option<SocketAddr>>,
+}
+
+struct InFlight {
+    row: OutboxRow,
+    /// Whether the publication has been reported on the event bus.
+    reported: bool,
+}
+
+impl Relay {
+    async fn supervise<B: Broker>(mut self, broker: B) {
+        loop {
+            // Resend everything that was in flight. Consumers deduplicate by message ID.
+            self.in_flight.clear();
+            self.cursor = 0;
+            let Err(error) = self.connect_and_pump(&broker).await;
+            self.refused = matches!(error, RelayError::Refused(_));
+            self.report(PartState::Down { reason: explain(&error) });
+            let delay = RECONNECT_BACKOFF.delay(self.failures, &mut self.rng);
+            self.failures = self.failures.saturating_add(1);
+            sleep(delay).await;
+        }
+    }
+
+    async fn connect_and_pump<B: Broker>(&mut self, broker: &B) -> Result<std::convert::Infallible, RelayError> {
+        let mut publisher = broker.publisher().await?;
+        if !self.refused {
+            self.report(PartState::Up);
+        }
+        let mut poll = interval(POLL_INTERVAL);
+        poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            self.fill(&mut publisher).await?;
+            tokio::select! {
+                outcomes = publisher.settled() => self.settle(outcomes?).await?,
+                () = changed(&mut self.changes) => {}
+                _ = poll.tick() => {}
+            }
+        }
+    }
+
+    /// Sends pending rows until the window is full.
+    async fn fill(&mut self, publisher: &mut impl Publisher) -> Result<(), RelayError> {
+        let capacity = WINDOW.saturating_sub(self.in_flight.len());
+        if capacity == 0 {
+            return Ok(());
+        }
+        if self.in_flight.is_empty() {
+            // With nothing in flight, rescanning cannot cause duplicates and picks up any missed row.
+            self.cursor = 0;
+        }
+        let rows = self.store.outbox_pending(self.cursor, u32::try_from(capacity).unwrap_or(u32::MAX)).await?;
+        let mut messages = Vec::with_capacity(rows.len());
+        for mut row in rows {
+            self.cursor = row.seq;
+            row.event.content_at = row.event.manifest.and(*self.content_at.borrow());
+            match message(&row) {
+                Ok(message) => {
+                    messages.push(message);
+                    self.in_flight.insert(row.message_id, InFlight { row, reported: false });
+                }
+                Err(error) => {
+                    let reason = format!("failed to encode the event as JSON: {error}");
+                    self.report_dead_letter(row.message_id, &reason);
+                    self.dead_letter(row.message_id, reason).await?;
+                }
+            }
+        }
+        if !messages.is_empty() {
+            publisher.send(messages).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle(&mut self, outcomes: Vec<(Uuid, Outcome)>) -> Result<(), RelayError> {
+        let mut confirmed = BTreeSet::new();
+        let mut refusal = None;
+        for (id, outcome) in outcomes {
+            match outcome {
+                Outcome::Held => self.report_published(id),
+                Outcome::Taken => {
+                    self.report_published(id);
+                    confirmed.insert(id);
+                }
+                Outcome::Rejected(reason) => self.dead_letter(id, reason).await?,
+                Outcome::DeadLettered(reason) => {
+                    self.report_dead_letter(id, &reason);
+                    self.dead_letter(id, reason).await?;
+                }
+                Outcome::NotTaken(reason) => refusal = Some(reason),
+            }
+        }
+        if !confirmed.is_empty() {
+            self.failures = 0;
+            self.report(PartState::Up);
+            self.store.outbox_sent(confirmed.iter().copied().collect()).await?;
+            self.in_flight.retain(|id, _| !confirmed.contains(id));
+        }
+        refusal.map_or(Ok(()), |reason| Err(RelayError::Refused(reason)))
+    }
+
+    /// Marks an outbox row as a dead letter so that it is not sent again.
+    async fn dead_letter(&mut self, id: Uuid, reason: String) -> Result<(), StoreError> {
+        self.failures = 0;
+        self.in_flight.remove(&id);
+        self.store.outbox_dead(id, reason).await
+    }
+
+    fn report_dead_letter(&self, id: Uuid, reason: &str) {
+        warn!(message.id = %id, reason, "event was dead-lettered");
+        self.hub.emit(Event::DeadLettered { message_id: id.to_string(), reason: reason.to_owned() });
+    }
+
+    fn report_published(&mut self, id: Uuid) {
+        let Some(in_flight) = self.in_flight.get_mut(&id).filter(|in_flight| !in_flight.reported) else { return };
+        in_flight.reported = true;
+        let event = &in_flight.row.event;
+        if event.event != ChangeKind::Shared {
+            let (file, owner) = (event.file_id.clone(), event.owner.clone());
+            self.hub.emit(Event::FilePublished { file, version: event.version, owner });
+        }
+    }
+
+    fn report(&mut self, state: PartState) {
+        if let PartState::Down { reason } = &state
+            && let Some(line) = self.outage.failed(reason, Instant::now())
+        {
+            warn!("[Broker] unavailable: {line}");
+        }
+        if self.state.as_ref() == Some(&state) {
+            return;
+        }
+        if state == PartState::Up {
+            let again = self.outage.over(Instant::now()).map(|line| format!(" again, {line}"));
+            info!("[Broker] connected{} to {}", again.unwrap_or_default(), self.broker_name);
+        }
+        self.hub.emit(Event::Broker { state: state.clone() });
+        self.state = Some(state);
+    }
+}
+
+fn message(row: &OutboxRow) -> Result<Message, serde_json::Error> {
+    let body = serde_json::to_vec(&row.event)?;
+    Ok(Message { id: row.message_id, routing_key: row.event.event.routing_key().to_owned(), body })
+}
+
+/// Waits for an outbox change. Never completes once the store is dropped, which happens only at shutdown.
+async fn changed(changes: &mut watch::Receiver<u64>) {
+    if changes.changed().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

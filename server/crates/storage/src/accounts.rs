@@ -1,0 +1,379 @@
+//! API users and tokens, stored in a file in the data directory.
+//!
+//! CLI commands edit the file while the server runs. The server checks it for changes on every request, so revocation
+//! takes effect immediately.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fs, io};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use grapevine_base::clock;
+use grapevine_base::private_file::{self, FileStamp};
+use shared::ids::UserId;
+use shared::wire::accounts::{Accounts, Token, UserRole};
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+/// Name of the accounts file in the data directory.
+pub const FILE: &str = "users.json";
+/// Lock file that serialises updates to the accounts file.
+const LOCK: &str = "users.lock";
+/// Token prefix, which lets people and secret scanners recognise a token.
+const TOKEN_PREFIX: &str = "gvt";
+const SECRET_BYTES: usize = 32;
+/// Minimum interval between updates of a token's last-used time.
+const LAST_USED_INTERVAL: Duration = Duration::from_mins(1);
+
+/// An error from reading or updating accounts.
+#[derive(Debug, thiserror::Error)]
+pub enum AccountsError {
+    #[error("failed to access {0}")]
+    File(PathBuf, #[source] io::Error),
+    #[error("accounts file {0} is corrupt")]
+    Damaged(PathBuf, #[source] serde_json::Error),
+    /// Other local users could add an account for themselves.
+    #[error("{0} is accessible to other users; run `chmod 600 {0}`")]
+    Exposed(PathBuf),
+    #[error("user {0} does not exist")]
+    NoUser(UserId),
+    #[error("user {0} already exists; use `grapevine user change` to change the role")]
+    Taken(UserId),
+    #[error("the first user must be an admin; pass --role admin")]
+    FirstAdmin,
+    #[error("token {0} does not exist")]
+    NoToken(String),
+    #[error("{0} is the last admin; first promote another user with `grapevine user change`")]
+    LastAdmin(UserId),
+    #[error("failed to generate random bytes for the token")]
+    Random(#[from] getrandom::Error),
+}
+
+/// The authenticated identity behind a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SignedIn {
+    pub user: UserId,
+    pub role: UserRole,
+    pub reads_only: bool,
+    /// The token's public ID, or `None` if a trusted proxy authenticated the user.
+    pub token: Option<String>,
+}
+
+/// Cached view of the accounts file, reloaded when the file changes. Clones share state.
+#[derive(Debug, Clone)]
+pub struct AccountRegistry(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    /// The data directory, or `None` if accounts are disabled.
+    dir: Option<PathBuf>,
+    /// Locked only to check the file for changes and reload it.
+    cache: Mutex<Cache>,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    file: Option<FileStamp>,
+    accounts: Option<Arc<Accounts>>,
+    /// Last recorded use of each token, in Unix milliseconds.
+    last_used_ms: BTreeMap<String, u64>,
+}
+
+impl AccountRegistry {
+    /// Uses the accounts file in the data directory `dir`.
+    pub fn at(dir: &Path) -> Self {
+        Self(Arc::new(Inner { dir: Some(dir.to_owned()), cache: Mutex::default() }))
+    }
+
+    /// Creates a registry with accounts disabled, which grants every client full access.
+    pub fn none() -> Self {
+        Self(Arc::new(Inner { dir: None, cache: Mutex::default() }))
+    }
+
+    /// Returns the current accounts, or `None` if none were ever created and authentication is off.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the accounts file is unreadable. The caller must then deny access.
+    pub fn now(&self) -> Result<Option<Arc<Accounts>>, AccountsError> {
+        let Some(dir) = &self.0.dir else { return Ok(None) };
+        let path = dir.join(FILE);
+        let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = match FileStamp::of(&path) {
+            Ok(mark) => Some(mark),
+            // Once accounts have been loaded, deleting the file must not disable authentication.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && cache.accounts.is_none() => return Ok(None),
+            Err(error) => return Err(AccountsError::File(path, error)),
+        };
+        if file != cache.file || cache.accounts.is_none() {
+            cache.accounts = Some(Arc::new(read(&path)?.unwrap_or_default()));
+            cache.file = file;
+        }
+        Ok(cache.accounts.clone())
+    }
+
+    /// Authenticates `token`. Returns `None` if it is unknown, revoked or expired.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the accounts file is unreadable.
+    pub fn signed_in(&self, token: &str) -> Result<Option<SignedIn>, AccountsError> {
+        let Some(accounts) = self.now()? else { return Ok(None) };
+        let Some((id, found)) = verify_token(&accounts, token) else { return Ok(None) };
+        let Some(role) = accounts.users.get(&found.user) else { return Ok(None) };
+        self.record_use(id);
+        Ok(Some(SignedIn {
+            user: found.user.clone(),
+            role: *role,
+            reads_only: found.reads_only,
+            token: Some(id.to_owned()),
+        }))
+    }
+
+    /// Looks up the role of a user authenticated by a trusted proxy. On a server without accounts, the role is `user`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if accounts exist and `user` has none, or the accounts file is unreadable.
+    pub fn vouched_for(&self, user: UserId) -> Result<SignedIn, AccountsError> {
+        let role = match self.now()? {
+            None => UserRole::User,
+            Some(accounts) => *accounts.users.get(&user).ok_or_else(|| AccountsError::NoUser(user.clone()))?,
+        };
+        Ok(SignedIn { user, role, reads_only: false, token: None })
+    }
+
+    /// Returns whether a connected client is still authorised. Pass `None` for a client that connected while the server
+    /// had no accounts.
+    pub fn lets_stay(&self, identity: Option<&SignedIn>) -> bool {
+        if let Some(SignedIn { user, role, token: None, .. }) = identity {
+            return self.vouched_for(user.clone()).is_ok_and(|now| now.role == *role);
+        }
+        let Ok(accounts) = self.now() else { return false };
+        match (accounts, identity) {
+            (None, None) => true,
+            (Some(accounts), Some(SignedIn { role, token: Some(token), .. })) => accounts
+                .tokens
+                .get(token)
+                .is_some_and(|token| is_valid(token) && accounts.users.get(&token.user) == Some(role)),
+            _ => false,
+        }
+    }
+
+    /// Returns the data directory, or `None` if accounts are disabled.
+    pub fn dir(&self) -> Option<&Path> {
+        self.0.dir.as_deref()
+    }
+
+    fn record_use(&self, id: &str) {
+        let (Some(dir), now_ms) = (&self.0.dir, clock::now_ms()) else { return };
+        let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let every_ms = u64::try_from(LAST_USED_INTERVAL.as_millis()).unwrap_or(u64::MAX);
+        if cache.last_used_ms.get(id).is_some_and(|used_ms| used_ms + every_ms > now_ms) {
+            return;
+        }
+        cache.last_used_ms.insert(id.to_owned(), now_ms);
+        let (dir, id) = (dir.clone(), id.to_owned());
+        drop(spawn_blocking(move || {
+            let result = change(&dir, |accounts| {
+                accounts.tokens.get_mut(&id).into_iter().for_each(|token| token.used_ms = Some(now_ms));
+                Ok(())
+            });
+            if let Err(error) = result {
+                warn!(error = &error as &dyn std::error::Error, "failed to record the token's last-used time");
+            }
+        }));
+    }
+}
+
+/// Verifies the token `text` and returns its ID and record.
+fn verify_token<'a>(accounts: &'a Accounts, text: &str) -> Option<(&'a str, &'a Token)> {
+    let (id, secret) = text.strip_prefix(TOKEN_PREFIX)?.strip_prefix('_')?.split_once('_')?;
+    let (id, token) = accounts.tokens.get_key_value(id)?;
+    let expected = blake3::Hash::from_hex(&token.secret_hash).ok()?;
+    // `blake3::Hash` compares in constant time.
+    (blake3::hash(secret.as_bytes()) == expected && is_valid(token)).then_some((id, token))
+}
+
+fn is_valid(token: &Token) -> bool {
+    token.expires_ms.is_none_or(|expires_ms| clock::now_ms() < expires_ms)
+}
+
+/// Reads the accounts file in `dir`, if it exists. Performs blocking I/O.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable, corrupt or accessible to other users.
+pub fn load(dir: &Path) -> Result<Option<Accounts>, AccountsError> {
+    read(&dir.join(FILE))
+}
+
+fn read(path: &Path) -> Result<Option<Accounts>, AccountsError> {
+    let failed = |error| AccountsError::File(path.to_owned(), error);
+    let text = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(failed)?,
+    };
+    if private_file::is_exposed(path).map_err(failed)? {
+        return Err(AccountsError::Exposed(path.to_owned()));
+    }
+    serde_json::from_slice(&text).map(Some).map_err(|error| AccountsError::Damaged(path.to_owned(), error))
+}
+
+/// Adds a user and returns whether it is the first. Performs blocking I/O.
+///
+/// # Errors
+///
+/// Fails if the name is taken, the first user is not an admin, or the file cannot be updated.
+pub fn add_user(dir: &Path, user: &UserId, role: UserRole) -> Result<bool, AccountsError> {
+    change(dir, |accounts| {
+        let is_first = accounts.users.is_empty();
+        if accounts.users.contains_key(user) {
+            return Err(AccountsError::Taken(user.clone()));
+        }
+        if is_first && role != UserRole::Admin {
+            return Err(AccountsError::FirstAdmin);
+        }
+        accounts.users.insert(user.clone(), role);
+        Ok(is_first)
+    })
+}
+
+/// Changes a user's role. Performs blocking I/O.
+///
+/// # Errors
+///
+/// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
+pub fn change_role(dir: &Path, user: &UserId, role: UserRole) -> Result<(), AccountsError> {
+    change(dir, |accounts| {
+        *accounts.users.get_mut(user).ok_or_else(|| AccountsError::NoUser(user.clone()))? = role;
+        ensure_admin_remains(accounts, user)
+    })
+}
+
+/// Rejects a change to `user` that leaves no admin.
+fn ensure_admin_remains(accounts: &Accounts, user: &UserId) -> Result<(), AccountsError> {
+    let has_admin = accounts.users.values().any(|role| *role == UserRole::Admin);
+    if has_admin { Ok(()) } else { Err(AccountsError::LastAdmin(user.clone())) }
+}
+
+/// Removes a user and their tokens, but keeps their files. Performs blocking I/O.
+///
+/// # Errors
+///
+/// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
+pub fn remove_user(dir: &Path, user: &UserId) -> Result<(), AccountsError> {
+    change(dir, |accounts| {
+        accounts.users.remove(user).ok_or_else(|| AccountsError::NoUser(user.clone()))?;
+        ensure_admin_remains(accounts, user)?;
+        accounts.tokens.retain(|_, token| token.user != *user);
+        Ok(())
+    })
+}
+
+/// Creates and returns a token with an optional lifetime. Only its hash is stored. Performs blocking I/O.
+///
+/// # Errors
+///
+/// Fails if the user does not exist or the file cannot be updated.
+pub fn create_token(
+    dir: &Path,
+    user: &UserId,
+    reads_only: bool,
+    valid: Option<Duration>,
+) -> Result<String, AccountsError> {
+    let mut secret = [0; SECRET_BYTES];
+    getrandom::fill(&mut secret)?;
+    // Keep the public ID short enough to type.
+    let (secret, id) = (BASE64_URL_SAFE_NO_PAD.encode(secret), format!("{:012x}", getrandom::u64()? >> 16));
+    let created_ms = clock::now_ms();
+    let until = |valid: Duration| created_ms.saturating_add(u64::try_from(valid.as_millis()).unwrap_or(u64::MAX));
+    change(dir, |accounts| {
+        if !accounts.users.contains_key(user) {
+            return Err(AccountsError::NoUser(user.clone()));
+        }
+        let token = Token {
+            user: user.clone(),
+            secret_hash: blake3::hash(secret.as_bytes()).to_string(),
+            reads_only,
+            created_ms,
+            expires_ms: valid.map(until),
+            used_ms: None,
+        };
+        accounts.tokens.insert(id.clone(), token);
+        Ok(())
+    })?;
+    Ok(format!("{TOKEN_PREFIX}_{id}_{secret}"))
+}
+
+/// Revokes the token with the public ID `id`. Performs blocking I/O.
+///
+/// # Errors
+///
+/// Fails if the token does not exist or the file cannot be updated.
+pub fn revoke_token(dir: &Path, id: &str) -> Result<(), AccountsError> {
+    let removed = |accounts: &mut Accounts| accounts.tokens.remove(id).map(drop);
+    change(dir, |accounts| removed(accounts).ok_or_else(|| AccountsError::NoToken(id.to_owned())))
+}
+
+/// Reads, modifies and writes the accounts file under an exclusive lock.
+fn change<T>(dir: &Path, change: impl FnOnce(&mut Accounts) -> Result<T, AccountsError>) -> Result<T, AccountsError> {
+    let (path, lock) = (dir.join(FILE), dir.join(LOCK));
+    let failed = |path: &Path| {
+        let path = path.to_owned();
+        move |error| AccountsError::File(path, error)
+    };
+    private_file::make_folder(dir).map_err(failed(dir))?;
+    let _lock = private_file::lock(&lock).map_err(failed(&lock))?;
+    let mut accounts = read(&path)?.unwrap_or_default();
+    let changed = change(&mut accounts)?;
+    let text = serde_json::to_vec_pretty(&accounts).map_err(|error| AccountsError::Damaged(path.clone(), error))?;
+    private_file::write(&path, &text).map_err(failed(&path))?;
+    Ok(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(name: &str) -> UserId {
+        name.parse().unwrap()
+    }
+
+    #[tokio::test]
+    async fn token_is_valid_until_revocation_expiry_or_user_removal() {
+        let dir = tempfile::tempdir().unwrap();
+        let register = AccountRegistry::at(dir.path());
+        assert!(register.now().unwrap().is_none(), "a new data directory must have no accounts");
+        assert!(add_user(dir.path(), &user("ann"), UserRole::Admin).unwrap());
+        assert!(!add_user(dir.path(), &user("bob"), UserRole::User).unwrap());
+        let create = |name, valid| create_token(dir.path(), &user(name), false, valid).unwrap();
+        let (anns, bobs) = (create("ann", None), create("bob", Some(Duration::from_hours(1))));
+        let name = |token: &str| register.signed_in(token).unwrap().map(|signed_in| signed_in.user.to_string());
+        assert_eq!([name(&anns), name(&bobs)], [Some("ann".to_owned()), Some("bob".to_owned())]);
+        let swapped = format!("{}{}", &anns[..17], &bobs[17..]);
+        for wrong in
+            ["", "gvt", "gvt_", "gvt__", &anns[..anns.len() - 1], &swapped, &create("bob", Some(Duration::ZERO))]
+        {
+            assert_eq!(name(wrong), None, "{wrong}");
+        }
+        let text = fs::read_to_string(dir.path().join(FILE)).unwrap();
+        assert!(!text.contains(&anns[17..]), "the secret must not be stored");
+
+        revoke_token(dir.path(), &anns[4..16]).unwrap();
+        assert_eq!(name(&anns), None);
+        remove_user(dir.path(), &user("bob")).unwrap();
+        assert_eq!(name(&bobs), None);
+        assert!(matches!(remove_user(dir.path(), &user("ann")), Err(AccountsError::LastAdmin(_))));
+        assert!(matches!(change_role(dir.path(), &user("ann"), UserRole::User), Err(AccountsError::LastAdmin(_))));
+        add_user(dir.path(), &user("eve"), UserRole::Viewer).unwrap();
+        change_role(dir.path(), &user("eve"), UserRole::Admin).unwrap();
+        change_role(dir.path(), &user("ann"), UserRole::User).unwrap();
+        assert_eq!(register.vouched_for(user("ann")).unwrap().role, UserRole::User);
+        fs::remove_file(dir.path().join(FILE)).unwrap();
+        assert!(register.now().is_err(), "deleting the file must not disable authentication");
+    }
+}

@@ -1,0 +1,380 @@
+//! Content-addressed blob storage: one file per blob, named by its BLAKE3 hash. Blobs are written to a temporary file,
+//! synced and renamed, so a partial blob is never visible. The caller tracks references.
+//!
+//! Blobs are deleted only on request. Unreferenced blobs move to `lost` and are restored if they are referenced again.
+
+pub mod error;
+pub mod fault;
+pub mod manifests;
+pub mod reader;
+pub mod space;
+pub mod writer;
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use shared::ids::ContentHash;
+use tracing::{info, warn};
+
+use crate::blobs::error::BlobError;
+use crate::blobs::fault::{BlobFault, Inode};
+use crate::blobs::reader::{BlobRange, BlobReader};
+use crate::blobs::space::DiskSpace;
+use crate::blobs::writer::{BlobWriter, StagedBlob};
+
+/// Subdirectory for unreferenced blobs.
+pub const LOST_DIR: &str = "lost";
+/// Subdirectory for quarantined damaged blobs.
+pub const DAMAGED_DIR: &str = "damaged";
+/// Subdirectory for temporary files.
+pub const TEMP_DIR: &str = "tmp";
+
+/// A directory of content-addressed blobs.
+#[derive(Debug, Clone)]
+pub struct BlobStore {
+    dir: PathBuf,
+    temporary: PathBuf,
+}
+
+/// Number and total size of the unreferenced blobs in `lost`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LostBlobs {
+    pub count: u64,
+    pub bytes: u64,
+}
+
+impl BlobStore {
+    /// Opens or creates the blob directory `dir`. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be created.
+    pub fn open(dir: PathBuf) -> Result<Self, BlobError> {
+        let contents = Self::at(dir);
+        contents.make()?;
+        Ok(contents)
+    }
+
+    /// Returns a handle to `dir` without creating it. Call [`BlobStore::make`] before adding blobs.
+    pub fn at(dir: PathBuf) -> Self {
+        let temporary = dir.join(TEMP_DIR);
+        Self { dir, temporary }
+    }
+
+    /// Creates the directories, renaming any file that is in the way. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if a directory cannot be created.
+    pub fn make(&self) -> Result<(), BlobError> {
+        fs::create_dir_all(&self.dir).map_err(BlobError::folder(&self.dir))?;
+        for folder in [&self.temporary, &self.dir.join(LOST_DIR)] {
+            move_non_directory(folder).map_err(BlobError::folder(folder))?;
+        }
+        fs::create_dir_all(&self.temporary).map_err(BlobError::folder(&self.temporary))?;
+        sync_dir(&self.dir)
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the path of a blob, whether or not it exists.
+    pub fn path(&self, hash: ContentHash) -> PathBuf {
+        self.dir.join(hash.to_string())
+    }
+
+    /// Starts receiving a blob of at most `bytes_max` bytes. Writes are checked against `space`.
+    ///
+    /// # Errors
+    /// Fails if the temporary file cannot be created.
+    pub async fn receive(&self, bytes_max: u64, space: Arc<DiskSpace>) -> Result<BlobWriter, BlobError> {
+        BlobWriter::begin(self.temporary.clone(), bytes_max, space).await
+    }
+
+    /// Opens a byte range of a blob. Each chunk is verified before it is returned.
+    ///
+    /// # Errors
+    /// Returns [`BlobError::Bad`] if the blob is missing or damaged, or an I/O error.
+    pub async fn read(&self, wanted: BlobRange) -> Result<BlobReader, BlobError> {
+        BlobReader::open(self.dir.clone(), wanted).await
+    }
+
+    /// Renames a received blob into place and blocks until the rename is durable. Replaces any existing copy, because
+    /// only the new one has just been verified. Anything at that path other than a regular file moves to `lost`.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, discarding the received blob.
+    pub fn keep(&self, received: StagedBlob) -> Result<(), BlobError> {
+        let path = self.path(received.hash);
+        if let Some(fault) = self.fault(received.hash, received.size_bytes).filter(|fault| *fault != BlobFault::Missing)
+        {
+            warn!(content = %received.hash, "replacing a damaged blob with a fresh copy: {fault}");
+            if fault == BlobFault::NotAFile {
+                self.move_to(received.hash, LOST_DIR)
+                    .map_err(BlobError::io("quarantine the entry occupying a blob's path"))?;
+            }
+        }
+        // Not fatal: the manifest can be rebuilt.
+        if let Err(error) = manifests::save(&self.dir, received.hash, received.size_bytes, &received.manifest) {
+            warn!(%error, content = %received.hash, "failed to save a blob's manifest");
+        }
+        received.temporary.persist(path).map_err(|error| BlobError::io("rename a blob into place")(error.error))?;
+        sync_dir(&self.dir)
+    }
+
+    /// Deletes a blob if it exists. Anything other than a regular file moves to `lost` instead. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn forget(&self, hash: ContentHash) -> Result<(), BlobError> {
+        let path = self.path(hash);
+        manifests::remove(&self.dir, hash);
+        let is_file = fs::symlink_metadata(&path).map_or(true, |found| found.is_file());
+        let gone = if is_file { fs::remove_file(path) } else { self.move_to(hash, LOST_DIR) };
+        match gone {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(BlobError::io("delete a blob")(error)),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns whether any blob exists, including in `lost`. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if a directory cannot be read.
+    pub fn has_any(&self) -> Result<bool, BlobError> {
+        Ok(hashes_in(&self.dir)?.next().is_some() || entries(&self.dir.join(LOST_DIR))?.next().is_some())
+    }
+
+    /// Returns when a blob was renamed into place (its ctime), in Unix milliseconds. Performs blocking I/O.
+    pub fn named_ms(&self, hash: ContentHash) -> Option<u64> {
+        let found = fs::symlink_metadata(self.path(hash)).ok()?;
+        u64::try_from(found.ctime().saturating_mul(1000).saturating_add(found.ctime_nsec() / 1_000_000)).ok()
+    }
+
+    /// Checks a blob's existence, file type and size without reading it. Performs blocking I/O.
+    pub fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<BlobFault> {
+        match fs::symlink_metadata(self.path(hash)) {
+            Ok(found) if !found.is_file() => Some(BlobFault::NotAFile),
+            Ok(found) if found.len() == size_bytes => None,
+            Ok(found) => Some(BlobFault::Length { found: found.len(), expected: size_bytes }),
+            Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(BlobFault::Missing),
+        }
+    }
+
+    /// Returns whether a previously detected `fault` still applies; the blob may have been replaced since. Performs
+    /// blocking I/O.
+    pub fn still_has(&self, fault: BlobFault, hash: ContentHash, size_bytes: u64) -> bool {
+        match fault {
+            BlobFault::Missing | BlobFault::Length { .. } | BlobFault::NotAFile => {
+                self.fault(hash, size_bytes).is_some()
+            }
+            BlobFault::Bytes { read } => {
+                fs::symlink_metadata(self.path(hash)).map_or(true, |found| Inode::of(&found) == read)
+            }
+        }
+    }
+
+    /// Deletes temporary files, moves unreferenced blobs to `lost`, and restores referenced ones from it. Entries that
+    /// cannot be moved or deleted are skipped. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if a directory cannot be read or `is_used` fails.
+    pub fn tidy<E: From<BlobError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
+        for entry in entries(&self.temporary)? {
+            let path = entry?.path();
+            if let Err(error) = fs::remove_file(&path) {
+                warn!(%error, "failed to remove {} from the temporary directory", path.display());
+            }
+        }
+        let lost = self.dir.join(LOST_DIR);
+        let (mut found, mut quarantined) = (0, 0);
+        for hash in hashes_in(&lost)? {
+            let hash = hash?;
+            if is_used(hash)? && self.find_again(hash) {
+                found += 1;
+            }
+        }
+        for hash in hashes_in(&self.dir)? {
+            let hash = hash?;
+            if !is_used(hash)? && self.set_aside(hash, LOST_DIR) {
+                quarantined += 1;
+            }
+        }
+        if found > 0 {
+            info!(contents = found, "restored referenced blobs from {}", lost.display());
+        }
+        if quarantined > 0 {
+            warn!(contents = quarantined, "moved unreferenced blobs to {}", lost.display());
+        }
+        if found + quarantined > 0 {
+            sync_dir(&self.dir)?;
+        }
+        Ok(())
+    }
+
+    /// Restores a blob from `lost` unless its path is occupied. Returns whether it was moved. Performs blocking I/O.
+    pub fn find_again(&self, hash: ContentHash) -> bool {
+        let (from, to) = (self.dir.join(LOST_DIR).join(hash.to_string()), self.path(hash));
+        let can_restore = fs::symlink_metadata(&from).is_ok_and(|found| found.is_file()) && is_free(&to);
+        can_restore && try_rename(&from, &to)
+    }
+
+    /// Moves a blob to the subdirectory `subdir`, adding a numeric suffix if the name is taken. On failure, logs the
+    /// error and returns `false`. Performs blocking I/O.
+    pub fn set_aside(&self, hash: ContentHash, subdir: &str) -> bool {
+        let done = self.move_to(hash, subdir);
+        if let Err(error) = &done {
+            warn!(%error, "failed to move {} to {}", self.path(hash).display(), self.dir.join(subdir).display());
+        }
+        done.is_ok()
+    }
+
+    fn move_to(&self, hash: ContentHash, subdir: &str) -> io::Result<()> {
+        let folder = self.dir.join(subdir);
+        move_non_directory(&folder)?;
+        fs::create_dir_all(&folder)?;
+        fs::rename(self.path(hash), free_name(&folder.join(hash.to_string())))
+    }
+
+    /// Counts the entries and bytes in `lost`. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn lost(&self) -> Result<LostBlobs, BlobError> {
+        let mut lost = LostBlobs::default();
+        for entry in entries(&self.dir.join(LOST_DIR))? {
+            lost.count += 1;
+            lost.bytes += entry?.metadata().map_or(0, |found| found.len());
+        }
+        Ok(lost)
+    }
+
+    /// Checks that the directory is writable. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if a temporary file cannot be created.
+    pub fn check(&self) -> Result<(), BlobError> {
+        tempfile::tempfile_in(&self.temporary).map(drop).map_err(BlobError::io("create a temporary file"))
+    }
+}
+
+/// Opens a regular file without following symlinks or hanging on a FIFO. Performs blocking I/O.
+///
+/// # Errors
+/// Returns [`BlobError::Bad`] if `path` is missing or not a regular file, or an I/O error.
+pub fn open_file(path: &Path) -> Result<(File, Metadata), BlobError> {
+    let opened = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());
+    let file = File::from(opened.map_err(|error| match error {
+        Errno::NOENT => BlobError::Bad(BlobFault::Missing),
+        // A symlink or a socket.
+        Errno::LOOP | Errno::NXIO => BlobError::Bad(BlobFault::NotAFile),
+        _ => BlobError::io("open a blob")(error.into()),
+    })?);
+    let found = file.metadata().map_err(BlobError::io("read a blob"))?;
+    if found.is_file() { Ok((file, found)) } else { Err(BlobError::Bad(BlobFault::NotAFile)) }
+}
+
+/// Renames the entry at `folder` if it is not a directory, so that one can be created there. Performs blocking I/O.
+///
+/// # Errors
+/// Fails if the rename fails.
+pub fn move_non_directory(folder: &Path) -> io::Result<()> {
+    if fs::metadata(folder).is_ok_and(|found| !found.is_dir()) {
+        let aside = free_name(folder);
+        fs::rename(folder, &aside)?;
+        warn!("{} is not a directory; moved it to {}", folder.display(), aside.display());
+    }
+    Ok(())
+}
+
+/// Lists a directory, treating a missing one as empty.
+fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, BlobError>>, BlobError> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => None,
+        read => Some(read.map_err(BlobError::folder(dir))?),
+    };
+    let dir = dir.to_owned();
+    Ok(entries.into_iter().flatten().map(move |entry| entry.map_err(BlobError::folder(&dir))))
+}
+
+/// Lists the blobs in a directory, skipping names that are not hashes.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, BlobError>>, BlobError> {
+    let hash = |entry: Result<fs::DirEntry, BlobError>| match entry {
+        Ok(entry) => entry.file_name().to_str().and_then(|name| name.parse().ok()).map(Ok),
+        Err(error) => Some(Err(error)),
+    };
+    Ok(entries(dir)?.filter_map(hash))
+}
+
+/// Returns `path` if it is unused, otherwise the first unused `PATH.N`.
+pub fn free_name(path: &Path) -> PathBuf {
+    let numbered = (1..).map(|number: u64| PathBuf::from(format!("{}.{number}", path.display())));
+    let mut names = std::iter::once(path.to_owned()).chain(numbered);
+    names.find(|name| is_free(name)).unwrap_or_else(|| path.to_owned())
+}
+
+fn is_free(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_err()
+}
+
+fn try_rename(from: &Path, to: &Path) -> bool {
+    let done = fs::rename(from, to);
+    if let Err(error) = &done {
+        warn!(%error, "failed to move {} to {}", from.display(), to.display());
+    }
+    done.is_ok()
+}
+
+fn sync_dir(dir: &Path) -> Result<(), BlobError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(BlobError::io("sync the blob directory"))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures_util::StreamExt as _;
+
+    use super::*;
+
+    async fn receive(contents: &BlobStore, bytes: &'static [u8]) -> StagedBlob {
+        let space = Arc::new(DiskSpace::open(&contents.dir, 0));
+        let mut incoming = contents.receive(1000, space).await.unwrap();
+        incoming.write(Bytes::from_static(bytes)).await.unwrap();
+        incoming.finish().await.unwrap()
+    }
+
+    async fn read(contents: &BlobStore, hash: ContentHash) -> Result<Vec<u8>, BlobError> {
+        let outgoing = contents.read(BlobRange { hash, manifest: None, size_bytes: 3, part: 0..3 }).await?;
+        let blocks: Vec<_> = outgoing.into_blocks(|_error| ()).collect().await;
+        Ok(blocks.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    #[tokio::test]
+    async fn blob_lifecycle_needs_no_catalogue() {
+        let dir = tempfile::tempdir().unwrap();
+        let contents = BlobStore::open(dir.path().join("contents")).unwrap();
+        let (kept, dropped) = (receive(&contents, b"one").await, receive(&contents, b"two").await);
+        let (hash, other) = (kept.hash, dropped.hash);
+        contents.keep(kept).unwrap();
+        drop(dropped);
+        assert_eq!(read(&contents, hash).await.unwrap(), b"one");
+        assert!(matches!(read(&contents, other).await, Err(BlobError::Bad(BlobFault::Missing))));
+        // An unreferenced blob can be restored; a deleted one cannot.
+        contents.tidy(|_| Ok::<_, BlobError>(false)).unwrap();
+        assert_eq!(
+            (contents.fault(hash, 3), contents.lost().unwrap()),
+            (Some(BlobFault::Missing), LostBlobs { count: 1, bytes: 3 })
+        );
+        contents.tidy(|_| Ok::<_, BlobError>(true)).unwrap();
+        assert_eq!((contents.fault(hash, 3), contents.lost().unwrap()), (None, LostBlobs::default()));
+        contents.forget(hash).unwrap();
+        assert!(!contents.has_any().unwrap());
+    }
+}

@@ -1,0 +1,135 @@
+//! Streams a byte range of a blob, verifying each chunk first. Damage ends the stream with an error, so a client that
+//! resumes has received only correct bytes.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use shared::content::manifest::{ChunkLocation, Manifest};
+use shared::ids::{ChunkHash, ContentHash, ManifestHash};
+use tokio::task::{self, JoinHandle};
+
+use crate::blobs::error::BlobError;
+use crate::blobs::fault::{BlobFault, Inode};
+use crate::blobs::{manifests, open_file};
+
+/// Identifies a blob and the byte range to read.
+#[derive(Debug, Clone)]
+pub struct BlobRange {
+    pub hash: ContentHash,
+    /// Manifest hash, if the blob has been chunked.
+    pub manifest: Option<ManifestHash>,
+    /// Size of the whole blob.
+    pub size_bytes: u64,
+    /// Byte range to read.
+    pub part: Range<u64>,
+}
+
+/// A verifying blob reader that prefetches one chunk.
+#[derive(Debug)]
+pub struct BlobReader {
+    /// The next block, or `None` at the end.
+    prefetch: Option<Prefetch>,
+}
+
+#[derive(Debug)]
+enum Prefetch {
+    Ready(ReadBlock),
+    Pending(JoinHandle<Result<ReadBlock, BlobError>>),
+}
+
+/// A verified block and the source of the remaining ones.
+#[derive(Debug)]
+struct ReadBlock {
+    block: Bytes,
+    source: Source,
+}
+
+#[derive(Debug)]
+struct Source {
+    file: File,
+    inode: Inode,
+    manifest: Manifest,
+    part: Range<u64>,
+    /// Index of the next chunk.
+    next: u32,
+}
+
+impl BlobReader {
+    /// Opens a blob in the directory `contents` and reads the first chunk of the range.
+    pub(super) async fn open(contents: PathBuf, range: BlobRange) -> Result<Self, BlobError> {
+        let first = task::spawn_blocking(move || Source::open(&contents, &range)?.read()).await;
+        Ok(Self { prefetch: Some(Prefetch::Ready(first.map_err(|_panicked| BlobError::Interrupted)??)) })
+    }
+
+    /// Converts the reader to a stream of blocks. The first error is passed to `report` and ends the stream.
+    pub fn into_blocks(
+        self,
+        report: impl Fn(&BlobError) + Send + 'static,
+    ) -> impl Stream<Item = Result<Bytes, BlobError>> + Send {
+        stream::unfold((self, report), async |(mut outgoing, report)| {
+            let block = outgoing.next().await?;
+            Some((block.inspect_err(&report), (outgoing, report)))
+        })
+    }
+
+    async fn next(&mut self) -> Option<Result<Bytes, BlobError>> {
+        let read = match self.prefetch.take()? {
+            Prefetch::Ready(first) => Ok(first),
+            Prefetch::Pending(reading) => reading.await.unwrap_or(Err(BlobError::Interrupted)),
+        };
+        let ReadBlock { block, source } = match read {
+            Ok(reading) => reading,
+            Err(error) => return Some(Err(error)),
+        };
+        if source.next_chunk().is_some() {
+            self.prefetch = Some(Prefetch::Pending(task::spawn_blocking(move || source.read())));
+        }
+        Some(Ok(block))
+    }
+}
+
+impl Source {
+    fn open(contents: &Path, range: &BlobRange) -> Result<Self, BlobError> {
+        let (file, found) = open_file(&contents.join(range.hash.to_string()))?;
+        if found.len() != range.size_bytes {
+            return Err(BlobError::Bad(BlobFault::Length { found: found.len(), expected: range.size_bytes }));
+        }
+        let manifest = manifests::read(contents, range.manifest, range.hash, range.size_bytes)?;
+        let (part, next) = (range.part.clone(), manifest.chunk_at(range.part.start));
+        Ok(Self { file, inode: Inode::of(&found), manifest, part, next })
+    }
+
+    /// Returns the location of the next chunk, or `None` past the end of the range.
+    fn next_chunk(&self) -> Option<ChunkLocation> {
+        self.manifest.chunk(self.next).filter(|place| place.offset < self.part.end)
+    }
+
+    fn read(mut self) -> Result<ReadBlock, BlobError> {
+        let Some(place) = self.next_chunk() else { return Ok(ReadBlock { block: Bytes::new(), source: self }) };
+        let mut chunk = vec![0; usize::try_from(place.len_bytes).unwrap_or_default()];
+        self.file.read_exact_at(&mut chunk, place.offset).map_err(|error| self.read_error(error))?;
+        if place.hash != ChunkHash(*blake3::hash(&chunk).as_bytes()) {
+            return Err(BlobError::Bad(BlobFault::Bytes { read: self.inode }));
+        }
+        self.next += 1;
+        let within = |offset: u64| {
+            let offset = offset.saturating_sub(place.offset).min(u64::from(place.len_bytes));
+            usize::try_from(offset).unwrap_or_default()
+        };
+        let block = Bytes::from(chunk).slice(within(self.part.start)..within(self.part.end));
+        Ok(ReadBlock { block, source: self })
+    }
+
+    fn read_error(&self, error: std::io::Error) -> BlobError {
+        if error.kind() != ErrorKind::UnexpectedEof {
+            return BlobError::io("read a blob")(error);
+        }
+        let found = self.file.metadata().map_or(0, |now| now.len());
+        BlobError::Bad(BlobFault::Length { found, expected: self.manifest.size_bytes() })
+    }
+}

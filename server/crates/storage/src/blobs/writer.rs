@@ -1,0 +1,170 @@
+//! Streams a new blob to a temporary file, hashing and chunking it as it arrives.
+//!
+//! Each buffer is processed on two threads while the next one fills, because computing the hashes sequentially is
+//! slower than the disk.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use shared::content::scanner::{Scanned, Scanner};
+use shared::ids::ContentHash;
+use tempfile::{NamedTempFile, TempPath};
+use tokio::task::{self, JoinHandle};
+
+use crate::blobs::error::BlobError;
+use crate::blobs::space::DiskSpace;
+
+/// Bytes buffered before hashing and writing. Larger writes showed no gain in an external measurement.
+const WRITE_BYTES: usize = 256 * 1024;
+
+/// A blob being received. Dropping it deletes the temporary file.
+#[derive(Debug)]
+pub struct BlobWriter {
+    /// `None` after an error or cancellation.
+    work: Option<Work>,
+    buffer: Vec<Bytes>,
+    buffered_bytes: usize,
+    received_bytes: u64,
+    bytes_max: u64,
+}
+
+/// The file and hashers, either idle or owned by the tasks processing the last buffer.
+#[derive(Debug)]
+enum Work {
+    Idle(PartialFile, Box<Hashes>),
+    Running(JoinHandle<Result<PartialFile, BlobError>>, JoinHandle<Result<Box<Hashes>, BlobError>>),
+}
+
+/// The temporary file with its running size and SHA-256.
+#[derive(Debug)]
+struct PartialFile {
+    file: NamedTempFile,
+    space: Arc<DiskSpace>,
+    sha256: Sha256,
+    size_bytes: u64,
+}
+
+/// Running BLAKE3 hashes of the blob and its chunks.
+#[derive(Debug, Default)]
+struct Hashes {
+    content: blake3::Hasher,
+    scanner: Scanner,
+}
+
+/// A complete blob, synced to a temporary file. Dropping it deletes the file.
+#[derive(Debug)]
+pub struct StagedBlob {
+    pub(super) temporary: TempPath,
+    /// BLAKE3 hash of the blob.
+    pub hash: ContentHash,
+    pub sha256: [u8; 32],
+    pub size_bytes: u64,
+    pub manifest: Scanned,
+}
+
+impl BlobWriter {
+    /// Creates a file in the directory `temporary` for a blob of at most `bytes_max` bytes.
+    pub(super) async fn begin(temporary: PathBuf, bytes_max: u64, space: Arc<DiskSpace>) -> Result<Self, BlobError> {
+        let make = move || NamedTempFile::new_in(temporary).map_err(BlobError::io("create a temporary file"));
+        let written = PartialFile {
+            file: join_task(task::spawn_blocking(make)).await?,
+            space,
+            sha256: Sha256::new(),
+            size_bytes: 0,
+        };
+        let work = Some(Work::Idle(written, Box::default()));
+        Ok(Self { work, buffer: Vec::new(), buffered_bytes: 0, received_bytes: 0, bytes_max })
+    }
+
+    /// Appends `piece`, waiting for the previous buffer if the current one is full. Not cancel safe: discard `self` if
+    /// the future is dropped.
+    ///
+    /// # Errors
+    /// Fails if the size limit is exceeded, if the disk is full, or on an I/O error.
+    pub async fn write(&mut self, piece: Bytes) -> Result<(), BlobError> {
+        self.received_bytes = self.received_bytes.saturating_add(u64::try_from(piece.len()).unwrap_or(u64::MAX));
+        if self.received_bytes > self.bytes_max {
+            return Err(BlobError::TooLarge { bytes_max: self.bytes_max });
+        }
+        self.buffered_bytes += piece.len();
+        self.buffer.push(piece);
+        if self.buffered_bytes < WRITE_BYTES {
+            return Ok(());
+        }
+        self.flush().await
+    }
+
+    /// Flushes and syncs the blob, and finalizes its hashes.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn finish(mut self) -> Result<StagedBlob, BlobError> {
+        self.flush().await?;
+        let (written, hashes) = self.wait_idle().await?;
+        join_task(task::spawn_blocking(move || written.finish(*hashes))).await
+    }
+
+    /// Starts writing and hashing the buffered data in the background.
+    async fn flush(&mut self) -> Result<(), BlobError> {
+        let (mut written, mut hashes) = self.wait_idle().await?;
+        let pieces: Arc<[Bytes]> = std::mem::take(&mut self.buffer).into();
+        self.buffered_bytes = 0;
+        let same = Arc::clone(&pieces);
+        self.work = Some(Work::Running(
+            task::spawn_blocking(move || written.add(&pieces).map(|()| written)),
+            task::spawn_blocking(move || hashes.add(&same).map(|()| hashes)),
+        ));
+        Ok(())
+    }
+
+    /// Waits for the previous buffer to be written and hashed.
+    async fn wait_idle(&mut self) -> Result<(PartialFile, Box<Hashes>), BlobError> {
+        match self.work.take().ok_or(BlobError::Interrupted)? {
+            Work::Idle(written, hashes) => Ok((written, hashes)),
+            Work::Running(written, hashes) => Ok((join_task(written).await?, join_task(hashes).await?)),
+        }
+    }
+}
+
+impl PartialFile {
+    fn add(&mut self, pieces: &[Bytes]) -> Result<(), BlobError> {
+        let bytes = pieces.iter().map(|piece| u64::try_from(piece.len()).unwrap_or(u64::MAX)).sum();
+        self.space.check(bytes)?;
+        for piece in pieces {
+            self.sha256.update(piece);
+            self.file.as_file_mut().write_all(piece).map_err(BlobError::io("write a blob"))?;
+        }
+        self.size_bytes = self.size_bytes.saturating_add(bytes);
+        Ok(())
+    }
+
+    fn finish(self, hashes: Hashes) -> Result<StagedBlob, BlobError> {
+        self.file.as_file().sync_all().map_err(BlobError::io("sync a blob"))?;
+        let hash = ContentHash(*hashes.content.finalize().as_bytes());
+        Ok(StagedBlob {
+            temporary: self.file.into_temp_path(),
+            hash,
+            sha256: self.sha256.finalize().into(),
+            size_bytes: self.size_bytes,
+            manifest: hashes.scanner.finish(hash)?,
+        })
+    }
+}
+
+impl Hashes {
+    fn add(&mut self, pieces: &[Bytes]) -> Result<(), BlobError> {
+        for piece in pieces {
+            self.content.update(piece);
+            self.scanner.push(piece)?;
+        }
+        Ok(())
+    }
+}
+
+/// Joins a blocking task, mapping a panic to [`BlobError::Interrupted`].
+async fn join_task<T>(work: JoinHandle<Result<T, BlobError>>) -> Result<T, BlobError> {
+    work.await.map_err(|_panicked| BlobError::Interrupted)?
+}

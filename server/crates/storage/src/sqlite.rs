@@ -1,0 +1,606 @@
+//! A schema-agnostic SQLite wrapper with one group-committing writer and a pool of readers.
+//!
+//! The writer thread runs each queued job in its own savepoint, commits once, and then replies to all of them, so one
+//! fsync covers many jobs under load. A failed job rolls back only its own changes. Readers see the last commit and
+//! never wait for the writer. Closing checkpoints the write-ahead log (WAL), leaving a single file that can be copied.
+//!
+//! Opening modifies nothing until the database is validated, so a mismatched WAL is preserved. Writes are refused if
+//! the files are moved or removed while open.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use rusqlite::{Connection, ErrorCode};
+use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task;
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::sqlite::access::{Access, connect_reader, connect_writer, enable_wal, keep_wal_on_close, wal_path};
+use crate::sqlite::inode_guard::InodeGuard;
+
+pub mod access;
+pub mod inode_guard;
+pub mod quarantine;
+mod wal_check;
+
+/// Capacity of the write queue, enough for a few group commits. Callers wait when it is full.
+const WRITE_QUEUE: usize = 1024;
+/// Maximum jobs per commit, which bounds the latency of the first job.
+const GROUP_LIMIT: usize = 256;
+/// Maximum concurrent readers. An estimate for a small machine.
+const READERS: u32 = 4;
+/// A database error. The failed job's changes were rolled back.
+#[derive(Debug, thiserror::Error)]
+pub enum DbError {
+    #[error("failed to open database {path}")]
+    Open {
+        path: PathBuf,
+        #[source]
+        source: rusqlite::Error,
+    },
+    #[error("the database is damaged: {0}")]
+    Damaged(String),
+    /// The database file or its WAL was moved, replaced or removed.
+    #[error("{0} was moved, replaced or removed while it was in use; nothing was changed")]
+    Displaced(PathBuf),
+    #[error("failed to start the database writer thread")]
+    Thread(#[source] std::io::Error),
+    #[error("SQL statement failed")]
+    Statement(#[from] rusqlite::Error),
+    /// The job succeeded, but its group commit failed.
+    #[error("failed to commit the transaction")]
+    Commit(#[source] Arc<rusqlite::Error>),
+    /// The group of jobs was rolled back because of another job's failure, such as a full disk.
+    #[error("transaction rolled back because another write in the same batch failed")]
+    RolledBack,
+    #[error("the database is closed")]
+    Closed,
+}
+
+impl DbError {
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Statement(error) => is_full(error),
+            Self::Commit(error) => is_full(error),
+            Self::Open { source, .. } => is_full(source),
+            // `RolledBack` may mean a full or a failing disk; only the job that caused it gets the exact error.
+            Self::RolledBack | Self::Thread(_) | Self::Closed | Self::Damaged(_) | Self::Displaced(_) => false,
+        }
+    }
+
+    /// Returns whether the file is corrupt or not a database.
+    pub fn is_damaged(&self) -> bool {
+        match self {
+            Self::Damaged(_) => true,
+            Self::Statement(error) => is_damage(error),
+            Self::Commit(error) => is_damage(error),
+            Self::Open { source, .. } => is_damage(source),
+            Self::RolledBack | Self::Thread(_) | Self::Closed | Self::Displaced(_) => false,
+        }
+    }
+}
+
+fn is_damage(error: &rusqlite::Error) -> bool {
+    matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
+}
+
+fn is_full(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::DiskFull)
+}
+
+/// Handle to a database. Clones share state. The writer thread exits on close or when the last clone is dropped.
+#[derive(Clone)]
+pub struct Db {
+    jobs: Sender<Job>,
+    readers: Arc<Readers>,
+    /// The writer thread, until it is joined.
+    writer: Arc<Mutex<Option<Writer>>>,
+}
+
+impl fmt::Debug for Db {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Db").field("path", &self.readers.path).finish_non_exhaustive()
+    }
+}
+
+/// Sends a job's result to the caller once the outcome of the group commit is known.
+type Completion = Box<dyn FnOnce(Result<(), DbError>) + Send>;
+/// A write job. Receives the connection, or the error that prevented the transaction from starting.
+type Work = Box<dyn FnOnce(Result<&Connection, DbError>) -> Completion + Send>;
+
+enum Job {
+    /// May share a commit with other jobs.
+    Grouped(Work),
+    /// Runs in its own transaction.
+    Alone(Work),
+    /// Stops the writer.
+    Close,
+}
+
+struct Writer {
+    thread: JoinHandle<()>,
+    ended: oneshot::Receiver<()>,
+}
+
+impl Db {
+    /// Opens or creates the database at `path` and runs `prepare` (schema setup, checks) as the first transaction. The
+    /// writer calls `before_writing` before each group of jobs. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be opened or `prepare` fails. The database and its WAL are left unchanged.
+    pub fn open<T, E: From<DbError>>(
+        path: &Path,
+        before_writing: impl Fn() + Send + 'static,
+        prepare: impl FnOnce(&Connection) -> Result<T, E>,
+    ) -> Result<(Self, T), E> {
+        let (access, connection) = connect_writer(path)?;
+        // Waits for a previous writer that is still closing.
+        connection.execute_batch("BEGIN IMMEDIATE").map_err(DbError::from)?;
+        let (changes, layout) = (connection.total_changes(), schema_versions(&connection).map_err(DbError::from)?);
+        let prepared = in_savepoint(&connection, prepare)?;
+        if self::schema_versions(&connection).map_err(DbError::from)? == layout {
+            bump_commit_number_if_changed(&connection, changes).map_err(DbError::from)?;
+        } else {
+            wal_check::bump_commit_number(&connection).map_err(DbError::from)?;
+        }
+        connection.execute_batch("COMMIT").map_err(DbError::from)?;
+        enable_wal(&connection).map_err(DbError::from)?;
+        Ok((Self::start(path, access, connection, before_writing)?, prepared))
+    }
+
+    fn start(
+        path: &Path,
+        access: Access,
+        connection: Connection,
+        before_writing: impl Fn() + Send + 'static,
+    ) -> Result<Self, DbError> {
+        let (jobs, queue) = mpsc::channel(WRITE_QUEUE);
+        let (end, ended) = oneshot::channel();
+        let inode_guard = InodeGuard::of([path.to_owned(), wal_path(path)]);
+        let writer_guard = inode_guard.clone();
+        let thread = std::thread::Builder::new().name("database".to_owned()).spawn(move || {
+            run_writer(connection, queue, before_writing, &writer_guard);
+            // Signals that the thread has finished.
+            drop(end);
+        });
+        let writer = Writer { thread: thread.map_err(DbError::Thread)?, ended };
+        let idle = Mutex::new(Vec::with_capacity(READERS as usize));
+        let permits = Arc::new(Semaphore::new(READERS as usize));
+        let readers = Readers { path: path.to_owned(), inode_guard, access, idle, permits };
+        Ok(Self { jobs, readers: Arc::new(readers), writer: Arc::new(Mutex::new(Some(writer))) })
+    }
+
+    /// Finishes queued jobs, checkpoints the WAL and stops the writer. Later jobs fail with [`DbError::Closed`]. Waits
+    /// at most `limit`; on timeout, committed data remains in the WAL.
+    pub async fn close(&self, limit: Duration) {
+        if timeout(limit, self.close_all()).await.is_err() {
+            warn!(path = %self.readers.path.display(), "timed out after {limit:?} while closing the database");
+        }
+    }
+
+    async fn close_all(&self) {
+        self.readers.close().await;
+        // Sending fails only if the writer has already exited.
+        drop(self.jobs.send(Job::Close).await);
+        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(Writer { thread, ended }) = writer {
+            // After this signal the thread is finished, so the join does not block.
+            drop(ended.await);
+            drop(thread.join());
+        }
+    }
+
+    /// Runs `work` in a transaction. The changes are durable when this returns `Ok`. If the future is dropped, the job
+    /// may still run, atomically.
+    ///
+    /// # Errors
+    /// Returns the error from `work` or the database. Nothing is changed in either case.
+    pub async fn write<T, E>(&self, work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        self.enqueue(work, Job::Grouped).await
+    }
+
+    /// Like [`Db::write`], but in a transaction of its own. `work` sees only committed data, so it may safely have
+    /// irreversible side effects.
+    ///
+    /// # Errors
+    /// See [`Db::write`].
+    pub async fn write_alone<T, E>(
+        &self,
+        work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        self.enqueue(work, Job::Alone).await
+    }
+
+    async fn enqueue<T, E>(
+        &self,
+        work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static,
+        job: impl FnOnce(Work) -> Job,
+    ) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        let (result_tx, result_rx) = oneshot::channel();
+        let work: Work = Box::new(move |connection| {
+            let done = connection.map_err(E::from).and_then(|connection| in_savepoint(connection, work));
+            Box::new(move |committed: Result<(), DbError>| {
+                let result = done.and_then(|value| committed.map(|()| value).map_err(E::from));
+                // The caller may have been cancelled.
+                drop(result_tx.send(result));
+            })
+        });
+        self.jobs.send(job(work)).await.map_err(|_closed| DbError::Closed)?;
+        result_rx.await.map_err(|_closed| DbError::Closed)?
+    }
+
+    /// Runs `work` on a snapshot of the last commit.
+    ///
+    /// # Errors
+    /// Returns the error from `work` or the database.
+    pub async fn read<T, E>(&self, work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        let readers = Arc::clone(&self.readers);
+        let permit = Arc::clone(&readers.permits).acquire_owned().await.map_err(|_closed| DbError::Closed)?;
+        let read = move || {
+            let read = readers.read(work);
+            // Hold the permit until here even if the caller was cancelled, so that `close` waits for this read.
+            drop(permit);
+            read
+        };
+        task::spawn_blocking(read).await.map_err(|_panicked| DbError::Closed)?
+    }
+
+    /// Returns the path of the database or WAL if it was moved, replaced or removed. Writes fail until it is put back.
+    /// Performs blocking I/O.
+    pub fn displaced(&self) -> Option<&Path> {
+        self.readers.inode_guard.displaced()
+    }
+}
+
+struct Readers {
+    path: PathBuf,
+    inode_guard: InodeGuard,
+    access: Access,
+    idle: Mutex<Vec<Connection>>,
+    permits: Arc<Semaphore>,
+}
+
+impl Readers {
+    fn read<T, E: From<DbError>>(&self, work: impl FnOnce(&Connection) -> Result<T, E>) -> Result<T, E> {
+        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let connection = idle.map_or_else(|| self.connect(), Ok)?;
+        // One transaction gives all statements the same snapshot. It is rolled back on drop.
+        let transaction = connection.unchecked_transaction().map_err(DbError::from)?;
+        let result = work(&transaction);
+        drop(transaction);
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+        result
+    }
+
+    /// Opens another read connection, provided that the path still refers to the writer's file.
+    fn connect(&self) -> Result<Connection, DbError> {
+        refuse_displaced(&self.inode_guard)?;
+        connect_reader(&self.path, self.access)
+    }
+
+    /// Waits for active reads and rejects new ones.
+    async fn close(&self) {
+        let all = self.permits.acquire_many(READERS).await;
+        self.permits.close();
+        drop(all);
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+}
+
+/// Main loop of the writer thread.
+fn run_writer(connection: Connection, mut queue: Receiver<Job>, before_writing: impl Fn(), inode_guard: &InodeGuard) {
+    let mut left_over = None;
+    while let Some(job) = left_over.take().or_else(|| queue.blocking_recv()) {
+        let (first, alone) = match job {
+            Job::Grouped(work) => (work, false),
+            Job::Alone(work) => (work, true),
+            Job::Close => break,
+        };
+        before_writing();
+        match refuse_displaced(inode_guard) {
+            Ok(()) => left_over = write_group(&connection, first, alone, &mut queue),
+            Err(displaced) => first(Err(displaced))(Ok(())),
+        }
+    }
+    // Fails the remaining jobs with `DbError::Closed`.
+    drop(queue);
+    if let Err(error) = checkpoint(&connection, inode_guard)
+        .and_then(|()| connection.close().map_err(|(_connection, error)| DbError::from(error)))
+    {
+        warn!(error = &error as &dyn std::error::Error, "failed to checkpoint the database's write-ahead log");
+    }
+}
+
+fn refuse_displaced(inode_guard: &InodeGuard) -> Result<(), DbError> {
+    inode_guard.displaced().map_or(Ok(()), |path| Err(DbError::Displaced(path.to_owned())))
+}
+
+/// Checkpoints the WAL so that the database file alone is complete. On failure, the data remains safe in the WAL.
+fn checkpoint(connection: &Connection, inode_guard: &InodeGuard) -> Result<(), DbError> {
+    if refuse_displaced(inode_guard).is_err() {
+        // SQLite deletes the WAL by path on close, and that path may now be a different file.
+        keep_wal_on_close(connection)?;
+    }
+    let is_busy: bool = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
+    if is_busy {
+        warn!("an active reader prevented a full checkpoint; copy the -wal file together with the database");
+    }
+    Ok(())
+}
+
+/// Runs and commits one group of jobs. Returns any dequeued job that could not join the group.
+fn write_group(connection: &Connection, first: Work, alone: bool, queue: &mut Receiver<Job>) -> Option<Job> {
+    if let Err(error) = connection.execute_batch("BEGIN IMMEDIATE") {
+        log_error(&error, "failed to begin a database transaction");
+        first(Err(error.into()))(Ok(()));
+        return None;
+    }
+    let mut left_over = None;
+    let changes = connection.total_changes();
+    let mut full = alone;
+    let mut completions = vec![first(Ok(connection))];
+    // Some errors, such as a full disk, roll back the whole transaction, which ends the group.
+    while !full && !connection.is_autocommit() {
+        match queue.try_recv() {
+            Ok(Job::Grouped(work)) => completions.push(work(Ok(connection))),
+            Ok(other) => left_over = Some(other),
+            Err(_empty) => break,
+        }
+        full = left_over.is_some() || completions.len() == GROUP_LIMIT;
+    }
+    let outcome = if connection.is_autocommit() { Err(None) } else { commit(connection, changes).map_err(Some) };
+    for complete in completions {
+        complete(match &outcome {
+            Ok(()) => Ok(()),
+            Err(None) => Err(DbError::RolledBack),
+            Err(Some(error)) => Err(DbError::Commit(Arc::clone(error))),
+        });
+    }
+    left_over
+}
+
+/// Commits the transaction. `changes` is the value of `total_changes` when it began.
+fn commit(connection: &Connection, changes: u64) -> Result<(), Arc<rusqlite::Error>> {
+    let numbered = bump_commit_number_if_changed(connection, changes);
+    numbered.and_then(|()| connection.execute_batch("COMMIT")).map_err(|error| {
+        log_error(&error, "failed to commit a database transaction");
+        if !connection.is_autocommit()
+            && let Err(error) = connection.execute_batch("ROLLBACK")
+        {
+            log_error(&error, "failed to roll back a database transaction");
+        }
+        Arc::new(error)
+    })
+}
+
+/// Returns the schema and user versions, to detect schema changes that `total_changes` does not count.
+fn schema_versions(connection: &Connection) -> rusqlite::Result<(i64, i64)> {
+    let number = |pragma| connection.query_row(pragma, [], |row| row.get(0));
+    Ok((number("PRAGMA schema_version")?, number("PRAGMA user_version")?))
+}
+
+/// Increments the commit number only if rows changed, so that an empty transaction needs no I/O or disk space.
+fn bump_commit_number_if_changed(connection: &Connection, changes: u64) -> rusqlite::Result<()> {
+    if connection.total_changes() == changes { Ok(()) } else { wal_check::bump_commit_number(connection) }
+}
+
+/// Logs an error, except for a full disk, which is already reported as a condition and to the caller.
+fn log_error(error: &rusqlite::Error, message: &str) {
+    if !is_full(error) {
+        tracing::error!(%error, "{message}");
+    }
+}
+
+/// Runs `work` in a savepoint, so that a failure rolls back only its own changes.
+fn in_savepoint<T, E: From<DbError>>(
+    connection: &Connection,
+    work: impl FnOnce(&Connection) -> Result<T, E>,
+) -> Result<T, E> {
+    connection.execute_batch("SAVEPOINT job").map_err(DbError::from)?;
+    let result = work(connection);
+    // The savepoint no longer exists if the error rolled back the whole transaction.
+    if !connection.is_autocommit() {
+        let end = if result.is_ok() { "RELEASE job" } else { "ROLLBACK TO job; RELEASE job" };
+        connection.execute_batch(end).map_err(DbError::from)?;
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sqlite::access::{connect, quick_check};
+
+    const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS numbers (n INTEGER PRIMARY KEY) STRICT";
+    const LIMIT: Duration = Duration::from_secs(30);
+
+    fn open(path: &Path, schema: &str) -> Db {
+        Db::open(path, || (), |c| Ok::<_, DbError>(c.execute_batch(schema)?)).unwrap().0
+    }
+
+    async fn insert(db: &Db, n: i64) -> Result<usize, DbError> {
+        db.write(move |c| Ok(c.execute("INSERT INTO numbers VALUES (?1)", [n])?)).await
+    }
+
+    async fn sum(db: &Db) -> i64 {
+        let sum = |c: &Connection| c.query_row("SELECT coalesce(sum(n), 0) FROM numbers", [], |row| row.get(0));
+        db.read(move |c| sum(c).map_err(DbError::from)).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn failed_job_rolls_back_only_its_own_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = open(&dir.path().join("db"), SCHEMA);
+        let doomed = db.write(|c| -> Result<(), DbError> {
+            c.execute("INSERT INTO numbers VALUES (100)", [])?;
+            c.execute("INSERT INTO numbers VALUES (100)", [])?;
+            Ok(())
+        });
+        let (one, doomed, two) = tokio::join!(insert(&db, 1), doomed, insert(&db, 2));
+        assert!(one.is_ok() && two.is_ok());
+        assert!(matches!(doomed, Err(DbError::Statement(_))));
+        assert_eq!(sum(&db).await, 3);
+    }
+
+    #[tokio::test]
+    async fn acknowledged_writes_survive_reopening() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let db = open(&path, SCHEMA);
+        let writes = (1..=500).map(|n| insert(&db, n));
+        assert!(futures_util::future::join_all(writes).await.iter().all(Result::is_ok));
+        drop(db);
+        assert_eq!(sum(&open(&path, SCHEMA)).await, 125_250);
+    }
+
+    #[tokio::test]
+    async fn close_leaves_one_complete_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let db = open(&path, SCHEMA);
+        insert(&db, 1).await.unwrap();
+        assert_eq!(sum(&db).await, 1);
+        db.close(LIMIT).await;
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+        assert!(matches!(insert(&db, 2).await, Err(DbError::Closed)));
+        assert!(matches!(db.read(|_c| Ok::<_, DbError>(())).await, Err(DbError::Closed)));
+        db.close(LIMIT).await;
+        let copy = dir.path().join("copy");
+        std::fs::copy(&path, &copy).unwrap();
+        assert_eq!(sum(&open(&copy, SCHEMA)).await, 1);
+    }
+
+    #[tokio::test]
+    async fn exclusive_mode_needs_no_shm_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        open(&path, SCHEMA).close(LIMIT).await;
+        let alone = connect(&path, Access::Exclusive).unwrap();
+        let db = Db::start(&path, Access::Exclusive, alone, || ()).unwrap();
+        insert(&db, 1).await.unwrap();
+        assert_eq!(sum(&db).await, 1);
+        assert!(!dir.path().join("db-shm").exists());
+        db.close(LIMIT).await;
+        let db = open(&path, SCHEMA);
+        assert_eq!((db.readers.access, sum(&db).await), (Access::Shared, 1));
+    }
+
+    #[tokio::test]
+    async fn rejected_database_keeps_its_wal() {
+        let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let db = open(&dir.path().join("db"), SCHEMA);
+        insert(&db, 1).await.unwrap();
+        for name in ["db", "db-wal"] {
+            std::fs::copy(dir.path().join(name), copy.path().join(name)).unwrap();
+        }
+        let path = copy.path().join("db");
+        let log = std::fs::read(wal_path(&path)).unwrap();
+        let refused = Db::open(&path, || (), |_c| Err::<(), _>(DbError::Closed));
+        assert!(matches!(refused, Err(DbError::Closed)));
+        assert!(std::fs::read(wal_path(&path)).unwrap() == log);
+        // SQLite would delete the WAL of an empty file.
+        let whole = std::fs::read(&path).unwrap();
+        std::fs::write(&path, "").unwrap();
+        assert!(Db::open(&path, || (), |_c| Ok::<_, DbError>(())).unwrap_err().is_damaged());
+        assert!(std::fs::read(wal_path(&path)).unwrap() == log);
+        std::fs::write(&path, whole).unwrap();
+        assert_eq!(sum(&open(&path, SCHEMA)).await, 1);
+    }
+
+    #[tokio::test]
+    async fn close_waits_for_cancelled_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = open(&dir.path().join("db"), SCHEMA);
+        let (start, mut started) = mpsc::channel::<()>(1);
+        let (end, ended) = std::sync::mpsc::channel::<()>();
+        let read = db.read(move |_c| {
+            drop(start);
+            // Block until the test drops the sender.
+            assert!(ended.recv().is_err());
+            Ok::<_, DbError>(())
+        });
+        tokio::select! {
+            _done = read => panic!("the read should still be blocked"),
+            _ = started.recv() => {}
+        }
+        assert_eq!(db.readers.permits.available_permits(), READERS as usize - 1);
+        drop(end);
+        db.close(LIMIT).await;
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[tokio::test]
+    async fn writes_fail_while_files_are_displaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, away) = (dir.path().join("db"), dir.path().join("away"));
+        let db = open(&path, SCHEMA);
+        for moved in [path.clone(), wal_path(&path)] {
+            std::fs::rename(&moved, &away).unwrap();
+            assert!(matches!(insert(&db, 1).await, Err(DbError::Displaced(_))));
+            assert_eq!(db.displaced(), Some(&*moved));
+            std::fs::copy(&away, &moved).unwrap();
+            assert!(matches!(insert(&db, 1).await, Err(DbError::Displaced(_))));
+            std::fs::rename(&away, &moved).unwrap();
+            assert_eq!(db.displaced(), None);
+        }
+        insert(&db, 2).await.unwrap();
+        // Closing must not delete an unrelated file at the WAL's path.
+        std::fs::remove_file(wal_path(&path)).unwrap();
+        std::fs::write(wal_path(&path), "another's").unwrap();
+        db.close(LIMIT).await;
+        assert_eq!(std::fs::read(wal_path(&path)).unwrap(), b"another's");
+        std::fs::remove_file(wal_path(&path)).unwrap();
+        assert_eq!(sum(&open(&path, SCHEMA)).await, 2, "committed data should survive");
+    }
+
+    #[tokio::test]
+    async fn corruption_is_reported_as_damage() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let db = open(&path, SCHEMA);
+        let writes = (1..=2000).map(|n| insert(&db, n));
+        assert!(futures_util::future::join_all(writes).await.iter().all(Result::is_ok));
+        db.close(LIMIT).await;
+        let opened = || Db::open(&path, || (), quick_check).map(drop);
+        assert!(opened().is_ok());
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[8192..12288].fill(0);
+        std::fs::write(&path, bytes).unwrap();
+        assert!(opened().unwrap_err().is_damaged());
+        std::fs::write(&path, vec![7; 20_000]).unwrap();
+        assert!(opened().unwrap_err().is_damaged());
+    }
+
+    #[tokio::test]
+    async fn full_database_is_reported_and_stays_usable() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = open(&dir.path().join("db"), "CREATE TABLE IF NOT EXISTS blobs (b BLOB) STRICT");
+        db.write(|c| Ok::<_, DbError>(c.pragma_update(None, "max_page_count", 20)?)).await.unwrap();
+        let fill = |size: i64| {
+            db.write(move |c| Ok::<_, DbError>(c.execute("INSERT INTO blobs VALUES (zeroblob(?1))", [size])?))
+        };
+        assert!(fill(1_000_000).await.unwrap_err().is_disk_full());
+        assert_eq!(fill(100).await.unwrap(), 1);
+    }
+}

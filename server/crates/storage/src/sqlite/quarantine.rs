@@ -1,0 +1,32 @@
+//! Quarantines damaged, non-essential databases by renaming them.
+
+use std::path::{Path, PathBuf};
+
+use grapevine_base::paths::{beside, free_name};
+
+/// Returns whether the database path and its `-wal` and `-shm` paths are each a regular file or absent. Performs
+/// blocking I/O.
+pub fn is_usable(path: &Path) -> bool {
+    let is_obstacle = |part: &PathBuf| part.symlink_metadata().is_ok() && !part.is_file();
+    !parts(path).iter().any(is_obstacle)
+}
+
+/// Renames a database and its WAL to an unused name, and returns the new path. Performs blocking I/O.
+///
+/// # Errors
+/// Fails if a file cannot be renamed.
+pub fn quarantine(path: &Path) -> std::io::Result<PathBuf> {
+    let aside = free_name(path);
+    for (from, to) in parts(path).iter().zip(parts(&aside)) {
+        match std::fs::rename(from, to) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Ok(aside)
+}
+
+/// Returns the paths of the database and its `-wal` and `-shm` files.
+fn parts(path: &Path) -> [PathBuf; 3] {
+    ["", "-wal", "-shm"].map(|suffix| beside(path, suffix))
+}

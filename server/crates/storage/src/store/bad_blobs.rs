@@ -1,0 +1,94 @@
+//! Tracks missing and damaged blobs. Each is logged once, and a condition stays raised while any remain.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use grapevine_base::events::Hub;
+use shared::ids::ContentHash;
+use shared::wire::condition::Condition;
+use tracing::{error, info};
+
+use crate::blobs::fault::BlobFault;
+
+/// Maximum number of bad blobs tracked. Further ones are detected again on each access.
+const MAX_TRACKED: usize = 10_000;
+
+/// Maximum number of bad blobs logged individually per batch; enough to show a pattern.
+const MAX_LOGGED: usize = 10;
+
+/// A missing or damaged blob.
+#[derive(Debug, Clone)]
+pub struct BadBlob {
+    pub content: ContentHash,
+    pub fault: BlobFault,
+    /// Human-readable list of the affected file versions.
+    pub files: String,
+}
+
+/// The set of blobs known to be missing or damaged.
+#[derive(Debug)]
+pub struct BadBlobs {
+    hub: Hub,
+    known: Mutex<BTreeMap<ContentHash, BadBlob>>,
+}
+
+impl BadBlobs {
+    pub fn new(hub: Hub) -> Self {
+        Self { hub, known: Mutex::default() }
+    }
+
+    /// Returns the fault recorded for a blob, if any.
+    pub fn of(&self, content: ContentHash) -> Option<BlobFault> {
+        self.lock().get(&content).map(|found| found.fault)
+    }
+
+    pub fn all(&self) -> Vec<ContentHash> {
+        self.lock().keys().copied().collect()
+    }
+
+    /// Records the bad blobs for which `is_still_bad` returns true. The check runs under the lock and repairs call
+    /// [`Self::gone`] afterwards, so a concurrent repair cannot leave a stale entry.
+    pub fn found(&self, found: Vec<BadBlob>, is_still_bad: impl Fn(&BadBlob) -> bool) {
+        let mut known = self.lock();
+        let is_new = |found: &BadBlob| !known.contains_key(&found.content) && is_still_bad(found);
+        let new: Vec<_> = found.into_iter().filter(is_new).collect();
+        if new.is_empty() {
+            return;
+        }
+        for BadBlob { content, fault, files } in new.iter().take(MAX_LOGGED) {
+            error!(%content, "cannot serve the content of {files}: {fault}");
+        }
+        if let Some(more) = new.len().checked_sub(MAX_LOGGED).filter(|more| *more > 0) {
+            error!("{more} more blobs are missing or damaged");
+        }
+        let capacity = MAX_TRACKED.saturating_sub(known.len());
+        known.extend(new.into_iter().take(capacity).map(|found| (found.content, found)));
+        self.update_condition(&known);
+    }
+
+    /// Clears the fault of a blob that was repaired or deleted.
+    pub fn gone(&self, content: ContentHash) {
+        let mut known = self.lock();
+        if let Some(BadBlob { files, .. }) = known.remove(&content) {
+            info!(%content, "the content of {files} is no longer missing or damaged");
+            self.update_condition(&known);
+        }
+    }
+
+    fn update_condition(&self, known: &BTreeMap<ContentHash, BadBlob>) {
+        let Some(BadBlob { content, fault, files }) = known.values().next() else {
+            return self.hub.clear(Condition::BadContents);
+        };
+        let (count, more) = (known.len(), if known.len() == MAX_TRACKED { " or more" } else { "" });
+        let detail = format!(
+            "{count}{more} blobs are missing or damaged, including {content} of {files}: {fault}. They are \
+             repaired automatically from peers that have a copy, or when the same content is uploaded again. \
+             Run `grapevine fsck` to list them"
+        );
+        self.hub.raise(Condition::BadContents, detail);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ContentHash, BadBlob>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

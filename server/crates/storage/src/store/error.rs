@@ -1,0 +1,103 @@
+//! Store errors.
+
+use std::path::PathBuf;
+
+use grapevine_base::identity::KeyError;
+use shared::ids::Version;
+
+use crate::blobs::error::BlobError;
+use crate::sqlite::DbError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error("database operation failed")]
+    Db(#[from] DbError),
+    #[error(transparent)]
+    Contents(#[from] BlobError),
+    /// The catalogue is missing, but data from it still exists.
+    #[error(
+        "catalogue {} is missing, but the directory contains {beside}: restore the catalogue, or pass \
+         --new-catalogue to create an empty one (existing content moves to contents/lost). If this directory \
+         belongs to `grapevine peer`, give the server its own directory", path.display()
+    )]
+    NoCatalogue {
+        path: PathBuf,
+        /// Description of the data that was found.
+        beside: &'static str,
+    },
+    /// The catalogue is empty, but data from it still exists.
+    #[error(
+        "catalogue {} is empty, but the directory contains {beside}: the write-ahead log that held its data \
+         is missing. Restore the log or a backup of the catalogue, or pass --new-catalogue to start over \
+         (existing content moves to contents/lost)",
+        path.display()
+    )]
+    EmptyCatalogue {
+        path: PathBuf,
+        /// Description of the data that was found.
+        beside: &'static str,
+    },
+    /// The catalogue failed an integrity check.
+    #[error(
+        "catalogue {} is damaged ({why}); nothing was changed. Restore it from a backup; content uploaded \
+         since the backup will be kept", path.display()
+    )]
+    DamagedCatalogue { path: PathBuf, why: String },
+    #[error(
+        "catalogue {} was written by a newer grapevine (schema version {found}; this build supports up to \
+         {known}); nothing was changed. Run the newer release, or restore a backup from before the upgrade", path.display()
+    )]
+    NewerCatalogue {
+        path: PathBuf,
+        /// The catalogue's schema version.
+        found: u32,
+        /// The newest schema version that this build supports.
+        known: u32,
+    },
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// A background task panicked or was cancelled.
+    #[error("storage operation was interrupted")]
+    Interrupted,
+    /// The file does not exist, or the user has no access to it.
+    #[error("file not found")]
+    NotFound,
+    /// The user can read the file but does not own it.
+    #[error("only the file's owner may do this")]
+    NotOwner,
+    #[error("version conflict: the file is at version {current}")]
+    VersionMismatch { current: Version },
+    #[error("the file has reached the maximum version number")]
+    NoMoreVersions,
+    #[error("a republish is already running, or too many events are waiting for the broker; try again later")]
+    Republishing,
+    #[error("this idempotency key was already used for a different upload")]
+    KeyReused,
+    #[error("the file created with this idempotency key has been deleted")]
+    KeySpent,
+    #[error("cannot share a file with its owner")]
+    SharedWithOwner,
+}
+
+impl StoreError {
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Db(error) => error.is_disk_full(),
+            Self::Contents(error) => error.is_disk_full(),
+            Self::NoCatalogue { .. }
+            | Self::EmptyCatalogue { .. }
+            | Self::DamagedCatalogue { .. }
+            | Self::NewerCatalogue { .. }
+            | Self::Key(_)
+            | Self::Interrupted
+            | Self::NotFound
+            | Self::NotOwner
+            | Self::VersionMismatch { .. }
+            | Self::NoMoreVersions
+            | Self::Republishing
+            | Self::KeyReused
+            | Self::KeySpent
+            | Self::SharedWithOwner => false,
+        }
+    }
+}

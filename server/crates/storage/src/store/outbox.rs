@@ -1,0 +1,217 @@
+//! The transactional outbox. An event is inserted in the same transaction as its change and deleted once the broker
+//! confirms it. Events that the broker loses can be regenerated from the catalogue.
+
+use grapevine_base::clock;
+use rusqlite::{Connection, Row, params};
+use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
+use shared::stamp::Stamp;
+use shared::wire::queue::{ChangeKind, FileEvent};
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use crate::blobs::error::BlobError;
+use crate::sqlite::DbError;
+use crate::store::error::StoreError;
+use crate::store::metadata::{self, FileRecord, LatestVersion, column_error, count, to_column};
+use crate::store::{OutboxRow, Store};
+
+/// Files republished per transaction, so that other writes are not starved.
+const REPUBLISH_BATCH_SIZE: u32 = 500;
+/// Republishing is refused above this many pending events (an estimated 50 MiB), so that repeated requests during a
+/// broker outage cannot fill the disk.
+const MAX_REPUBLISH_BACKLOG: u64 = 100_000;
+
+impl Store {
+    /// Returns up to `limit` events after sequence number `after`, in order, excluding dead letters.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn outbox_pending(&self, after: i64, limit: u32) -> Result<Vec<OutboxRow>, StoreError> {
+        self.db().read(move |connection| Ok(pending(connection, after, limit).map_err(DbError::from)?)).await
+    }
+
+    /// Atomically deletes events that the broker has confirmed.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn outbox_sent(&self, ids: Vec<Uuid>) -> Result<(), StoreError> {
+        self.db()
+            .write(move |connection| {
+                let remove = "DELETE FROM outbox WHERE message_id = ?1";
+                let mut remove = connection.prepare_cached(remove).map_err(DbError::from)?;
+                ids.iter()
+                    .try_for_each(|id| remove.execute([id.to_string()]).map(drop))
+                    .map_err(|error| DbError::from(error).into())
+            })
+            .await
+    }
+
+    /// Marks an undeliverable event as a dead letter.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn outbox_dead(&self, id: Uuid, reason: String) -> Result<(), StoreError> {
+        let mark = "UPDATE outbox SET dead_reason = ?2 WHERE message_id = ?1";
+        let done = self.db().write(move |connection| Ok(connection.execute(mark, params![id.to_string(), reason])?));
+        done.await.map(drop).map_err(|error: DbError| error.into())
+    }
+
+    /// Moves all dead letters to the back of the outbox for redelivery and returns their count.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn outbox_requeue(&self) -> Result<u64, StoreError> {
+        // Assign new sequence numbers, because the relay's cursor has passed the old ones.
+        let again = "INSERT OR REPLACE INTO outbox (message_id, event, created_ms)
+                     SELECT message_id, event, created_ms FROM outbox WHERE dead_reason IS NOT NULL ORDER BY seq";
+        let requeued = self.db().write(move |connection| Ok::<_, DbError>(connection.execute(again, [])?)).await?;
+        self.wake_relay();
+        Ok(u64::try_from(requeued).unwrap_or(u64::MAX))
+    }
+
+    /// Returns the number of pending events and the number of dead letters.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn outbox_counts(&self) -> Result<(u64, u64), StoreError> {
+        let pending = "SELECT count(*) FROM outbox WHERE dead_reason IS NULL";
+        let dead = "SELECT count(*) FROM outbox WHERE dead_reason IS NOT NULL";
+        self.db().read(move |connection| Ok((count(connection, pending)?, count(connection, dead)?))).await
+    }
+
+    /// Enqueues an event for each file whose latest version or tombstone was stored at or after `since_ms` (Unix
+    /// milliseconds), and returns the count. Safe to repeat: peers ignore versions they already have.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Republishing`] if another call is running or the backlog is too large. After a database or
+    /// disk error, earlier batches remain enqueued.
+    pub async fn republish(&self, since_ms: u64) -> Result<u64, StoreError> {
+        let Ok(_alone) = self.inner.republishing.try_acquire() else { return Err(StoreError::Republishing) };
+        if self.outbox_counts().await?.0 > MAX_REPUBLISH_BACKLOG {
+            return Err(StoreError::Republishing);
+        }
+        let (mut after, mut events) = (String::new(), 0);
+        loop {
+            if self.inner.space.is_low() {
+                return Err(BlobError::NoRoom.into());
+            }
+            let (from, origin) = (after, self.inner.key.peer());
+            let again = move |connection: &Connection| republish_batch(connection, &from, since_ms, origin);
+            let (last, written) = self.db().write(again).await?;
+            events += written;
+            self.wake_relay();
+            match last {
+                Some(last) => after = last,
+                None => return Ok(events),
+            }
+        }
+    }
+
+    /// Records a blob's new manifest and republishes the files whose latest version references the blob.
+    pub(super) async fn set_manifest(&self, content: ContentHash, manifest: ManifestHash) -> Result<(), StoreError> {
+        let origin = self.inner.key.peer();
+        let set = move |connection: &Connection| {
+            let newest = metadata::set_manifest(connection, content, manifest)?;
+            Ok::<_, StoreError>(newest.iter().try_for_each(|newest| republish_version(connection, newest, origin))?)
+        };
+        self.db().write(set).await?;
+        self.wake_relay();
+        Ok(())
+    }
+
+    /// Returns the latest versions, including tombstones, of the `limit` most recently changed files whose events have
+    /// all been confirmed by the broker.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn handed_over(&self, limit: u32) -> Result<Vec<(FileId, Version)>, StoreError> {
+        self.db().read(move |connection| Ok(metadata::published_versions(connection, limit)?)).await
+    }
+
+    /// Returns a receiver that is notified after each commit that adds an event.
+    pub fn outbox_changes(&self) -> watch::Receiver<u64> {
+        self.outbox_sender().subscribe()
+    }
+}
+
+fn pending(connection: &Connection, after: i64, limit: u32) -> rusqlite::Result<Vec<OutboxRow>> {
+    let mut select = connection.prepare_cached(
+        "SELECT seq, message_id, event FROM outbox
+         WHERE dead_reason IS NULL AND seq > ?1 ORDER BY seq LIMIT ?2",
+    )?;
+    select.query_map(params![after, limit], row)?.collect()
+}
+
+fn row(row: &Row<'_>) -> rusqlite::Result<OutboxRow> {
+    let message_id = Uuid::parse_str(&row.get::<_, String>(1)?).map_err(|error| column_error(1, error))?;
+    let event = serde_json::from_str(&row.get::<_, String>(2)?).map_err(|error| column_error(2, error))?;
+    Ok(OutboxRow { seq: row.get(0)?, message_id, event })
+}
+
+/// A file change to publish to the broker.
+pub(super) struct Change<'a> {
+    pub(super) kind: ChangeKind,
+    /// The file after the change.
+    pub(super) file: &'a FileRecord,
+    pub(super) stamp: Stamp,
+    pub(super) origin: PeerId,
+    /// The user granted access, for a share event.
+    pub(super) target: Option<UserId>,
+}
+
+/// Inserts the event for a change. Must run in the same transaction as the change.
+pub(super) fn add(connection: &Connection, change: Change<'_>) -> Result<(), DbError> {
+    let Change { kind, file, stamp, origin, target } = change;
+    let event = FileEvent {
+        event: kind,
+        file_id: file.id.clone(),
+        version: file.version,
+        ts: stamp,
+        origin: Some(origin),
+        name: Some(file.name.clone()),
+        owner: Some(file.owner.clone()),
+        size_bytes: file.size_bytes,
+        content_hash: file.content,
+        manifest: file.manifest,
+        content_at: None,
+        target,
+    };
+    let json = serde_json::to_string(&event).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))?;
+    let message_id = Uuid::now_v7().to_string();
+    let insert = "INSERT INTO outbox (message_id, event, created_ms) VALUES (?1, ?2, ?3)";
+    connection.prepare_cached(insert)?.execute(params![message_id, json, to_column(clock::now_ms())])?;
+    Ok(())
+}
+
+/// Runs one batch of [`Store::republish`]. Returns the last file ID scanned and the number of events written.
+fn republish_batch(
+    connection: &Connection,
+    after: &str,
+    since_ms: u64,
+    origin: PeerId,
+) -> Result<(Option<String>, u64), StoreError> {
+    let files = metadata::newest_after(connection, after, REPUBLISH_BATCH_SIZE)?;
+    let last = files.last().map(|newest| newest.file.id.to_string());
+    let mut written = 0;
+    for newest in files.iter().filter(|newest| newest.file.stored_ms >= since_ms) {
+        republish_version(connection, newest, origin)?;
+        written += 1;
+    }
+    Ok((last, written))
+}
+
+/// Enqueues another event for a file's latest version.
+fn republish_version(connection: &Connection, newest: &LatestVersion, origin: PeerId) -> Result<(), DbError> {
+    let LatestVersion { file, stamp, is_deleted } = newest;
+    let kind = kind(file.version, *is_deleted);
+    add(connection, Change { kind, file, stamp: *stamp, origin, target: None })
+}
+
+/// Infers the kind of change that produced a version.
+pub(super) fn kind(version: Version, is_deleted: bool) -> ChangeKind {
+    match (is_deleted, version) {
+        (true, _) => ChangeKind::Deleted,
+        (false, Version::FIRST) => ChangeKind::Uploaded,
+        (false, _) => ChangeKind::Updated,
+    }
+}

@@ -1,0 +1,84 @@
+//! Catalogue schema migrations. The schema version is stored in SQLite's `user_version`. Older catalogues are migrated
+//! step by step in a single transaction at startup.
+//!
+//! - 0: unversioned; three variants, distinguished by their tables and columns
+//! - 1: before blobs had manifests
+//! - 2: `schema.sql`
+//!
+//! To change the schema, add a migration and update `schema.sql`. A test checks that both give the same result.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+use tracing::info;
+
+use crate::sqlite::DbError;
+use crate::store::error::StoreError;
+
+/// The schema version that this build writes, and the newest that it can read.
+pub const VERSION: u32 = 2;
+
+/// Migrates the catalogue to the next schema version.
+type Migration = fn(&Connection) -> Result<(), DbError>;
+
+/// Migrations, indexed by the version they start from.
+const MIGRATIONS: [Migration; VERSION as usize] = [migrate_to_1, migrate_to_2];
+
+/// Returns the schema version, which is 0 for an empty or unversioned database.
+///
+/// # Errors
+/// Fails on a database error.
+pub fn version(connection: &Connection) -> Result<u32, DbError> {
+    Ok(connection.query_row("PRAGMA user_version", [], |row| row.get(0))?)
+}
+
+/// Creates the tables of a new catalogue.
+pub(super) fn create(connection: &Connection) -> Result<(), DbError> {
+    connection.execute_batch(include_str!("schema.sql"))?;
+    set_version(connection)
+}
+
+/// Migrates the catalogue to the current schema version.
+pub(super) fn migrate(connection: &Connection) -> Result<(), DbError> {
+    let from = version(connection)?;
+    if from == VERSION {
+        return Ok(());
+    }
+    MIGRATIONS.iter().skip(usize::try_from(from).unwrap_or(usize::MAX)).try_for_each(|step| step(connection))?;
+    set_version(connection)?;
+    info!("migrated the catalogue schema from version {from} to {VERSION}");
+    Ok(())
+}
+
+/// Rejects a catalogue whose schema is newer than this build supports.
+pub(super) fn refuse_newer(connection: &Connection, path: &Path) -> Result<(), StoreError> {
+    let found = version(connection)?;
+    if found <= VERSION {
+        Ok(())
+    } else {
+        Err(StoreError::NewerCatalogue { path: path.to_owned(), found, known: VERSION })
+    }
+}
+
+fn set_version(connection: &Connection) -> Result<(), DbError> {
+    Ok(connection.pragma_update(None, "user_version", VERSION)?)
+}
+
+/// Drops sent outbox rows, which version 0 could retain, and adds any missing tables.
+fn migrate_to_1(connection: &Connection) -> Result<(), DbError> {
+    let keeps_sent = "SELECT EXISTS (SELECT 1 FROM pragma_table_info('outbox') WHERE name = 'sent_ms')";
+    if connection.query_row(keeps_sent, [], |row| row.get(0))? {
+        connection.execute_batch(
+            "DELETE FROM outbox WHERE sent_ms IS NOT NULL;
+             DROP INDEX IF EXISTS outbox_sent;
+             DROP INDEX IF EXISTS outbox_pending;
+             ALTER TABLE outbox DROP COLUMN sent_ms;",
+        )?;
+    }
+    Ok(connection.execute_batch(include_str!("schema/to_1.sql"))?)
+}
+
+/// Adds the manifest column.
+fn migrate_to_2(connection: &Connection) -> Result<(), DbError> {
+    Ok(connection.execute_batch(include_str!("schema/to_2.sql"))?)
+}
