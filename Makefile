@@ -1,60 +1,68 @@
-# One command for each thing to do. The work is in scripts/.
-.PHONY: help setup build run install uninstall dev test fuzz soak bench bench-report fix clean
+# Entry points; the logic is in scripts/.
+.PHONY: help setup build run install uninstall dev lint check test compat fuzz soak bench bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
-# What runs the fastest, and what is built the soonest.
 RELEASE := $(TARGET)/release/grapevine
 QUICK := $(TARGET)/quick/grapevine
-# Where it is installed; DESTDIR is for who packs it.
+# Packagers can also set DESTDIR.
 PREFIX ?= /usr/local
 INSTALLED = $(DESTDIR)$(PREFIX)/bin/grapevine
 
-help: ## say what there is (this)
+help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "make %-12s %s\n", $$1, $$2 }'
 
-setup: ## install what building needs: the WASM target and wasm-opt (undo: scripts/wasm-setup.sh --undo)
+setup: ## install the WASM target and wasm-opt (undo: scripts/wasm-setup.sh --undo)
 	@scripts/wasm-setup.sh
 
-build: ## the binary that runs the fastest, with the dashboard inside: target/release/grapevine
+build: ## build the optimised binary with the dashboard: target/release/grapevine
 	@scripts/build.sh
 
-run: ## build what changed, the soonest way (target/quick/grapevine), and start it: make run ARGS="--peers 7"
+run: ## build with light optimisation and start a server: make run ARGS="--peers 7"
 	@scripts/build.sh --quick
 	@"$(QUICK)" serve $(ARGS)
 
 # Builds nothing, so that it can be run as root.
-install: ## copy what make build built to PREFIX/bin: sudo make install, or make install PREFIX=$HOME/.local
-	@test -x "$(RELEASE)" || { echo "error: $(RELEASE) isn't there: run make build first" >&2; exit 1; }
+install: ## copy the result of make build to PREFIX/bin: sudo make install, or make install PREFIX=$HOME/.local
+	@test -x "$(RELEASE)" || { echo "error: $(RELEASE) not found: run make build first" >&2; exit 1; }
 	@install -D -m 755 "$(RELEASE)" "$(INSTALLED)"
-	@echo "$(INSTALLED): there"
+	@echo "installed $(INSTALLED)"
 
-uninstall: ## remove what make install copied (the same PREFIX)
+uninstall: ## remove the binary from PREFIX/bin
 	@rm -f "$(INSTALLED)"
 
-dev: ## serve web/ anew at each change, in front of a running server; installs Trunk
+dev: ## serve the dashboard with live reload, proxying to a running server (installs Trunk)
 	@scripts/wasm-setup.sh --dev
 	@bash -c '. scripts/say.sh && exec trunk serve'
 
-test: ## install what the tests need (RabbitMQ, nginx, Chromium, g++) and run all of them
+lint: ## check formatting, and run clippy and shellcheck
+	@scripts/lint.sh
+
+check: lint ## lint, then run the library tests, which need no browser or RabbitMQ
+	@cargo test --workspace --exclude web --lib --test store --test structure
+
+test: ## install RabbitMQ, nginx and Chromium if missing, and run all tests
 	@scripts/test.sh
 
-fuzz: ## look for inputs that break a parser or the protocol: make fuzz SECONDS=600 (each; 60 unless told)
+compat: ## run release 0.1.0 and this checkout in a mixed overlay
+	@scripts/compat.sh
+
+fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per target, default 60)
 	@scripts/test-setup.sh --compiler
 	@scripts/fuzz.sh $(SECONDS)
 
-soak: ## simulate many random faults: make soak SEEDS=5000..9000 (5,000 seeds that the tests don't try, unless told)
+soak: ## run the fault simulations with more seeds: make soak SEEDS=5000..9000 (default 1000..6000)
 	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..6000) cargo test --release -p shared --test it convergence_ -- --nocapture
 
-bench: ## measure the core: codec, merge, reconciliation, a simulated overlay
+bench: ## benchmark the codec, merging, reconciliation and the simulator
 	@cargo bench -p shared --bench core
 
-bench-report: build ## measure the overlay on real TCP and write docs/BENCHMARKS.md (some 25 minutes; needs node; a split also root and nft)
+bench-report: build ## benchmark the overlay over TCP and write docs/BENCHMARKS.md (25 minutes; needs node, and root and nft for partitions)
 	@node scripts/bench-report.mjs $(RUNS)
 
-fix: ## format, and let clippy repair what it can
+fix: ## format the code and apply clippy's fixes
 	@cargo fmt --all
 	@cargo clippy --workspace --exclude web --all-targets --fix --allow-dirty --allow-staged
 
-clean: ## remove what was built (not what was installed)
+clean: ## remove build output
 	@cargo clean
 	@rm -rf web/dist

@@ -13,58 +13,54 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/progress.sh
 TARGET_DIR=${CARGO_TARGET_DIR:-target}
 
+export GRAPEVINE_DASHBOARD_DIR=web/dist
+web=()
 case "${1:-}" in
     "") what="$TARGET_DIR/release/grapevine" server=(cargo build -p server --release) ;;
-    --quick) what="$TARGET_DIR/quick/grapevine" server=(cargo build -p server --profile quick) ;;
-    --tests) what="the tests" server=(cargo build --tests --workspace --exclude web) ;;
+    --quick)
+        what="$TARGET_DIR/quick/grapevine" server=(cargo build -p server --profile quick) web=(--quick)
+        GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-quick
+        export WASM_NO_OPT=1
+        ;;
+    --tests)
+        what="tests" server=(cargo build --tests --workspace --exclude web)
+        export -n GRAPEVINE_DASHBOARD_DIR # the default for debug builds; setting it would make `cargo test` rebuild
+        ;;
     *) die "unknown argument '$1' (see the top of $0)" ;;
 esac
 
 dashboard() {
-    scripts/web-build.sh
-    say "the dashboard: there"
+    scripts/web-build.sh "${web[@]}" "$GRAPEVINE_DASHBOARD_DIR"
 }
 
 first_dashboard() {
-    scripts/wasm-setup.sh --target
-    { scripts/web-build.sh --tool && scripts/wasm-setup.sh; } &
+    scripts/web-build.sh "${web[@]}" --tool &
     local tools=$!
-    scripts/web-build.sh --compile
+    scripts/wasm-setup.sh
+    scripts/web-build.sh "${web[@]}" --compile
     wait "$tools"
     dashboard
 }
 
-# Cargo has no word for "only the dependencies": with this in place of rustc for the workspace's own crates, they fail
-# and everything else is built, just as the real build wants it.
+# Builds everything but the `server` package, whose build script fails on a missing dashboard directory.
 dependencies() {
-    local refuse
-    refuse=$(mktemp)
-    # Cargo asks the compiler about itself and the target first; those questions are let through.
-    cat >"$refuse" <<'SH'
-#!/bin/sh
-case " $* " in *" --crate-name ___ "* | *" -vV "*) exec "$@" ;; esac
-exit 1
-SH
-    chmod +x "$refuse"
-    RUSTC_WORKSPACE_WRAPPER=$refuse counted "the server" nice "${server[@]}" --keep-going >/dev/null || true
-    rm -f "$refuse"
+    GRAPEVINE_DASHBOARD_DIR=/nonexistent counted "server" nice "${server[@]}" --keep-going >/dev/null || true
 }
 
 first_build() {
-    say "first build: the dashboard and the server's dependencies side by side (minutes)"
+    say "first build: compiling the dashboard and the server libraries in parallel (several minutes)"
     scripts/wasm-setup.sh --packages # here, because a question for a password needs the foreground
     set -m # a process group of its own for what runs beside, so that Ctrl+C can end all of it
     first_dashboard &
     local beside=$!
     trap 'kill -- -'"$beside"' 2>/dev/null || true' EXIT
     dependencies
-    say "the server's dependencies: there"
-    wait "$beside" || die "the dashboard was not built (see above)"
+    say "finished the server libraries"
+    wait "$beside" || die "failed to build the dashboard (see above)"
     trap - EXIT
 }
 
-# Not by its page: where there is none, the server's build puts one there that says that the dashboard is missing.
-if [ -e web/dist/.built-from ] && scripts/wasm-setup.sh --check >/dev/null; then dashboard; else first_build; fi
+if [ -e "$GRAPEVINE_DASHBOARD_DIR/.built-from" ] && scripts/wasm-setup.sh --check >/dev/null; then dashboard; else first_build; fi
 say "building $what"
-counted "the server" "${server[@]}"
-say "$what: there"
+counted "server" "${server[@]}"
+say "built $what"

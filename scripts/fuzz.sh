@@ -15,15 +15,15 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 TARGETS=(content frame joining lines manifest node queue)
 # Build scripts and macros run here and aren't instrumented: naming the target, though it is the host's, keeps them apart.
 HOST=x86_64-unknown-linux-gnu
-OUT=target/fuzz
+OUT=${CARGO_TARGET_DIR:-target}/fuzz
 # An input that takes longer (seconds), or more memory (MiB), is a finding.
 LIMITS=(-timeout=10 -rss_limit_mb=1024 -max_len=4096)
 
 if [ "$(uname -sm)" != "Linux x86_64" ]; then
-    say "fuzzing is set up for Linux on x86_64 only: left out"
+    say "skipped: fuzzing requires Linux on x86_64"
     exit
 fi
-have c++ || die "libFuzzer is compiled with c++, which is missing (scripts/test-setup.sh installs it)"
+have c++ || die "libFuzzer is compiled with c++, which is missing (scripts/test-setup.sh --compiler installs it)"
 
 build() {
     local flags=(
@@ -47,7 +47,7 @@ run() {
     mkdir -p "$found" "$crashes"
     if "$OUT/$HOST/release/$target" "${LIMITS[@]}" -max_total_time="$seconds" -artifact_prefix="$crashes/" \
         -print_final_stats=1 "$found" "shared/fuzz/corpus/$target" >"$log" 2>&1; then
-        say "$target: $(sed -n 's/^stat::number_of_executed_units: *//p' "$log") inputs in $seconds s, nothing found"
+        say "$target: $(sed -n 's/^stat::number_of_executed_units: *//p' "$log") inputs in $seconds s, no failures"
         return
     fi
     local input
@@ -57,12 +57,12 @@ run() {
 }
 
 if [ "${1:-}" = --replay ]; then
-    [ $# = 3 ] || die "which target and which file? (see the top of $0)"
+    [ $# = 3 ] || die "--replay needs a target and a file (see the top of $0)"
     build
     exec "$OUT/$HOST/release/$2" "${LIMITS[@]}" "$3"
 fi
 seconds=${1:-60}
-[[ $seconds =~ ^[0-9]+$ ]] || die "'$seconds' is no number of seconds (see the top of $0)"
+[[ $seconds =~ ^[0-9]+$ ]] || die "'$seconds' is not a number of seconds (see the top of $0)"
 if [ $# -gt 1 ]; then TARGETS=("${@:2}"); fi
 say "building the fuzz targets"
 build

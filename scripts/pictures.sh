@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 
 target=${CARGO_TARGET_DIR:-target}
 binary=${1:-$target/quick/grapevine}
-[ -x "$binary" ] || die "$binary isn't there; name another one: scripts/pictures.sh BINARY"
+[ -x "$binary" ] || die "$binary not found; pass its path: scripts/pictures.sh BINARY"
 port=18080
 work=$(mktemp -d)
 "$binary" serve --port "$port" --peer-port 0 --peers 40 --max-peers 40 --data-dir "$work/data" >"$work/log" 2>&1 &
@@ -21,7 +21,7 @@ until_so() {
         if "$@"; then return; fi
         sleep 0.2
     done
-    die "not so after a minute: $*"
+    die "timed out waiting for: $*"
 }
 answers() { curl -sf "$api/ready" >"$work/ready"; }
 is_everywhere() { curl -s -H 'X-User-Id: alice' "$api/files?limit=1" | grep -q '"peers_holding":40'; }
@@ -31,7 +31,7 @@ upload() {
 }
 
 until_so answers
-say "an overlay of 40 peers"
+say "started an overlay of 40 peers"
 upload notes.txt 2000
 upload song.ogg 3000000
 upload model.onnx 9000000

@@ -19,6 +19,15 @@ say() { printf '%s' "$CLEAR"; stamp "$@"; }
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
+# stage NAME COMMAND...: runs the command and prints its duration.
+stage() {
+    local name=$1 start=$SECONDS
+    shift
+    say "$name: started"
+    "$@" || die "$name: failed after $((SECONDS - start)) s"
+    say "$name: finished in $((SECONDS - start)) s"
+}
+
 as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; elif have sudo; then sudo "$@"; else
         die "'$*' needs root, and there is no sudo. Run it as root, then start again."

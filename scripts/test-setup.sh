@@ -3,7 +3,7 @@
 # (which finds what keeps people from using the page; into the target folder), and a C++ compiler for libFuzzer. Safe to
 # run again and again.
 #
-#   scripts/test-setup.sh                all of it
+#   scripts/test-setup.sh                everything but the compiler
 #   scripts/test-setup.sh --compiler     the compiler only
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -20,7 +20,7 @@ AXE_VERSION=4.14.1
 have_axe() { [ "$(cat "$AXE/version" 2>/dev/null)" = "$AXE_VERSION" ]; }
 
 install_axe() {
-    have npm || { have apt-get && apt_install nodejs npm; } || die "axe-core comes by npm, and there is no npm in PATH"
+    have npm || { have apt-get && apt_install nodejs npm; } || die "failed to install axe-core: npm not found in PATH"
     say "npm install axe-core@$AXE_VERSION"
     mkdir -p "$AXE"
     npm install --silent --no-audit --no-fund --no-save --prefix "$AXE" "axe-core@$AXE_VERSION" >/dev/null ||
@@ -59,8 +59,10 @@ install_quietly() {
     if have systemctl; then as_root systemctl disable --quiet "$package" 2>/dev/null || true; fi
 }
 
-have_compiler || { have apt-get && apt_install g++; } || die "fuzzing needs a C++ compiler named c++ in PATH"
-if [ "${1:-}" = --compiler ]; then exit; fi
+if [ "${1:-}" = --compiler ]; then
+    have_compiler || { have apt-get && apt_install g++; } || die "fuzzing needs a C++ compiler named c++ in PATH"
+    exit
+fi
 have_axe || install_axe
 if ! have_all; then
     have apt-get || die "the tests need RabbitMQ (with $RABBITMQ), nginx, and chromium and chromedriver of one version in
@@ -68,6 +70,6 @@ if ! have_all; then
     have_rabbitmq || install_quietly rabbitmq-server
     have_nginx || install_quietly nginx
     have_browser || apt_install chromium chromium-driver
-    have_all || die "installed, yet $RABBITMQ, nginx, chromium or chromedriver is missing"
+    have_all || die "$RABBITMQ, nginx, chromium or chromedriver is still missing after installation"
 fi
-say "RabbitMQ, nginx, Chromium and its driver, axe-core: there"
+say "RabbitMQ, nginx, Chromium, ChromeDriver and axe-core are installed"

@@ -2,6 +2,7 @@
 # web-build.sh: builds the dashboard; the one place that knows how.
 #
 #   scripts/web-build.sh [--dev] [OUT]    OUT: where it goes; web/dist unless given
+#   scripts/web-build.sh --quick [OUT]    like --dev, but lightly optimised; used by `make run`
 #   scripts/web-build.sh --compile        only the modules, and
 #   scripts/web-build.sh --tool           only the tool that packs them; for a first build, that does both at once
 #
@@ -10,7 +11,7 @@
 # (split_*.wasm, chunk_*.wasm; web/src/parts.rs) and what fetches them (parts.js), and each of them compressed, too (.br, .gz),
 # as the server sends them.
 # Without --dev all names but index.html's carry a hash of the whole build (web-0123456789abcdef.js), so that a browser may
-# keep them for ever (server/src/http/ui.rs lets it) and yet never shows an old page, nor parts of two.
+# keep them for ever (server/crates/api/src/routes/ui.rs lets it) and yet never shows an old page, nor parts of two.
 # OUT is replaced as a whole once everything is built, so half a build is never seen. Where nothing changed since the
 # last time, it does nothing. Needs what scripts/wasm-setup.sh sets up.
 set -euo pipefail
@@ -20,21 +21,18 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/progress.sh
 TARGET=wasm32-unknown-unknown
 PROFILE=wasm-release
-# Flattened and looped anew, code compresses better; in the order of names, what is alike stands together. Knowing what each
-# function can do and give leaves less to do. 2.5 % of the wire.
-SHRINK=(
-    --flatten --rereloop -Oz -Oz --merge-similar-functions --generate-global-effects --gufa -Oz -Oz
-    --reorder-functions-by-name --strip-debug --strip-producers
-)
 ONLY=
 case "${1:-}" in
     --dev) PROFILE=wasm-dev; shift ;;
+    --quick) PROFILE=wasm-quick; shift ;;
+esac
+case "${1:-}" in
     --compile | --tool) ONLY=${1#--}; shift ;;
 esac
 OUT=${1:-web/dist}
 TARGET_DIR=${CARGO_TARGET_DIR:-target}
 
-need() { have "$1" || die "no $1 in PATH. Run scripts/wasm-setup.sh first."; }
+need() { have "$1" || die "$1 not found in PATH. Run scripts/wasm-setup.sh first."; }
 size() { wc -c <"$1" | tr -d ' '; }
 
 # Everything that the result follows from, as one line.
@@ -42,8 +40,8 @@ fingerprint() {
     {
         echo "$PROFILE"
         rustc -V
-        if [ "$PROFILE" != wasm-dev ]; then wasm-opt --version; fi
-        find web dashboard shared scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock -path web/dist -prune -o -type f -print0 |
+        if [ "$PROFILE" = wasm-release ]; then wasm-opt --version; fi
+        find web dashboard shared/src shared/Cargo.toml scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock -path web/dist -prune -o -type f -print0 |
             LC_ALL=C sort -z | xargs -0 sha256sum
     } | sha256sum | cut -d ' ' -f 1
 }
@@ -61,22 +59,26 @@ hash_names() {
 }
 
 compile() {
-    say "the dashboard: compiling ($PROFILE)"
+    say "compiling the dashboard ($PROFILE)"
     # By relocations it can be told which code is whose.
-    counted "the dashboard" cargo rustc --package web --bin web --target "$TARGET" --profile "$PROFILE" -- -Clink-arg=--emit-relocs
+    local flags=()
+    [ "$PROFILE" != wasm-release ] || flags=(-Clink-arg=--emit-relocs)
+    counted "dashboard" cargo rustc --package web --bin web --target "$TARGET" --profile "$PROFILE" -- "${flags[@]}"
 }
 
 tool() {
-    counted "what packs it" \
-        cargo build --release --manifest-path scripts/pack/Cargo.toml --target-dir "$TARGET_DIR/pack"
+    local features=()
+    [ "$PROFILE" = wasm-release ] || features=(--no-default-features)
+    counted "bundler" \
+        cargo build --release --manifest-path scripts/pack/Cargo.toml --target-dir "$TARGET_DIR/pack" "${features[@]}"
 }
 
 need cargo
 case $ONLY in compile | tool) "$ONLY"; exit ;; esac
-[ "$PROFILE" = wasm-dev ] || { need wasm-opt && need gzip; }
+[ "$PROFILE" != wasm-release ] || { need wasm-opt && need gzip; }
 print=$(fingerprint)
 if [ -f "$OUT/index.html" ] && [ "$(cat "$OUT/.built-from" 2>/dev/null)" = "$print" ]; then
-    say "$OUT: nothing changed"
+    say "the dashboard is up to date"
     exit 0
 fi
 
@@ -86,22 +88,23 @@ tool
 mkdir -p "$OUT"
 new=$(mktemp -d "${OUT%/}.new.XXXXXX")
 trap 'rm -rf "$new"' EXIT
-case $PROFILE in wasm-dev) packed=dev ;; *) packed=release ;; esac
+case $PROFILE in wasm-release) packed=release ;; *) packed=dev ;; esac
 "$TARGET_DIR/pack/release/pack" bind "$packed" "$TARGET_DIR/$TARGET/$PROFILE/web.wasm" "$new"
 cp web/ui/index.html web/ui/style.css web/ui/icon.svg "$new/"
-if [ "$PROFILE" != wasm-dev ]; then
-    say "the dashboard: shrinking"
+if [ "$PROFILE" = wasm-release ]; then
+    say "optimising and compressing the dashboard"
     for module in "$new"/*.wasm; do
-        # What isn't in the first load is worth less of the build's time.
-        case $module in */web_bg.wasm) shrink=("${SHRINK[@]}") ;; *) shrink=(-Oz --strip-debug --strip-producers) ;; esac
         # It warns of names that it doesn't know, which aren't kept.
-        wasm-opt --quiet "${shrink[@]}" "$module" -o "$new/opt" 2> >(grep -v "unknown name subsection" >&2)
+        wasm-opt --quiet -Oz --strip-debug --strip-producers "$module" -o "$new/opt" 2> >(grep -v "unknown name subsection" >&2)
         mv "$new/opt" "$module"
     done
     sed -i 's/^ *//; /^\/\*.*\*\/$/d; /^$/d' "$new/style.css"
     hash_names
     "$TARGET_DIR/pack/release/pack" compress "$new"/*
     gzip -9nk "$new"/*.{html,css,js,svg,wasm}
+else
+    sed -i '/parts\.js/d' "$new/index.html"
+    [ "$PROFILE" = wasm-dev ] || gzip -1nk "$new"/*.wasm
 fi
 printf '%s\n' "$print" >"$new/.built-from"
 chmod 755 "$new"
@@ -109,4 +112,4 @@ chmod 755 "$new"
 rm -rf "$OUT"
 mv "$new" "$OUT"
 trap - EXIT
-say "$OUT: $(cat "$OUT"/*.wasm | wc -c) bytes of modules, $(size "$OUT"/web_bg*.wasm) of them in the first load"
+say "built the dashboard: $(cat "$OUT"/*.wasm | wc -c) bytes of WASM, $(size "$OUT"/web_bg*.wasm) in the first load"
