@@ -1,12 +1,14 @@
 //! Logging setup. Common field names: `peer.id`, `peer.addr`, `file.id`, `error`, `duration_ms`, `offences`.
 
+mod targets;
+
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Write};
 use std::sync::Once;
 
 use clap::ValueEnum;
 use rustix::process::{Signal, getpid, kill_process};
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::{LevelFilter, Targets, filter_fn};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -31,14 +33,17 @@ pub enum LogOutput {
 
 /// Initialises logging to `output`. `no_color` is the value of `NO_COLOR`.
 ///
-/// `RUST_LOG` sets the filter. The default is `info`, without the list of dashboard assets. `lapin` is always silenced
+/// `RUST_LOG` sets the filter. The default is `info`. `lapin` is always silenced
 /// because the relay and the bridge already report lost connections.
 pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
-    let configured: Option<Targets> = std::env::var("RUST_LOG").ok().and_then(|directives| directives.parse().ok());
-    let default_filter =
-        || Targets::new().with_default(LevelFilter::INFO).with_target("memory_serve", LevelFilter::WARN);
-    let filter = configured.unwrap_or_else(default_filter);
-    let subscriber = tracing_subscriber::registry().with(filter.with_target("lapin", LevelFilter::OFF));
+    let directives: Option<Targets> = std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok());
+    let directives = directives.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
+    let directives = directives.with_target("lapin", LevelFilter::OFF);
+    let max_level = directives.iter().map(|(_, level)| level).chain(directives.default_level()).max();
+    // `filter_fn` evaluates each call site once and caches the result.
+    let filter = filter_fn(move |site| *site.level() <= targets::level(&directives, site.target()));
+    let subscriber =
+        tracing_subscriber::registry().with(filter.with_max_level_hint(max_level.unwrap_or(LevelFilter::OFF)));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(move || output)
         .with_ansi(is_coloured(io::stderr().is_terminal(), no_color))
@@ -46,7 +51,7 @@ pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
         .log_internal_errors(false);
     match format {
         LogFormat::Human => subscriber.with(lines.with_target(false)).init(),
-        LogFormat::Json => subscriber.with(lines.json()).init(),
+        LogFormat::Json => subscriber.with(lines.json().event_format(targets::StableJson)).init(),
     }
 }
 

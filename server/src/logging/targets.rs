@@ -1,0 +1,121 @@
+//! Keeps log targets stable when modules move. `RUST_LOG` accepts both the module path and the target of release 0.1.0,
+//! and JSON logs report the latter.
+
+use std::fmt;
+
+use tracing::{Event, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{Writer, format};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
+
+/// Module paths and their stable targets. The longest matching path applies.
+const STABLE_TARGETS: &[(&str, &str)] = &[
+    ("grapevine_api", "server::http"),
+    ("grapevine_api::listener", "server::http::door"),
+    ("grapevine_api::middleware", "server::http"),
+    ("grapevine_api::peer_ui", "server::http::window"),
+    ("grapevine_api::routes", "server::http"),
+    ("grapevine_base", "server"),
+    ("grapevine_base::events", "server::hub"),
+    ("grapevine_base::file_watch", "server::follow"),
+    ("grapevine_base::identity", "server::cluster::key"),
+    ("grapevine_base::rlimit", "server::open_files"),
+    ("grapevine_client", "server"),
+    ("grapevine_lab", "server"),
+    ("grapevine_net", "server"),
+    ("grapevine_net::pki", "server::cluster"),
+    ("grapevine_p2p", "server"),
+    ("grapevine_p2p::export::directory", "server::export::folder"),
+    ("grapevine_p2p::peer::listener", "server::peer::door"),
+    ("grapevine_p2p::peer::metrics", "server::peer::counts"),
+    ("grapevine_p2p::repair", "server::mender"),
+    ("grapevine_p2p::supervisor", "server::swarm"),
+    ("grapevine_p2p::transfer::actor::downloads", "server::transfer::actor::contents"),
+    ("grapevine_p2p::transfer::actor::maintenance", "server::transfer::actor::upkeep"),
+    ("grapevine_pipeline", "server"),
+    ("grapevine_pipeline::broker::amqp::mirror", "server::broker::amqp::copies"),
+    ("grapevine_pipeline::outbox_depth", "server::gauge"),
+    ("grapevine_pipeline::queue_monitor", "server::lookout"),
+    ("grapevine_storage", "server"),
+    ("grapevine_storage::blobs", "server::contents"),
+    ("grapevine_storage::sqlite", "server::db"),
+    ("grapevine_storage::store::bad_blobs", "server::store::faults"),
+    ("grapevine_storage::store::divergence", "server::store::overtaken"),
+    ("grapevine_storage::store::maintenance", "server::store::upkeep"),
+    ("server::commands", "server::app"),
+];
+
+fn stable_target(module: &str) -> String {
+    STABLE_TARGETS
+        .iter()
+        .filter_map(|(path, target)| Some((target, module.strip_prefix(path)?)))
+        .filter(|(_, rest)| rest.is_empty() || rest.starts_with("::"))
+        .min_by_key(|(_, rest)| rest.len())
+        .map_or_else(|| module.to_owned(), |(target, rest)| format!("{target}{rest}"))
+}
+
+/// Returns the level of the most specific directive that matches either name of `module`.
+pub(super) fn level(directives: &Targets, module: &str) -> LevelFilter {
+    let stable = stable_target(module);
+    // `grapevine` is the binary's own target, so it must not select the `grapevine_*` crates.
+    let in_module = |prefix| module.strip_prefix(prefix).filter(|rest| !rest.starts_with('_'));
+    directives
+        .iter()
+        .filter_map(|(prefix, level)| Some((stable.strip_prefix(prefix).or_else(|| in_module(prefix))?, level)))
+        .min_by_key(|(rest, _)| rest.matches("::").count())
+        .map(|(_, level)| level)
+        .or(directives.default_level())
+        .unwrap_or(LevelFilter::OFF)
+}
+
+/// The standard JSON log format, with the stable target in `target`.
+pub(super) struct StableJson;
+
+impl<S, N> FormatEvent<S, N> for StableJson
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let mut line = String::new();
+        format().json().with_target(false).format_event(context, Writer::new(&mut line), event)?;
+        let members = line.trim_end().strip_suffix('}').ok_or(fmt::Error)?;
+        let target = serde_json::Value::from(stable_target(event.metadata().target()));
+        writeln!(writer, "{members},\"target\":{target}}}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn directives_match_either_name() {
+        for (directives, expected) in [
+            ("server=debug", LevelFilter::DEBUG),
+            ("warn,server::peer=debug", LevelFilter::DEBUG),
+            ("server::peer=debug,server::peer::door=error", LevelFilter::ERROR),
+            ("server=warn,grapevine_p2p::peer=trace", LevelFilter::TRACE),
+            ("server=warn,grapevine_p2p=trace", LevelFilter::TRACE),
+            ("grapevine_p2p=trace,server::peer=warn", LevelFilter::WARN),
+            ("info,server::http=trace", LevelFilter::INFO),
+            ("info,grapevine=off", LevelFilter::INFO),
+            ("server::store=trace", LevelFilter::OFF),
+        ] {
+            assert_eq!(level(&directives.parse().unwrap(), "grapevine_p2p::peer::listener"), expected, "{directives}");
+        }
+    }
+
+    #[test]
+    fn every_mapped_module_exists() {
+        for (module, _) in STABLE_TARGETS {
+            let (name, path) = module.split_once("::").unwrap_or((module, "lib"));
+            let dir = name.strip_prefix("grapevine_").map(|name| format!("crates/{name}/")).unwrap_or_default();
+            let file = format!("{dir}src/{}.rs", path.replace("::", "/"));
+            assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(file).exists(), "{module}");
+        }
+    }
+}
