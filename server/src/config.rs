@@ -160,7 +160,11 @@ impl Layers<'_> {
             } else {
                 let flag = find_arg(&command, &key).ok_or_else(unknown)?;
                 let values = to_arg_values(value).ok_or_else(unknown)?;
-                command = command.mut_arg(flag, |arg| self.preset(arg, values, &path.display().to_string()));
+                let source = path.display().to_string();
+                // Unlike `mut_arg`, this keeps positional arguments in order.
+                command = command.mut_args(|arg| {
+                    if *arg.get_id() == flag { self.preset(arg, values.clone(), &source) } else { arg }
+                });
             }
         }
         Ok(command)
