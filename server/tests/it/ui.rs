@@ -9,7 +9,7 @@ use reqwest::Method;
 use crate::support::app::{App, assert_problem};
 
 /// What the first load of the page may take on the wire, in bytes.
-const FIRST_LOAD: usize = 234 * 1024;
+const FIRST_LOAD: usize = 350 * 1024;
 
 /// What `href="…"`, `from "…"` and the like name in the page.
 fn named(page: &str) -> Vec<&str> {

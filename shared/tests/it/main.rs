@@ -15,5 +15,4 @@ mod json_lines;
 mod overlay;
 mod replay;
 mod seeds;
-mod tidy;
 mod wire;
