@@ -61,14 +61,8 @@ pub(super) async fn run(
     let cluster = membership::load(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
     membership::refuse_new_identity(flags.new_identity, &cluster)?;
     let accounts = AccountRegistry::at(&flags.data_dir);
-    let has_accounts = accounts.now().map_err(BadInput::from)?.is_some();
-    let requires_auth = has_accounts || flags.user_header.is_some();
-    check_exposure(flags.host, flags.overlay.allow_unauthenticated || requires_auth)?;
-    let peer_host = flags.peer_host.unwrap_or(flags.host);
-    check_exposure(peer_host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
-    if let Some(path) = grapevine_api::conflicting_route(&flags.base_path) {
-        return Err(BadInput::BasePath(flags.base_path, path).into());
-    }
+    let requires_auth = accounts.now().map_err(BadInput::from)?.is_some() || flags.user_header.is_some();
+    check_listeners(&flags, &cluster, requires_auth)?;
     flags.allowed_host.extend(AllowedHost::own(flags.port));
     let certificate = load_certificate(&flags)?;
     let scheme = if certificate.is_some() { "https" } else { "http" };
@@ -133,6 +127,17 @@ pub(super) async fn run(
     // Joins the lab's threads, which stop within milliseconds.
     drop(tokio::task::spawn_blocking(move || lab.stop()).await);
     ShutdownSequence { bridge, swarm, tasks, store }.run().await;
+    Ok(())
+}
+
+/// Rejects unauthenticated listeners on public addresses, and a base path that shadows a route.
+fn check_listeners(flags: &Serve, cluster: &Cluster, requires_auth: bool) -> anyhow::Result<()> {
+    check_exposure(flags.host, flags.overlay.allow_unauthenticated || requires_auth)?;
+    let peer_host = flags.peer_host.unwrap_or(flags.host);
+    check_exposure(peer_host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
+    if let Some(path) = grapevine_api::conflicting_route(&flags.base_path) {
+        return Err(BadInput::BasePath(flags.base_path.clone(), path).into());
+    }
     Ok(())
 }
 
@@ -299,6 +304,24 @@ impl PipelineParts<'_> {
     }
 }
 
+impl From<&LimitFlags> for Limits {
+    fn from(flags: &LimitFlags) -> Self {
+        let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
+        let seconds = |number: u32| Duration::from_secs(number.into());
+        Self {
+            connections: count(flags.max_connections),
+            connections_per_address: count(flags.max_connections_per_address),
+            head_time: seconds(flags.head_timeout),
+            idle_time: seconds(flags.idle_timeout),
+            body_time: seconds(flags.body_timeout),
+            stall_time: seconds(flags.stall_timeout),
+            bytes_per_s: flags.min_rate,
+            head_bytes: count(flags.max_head_bytes),
+            headers: count(flags.max_headers),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
@@ -326,23 +349,5 @@ mod tests {
         let (limits, hub) = limits_of(&["--peers", "0", "--max-connections", "50"], 256);
         assert_eq!(limits.connections, 50);
         assert!(hub.read(|overview| overview.conditions.is_empty()));
-    }
-}
-
-impl From<&LimitFlags> for Limits {
-    fn from(flags: &LimitFlags) -> Self {
-        let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
-        let seconds = |number: u32| Duration::from_secs(number.into());
-        Self {
-            connections: count(flags.max_connections),
-            connections_per_address: count(flags.max_connections_per_address),
-            head_time: seconds(flags.head_timeout),
-            idle_time: seconds(flags.idle_timeout),
-            body_time: seconds(flags.body_timeout),
-            stall_time: seconds(flags.stall_timeout),
-            bytes_per_s: flags.min_rate,
-            head_bytes: count(flags.max_head_bytes),
-            headers: count(flags.max_headers),
-        }
     }
 }

@@ -499,7 +499,7 @@ fn most_recent(files: &BTreeMap<FileId, FileView>, limit: u32) -> impl FnMut(&Fi
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{DeliveryCounters as Ledger, RestoredFiles as Kept};
+pub use self::{DeliveryCounters as Ledger, PropagationTrace as Trail, RestoredFiles as Kept};
 
 #[cfg(test)]
 mod tests {
