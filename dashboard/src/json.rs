@@ -1,13 +1,13 @@
 //! JSON parsing.
 
 use serde::de::DeserializeOwned;
-use serde_json::{Error, Value};
+use serde_json::Error;
 
-/// Parses `text` through a [`Value`], so that each type's `Deserialize` code is compiled for one deserializer only.
+/// Parses `text` as JSON.
 ///
 /// # Errors
 ///
 /// Fails if `text` is not valid JSON for `T`.
 pub fn read<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
-    T::deserialize(serde_json::from_str::<Value>(text)?)
+    serde_json::from_str(text)
 }
