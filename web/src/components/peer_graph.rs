@@ -75,21 +75,7 @@ pub fn PeerGraph(
     let (canvas, upper) = (NodeRef::<Canvas>::new(), NodeRef::<Canvas>::new());
     let slot: RendererSlot = StoredValue::new_local(None);
     let drawn = RwSignal::new((0, 0));
-    // A trace changes with every event, whereas links and server components rarely change.
-    let changes = memo(move || {
-        let is_way = ripple.with(Option::is_some);
-        model.with(|model| {
-            if is_way {
-                (model.frames(), Vec::new())
-            } else {
-                (model.peer_changes(), topology::server_components(model, None))
-            }
-        })
-    });
-    let topology = memo(move || {
-        changes.with(|_| ());
-        ripple.with(|ripple| model.with_untracked(|model| topology::topology(model, ripple.as_ref())))
-    });
+    let topology = track_topology(model, ripple);
     let label = text(move || {
         let (peers, links) = drawn.get();
         label(peers, links)
@@ -151,6 +137,24 @@ pub fn PeerGraph(
         ></canvas>
         <canvas class="topology messages" aria-hidden="true" node_ref=upper></canvas>
     }
+}
+
+fn track_topology(model: RwSignal<Model>, ripple: Signal<Option<Ripple>>) -> Memo<Topology> {
+    // A trace changes with every event, whereas links and server components rarely change.
+    let changes = memo(move || {
+        let shows_trace = ripple.with(Option::is_some);
+        model.with(|model| {
+            if shows_trace {
+                (model.frames(), Vec::new())
+            } else {
+                (model.peer_changes(), topology::server_components(model, None))
+            }
+        })
+    });
+    memo(move || {
+        changes.with(|_| ());
+        ripple.with(|ripple| model.with_untracked(|model| topology::topology(model, ripple.as_ref())))
+    })
 }
 
 impl Renderer {

@@ -159,7 +159,7 @@ impl Painter<'_> {
                     y - COMPONENT_RADIUS,
                     2.0 * COMPONENT_RADIUS,
                     2.0 * COMPONENT_RADIUS,
-                )
+                );
             });
             // Components on trace rings are too close together to label. The timeline names them instead.
             if !has_acted {
