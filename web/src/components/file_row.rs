@@ -11,7 +11,7 @@ use web_sys::File;
 
 use crate::components::commands::Commands;
 use crate::components::focus;
-use crate::components::reactive::{Part, click, flag, memo, part, text};
+use crate::components::reactive::{Content, Text, click, flag, memo, part, text};
 use crate::components::upload::collect;
 use crate::user::curl_auth;
 
@@ -46,12 +46,12 @@ struct Toggles {
 
 /// A table row for a file, followed by a row for its expanded panel, if any.
 #[component]
-pub fn FileRow(
+pub fn FileTableRow(
     file: Signal<FileOut>,
     /// The current user.
     user: Signal<UserId>,
     /// The file's replication status.
-    spread: Part,
+    spread: Content,
     /// The API's base URL, for curl commands.
     api: String,
     actions: FileActions,
@@ -60,6 +60,10 @@ pub fn FileRow(
     let way = format!("{}/{}", Tab::Files.address(), js_sys::encode_uri_component(&id));
     let mine = memo(move || file.get().owner_id == user.get().as_str());
     let opener = NodeRef::new();
+    let spread = match spread {
+        Content::View(content) => view! { <div class="spread">{content}</div> }.into_any(),
+        Content::Html(html) => view! { <div class="spread" inner_html=html></div> }.into_any(),
+    };
     let (buttons, unfolded) = action_controls(file, user, api, actions, opener);
     view! {
         <tr data-testid="file-row" data-file-id=id.clone()>
@@ -69,7 +73,7 @@ pub fn FileRow(
             </td>
             <td>{text(move || format!("v{}", file.get().version))}</td>
             <td>{text(move || format::bytes(file.get().size_bytes))}</td>
-            <td><div class="spread">{spread}</div></td>
+            <td>{spread}</td>
             <td class="actions">{menu(file, format!("menu-{id}"), opener, buttons)}</td>
         </tr>
         {part(move || unfolded().map(|content| view! { <tr class="panel"><td colspan="5">{content}</td></tr> }))}
@@ -336,6 +340,20 @@ fn curl_lines(api: &str, user: &UserId, file: &FileOut, mine: bool) -> Vec<Strin
         lines.push(format!("curl -X DELETE {auth} {if_match} {api}/files/{id}"));
     }
     lines
+}
+
+/// [`FileTableRow`] with `spread` as HTML, as in release 0.1.0.
+#[doc(hidden)]
+#[component]
+pub fn FileRow(
+    file: Signal<FileOut>,
+    user: Signal<UserId>,
+    spread: Text,
+    api: String,
+    actions: FileActions,
+) -> impl IntoView {
+    let spread = Content::Html(spread);
+    FileTableRow(FileTableRowProps { file, user, spread, api, actions })
 }
 
 // Names from release 0.1.0.

@@ -11,7 +11,7 @@ use crate::components::commands::Commands;
 use crate::components::focus;
 use crate::components::peer_graph::SelectedPeers;
 use crate::components::peer_graph::selection::choose;
-use crate::components::reactive::{Part, click, part, text};
+use crate::components::reactive::{Content, Text, click, part, text};
 
 /// Callbacks for the actions on a peer.
 #[derive(Debug, Clone, Copy)]
@@ -28,13 +28,13 @@ pub struct PeerActions {
 
 /// A table row for a peer, followed by an expandable row of curl commands.
 #[component]
-pub fn PeerRow(
+pub fn PeerTableRow(
     peer: PeerId,
     state: Memo<PeerState>,
     /// The accessible label of the row's checkbox.
     choose_it: String,
     /// The peer's name, state and neighbours.
-    facts: Part,
+    facts: Content,
     /// The selected peers.
     chosen: SelectedPeers,
     /// The API's base URL, for curl commands.
@@ -43,6 +43,10 @@ pub fn PeerRow(
 ) -> impl IntoView {
     let unfolded = RwSignal::new(false);
     let lines = Signal::derive(move || curl_lines(&api, peer, state.get()));
+    let facts = match facts {
+        Content::View(content) => view! { <td class="wide" title=peer.to_string()>{content}</td> }.into_any(),
+        Content::Html(html) => view! { <td class="wide" title=peer.to_string() inner_html=html></td> }.into_any(),
+    };
     let cell = NodeRef::<Td>::new();
     let buttons = buttons(peer, state, actions, unfolded, refocus_after_press(cell, state));
     view! {
@@ -59,7 +63,7 @@ pub fn PeerRow(
                     }
                 />
             </td>
-            <td class="wide" title=peer.to_string()>{facts}</td>
+            {facts}
             <td class="actions" node_ref=cell>{buttons}</td>
         </tr>
         {part(move || {
@@ -147,4 +151,20 @@ fn curl_lines(api: &str, peer: PeerId, state: PeerState) -> Vec<String> {
         }
         PeerState::Origin | PeerState::Remote | PeerState::Unknown => Vec::new(),
     }
+}
+
+/// [`PeerTableRow`] with `facts` as HTML, as in release 0.1.0.
+#[doc(hidden)]
+#[component]
+pub fn PeerRow(
+    peer: PeerId,
+    state: Memo<PeerState>,
+    choose_it: String,
+    facts: Text,
+    chosen: SelectedPeers,
+    api: String,
+    actions: PeerActions,
+) -> impl IntoView {
+    let facts = Content::Html(facts);
+    PeerTableRow(PeerTableRowProps { peer, state, choose_it, facts, chosen, api, actions })
 }

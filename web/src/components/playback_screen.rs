@@ -10,7 +10,7 @@ use shared::ids::FileId;
 
 use crate::components::peer_graph::{PeerGraph, SelectedPeers};
 use crate::components::player::{AtEnd, Controls};
-use crate::components::reactive::{Part, Text, click, flag, memo, part, text};
+use crate::components::reactive::{Content, Text, click, flag, memo, part, text};
 
 /// Playback speeds in thousandths of real time, with their labels.
 const SPEEDS: [(u32, &str); 5] =
@@ -20,7 +20,7 @@ const STEP: Duration = Duration::from_millis(10);
 
 /// Shows a recording or simulation with its playback controls.
 #[component]
-pub fn Screen(
+pub fn PlaybackScreen(
     controls: Controls,
     /// Returns a file's display name.
     name: Callback<FileId, String>,
@@ -32,7 +32,7 @@ pub fn Screen(
     clock: Text,
     /// An activity histogram to draw above the seek bar.
     #[prop(optional)]
-    strip: Option<Part>,
+    strip: Option<Content>,
     /// Additional controls.
     #[prop(optional)]
     more: Option<AnyView>,
@@ -83,9 +83,20 @@ pub fn Screen(
     }
 }
 
+fn histogram(content: Content) -> AnyView {
+    let svg = leptos::svg::svg()
+        .attr("viewBox", "0 0 100 100")
+        .attr("preserveAspectRatio", "none")
+        .attr("aria-hidden", "true");
+    match content {
+        Content::View(bars) => svg.child(bars).into_any(),
+        Content::Html(html) => svg.inner_html(html).into_any(),
+    }
+}
+
 /// The play, pause, step, speed and seek controls.
 #[component]
-fn Transport(controls: Controls, clock: Text, strip: Option<Part>, more: Option<AnyView>) -> impl IntoView {
+fn Transport(controls: Controls, clock: Text, strip: Option<Content>, more: Option<AnyView>) -> impl IntoView {
     let Controls { now, end, plays, speed, goal, is_live, at_end, .. } = controls;
     let is_going = memo(move || is_live.get() || plays.get() || goal.get().is_some_and(|goal| goal != now.get()));
     let toggle = move |_| {
@@ -130,9 +141,7 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Part>, more: Option<
             <output data-testid="now">{clock}</output>
             {more}
             <div class="moment">
-                {strip.map(|strip| {
-                    view! { <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">{strip}</svg> }
-                })}
+                {strip.map(histogram)}
                 <input
                     type="range"
                     aria-label="Playback position"
@@ -145,4 +154,21 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Part>, more: Option<
             </div>
         </div>
     }
+}
+
+/// [`PlaybackScreen`] with `strip` as HTML, as in release 0.1.0.
+#[doc(hidden)]
+#[component]
+pub fn Screen(
+    controls: Controls,
+    name: Callback<FileId, String>,
+    has_bytes: bool,
+    file: Signal<Option<FileId>>,
+    clock: Text,
+    #[prop(optional)] strip: Option<Text>,
+    #[prop(optional)] more: Option<AnyView>,
+    chosen: SelectedPeers,
+) -> impl IntoView {
+    let strip = strip.map(Content::Html);
+    PlaybackScreen(PlaybackScreenProps { controls, name, has_bytes, file, clock, strip, more, chosen })
 }

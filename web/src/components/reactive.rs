@@ -36,6 +36,19 @@ pub fn dynamic(view: impl Fn() -> AnyView + Send + 'static) -> Part {
     Box::new(move || Some(view()))
 }
 
+/// An element's reactive content.
+pub enum Content {
+    View(Part),
+    /// Markup that is inserted without escaping. Only the components kept from release 0.1.0 use this.
+    Html(Text),
+}
+
+impl std::fmt::Debug for Content {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Content").finish_non_exhaustive()
+    }
+}
+
 /// A mouse event handler.
 pub type Click = Box<dyn FnMut(MouseEvent)>;
 

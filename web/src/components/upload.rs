@@ -3,7 +3,6 @@
 use dashboard::model::trace::Trace;
 use dashboard::model::upload::{UploadPhase, remaining_secs};
 use dashboard::route::Tab;
-use dashboard::timeline::Timeline;
 use dashboard::{format, views};
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::ev::{self, DragEvent};
@@ -26,8 +25,8 @@ pub struct UploadItem {
     /// The ID of the file being replaced, if any.
     pub replaces: Option<String>,
     pub phase: ArcRwSignal<UploadPhase>,
-    /// The stored version's propagation trace and timeline.
-    pub way: ArcMemo<(Trace, Option<Timeline>)>,
+    /// The stored version's propagation trace, and its timeline as HTML.
+    pub way: ArcMemo<(Trace, String)>,
 }
 
 /// Callbacks for the actions on an upload, by upload ID.
@@ -143,7 +142,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
         Some(match shown.get() {
             UploadPhase::Stored(_) => {
                 let way = way.clone();
-                let steps = dynamic(move || way.with(|(trace, timeline)| propagation(trace, timeline.as_ref())));
+                let steps = dynamic(move || way.with(|(trace, timeline)| propagation(trace, timeline.clone())));
                 view! { <div>{steps}</div> }.into_any()
             }
             phase => phase_status(&phase, size).into_any(),
@@ -195,10 +194,10 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
     }
 }
 
-fn propagation(trace: &Trace, timeline: Option<&Timeline>) -> AnyView {
+fn propagation(trace: &Trace, timeline: String) -> AnyView {
     view! {
         {views::upload::steps(trace)}
-        <div class="lane low" aria-hidden="true">{timeline.map(views::trace::timeline)}</div>
+        <div class="lane low" aria-hidden="true" inner_html=timeline></div>
     }
     .into_any()
 }

@@ -12,9 +12,11 @@ use shared::ids::Version;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
-use crate::components::file_row::{FileActions, FileRow, last_found};
+use crate::components::file_row::{FileActions, FileTableRow, last_found};
 use crate::components::focus;
-use crate::components::reactive::{click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text};
+use crate::components::reactive::{
+    Content, click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text,
+};
 use crate::pages::file::OneFile;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;
@@ -164,7 +166,7 @@ fn row(listing: &Listing, id: String, frames: Memo<u64>, actions: FileActions) -
         file.with(|file| session.model.with_untracked(|model| views::replication::status(model, file)))
     });
     let (api, user) = (address::api(), session.user.into());
-    Some(view! { <FileRow file=file user=user spread=spread api=api actions=actions /> })
+    Some(view! { <FileTableRow file=file user=user spread=Content::View(spread) api=api actions=actions /> })
 }
 
 fn actions(listing: &Listing, uploads: Uploads) -> FileActions {

@@ -13,8 +13,8 @@ use wasm_bindgen::JsCast;
 use web_sys::Element;
 
 use crate::components::commands::Curl;
-use crate::components::peer_row::{PeerActions, PeerRow};
-use crate::components::reactive::{click, effect, flag, frames_while_visible, memo, part, rows, text};
+use crate::components::peer_row::{PeerActions, PeerTableRow};
+use crate::components::reactive::{Content, click, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
 use crate::{address, rest};
@@ -118,11 +118,11 @@ fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) 
     });
     let name = session.model.with_untracked(|model| model.peer_label(&peer));
     view! {
-        <PeerRow
+        <PeerTableRow
             peer=peer
             state=state
             choose_it=format!("Select {name}")
-            facts=facts
+            facts=Content::View(facts)
             chosen=session.chosen
             api=address::api()
             actions=actions

@@ -14,7 +14,7 @@ use shared::wire::event::PeerState;
 
 use crate::components::commands::Commands;
 use crate::components::peer_graph::SelectedPeers;
-use crate::components::playback_screen::Screen;
+use crate::components::playback_screen::PlaybackScreen;
 use crate::components::player::{AtEnd, Controls, Player};
 use crate::components::reactive::{click, effect, flag, memo, part, text};
 use crate::session::Session;
@@ -47,7 +47,7 @@ pub fn Simulator(session: Session) -> impl IntoView {
         );
     let clock = text(move || format::millis(u64::try_from(player.controls.now.get().as_millis()).unwrap_or(u64::MAX)));
     view! {
-        <Screen
+        <PlaybackScreen
             controls=player.controls
             name=name
             has_bytes=false

@@ -19,9 +19,9 @@ use web_sys::HtmlInputElement;
 use crate::address;
 use crate::components::commands::Curl;
 use crate::components::dropdown::Choice;
-use crate::components::playback_screen::Screen;
+use crate::components::playback_screen::PlaybackScreen;
 use crate::components::player::Controls;
-use crate::components::reactive::{click, dynamic, effect, flag, memo, text};
+use crate::components::reactive::{Content, click, dynamic, effect, flag, memo, text};
 use crate::pages::requests::Throttle;
 use crate::pages::time::history::History;
 use crate::session::{self, Session};
@@ -79,13 +79,13 @@ pub fn Time(session: Session) -> impl IntoView {
     });
     view! {
         <div class="past" class:film=flag(move || !controls.is_live.get())>
-            <Screen
+            <PlaybackScreen
                 controls=controls
                 name=name
                 has_bytes=true
                 file=Signal::derive(move || past.file.get().parse().ok())
                 clock=clock
-                strip=strip
+                strip=Content::View(strip)
                 more=past.recording_controls().into_any()
                 chosen=past.peers
             />

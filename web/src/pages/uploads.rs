@@ -330,8 +330,8 @@ fn failed(error: &RestError) -> UploadPhase {
 }
 
 /// Tracks the stored version's propagation, keeping the last known state once a newer version supersedes it.
-fn track_propagation(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMemo<(Trace, Option<Timeline>)> {
-    ArcMemo::new(move |before: Option<&(Trace, Option<Timeline>)>| {
+fn track_propagation(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMemo<(Trace, String)> {
+    let latest = ArcMemo::new(move |before: Option<&(Trace, Option<Timeline>)>| {
         let Some((file, version)) = phase.with(UploadPhase::stored) else { return Default::default() };
         session.model.with(|model| {
             let way = model.overview().map(|overview| Trace::of(overview, &file, version)).unwrap_or_default();
@@ -339,5 +339,10 @@ fn track_propagation(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMe
                 views::trace::timeline_of(model, &file, version).or_else(|| before.and_then(|(_, lane)| lane.clone()));
             (way.after(before.map(|(way, _)| way)), lane)
         })
+    });
+    // A second memo renders the timeline only after a change, instead of on every stream frame.
+    ArcMemo::new(move |_| {
+        let (trace, timeline) = latest.get();
+        (trace, timeline.as_ref().map(Timeline::html).unwrap_or_default())
     })
 }
