@@ -131,7 +131,6 @@ impl TryFrom<u64> for Version {
 }
 
 impl Version {
-    /// The first version of a file.
     pub const FIRST: Self = Self(1);
     /// The largest version that fits in a signed 64-bit `SQLite` column.
     pub const MAX: Self = Self(i64::MAX as u64);
@@ -161,7 +160,6 @@ impl fmt::Display for Version {
     }
 }
 
-/// Encodes bytes as lower-case hexadecimal.
 fn to_hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()

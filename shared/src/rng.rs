@@ -6,7 +6,6 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng};
 
-/// A deterministic random number generator.
 #[derive(Debug, Clone)]
 pub struct Rng(ChaCha8Rng);
 

@@ -9,15 +9,12 @@ use std::time::Duration;
 pub struct Instant(u64);
 
 impl Instant {
-    /// The instant at which the driver started.
     pub const START: Self = Self(0);
 
-    /// Creates the instant `micros` microseconds after [`Instant::START`].
     pub fn from_micros(micros: u64) -> Self {
         Self(micros)
     }
 
-    /// Returns the microseconds elapsed since [`Instant::START`].
     pub fn as_micros(self) -> u64 {
         self.0
     }

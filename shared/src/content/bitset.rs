@@ -2,7 +2,6 @@
 
 use crate::wire::content::Run;
 
-/// Bits per word.
 const WORD: u32 = u64::BITS;
 
 /// A growable bitset with a cached element count.

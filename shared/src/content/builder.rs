@@ -10,7 +10,6 @@ const MIN_PAGE_CHUNKS: usize = 512;
 /// chunks per page. Content-defined boundaries mean an insertion changes only nearby pages.
 const PAGE_END_BITS: u32 = 9;
 
-/// Builds a manifest from a stream of chunks.
 #[derive(Debug, Default)]
 pub struct ManifestBuilder {
     /// Chunks of the current page.
@@ -19,7 +18,6 @@ pub struct ManifestBuilder {
     size_bytes: u64,
 }
 
-/// The result of [`ManifestBuilder::finish`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BuiltManifest {
     /// Hash of the encoded root, which identifies the manifest.

@@ -22,7 +22,6 @@ const MAX_DOUBLINGS: u32 = 4;
 /// removed above it.
 const NORMALIZATION: u32 = 2;
 
-/// Finds the chunk boundaries of a byte stream.
 #[derive(Debug)]
 pub struct Chunker {
     tables: Box<GearTables>,

@@ -58,7 +58,6 @@ pub struct Fetcher {
     now: Instant,
     sources: BTreeMap<SourceId, Source>,
     transfers: BTreeMap<ManifestHash, Transfer>,
-    /// Transfers in progress.
     active: BTreeSet<ManifestHash>,
     /// Transfers waiting for a slot or for disk space.
     waiting: TransferQueue,

@@ -72,31 +72,71 @@ pub enum Input {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Subscribe to a source's chunk availability for a blob.
-    Interest { source: SourceId, manifest: ManifestHash },
+    Interest {
+        source: SourceId,
+        manifest: ManifestHash,
+    },
     /// Cancel an [`Output::Interest`] subscription.
-    NoInterest { source: SourceId, manifest: ManifestHash },
+    NoInterest {
+        source: SourceId,
+        manifest: ManifestHash,
+    },
     /// Request a manifest root.
-    AskRoot { source: SourceId, request: RequestId, manifest: ManifestHash },
+    AskRoot {
+        source: SourceId,
+        request: RequestId,
+        manifest: ManifestHash,
+    },
     /// Request manifest pages.
-    AskPages { source: SourceId, request: RequestId, manifest: ManifestHash, pages: Run },
+    AskPages {
+        source: SourceId,
+        request: RequestId,
+        manifest: ManifestHash,
+        pages: Run,
+    },
     /// Request a run of chunks.
-    AskChunks { source: SourceId, request: RequestId, manifest: ManifestHash, chunks: Run },
+    AskChunks {
+        source: SourceId,
+        request: RequestId,
+        manifest: ManifestHash,
+        chunks: Run,
+    },
     /// Cancel a request and discard any further responses to it.
-    Cancel { source: SourceId, request: RequestId },
+    Cancel {
+        source: SourceId,
+        request: RequestId,
+    },
     /// Close a connection. The fetcher has already removed the source.
-    Leave { source: SourceId, peer: PeerId, fault: SourceFault },
+    Leave {
+        source: SourceId,
+        peer: PeerId,
+        fault: SourceFault,
+    },
     /// Find the manifest's chunks that exist locally, and respond with [`Input::Present`].
-    Look { manifest: ManifestHash },
+    Look {
+        manifest: ManifestHash,
+    },
     /// Verify the assembled blob against its content hash, and respond with [`Input::Checked`].
-    Check { manifest: ManifestHash },
+    Check {
+        manifest: ManifestHash,
+    },
     /// Find and connect to a peer that has the blob.
-    Seek { manifest: ManifestHash },
+    Seek {
+        manifest: ManifestHash,
+    },
     /// A transfer without a source gave up its slot. No chunks are requested until the next [`Output::Look`].
-    Rest { manifest: ManifestHash },
-    /// A transfer changed state.
-    State { manifest: ManifestHash, state: State },
+    Rest {
+        manifest: ManifestHash,
+    },
+    State {
+        manifest: ManifestHash,
+        state: State,
+    },
     /// A slow source is in backoff for `time`.
-    Slow { source: SourceId, time: Duration },
+    Slow {
+        source: SourceId,
+        time: Duration,
+    },
 }
 
 /// The state of a transfer.
@@ -117,7 +157,6 @@ pub enum State {
     Failed(FetchFailure),
 }
 
-/// The reason a transfer has no source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoSourceReason {
     #[error("no peer offers the file")]

@@ -13,7 +13,6 @@ pub struct Manifest {
     missing: usize,
 }
 
-/// A manifest page, which may not be loaded yet.
 #[derive(Debug, Clone)]
 struct Page {
     reference: PageRef,

@@ -48,7 +48,6 @@ impl FromStr for UserRole {
     }
 }
 
-/// A server's users and API tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Accounts {
     pub users: BTreeMap<UserId, UserRole>,

@@ -117,7 +117,6 @@ pub enum ContentMessage {
 pub struct ContentHello {
     /// Major protocol version. Must match on both sides.
     pub major: u16,
-    /// Minor protocol version.
     pub minor: u16,
     /// The sender's cluster name. Must match on both sides.
     pub cluster: String,

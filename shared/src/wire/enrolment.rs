@@ -124,9 +124,7 @@ pub struct Renewal {
 /// A request to the cluster's CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Enrol a new machine.
     Join(JoinRequest),
-    /// Renew a member's certificate.
     Renew(Renewal),
 }
 
@@ -219,7 +217,6 @@ pub struct MemberOut {
     pub host: String,
     /// Time of the last certificate renewal (RFC 3339). Running machines renew daily.
     pub renewed: String,
-    /// Whether the machine's membership has been revoked.
     pub revoked: bool,
 }
 

@@ -98,7 +98,6 @@ pub enum PartState {
     },
 }
 
-/// An event on the server's event stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Event {

@@ -79,7 +79,6 @@ pub struct LinkImpairment {
     lost_percent: u32,
 }
 
-/// A validation error for a [`Fault`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FaultError {
     #[error("peers, others: must list at least one peer")]
@@ -135,7 +134,6 @@ impl Fault {
         }
     }
 
-    /// Returns whether this fault pauses `peer`.
     pub fn freezes(&self, peer: &PeerId) -> bool {
         self.kind == FaultKind::Freeze && self.peers.contains(peer)
     }

@@ -87,7 +87,6 @@ impl Reach {
 }
 
 impl FileView {
-    /// Creates a view with no recorded progress.
     pub fn new(version: Version) -> Self {
         Self {
             version,
@@ -173,7 +172,6 @@ impl FileView {
         }
     }
 
-    /// Removes all replication state for `peer`.
     pub(super) fn remove_peer(&mut self, peer: &PeerId) {
         if self.is_current_at(peer) {
             self.current = self.current.saturating_sub(1);

@@ -54,7 +54,6 @@ pub struct Line {
     pub ts: u64,
 }
 
-/// A message of the legacy JSON-lines protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum LineMessage {

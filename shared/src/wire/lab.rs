@@ -35,9 +35,7 @@ impl LabConfig {
     pub const THREADS: RangeInclusive<u32> = 1..=8;
     /// Allowed range for `packets` and `queue_capacity`.
     pub const PACKETS: RangeInclusive<u32> = 1..=100;
-    /// Allowed range for `work_ms`.
     pub const WORK_MS: RangeInclusive<u32> = 0..=1_000;
-    /// Allowed range for `race_ms`.
     pub const RACE_MS: RangeInclusive<u32> = 1..=2_000;
 }
 
@@ -159,15 +157,15 @@ pub enum LabStep {
     /// A producer holds a permit and is generating a packet.
     Works,
     /// A producer generated a packet.
-    Generated { packet: u32 },
+    Generated {
+        packet: u32,
+    },
     /// A producer enqueued its packet, possibly after blocking on a full queue.
     Queued {
         /// The resulting queue length.
         depth: u32,
     },
-    /// A producer released its permit.
     ReleasedPermit,
-    /// A consumer waits for a packet.
     WaitsForPacket,
     /// A consumer took a packet from the queue.
     Took {
@@ -179,8 +177,9 @@ pub enum LabStep {
     /// A consumer holds the lock and is writing to the shared log.
     Writes,
     /// A consumer appended a line to the shared log and is releasing the lock.
-    Logged { entry: String },
-    /// The thread is done.
+    Logged {
+        entry: String,
+    },
     Finished,
 }
 

@@ -22,20 +22,13 @@ pub const MAX_CHUNK_BYTES: u32 = 4 << 20;
 pub const MAX_CHUNKS: u32 = 512 << 10;
 /// Maximum number of pages per manifest.
 pub const MAX_PAGES: usize = (MAX_LEVEL_BYTES - ROOT_BYTES) / PAGE_BYTES;
-/// Maximum number of chunks per page.
 pub const MAX_PAGE_CHUNKS: usize = (MAX_LEVEL_BYTES - LEVEL_BYTES) / CHUNK_BYTES;
 
-/// Size of a page header: the format and level bytes.
 const LEVEL_BYTES: usize = 2;
-/// Size of the root header.
 const ROOT_BYTES: usize = LEVEL_BYTES + 8 + 32;
-/// Size of a page entry in the root.
 const PAGE_BYTES: usize = 32 + 4 + 8;
-/// Size of a chunk entry in a page.
 const CHUNK_BYTES: usize = 32 + 4;
-/// The level byte of a root.
 const ROOT: u8 = 1;
-/// The level byte of a page.
 const PAGE: u8 = 0;
 
 /// The top level of a manifest, which describes the blob and lists the pages.
@@ -367,22 +360,22 @@ mod tests {
     #[test]
     fn inconsistent_sizes_are_rejected() {
         let page = PageRef { hash: [1; 32], chunks: 2, size_bytes: 9 };
-        let said = |root: Root| root.encode().unwrap_err();
+        let error = |root: Root| root.encode().unwrap_err();
         assert_eq!(
-            said(Root { size_bytes: 8, ..root_of(vec![page]) }),
+            error(Root { size_bytes: 8, ..root_of(vec![page]) }),
             ManifestError::Sum { what: "manifest root", said: 8, found: 9 }
         );
         for (chunks, size_bytes) in [(2, 1), (2, u64::MAX), (1, u64::from(MAX_CHUNK_BYTES) + 1)] {
             let page = PageRef { chunks, size_bytes, ..page };
             let root = Root { size_bytes, ..root_of(Vec::new()) };
-            assert!(matches!(said(Root { pages: vec![page], ..root }), ManifestError::ChunkLength(_)));
+            assert!(matches!(error(Root { pages: vec![page], ..root }), ManifestError::ChunkLength(_)));
         }
         for chunks in [0, u32::MAX] {
             let page = PageRef { chunks, ..page };
-            assert!(matches!(said(root_of(vec![page])), ManifestError::Chunks { what: "manifest page", .. }));
+            assert!(matches!(error(root_of(vec![page])), ManifestError::Chunks { what: "manifest page", .. }));
         }
         let full = PageRef { chunks: u32::try_from(MAX_PAGE_CHUNKS).unwrap(), size_bytes: 2000, ..page };
-        assert!(matches!(said(root_of(vec![full; 300])), ManifestError::Chunks { what: "manifest root", .. }));
+        assert!(matches!(error(root_of(vec![full; 300])), ManifestError::Chunks { what: "manifest root", .. }));
         for len in [0, MAX_CHUNK_BYTES + 1] {
             assert_eq!(encode_page(&[chunk(len)]), Err(ManifestError::ChunkLength(len.into())));
         }

@@ -1,4 +1,4 @@
-//! The system state that results from applying the event stream. Peer and link tracking is in [`peers`].
+//! The system state that results from applying the event stream.
 
 mod peers;
 mod traces;
@@ -29,7 +29,6 @@ pub struct Overview {
     pub up: u32,
     /// Tracked files. Above `file_limit`, the least recently touched are evicted.
     pub files: BTreeMap<FileId, FileView>,
-    /// Maximum number of files to track.
     pub file_limit: u32,
     /// The broker's state. `None` on the read-only dashboard of a standalone peer.
     pub broker: Option<PartState>,
@@ -43,7 +42,6 @@ pub struct Overview {
     /// Active injected faults, by number.
     #[serde(deserialize_with = "deserialize_faults")]
     pub faults: BTreeMap<u32, Fault>,
-    /// Delivery counters since the server started.
     pub ledger: DeliveryCounters,
     /// Propagation traces of the most recent file versions.
     pub trails: Vec<PropagationTrace>,
@@ -170,9 +168,8 @@ impl Overview {
         }
     }
 
-    /// Loads the files that a starting peer restored from disk.
-    pub fn load(&mut self, kept: RestoredFiles) {
-        let RestoredFiles { peer, versions, contents } = kept;
+    pub fn load(&mut self, restored: RestoredFiles) {
+        let RestoredFiles { peer, versions, contents } = restored;
         let holds = versions.iter().map(|(file, version, _)| (file.clone(), *version));
         if contents {
             self.load_contents(peer, holds);

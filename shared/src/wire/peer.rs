@@ -22,7 +22,6 @@ pub const DURABLE: &str = "durable";
 pub const CONTENT: &str = "content";
 /// Maximum number of features in a [`Hello`].
 pub const MAX_FEATURES: usize = 16;
-/// Maximum length of a feature name.
 pub const MAX_FEATURE_BYTES: usize = 32;
 /// Maximum number of addresses in one message, sized for a shuffle.
 pub const MAX_ADDRS: usize = 16;
@@ -49,9 +48,7 @@ pub const MAX_RECORD_NEIGHBOURS: usize = 32;
 /// The handshake message, sent first by both ends of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The sender's major protocol version.
     pub major: u16,
-    /// The sender's minor protocol version.
     pub minor: u16,
     /// The sender's cluster name. Must match on both sides.
     pub cluster: String,
@@ -139,7 +136,6 @@ pub enum Purpose {
 /// The body of a broadcast.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
-    /// A file update.
     Update(Arc<FileUpdate>),
     /// A peer's status report.
     Record(Arc<Record>),
@@ -260,7 +256,6 @@ pub enum PeerMessage {
     },
     /// The response to a shuffle, routed back along the random walk.
     ShuffleReply {
-        /// ID of the random walk.
         walk: u64,
         /// A sample of the addresses known to the last peer of the walk.
         addrs: Vec<SocketAddr>,

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::ids::PeerId;
 use crate::wire::event::PeerState;
 
-/// The last known state of a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerView {
     /// The peer's listen address.

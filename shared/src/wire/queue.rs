@@ -8,19 +8,15 @@ use crate::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use crate::stamp::Stamp;
 use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
-/// The type of a file change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeKind {
-    /// A new file.
     #[serde(rename = "file.uploaded")]
     Uploaded,
-    /// A new version of a known file.
     #[serde(rename = "file.updated")]
     Updated,
     /// The file was shared with another user.
     #[serde(rename = "file.shared")]
     Shared,
-    /// The file was deleted.
     #[serde(rename = "file.deleted")]
     Deleted,
 }
@@ -84,7 +80,6 @@ fn first() -> Version {
     Version::FIRST
 }
 
-/// An error parsing a broker message.
 #[derive(Debug, thiserror::Error)]
 pub enum QueueError {
     #[error("message is not a valid JSON file event")]

@@ -58,7 +58,6 @@ pub enum StreamFrame {
     },
 }
 
-/// Counts of the events in the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OutboxView {
     /// Number of events not yet accepted by the broker or, with the embedded broker, by a peer.

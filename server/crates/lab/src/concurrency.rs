@@ -31,7 +31,6 @@ mod terminal;
 /// Number of recent runs retained for lookup. Not tuned.
 const MAX_RETAINED_RUNS: usize = 16;
 
-/// The reason a lab run was not started.
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
     /// Another run is in progress, the lab is shutting down, or a thread could not be spawned.
@@ -67,7 +66,6 @@ struct Runs {
 }
 
 impl Lab {
-    /// Creates a lab that emits its events to `hub`.
     pub fn new(hub: Hub) -> Self {
         Self { inner: Arc::new(LabInner { hub, runs: Mutex::default() }) }
     }

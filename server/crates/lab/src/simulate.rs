@@ -14,7 +14,6 @@ RMR, relative message redundancy: extra copies of an update sent per delivery; 0
 LDH, last delivery hop: hop count of an update's last delivery by broadcast.
 Both are defined in: Leitão, Pereira, Rodrigues, Epidemic Broadcast Trees, SRDS 2007.";
 
-/// Options for `grapevine simulate`.
 #[derive(Debug, Clone, Copy)]
 pub struct SimulateOptions {
     pub scenario: ScenarioName,
@@ -27,7 +26,6 @@ pub struct SimulateOptions {
     pub json: bool,
 }
 
-/// An error that aborts a simulation.
 #[derive(Debug, thiserror::Error)]
 pub enum SimulateError {
     /// A protocol invariant was violated.

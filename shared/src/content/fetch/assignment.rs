@@ -9,10 +9,10 @@ use crate::wire::content::Run;
 
 /// Chunks per block: 512 KiB on average, the size of one request.
 const BLOCK_CHUNKS: u32 = 8;
-/// Blocks per bitset word.
 const WORD_BLOCKS: u32 = u64::BITS / BLOCK_CHUNKS;
 
-/// A peer's last blocks are not stolen, because it has already requested them. One more than the minimum window holds.
+/// Number of a peer's remaining blocks that are never stolen, because the peer has probably requested them already: the
+/// minimum request window plus one.
 const RESERVED_BLOCKS: u32 = 3;
 
 /// Assigns each block of a blob to the downloader responsible for fetching it from a seed.
@@ -45,7 +45,6 @@ impl Assignment {
         }
     }
 
-    /// Returns the chunks assigned to this peer.
     pub(super) fn mine(&self) -> &BitSet {
         &self.mine
     }

@@ -1,7 +1,7 @@
 //! Chooses which part of a blob to request from a source.
 //!
 //! A relay (a peer that is still downloading) is asked for every missing chunk it has. While relays are active, a seed
-//! is asked only for chunks no relay has, starting with those assigned to this peer ([`crate::content::fetch::assignment`]). It is asked for
+//! is asked only for chunks no relay has, starting with this peer's [`assignment`](super::assignment). It is asked for
 //! the rest only if the relays are too slow.
 
 use std::time::Duration;
@@ -23,7 +23,6 @@ const MAX_RELAY_ETA: Duration = Duration::from_secs(1);
 /// How long an idle transfer waits for relays before falling back to seeds. Not tuned.
 const RELAY_WAIT: Duration = Duration::from_millis(100);
 
-/// The next request to send to a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NextRequest {
     Root,

@@ -8,12 +8,10 @@ use crate::time::Instant;
 /// Every nth transfer started is the oldest instead of the smallest, to prevent starvation. Not tuned.
 const OLDEST_EVERY: u64 = 8;
 
-/// Transfers waiting to start.
 #[derive(Debug, Default)]
 pub(super) struct TransferQueue {
     /// Ordered by missing bytes.
     by_size: BTreeSet<(u64, ManifestHash)>,
-    /// Ordered by arrival.
     by_age: BTreeSet<(u64, ManifestHash)>,
     /// Transfers deferred for lack of a source, ordered by retry time.
     retry_at: BTreeSet<(Instant, ManifestHash)>,
@@ -52,7 +50,6 @@ impl TransferQueue {
         })
     }
 
-    /// Returns the earliest retry time of a deferred transfer.
     pub(super) fn next_retry(&self) -> Option<Instant> {
         self.retry_at.first().map(|(at, _)| *at)
     }
@@ -72,7 +69,6 @@ impl TransferQueue {
         first.map(|(_, name)| *name)
     }
 
-    /// Returns the transfer with the fewest missing bytes.
     pub(super) fn smallest(&self) -> Option<ManifestHash> {
         self.by_size.first().map(|(_, name)| *name)
     }

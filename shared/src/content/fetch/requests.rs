@@ -34,7 +34,6 @@ pub(super) struct Request {
     pub(super) asked: RequestKind,
 }
 
-/// The data a request covers.
 #[derive(Debug)]
 pub(super) enum RequestKind {
     Root,
@@ -71,7 +70,6 @@ impl RequestKind {
 }
 
 impl Fetcher {
-    /// Fills the request window of every source.
     pub(super) fn fill_all(&mut self) {
         for source in self.sources.keys().copied().collect::<Vec<_>>() {
             self.fill(source);
@@ -207,7 +205,6 @@ impl Fetcher {
         self.outputs.push_back(output);
     }
 
-    /// Cancels all requests of a transfer.
     pub(super) fn cancel_all(&mut self, manifest: ManifestHash) {
         let open = self.requests.iter().filter(|(_, request)| request.manifest == manifest);
         for name in open.map(|(name, _)| *name).collect::<Vec<_>>() {

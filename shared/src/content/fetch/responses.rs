@@ -13,7 +13,7 @@ use crate::wire::manifest::ManifestError;
 impl Fetcher {
     /// Verifies and stores a received manifest root.
     pub(super) fn on_root(&mut self, source: SourceId, request: RequestId, bytes: &[u8]) {
-        let Some(name) = self.match_response(source, request, |asked| matches!(asked, RequestKind::Root)) else {
+        let Some(name) = self.match_response(source, request, |kind| matches!(kind, RequestKind::Root)) else {
             return;
         };
         self.end_request(request);
@@ -41,7 +41,7 @@ impl Fetcher {
 
     /// Verifies and stores a received manifest page.
     pub(super) fn on_page(&mut self, source: SourceId, request: RequestId, number: u32, bytes: &[u8]) {
-        let is_asked = |asked: &RequestKind| matches!(asked, RequestKind::Pages(pages) if pages.contains(&number));
+        let is_asked = |kind: &RequestKind| matches!(kind, RequestKind::Pages(pages) if pages.contains(&number));
         let Some(name) = self.match_response(source, request, is_asked) else { return };
         let Some(manifest) = self.transfers.get_mut(&name).and_then(|transfer| transfer.manifest.as_mut()) else {
             return;
@@ -79,11 +79,11 @@ impl Fetcher {
 
     /// Records a received chunk, or bans the source if the chunk is corrupt.
     pub(super) fn on_chunk(&mut self, source: SourceId, request: RequestId, chunk: u32, is_valid: bool) {
-        let Some(name) = self.match_response(source, request, |asked| asked.covers(chunk)) else { return };
+        let Some(name) = self.match_response(source, request, |kind| kind.covers(chunk)) else { return };
         if !is_valid {
             return self.disconnect(source, SourceFault::Lied);
         }
-        let is_open = |request: &Request| request.asked.chunks().any(|asked| asked == chunk);
+        let is_open = |request: &Request| request.asked.chunks().any(|index| index == chunk);
         if !self.requests.get(&request).is_some_and(is_open) {
             // Another source delivered the chunk first.
             return;
@@ -117,7 +117,7 @@ impl Fetcher {
         let other = self
             .requests
             .iter()
-            .find(|(_, request)| request.manifest == manifest && request.asked.chunks().any(|asked| asked == chunk));
+            .find(|(_, request)| request.manifest == manifest && request.asked.chunks().any(|index| index == chunk));
         let Some((name, count)) = other.map(|(name, request)| (*name, request.asked.chunks().count())) else { return };
         if count == 1 {
             self.cancel(name);

@@ -42,7 +42,6 @@ pub(super) struct Source {
     busy: u32,
 }
 
-/// The reason a source is in backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BackoffReason {
     /// The source is much slower than the others. It is still used as a last resort.
@@ -68,7 +67,6 @@ impl Source {
         if self.open_bytes > window / 2 { 0 } else { window - self.open_bytes }
     }
 
-    /// Records a new outstanding request.
     pub(super) fn on_request(&mut self, request: RequestId, bytes: u64, now: Instant) {
         if self.open.is_empty() {
             self.last_activity = now;
@@ -128,17 +126,14 @@ impl Source {
         time
     }
 
-    /// Returns when the current backoff expires.
     pub(super) fn backoff_until(&self, now: Instant) -> Option<Instant> {
         self.backoff.map(|(_, until)| until).filter(|until| *until > now)
     }
 
-    /// Returns whether the source is in backoff for being slow.
     pub(super) fn in_slow_backoff(&self, now: Instant) -> bool {
         self.backoff.is_some_and(|(reason, until)| reason == BackoffReason::Slow && until > now)
     }
 
-    /// Ends the backoff early.
     pub(super) fn clear_backoff(&mut self) {
         self.backoff = None;
     }

@@ -25,7 +25,6 @@ const DISCOVERY_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), long
 #[derive(Debug)]
 pub(super) struct Ban {
     until: Instant,
-    /// Number of offences.
     times: u32,
 }
 
@@ -151,7 +150,6 @@ impl Fetcher {
         })
     }
 
-    /// Processes all expired timers.
     pub(super) fn run_timers(&mut self) {
         let now = self.now;
         let silent = |source: &Source| source.deadline().is_some_and(|at| at <= now);

@@ -1,5 +1,4 @@
-//! State of one blob download: stored chunks, requested chunks and each source's availability. [`crate::content::fetch::picker`]
-//! selects the next request.
+//! State of one blob download: stored chunks, requested chunks and each source's availability.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +25,6 @@ const ENDGAME_DIVISOR: u32 = 100;
 /// Minimum chunk size. Bounds the chunk indices a source may advertise before the manifest is known.
 const MIN_CHUNK_BYTES: u64 = 16 << 10;
 
-/// The download of one blob.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) content: ContentHash,
@@ -43,7 +41,6 @@ pub(super) struct Transfer {
     /// Chunks with an outstanding request. Those with two are also in `requested_twice`.
     pub(super) requested: BitSet,
     pub(super) requested_twice: BitSet,
-    /// Bytes not yet stored locally.
     pub(super) missing_bytes: u64,
     /// Number of outstanding requests.
     pub(super) open: u32,
@@ -137,7 +134,6 @@ impl Transfer {
         }
     }
 
-    /// Returns the disk space the transfer still needs.
     pub(super) fn space_needed(&self) -> u64 {
         if self.is_on_disk { 0 } else { self.missing_bytes }
     }
@@ -245,7 +241,6 @@ impl Transfer {
         }
     }
 
-    /// Marks chunks as stored.
     pub(super) fn mark_stored(&mut self, run: Run, now: Instant) {
         self.last_activity = now;
         for chunk in run.first..run.end().min(self.chunks()) {
@@ -255,7 +250,6 @@ impl Transfer {
         }
     }
 
-    /// Marks chunks as missing again.
     pub(super) fn mark_missing(&mut self, runs: &[Run]) {
         let end = self.chunks();
         for chunk in runs.iter().flat_map(|run| run.first..run.end().min(end)) {
@@ -319,7 +313,7 @@ impl Transfer {
         }
     }
 
-    /// Returns how long to wait for sources that have yet to respond or are still downloading.
+    /// Returns when to stop waiting for sources that have yet to respond or are still downloading.
     pub(super) fn wait_deadline(&self) -> Option<Instant> {
         let pending = self.availability.values().filter(|holding| holding.since.is_some() || holding.relays);
         pending.map(|holding| holding.since.unwrap_or(holding.last_progress) + RELAY_TIMEOUT).max()
@@ -348,7 +342,6 @@ impl Transfer {
 }
 
 impl Availability {
-    /// Returns whether the source can serve the manifest.
     pub(super) fn has_manifest(&self) -> bool {
         !self.lacks_manifest && (self.is_whole || self.has.count() > 0)
     }

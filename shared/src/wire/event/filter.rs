@@ -5,7 +5,6 @@ use crate::wire::event::{Audience, Event};
 use crate::wire::queue::ChangeKind;
 
 impl Event {
-    /// Returns the file that this event concerns, if any.
     pub fn file(&self) -> Option<&FileId> {
         match self {
             Self::FileStored { file, .. }
@@ -58,7 +57,6 @@ impl Event {
         matches!(self, Self::FileStored { change: ChangeKind::Shared, audience, .. } if audience.shared_with.contains(user))
     }
 
-    /// Returns whether this is the placeholder for a redacted event.
     pub fn is_hidden(&self) -> bool {
         matches!(self, Self::Hidden { .. })
     }

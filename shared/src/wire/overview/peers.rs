@@ -23,7 +23,6 @@ impl Overview {
         self.recount_running();
     }
 
-    /// Adds the server's origin peer.
     pub(super) fn origin_started(&mut self, peer: PeerId, addr: SocketAddr) {
         let (neighbours, slot) = (BTreeSet::new(), self.slot(&peer));
         self.peers.insert(peer, PeerView { addr, state: PeerState::Origin, files: None, neighbours, slot });

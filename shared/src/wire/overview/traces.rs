@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{FileId, PeerId, Version};
 use crate::wire::overview::Overview;
 
-/// Maximum number of traces to retain.
 const MAX_TRACES: usize = 20;
 /// Maximum number of links across all traces, so that they do not dominate snapshots of large overlays. The newest
 /// trace is always kept.

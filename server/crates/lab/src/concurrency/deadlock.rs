@@ -15,10 +15,7 @@ use crate::concurrency::recorder::Recorder;
 const THREADS: [&str; 2] = ["thread 1", "thread 2"];
 const LOCKS: [&str; 2] = ["lock A", "lock B"];
 
-/// Runs both lock orders and records the results.
-///
-/// # Errors
-/// Fails if a thread cannot be spawned.
+/// Runs both lock orders and records the results. Fails if a thread cannot be spawned.
 pub(super) fn run(recorder: &Recorder<'_>) -> io::Result<()> {
     for (order, second_order) in [("opposite orders", [1, 0]), ("the same order", [0, 1])] {
         let table = LockTable::default();

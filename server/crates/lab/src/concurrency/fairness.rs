@@ -20,10 +20,7 @@ const HOLD_TIME: Duration = Duration::from_micros(100);
 pub(super) const BARGING: &str = "whoever is there";
 const FIFO: &str = "who asked first";
 
-/// Runs both semaphore policies and records the results.
-///
-/// # Errors
-/// Fails if a thread cannot be spawned, after joining those already running.
+/// Runs both policies and records the results. On a spawn failure, joins the running threads and fails.
 pub(super) fn run(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
     for (served, permits) in [(BARGING, Semaphore::barging(1)), (FIFO, Semaphore::new(1))] {
         let config = recorder.config();

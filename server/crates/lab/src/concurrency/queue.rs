@@ -45,7 +45,6 @@ impl<T> Queue<T> {
     }
 }
 
-/// The sending half of a [`Queue`].
 #[derive(Debug)]
 pub(super) struct Sender<'a, T> {
     queue: &'a Queue<T>,

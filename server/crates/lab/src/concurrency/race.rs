@@ -30,7 +30,6 @@ pub(super) enum Method {
     LoadStore,
     Mutex,
     FetchAdd,
-    /// A compare-and-swap retry loop.
     CompareAndSwap,
     /// Sends increments to a thread that owns the counter.
     Channel,
@@ -53,7 +52,6 @@ impl Method {
     }
 }
 
-/// Counts and timings for one increment method.
 struct RaceResult {
     expected: u64,
     actual: u64,
@@ -62,10 +60,7 @@ struct RaceResult {
     cpu_time: Duration,
 }
 
-/// Runs the race with one increment method and records the result.
-///
-/// # Errors
-/// Fails if a thread cannot be spawned, after joining those already running.
+/// Runs one increment method and records the result. On a spawn failure, joins the running threads and fails.
 pub(super) fn run(method: Method, recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
     let config = recorder.config();
     let runner =
@@ -198,7 +193,6 @@ fn race(mut add: impl FnMut(), gate: &Gate, done: &AtomicBool) -> (u64, Duration
     }
 }
 
-/// CPU time consumed by the calling thread.
 fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

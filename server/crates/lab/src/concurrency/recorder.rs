@@ -7,7 +7,6 @@ use shared::wire::lab::{DeadlockOut, LabConfig, LabRunOut, LabState, LabStep, La
 
 use crate::concurrency::lock;
 
-/// Collects the steps and results of one run from all its threads.
 pub(super) struct Recorder<'a> {
     id: String,
     config: LabConfig,
@@ -16,7 +15,6 @@ pub(super) struct Recorder<'a> {
 }
 
 impl<'a> Recorder<'a> {
-    /// Creates a recorder that stores results in `run` and passes events to the callback.
     pub(super) fn new(run: &'a Mutex<LabRunOut>, emit: &'a (dyn Fn(Event) + Sync)) -> Self {
         let (id, config) = {
             let run = lock(run);
@@ -29,7 +27,6 @@ impl<'a> Recorder<'a> {
         &self.config
     }
 
-    /// Records and emits a producer or consumer step.
     pub(super) fn step(&self, thread: LabThread, step: LabStep) {
         let line = log_line(thread, &step);
         let mut run = lock(self.run);
@@ -43,31 +40,26 @@ impl<'a> Recorder<'a> {
         lock(self.run).log.push(line);
     }
 
-    /// Records the result of the producer-consumer demonstration.
     pub(super) fn pipeline(&self, shared_log: Vec<String>, max_active_producers: u32) {
         let mut run = lock(self.run);
         run.shared_log = shared_log;
         run.max_active_producers = max_active_producers;
     }
 
-    /// Records and emits the result of one increment method.
     pub(super) fn race(&self, result: RaceOut) {
         let mut run = lock(self.run);
         run.race.push(result.clone());
         (self.emit)(Event::LabRace { run: self.id.clone(), result });
     }
 
-    /// Records the result of one semaphore fairness policy.
     pub(super) fn turns(&self, result: TurnsOut) {
         lock(self.run).turns.push(result);
     }
 
-    /// Records the result of one lock order.
     pub(super) fn deadlock(&self, result: DeadlockOut) {
         lock(self.run).deadlocks.push(result);
     }
 
-    /// Marks the run as finished and emits the final event.
     pub(super) fn finish(&self) {
         let mut run = lock(self.run);
         run.state = LabState::Finished;

@@ -7,7 +7,6 @@ use std::sync::{Condvar, Mutex, PoisonError};
 
 use crate::concurrency::lock;
 
-/// A blocking counting semaphore.
 #[derive(Debug)]
 pub(super) struct Semaphore {
     total: u32,
@@ -21,9 +20,7 @@ pub(super) struct Semaphore {
 struct State {
     held: u32,
     max_held: u32,
-    /// The next ticket number to hand out.
     next_ticket: u64,
-    /// The ticket number to be served next.
     now_serving: u64,
 }
 
@@ -33,7 +30,6 @@ impl Semaphore {
         Self { total, is_barging: false, state: Mutex::default(), changed: Condvar::new() }
     }
 
-    /// Creates a semaphore that lets new requests overtake waiting threads.
     pub(super) fn barging(total: u32) -> Self {
         Self { is_barging: true, ..Self::new(total) }
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use crate::concurrency::lock;
 
-/// A cancellation flag that wakes sleeping threads.
 #[derive(Debug, Default)]
 pub(super) struct StopSignal {
     is_requested: Mutex<bool>,

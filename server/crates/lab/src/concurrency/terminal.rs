@@ -15,7 +15,6 @@ use crate::concurrency::{deadlock, fairness, new_run, pipeline, validate};
 /// Lines buffered before a slow terminal blocks the lab's threads. Not tuned.
 const LINE_BUFFER: usize = 64;
 
-/// Runs all demonstrations, prints their progress to `out` and returns the results.
 pub(super) fn run(config: LabConfig, out: &mut impl Write) -> io::Result<LabRunOut> {
     validate(&config).map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
     let run = Mutex::new(new_run(config));
