@@ -547,11 +547,6 @@ mod tests {
     #[test]
     fn each_delivery_is_counted_once() {
         let file = |name: &str| -> FileId { name.parse().unwrap() };
-        let stored = |name: &str, version| {
-            let (file, version, change, audience) =
-                (file(name), Version(version), ChangeKind::Uploaded, Audience::default());
-            Event::FileStored { file, version, change, size_bytes: 1, audience }
-        };
         let entry = ([127, 0, 0, 1], 9001).into();
         let forwarded = |name: &str, version| Event::FileForwarded {
             file: file(name),

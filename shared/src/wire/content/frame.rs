@@ -5,8 +5,6 @@
 //! follows the frame. That data bypasses the codec so that it can be streamed from and to files. Unknown kinds are
 //! skipped along with their data.
 
-use serde::de::DeserializeOwned;
-
 use crate::ids::ClusterName;
 use crate::wire::content::{
     Blob, ContentMessage, Held, MAX_ASKED_PAGES, MAX_NEAR, MAX_REASON_BYTES, MAX_RUNS, MAX_SUMS_BYTES, Near, Run,
@@ -112,10 +110,10 @@ macro_rules! kinds {
             fn decode(kind: u8, fields: &[u8]) -> Result<Self, postcard::Error> {
                 Ok(match kind {
                     $($number => {
-                        let $written = fields_of(fields)?;
+                        let $written = postcard::from_bytes(fields)?;
                         Self::$variant $fields
                     })*
-                    FIRST_BULK.. => Self::Unknown { kind, len_bytes: fields_of(fields)? },
+                    FIRST_BULK.. => Self::Unknown { kind, len_bytes: postcard::from_bytes(fields)? },
                     kind => Self::Unknown { kind, len_bytes: 0 },
                 })
             }
@@ -157,10 +155,6 @@ impl Blob {
     fn check(&self) -> Result<(), ContentError> {
         limit("manifest root or page", self.0.len(), MAX_LEVEL_BYTES)
     }
-}
-
-fn fields_of<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
-    postcard::from_bytes(bytes)
 }
 
 fn check_runs(runs: &[Run]) -> Result<(), ContentError> {

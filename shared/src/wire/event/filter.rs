@@ -80,10 +80,9 @@ impl Event {
     /// Returns whether the event involves the given peer in any role.
     pub fn is_about(&self, wanted: &PeerId) -> bool {
         match self {
-            Self::UpdateReceived { peer, from: other, .. } | Self::LinkUp { peer, neighbour: other, .. } => {
-                peer == wanted || other == wanted
-            }
-            Self::LinkDown { peer, neighbour, .. } => peer == wanted || neighbour == wanted,
+            Self::UpdateReceived { peer, from: other, .. }
+            | Self::LinkUp { peer, neighbour: other, .. }
+            | Self::LinkDown { peer, neighbour: other, .. } => peer == wanted || other == wanted,
             Self::ContentCame { peer, from, .. } => peer == wanted || from.contains(wanted),
             Self::UpdateApplied { peer, .. }
             | Self::ContentHeld { peer, .. }

@@ -10,7 +10,7 @@ use shared::wire::lab::{DeadlockOut, LabConfig, LabRunOut, LabState, RaceOut, Tu
 use crate::concurrency::race::{self, Method};
 use crate::concurrency::recorder::{Recorder, log_line};
 use crate::concurrency::stop::StopSignal;
-use crate::concurrency::{deadlock, fairness, new_run, pipeline, validate};
+use crate::concurrency::{deadlock, fairness, lock, new_run, pipeline, validate};
 
 /// Lines buffered before a slow terminal blocks the lab's threads. Not tuned.
 const LINE_BUFFER: usize = 64;
@@ -51,7 +51,7 @@ fn print_pipeline(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()
         printed
     })?;
     writeln!(out, "All messages processed.\nFinal shared_log contents:")?;
-    let run = crate::concurrency::lock(run);
+    let run = lock(run);
     run.shared_log.iter().try_for_each(|entry| writeln!(out, "  {entry}"))?;
     let LabConfig { producers, permits, .. } = run.config;
     let max_active = run.max_active_producers;
@@ -69,17 +69,17 @@ fn print_race(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
     let stop = StopSignal::default();
     for method in Method::ALL {
         race::run(method, &Recorder::new(run, &|_| ()), &stop)?;
-        if let Some(result) = crate::concurrency::lock(run).race.last() {
+        if let Some(result) = lock(run).race.last() {
             writeln!(out, "{}", row(result))?;
         }
     }
-    writeln!(out, "{}", conclusion(&crate::concurrency::lock(run).race))
+    writeln!(out, "{}", conclusion(&lock(run).race))
 }
 
 fn print_turns(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "Running fairness demonstration (all threads compete for one permit)...")?;
     fairness::run(&Recorder::new(run, &|_| ()), &StopSignal::default())?;
-    for TurnsOut { served, turns, longest_wait_us } in &crate::concurrency::lock(run).turns {
+    for TurnsOut { served, turns, longest_wait_us } in &lock(run).turns {
         let turns = turns.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let policy = if served == fairness::BARGING { "barging" } else { "FIFO" };
         writeln!(out, "  {policy}: {turns} acquisitions; longest wait {} ms", longest_wait_us / 1000)?;
@@ -89,7 +89,7 @@ fn print_turns(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
 
 fn print_deadlocks(run: &Mutex<LabRunOut>, out: &mut impl Write) -> io::Result<()> {
     deadlock::run(&Recorder::new(run, &|_| ()))?;
-    for DeadlockOut { order, steps, cycle } in &crate::concurrency::lock(run).deadlocks {
+    for DeadlockOut { order, steps, cycle } in &lock(run).deadlocks {
         writeln!(out, "Two threads take two locks in {order}...")?;
         steps.iter().try_for_each(|step| writeln!(out, "  {step}"))?;
         let end = cycle.as_ref().map_or("no deadlock".to_owned(), |cycle| format!("deadlock: {cycle}"));
