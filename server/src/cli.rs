@@ -35,7 +35,6 @@ pub mod trace;
 mod values;
 pub mod watch;
 
-/// Help heading for the global flags.
 const GLOBAL_OPTIONS: &str = "Global options";
 
 /// Upload a file once and distribute it to every machine.

@@ -132,7 +132,6 @@ pub enum BadInput {
     Trust(#[from] TrustError),
 }
 
-/// Returns a hint to append to "address in use" errors.
 fn port_in_use_hint(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::AddrInUse => " (use --port to choose another port)",
@@ -140,7 +139,6 @@ fn port_in_use_hint(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// Returns the log destination for `command`.
 pub fn log_output(command: &Command) -> LogOutput {
     match command {
         Command::Bench(Bench::Child(_)) => LogOutput::Nowhere,
@@ -350,7 +348,6 @@ async fn start_exporter(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) ->
     Ok(Some(exporter))
 }
 
-/// Converts flags to the peers' blob download and storage policy.
 fn content_rules(flags: &ContentFlags) -> TransferPolicy {
     TransferPolicy {
         follow: match &flags.content {

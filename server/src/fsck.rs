@@ -86,7 +86,6 @@ struct Check<'a, W> {
     out: &'a mut W,
     /// Number of unrepaired problems.
     faults: u64,
-    /// Number of repaired problems.
     repaired: u64,
     /// Whether a repair was skipped because `--repair` is not set.
     mendable: bool,
@@ -309,7 +308,6 @@ impl<W: Write> Check<'_, W> {
         Ok(())
     }
 
-    /// Lists the blobs quarantined as damaged.
     fn list_damaged_blobs(&mut self) -> Result<(), FsckError> {
         for path in files_in(&self.dir.join("contents").join(DAMAGED_DIR))? {
             self.note(&format!("{}: damaged blob in quarantine", path.display()))?;
@@ -383,7 +381,6 @@ fn try_rename(from: &Path, to: &Path) -> bool {
     fs::rename(from, to).is_ok()
 }
 
-/// Returns the message of the error's root cause.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {

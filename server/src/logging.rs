@@ -21,7 +21,6 @@ pub enum LogFormat {
     Json,
 }
 
-/// Log destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogOutput {
     /// Standard error. If the pipe closes (`2>&1 | head`), the process sends itself SIGTERM and shuts down gracefully.

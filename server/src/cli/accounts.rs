@@ -44,7 +44,6 @@ pub enum Token {
 }
 
 impl User {
-    /// Returns the data directory that holds the accounts.
     pub fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Add(flags) => &flags.directory,
@@ -57,7 +56,6 @@ impl User {
 }
 
 impl Token {
-    /// Returns the data directory that holds the accounts.
     pub fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Create(flags) => &flags.directory,

@@ -40,7 +40,6 @@ pub struct Bridge {
 }
 
 impl Bridge {
-    /// Returns an error message if no peer is configured.
     pub(super) fn validation_error(&self) -> Option<String> {
         // An empty list in the configuration file bypasses clap's `required` check.
         self.entries.is_empty().then(|| "the bridge requires at least one --peer to forward updates to".to_owned())

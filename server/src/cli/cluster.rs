@@ -62,7 +62,6 @@ pub enum Cluster {
 }
 
 impl Cluster {
-    /// Returns the data directory that holds this machine's cluster credentials.
     pub fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Init(flags) => &flags.directory,

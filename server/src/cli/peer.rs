@@ -56,7 +56,6 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Returns an error message if a flag requires `--data-dir` and none is set.
     pub(super) fn validation_error(&self) -> Option<String> {
         if self.data_dir.is_some() {
             return None;

@@ -82,7 +82,6 @@ pub(super) fn amqp_url(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Validates an AMQP queue name.
 pub(super) fn queue(text: &str) -> Result<String, String> {
     if text.is_empty() || ShortString::try_new(text).is_err() {
         return Err("queue name must be 1 to 255 bytes long".to_owned());

@@ -244,10 +244,6 @@ async fn renew(dir: &Path, outage: &mut LogThrottle) -> Option<Renewed> {
 }
 
 /// Rejects `--new-identity` on cluster members, whose certificate is bound to their key.
-///
-/// # Errors
-///
-/// Fails if `new_identity` is set and the machine is a cluster member.
 pub(super) fn refuse_new_identity(new_identity: bool, cluster: &Cluster) -> Result<(), BadInput> {
     if new_identity && cluster.role().is_some() { Err(BadInput::NewIdentity(cluster.name().clone())) } else { Ok(()) }
 }

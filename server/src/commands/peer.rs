@@ -34,7 +34,7 @@ use crate::commands::{
 };
 
 /// Runs the peer until a shutdown signal arrives.
-pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle) -> anyhow::Result<()> {
+pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) -> anyhow::Result<()> {
     let (tasks, data_dir) = (Tasks::default(), flags.data_dir.as_deref());
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
         return Err(BadInput::Servers(dir.display().to_string()).into());
@@ -57,7 +57,7 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, contents: Handle)
         dir: dir.join("contents"),
         depot: SharedBlobs::default(),
         rules: content_rules(&flags.contents),
-        runtime: contents,
+        runtime,
     });
     // Disable dashboard downloads in a cluster, where only servers know each file's permissions.
     let contents = transfer.as_ref().filter(|_| cluster.role().is_none()).map(|kept| BlobStore::at(kept.dir.clone()));

@@ -55,7 +55,7 @@ pub(super) async fn run(
     mut flags: Serve,
     mut signals: StopSignals,
     open_files: u64,
-    contents: Handle,
+    transfers: Handle,
 ) -> anyhow::Result<()> {
     let tasks = Tasks::default();
     let cluster = membership::load(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
@@ -77,7 +77,7 @@ pub(super) async fn run(
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
     let exporter = start_exporter(&flags.contents, &flags.data_dir, &tasks).await?;
-    let swarm = Supervisor::new(swarm_config(&flags, cluster, &store, contents), exporter, hub.clone(), &tasks);
+    let swarm = Supervisor::new(swarm_config(&flags, cluster, &store, transfers), exporter, hub.clone(), &tasks);
     let started = unless_stopped(&mut signals, swarm.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
         ShutdownSequence { bridge: None, swarm, tasks, store }.run().await;

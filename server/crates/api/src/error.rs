@@ -30,7 +30,6 @@ const RETRY_FULL_AFTER_S: u32 = 30;
 /// `Retry-After` for too many invalid tokens, equal to the rate limit window.
 const RETRY_SIGN_IN_AFTER_S: u32 = 60;
 
-/// An error returned to an API client.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     #[error("the X-User-Id header is missing or empty")]
@@ -173,12 +172,10 @@ impl ApiError {
         }
     }
 
-    /// Returns whether the error is caused by a missing or invalid token.
     pub(crate) fn needs_sign_in(&self) -> bool {
         matches!(self, Self::NoToken | Self::WrongToken | Self::TooManyAttempts)
     }
 
-    /// Returns the problem details to send to the client.
     pub fn problem(&self) -> Problem {
         let (status, kind, title) = self.kind();
         Problem {
@@ -255,7 +252,6 @@ pub(crate) async fn as_problem(response: Response<Body>) -> Response<Body> {
     Response::from_parts(parts, problem.into_body())
 }
 
-/// Returns the 500 response for a handler that panicked.
 pub(crate) fn panicked(_panic: Box<dyn Any + Send + 'static>) -> Response<Body> {
     ApiError::Internal("a handler panicked".into()).into_response()
 }

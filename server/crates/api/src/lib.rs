@@ -55,7 +55,6 @@ use crate::routes::{
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 
-/// Settings of the HTTP API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpConfig {
     max_upload_bytes: u64,
@@ -65,7 +64,6 @@ pub struct HttpConfig {
     allowed_hosts: Arc<[AllowedHost]>,
     base_path: BasePath,
     limits: Limits,
-    /// Whether the listener uses TLS.
     uses_tls: bool,
     proxies: Proxies,
 }
@@ -182,7 +180,6 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
     base_path::serve_under(base_path, routes)
 }
 
-/// Returns a route that conflicts with `base_path`, if any.
 pub fn conflicting_route(base_path: &BasePath) -> Option<String> {
     let api = api().into_openapi();
     let others = ["/ui", "/docs", "/openapi.json"].map(str::to_owned);

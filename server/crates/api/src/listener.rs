@@ -37,7 +37,6 @@ use crate::listener::socket::Socket;
 const LINGER_TIME: Duration = Duration::from_secs(5);
 /// Maximum input to drain. More than most clients send before checking for a response.
 const LINGER_BYTES: usize = 256 << 20;
-/// Buffer size for draining input.
 const LINGER_BUFFER_BYTES: usize = 16 * 1024;
 /// Lower bound for hyper's maximum read buffer size.
 const READ_BYTES: usize = 64 * 1024;
@@ -96,7 +95,6 @@ struct HttpListener {
     token: CancellationToken,
 }
 
-/// How a connection ended.
 enum End {
     /// The connection completed or failed.
     Done(hyper::Result<()>),

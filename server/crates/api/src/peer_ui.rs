@@ -52,7 +52,6 @@ impl FromRef<PeerUi> for MonitorState {
     }
 }
 
-/// Builds the router for a peer's dashboard.
 pub fn router(ui: PeerUi, config: HttpConfig, assets: &'static [Asset]) -> Router {
     let (routes, _description) = monitor_routes::<PeerUi>().split_for_parts();
     let routes = routes

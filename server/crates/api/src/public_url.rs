@@ -16,7 +16,6 @@ pub struct AllowedHost {
     port: Option<u16>,
 }
 
-/// An error from parsing an [`AllowedHost`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected HOST or HOST:PORT, without http:// and without a path")]
 pub struct AllowedHostError;
@@ -72,7 +71,6 @@ pub struct BasePath(
     Arc<str>,
 );
 
-/// An error from parsing a [`BasePath`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected a path such as /grapevine, containing only letters, digits and - . _ ~")]
 pub struct BasePathError;

@@ -29,7 +29,6 @@ pub(crate) enum Visibility {
     User(UserVisibility),
 }
 
-/// State of the event filter for one user.
 #[derive(Debug)]
 pub(crate) struct UserVisibility {
     store: Store,
@@ -41,7 +40,6 @@ pub(crate) struct UserVisibility {
 }
 
 impl Visibility {
-    /// Returns the filter for a client's role.
     pub(crate) fn for_client(state: &MonitorState, identity: Option<&SignedIn>) -> Self {
         match (&state.store, identity) {
             (Some(store), Some(identity)) if identity.role == UserRole::User => {
@@ -61,10 +59,6 @@ impl Visibility {
     }
 
     /// Removes the data that the client may not see from `frame`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalogue query fails.
     pub(crate) async fn filter_frame(&mut self, frame: Arc<Frame>) -> Result<Arc<Frame>, StoreError> {
         let Self::User(visibility) = self else { return Ok(frame) };
         let visible = match frame.content() {
@@ -104,10 +98,6 @@ impl Visibility {
     }
 
     /// Returns a filter for the events recorded so far.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalogue query fails.
     pub(crate) async fn for_recorded(&self, hub: &Hub) -> Result<RecordedVisibility, StoreError> {
         let Self::User(visibility) = self else { return Ok(RecordedVisibility::All) };
         let about_files = hub.recorded(u64::MAX, u32::MAX, |event| event.file().is_some());

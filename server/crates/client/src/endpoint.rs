@@ -49,7 +49,6 @@ impl FromStr for Token {
     }
 }
 
-/// The server URL is malformed or has an unsupported scheme.
 #[derive(Debug, thiserror::Error)]
 #[error("expected an http, https, ws or wss URL: {0}")]
 pub struct InvalidEndpoint(String);

@@ -15,10 +15,8 @@ use tokio::time::timeout;
 
 use crate::endpoint::Endpoint;
 
-/// Maximum response body size, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
-/// An error sending a request or printing its response.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     #[error("failed to build HTTP request")]

@@ -23,10 +23,8 @@ use tracing::{info, warn};
 
 use crate::endpoint::Endpoint;
 
-/// Backoff between reconnection attempts.
 const RECONNECT: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
-/// A fatal error in `grapevine watch`.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchError {
     /// The first connection attempt failed.

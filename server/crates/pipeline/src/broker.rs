@@ -26,7 +26,6 @@ pub const PREFETCH: u16 = 64;
 /// well above the number of restarts that one message may see.
 pub const REDELIVERY_LIMIT: u32 = 20;
 
-/// A message to publish.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// Unique ID, unchanged across retries.
@@ -52,7 +51,6 @@ pub enum Outcome {
     NotTaken(String),
 }
 
-/// A message delivered to a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
     /// The message ID. Derived from the body if the message had no valid one.
@@ -124,7 +122,6 @@ pub trait Broker: Clone + Send + Sync + 'static {
     /// Returns the number of messages waiting for a consumer.
     fn waiting(&self) -> impl Future<Output = Result<u64, BrokerError>> + Send;
 
-    /// Returns the number of dead letters.
     fn dead_letters(&self) -> impl Future<Output = Result<u64, BrokerError>> + Send;
 }
 

@@ -26,7 +26,6 @@ mod missing;
 /// Maximum number of files published by earlier runs to check against the peers: half of the event bus's file limit.
 const MAX_INHERITED: u32 = 50_000;
 
-/// Intervals and thresholds of the queue monitor.
 #[derive(Debug, Clone)]
 pub struct QueueMonitorConfig {
     /// Interval between queue depth polls. `/ready` can be this stale.
@@ -55,7 +54,6 @@ impl Default for QueueMonitorConfig {
     }
 }
 
-/// Dependencies of the queue monitor.
 #[derive(Debug)]
 pub struct QueueMonitorDeps {
     pub broker: Amqp,

@@ -68,7 +68,6 @@ enum RelayError {
 }
 
 struct Relay {
-    /// Description of the broker for log messages.
     broker_name: String,
     store: Store,
     hub: Hub,

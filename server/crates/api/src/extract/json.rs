@@ -12,7 +12,6 @@ use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::multipart::refuse_encoded;
 
-/// Maximum size of a JSON request body.
 const BYTES_MAX: usize = 64 * 1024;
 
 /// The body of a request that takes no input: empty or `{}`.
@@ -20,7 +19,6 @@ const BYTES_MAX: usize = 64 * 1024;
 #[serde(deny_unknown_fields)]
 pub struct EmptyBody {}
 
-/// Extractor that deserialises a JSON request body.
 #[derive(Debug, Clone)]
 pub struct JsonBody<T>(pub T);
 

@@ -48,7 +48,6 @@ pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Resul
     form.receive(state).await
 }
 
-/// Returns the `Content-Length`, if present.
 fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok())
 }

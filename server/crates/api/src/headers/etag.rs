@@ -18,7 +18,6 @@ pub enum Tags {
     Listed(Vec<Tag>),
 }
 
-/// A strong or weak entity tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tag {
     is_weak: bool,

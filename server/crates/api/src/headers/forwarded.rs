@@ -28,7 +28,6 @@ impl Proxies {
         Self { trusted: trusted.into(), user_header }
     }
 
-    /// Returns whether the proxies authenticate users.
     pub(crate) fn authenticates_users(&self) -> bool {
         self.user_header.is_some()
     }
@@ -47,11 +46,7 @@ impl Proxies {
         hops.iter().find(|address| !self.trusts(**address)).or(hops.last()).copied()
     }
 
-    /// Returns the user authenticated by the proxy, if any.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the user header is invalid or comes from an untrusted address.
+    /// Returns the user authenticated by the proxy. Fails if the header is invalid or comes from an untrusted address.
     pub(crate) fn user(&self, parts: &Parts) -> Result<Option<UserId>, ApiError> {
         let Some(header) = &self.user_header else { return Ok(None) };
         let Some(name) = header_text(&parts.headers, header)? else { return Ok(None) };

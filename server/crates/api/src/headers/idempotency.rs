@@ -11,9 +11,8 @@ use shared::ids::UserId;
 use crate::error::ApiError;
 
 pub const HEADER: &str = "idempotency-key";
-/// Response header that marks a replayed response.
 pub const REPLAYED_HEADER: &str = "idempotency-replayed";
-/// Maximum key length. A UUID needs 36 bytes.
+/// A UUID needs 36 bytes.
 const KEY_BYTES: usize = 255;
 
 /// Idempotency keys of uploads in progress, at most one per connection. Clones share state.

@@ -198,7 +198,6 @@ impl Table {
 }
 
 impl ConnectionSlot {
-    /// Returns whether the connection is restricted to health checks.
     pub(super) fn is_health_only(&self) -> bool {
         self.health_only
     }

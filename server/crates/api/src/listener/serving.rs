@@ -25,7 +25,6 @@ use crate::listener::connections::ConnectionSlot;
 /// Request bodies up to this size are assumed to arrive with the headers, so hyper drains them even after an error.
 const SMALL_BODY_BYTES: u64 = 4096;
 
-/// The hyper service for one connection.
 pub(super) struct ConnectionService {
     router: TowerToHyperService<Router>,
     slot: Arc<ConnectionSlot>,

@@ -29,7 +29,6 @@ const TEXT_MAX: usize = 200;
 /// Maximum unauthenticated requests logged per address per minute, so that a flood cannot rotate other entries out.
 const MAX_ANONYMOUS_PER_MINUTE: u32 = 60;
 
-/// A request to record in the audit log.
 #[derive(Debug)]
 pub(crate) struct AuditEntry {
     /// `None` if authentication failed.
@@ -74,7 +73,6 @@ fn truncate(text: &str) -> &str {
 pub(crate) struct AuditLog {
     /// The data directory. The lock serialises appends and rotation.
     dir: Arc<Mutex<PathBuf>>,
-    /// Rate limiter for unauthenticated requests.
     anonymous: Arc<RateLimiter>,
 }
 

@@ -1,7 +1,7 @@
 //! Authentication and role-based authorisation.
 //!
-//! With accounts, clients send a token in the `Authorization` header or in the cookie set by [`signin`](crate::routes::signin).
-//! Without accounts, the server trusts `X-User-Id` and grants full access, so it should listen only on loopback.
+//! With accounts, clients send a token in the `Authorization` header or in the cookie set by `/signin`. Without
+//! accounts, the server trusts `X-User-Id` and grants full access, so it should listen only on loopback.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::headers::forwarded::{Proxies, header_text};
 use crate::headers::single_value::single;
 use crate::middleware::audit::{AuditEntry, AuditLog};
 
-/// Invalid tokens allowed per address within [`FAILURE_WINDOW`] before the server responds with 429. Valid tokens still work.
+/// Invalid tokens allowed per address and window before the server responds with 429. Valid tokens still work.
 const MAX_FAILURES: u32 = 10;
 const FAILURE_WINDOW: Duration = Duration::from_mins(1);
 
@@ -40,7 +40,6 @@ enum Permission {
     ReadAll,
     /// Upload, change and share the user's own files.
     WriteFiles,
-    /// Full administrative access.
     Admin,
 }
 
@@ -118,7 +117,6 @@ pub struct Authenticator {
     accounts: AccountRegistry,
     /// Counts invalid tokens per client address.
     failures: Arc<RateLimiter>,
-    /// Whether the listener uses TLS.
     pub(crate) uses_tls: bool,
     proxies: Proxies,
     audit: Option<AuditLog>,
@@ -136,11 +134,7 @@ impl Authenticator {
         self.proxies.address(parts)
     }
 
-    /// Verifies a token sent from the address `from`.
-    ///
-    /// # Errors
-    ///
-    /// An invalid token yields 401, or 429 after too many failures from that address.
+    /// Verifies a token. An invalid one yields 401, or 429 after too many failures from the same address.
     pub(crate) fn verify_token(&self, token: &str, from: Option<IpAddr>) -> Result<SignedIn, ApiError> {
         let signed_in = self.accounts.signed_in(token)?;
         signed_in.ok_or_else(|| {
@@ -237,7 +231,6 @@ fn cookie(headers: &HeaderMap) -> Option<String> {
     cookies.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
 }
 
-/// Parses the `X-User-Id` header, if present.
 fn requested_user(headers: &HeaderMap) -> Result<Option<UserId>, ApiError> {
     Ok(header_text(headers, &HeaderName::from_static(USER_HEADER))?.map(str::parse).transpose()?)
 }

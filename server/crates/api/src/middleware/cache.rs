@@ -51,7 +51,6 @@ enum CacheScope {
     Private,
     /// The response may be cached but must be revalidated.
     Shared,
-    /// The response must never be cached.
     Uncached,
     /// Dashboard and API docs assets, which set their own cache headers.
     Asset,

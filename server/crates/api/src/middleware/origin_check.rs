@@ -16,7 +16,6 @@ use crate::HttpConfig;
 use crate::error::ApiError;
 use crate::headers::single_value::single;
 
-/// Default port, implied when a URL has none.
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 

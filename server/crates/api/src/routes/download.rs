@@ -75,12 +75,7 @@ pub(crate) async fn download(
     respond(&request, &file, open, move |error| store.report_content(&requested, error)).await
 }
 
-/// Builds a download response. `open` opens the requested byte range, and `report` receives errors that occur while
-/// streaming.
-///
-/// # Errors
-///
-/// Fails if a precondition fails, the range is unsatisfiable or the blob cannot be opened.
+/// Builds a download response. `open` opens the requested byte range, and `report` receives streaming errors.
 pub(crate) async fn respond(
     request: &Parts,
     file: &FileRecord,
@@ -108,7 +103,6 @@ pub(crate) async fn respond(
     Ok(response)
 }
 
-/// Returns the response headers that describe a file's content.
 pub(crate) fn content_headers(file: &FileRecord) -> HeaderMap {
     let mut head = HeaderMap::new();
     insert_header(&mut head, header::ETAG, etag::of(file.version));

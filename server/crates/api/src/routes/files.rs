@@ -1,5 +1,4 @@
-//! Routes to upload, list, replace and delete files. See [`download`](crate::routes::download) and [`history`](crate::routes::history)
-//! for reads.
+//! Routes to upload, list, replace and delete files.
 
 use axum::Json;
 use axum::body::Body;
@@ -240,7 +239,6 @@ pub(crate) fn describe_latest(hub: &Hub, file: &FileRecord) -> FileOut {
     describe(file, peers_reached, peers_holding)
 }
 
-/// Converts a file version to its API representation.
 pub(crate) fn describe(file: &FileRecord, peers_reached: Option<u32>, peers_holding: Option<u32>) -> FileOut {
     FileOut {
         id: file.id.to_string(),

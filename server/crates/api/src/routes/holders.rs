@@ -89,7 +89,6 @@ pub(crate) async fn receipts(
     Ok(Json(ReceiptsOut { version: file.version.0, receipts, asked, silent }))
 }
 
-/// The results of sending one query to all peers.
 struct PeerResponses<T> {
     /// Responses received in time. The value is `None` if the peer lacks the blob.
     responses: Vec<(PeerId, SocketAddr, Option<T>)>,

@@ -1,4 +1,4 @@
-//! Recovers files missing from the catalogue from peers.
+//! Restores missing catalogue entries from the peers' copies.
 
 use std::collections::BTreeMap;
 

@@ -25,7 +25,6 @@ struct SignInForm {
     token: String,
 }
 
-/// Returns the `/signin` and `/signout` routes.
 pub(crate) fn pages<S: Clone + Send + Sync + 'static>(authenticator: Authenticator) -> Router<S> {
     let routes = Router::new().route("/signin", get(async || page("")).post(sign_in)).route("/signout", get(sign_out));
     routes.with_state(authenticator)

@@ -116,7 +116,6 @@ enum End {
     /// The client is too slow or silent.
     Stuck,
     Shutdown,
-    /// The client is no longer authorised.
     Unauthorised,
 }
 

@@ -31,7 +31,6 @@ pub(super) enum LinkEvent {
     Received(LinkId, PeerMessage),
     /// An open link failed.
     Lost(LinkId, HostPort, LinkError),
-    /// Dialling an entry peer failed.
     DialFailed(HostPort, LinkError),
     /// The list of entry peers is empty.
     NoEntries,
@@ -119,7 +118,6 @@ impl Links {
         others.into_iter().map(|(id, _closed)| id).collect()
     }
 
-    /// Resets the dial backoff.
     pub(super) fn reset_backoff(&mut self) {
         self.failures = 0;
     }

@@ -109,7 +109,6 @@ impl Pending {
         self.deferred.is_some()
     }
 
-    /// Returns whether the change is submitted on all links.
     pub(super) fn is_hedged(&self) -> bool {
         self.hedged
     }
@@ -121,7 +120,6 @@ impl Pending {
         late
     }
 
-    /// Returns the links whose response has timed out.
     pub(super) fn timed_out_links(&self, now: Instant) -> impl Iterator<Item = LinkId> {
         self.submitted.iter().filter(move |(_, at)| now >= *at + RESPONSE_TIMEOUT).map(|(link, _)| *link)
     }

@@ -36,7 +36,6 @@ mod requeue;
 mod topology;
 mod transport;
 
-/// The queue that the bridge consumes by default.
 pub const DEFAULT_QUEUE: &str = "grapevine.bridge";
 /// Queue in which earlier releases collected unroutable messages.
 pub const LEGACY_UNROUTED: &str = topology::LEGACY_UNROUTED;
@@ -93,7 +92,6 @@ impl Amqp {
         Self { trust: Some(trust), ..self }
     }
 
-    /// Returns whether the URL uses TLS.
     pub fn is_encrypted(&self) -> bool {
         self.uri.scheme == AMQPScheme::AMQPS
     }

@@ -142,7 +142,6 @@ impl Envelope {
     }
 }
 
-/// Publishes to the embedded broker.
 #[derive(Debug)]
 pub struct EmbeddedPublisher {
     broker: Embedded,
@@ -184,7 +183,6 @@ impl Publisher for EmbeddedPublisher {
     }
 }
 
-/// Receives messages from the embedded broker.
 #[derive(Debug)]
 pub struct EmbeddedDeliveries {
     broker: Embedded,

@@ -16,7 +16,6 @@ pub(super) struct LostChanges {
     pub(super) vanished: usize,
 }
 
-/// Detects confirmed changes that were never forwarded.
 #[derive(Debug)]
 pub(super) struct LossDetector {
     taken_after_ms: u64,
@@ -29,7 +28,7 @@ pub(super) struct LossDetector {
 }
 
 impl LossDetector {
-    /// Creates a detector. A change counts as lost `vanished_after` its confirmation, or `taken_after` it if another
+    /// A change counts as lost once `vanished_after` has passed since its confirmation, or `taken_after` if another
     /// consumer shared the queue.
     pub(super) fn new(taken_after: Duration, vanished_after: Duration, now_ms: u64) -> Self {
         Self {

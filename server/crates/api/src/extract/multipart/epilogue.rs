@@ -7,7 +7,6 @@ use memchr::memmem;
 /// Precedes every boundary except the first.
 const LINE_BREAK: &[u8] = b"\r\n";
 
-/// Scans a streamed body for the closing boundary.
 #[derive(Debug)]
 pub(super) struct Epilogue {
     /// The closing boundary, including the preceding line break.
@@ -25,7 +24,6 @@ impl Epilogue {
         Self { end, tail: LINE_BREAK.to_owned(), found_end: false, has_trailing_data: false }
     }
 
-    /// Scans the next chunk of the body.
     pub(super) fn feed(&mut self, piece: &[u8]) {
         let more = if self.found_end { Some(piece) } else { self.after_end(piece) };
         if let Some(more) = more {

@@ -10,7 +10,6 @@ use lapin::{Acker, Connection, Consumer};
 use crate::broker::amqp::{failed, id_of_body, parse_message_id, request};
 use crate::broker::{BrokerError, Deliveries, Delivery};
 
-/// A RabbitMQ consumer.
 pub struct AmqpDeliveries {
     /// Dropping the connection requeues unacknowledged messages.
     _connection: Connection,

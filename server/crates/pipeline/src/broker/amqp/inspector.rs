@@ -10,7 +10,6 @@ use crate::broker::amqp::topology::{DEAD_QUEUE, NOT_FOUND, refusal};
 
 const QUERYING: &str = "querying queue depth";
 
-/// Message and consumer counts of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Depth {
     /// Ready messages, excluding unacknowledged deliveries.
@@ -18,7 +17,6 @@ pub struct Depth {
     pub consumers: u32,
 }
 
-/// Depths of the bridge queue and the dead-letter queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Depths {
     pub bridge: Depth,

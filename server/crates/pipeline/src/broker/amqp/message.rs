@@ -11,12 +11,10 @@ use crate::broker::{BrokerError, Message};
 const PERSISTENT: u8 = 2;
 pub(super) const PUBLISHING: &str = "publishing";
 
-/// Returns the message's AMQP routing key.
 pub(super) fn key(message: &Message) -> Result<ShortString, BrokerError> {
     ShortString::try_new(message.routing_key.as_str()).map_err(|error| failed(PUBLISHING, error))
 }
 
-/// Builds the message's AMQP properties, using the routing key as its type.
 pub(super) fn properties(message: &Message, key: ShortString) -> BasicProperties {
     BasicProperties::default()
         .with_delivery_mode(PERSISTENT)

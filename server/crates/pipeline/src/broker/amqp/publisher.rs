@@ -21,7 +21,6 @@ use crate::broker::amqp::mirror::Mirror;
 use crate::broker::amqp::{Amqp, RESPONSE_TIMEOUT, failed, parse_message_id};
 use crate::broker::{BrokerError, Message, Outcome, Publisher};
 
-/// A RabbitMQ publisher in confirm mode.
 pub struct AmqpPublisher {
     /// Dropping the connection aborts in-flight publishes.
     _connection: Connection,
@@ -44,7 +43,6 @@ struct Batch {
     returned: BTreeSet<Uuid>,
 }
 
-/// A message ID and its publisher confirm.
 type Confirmed = (Uuid, Result<Confirmation, lapin::Error>);
 
 impl fmt::Debug for AmqpPublisher {

@@ -23,7 +23,6 @@ use crate::broker::{BrokerError, REDELIVERY_LIMIT};
 
 /// Topic exchange that mirrors events for third-party consumers.
 pub(super) const FILES_EXCHANGE: &str = "grapevine.files";
-/// Binding key that matches every file event.
 const ALL_FILE_EVENTS: &str = "file.#";
 /// Exchange and queue in which earlier releases collected unroutable messages.
 pub(super) const LEGACY_UNROUTED: &str = "grapevine.unrouted";
@@ -37,10 +36,7 @@ const PRECONDITION_FAILED: u16 = 406;
 
 const DECLARING: &str = "declaring exchanges and queues";
 
-/// Declares the exchanges and queues. Idempotent.
-///
-/// # Errors
-/// Returns [`BrokerError::Taken`] if one already exists with different settings.
+/// Declares the exchanges and queues. Idempotent, but fails with [`BrokerError::Taken`] on conflicting settings.
 pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost: &str) -> Result<(), BrokerError> {
     let channel = request(DECLARING, connection.create_channel()).await?;
     declare_exchange(&channel, DEAD_EXCHANGE, ExchangeKind::Fanout).await?;
@@ -119,7 +115,6 @@ async fn declare_queue(channel: &Channel, name: &ShortString, arguments: FieldTa
     request(DECLARING, declaring).await.map(drop)
 }
 
-/// Returns the `rabbitmqctl` command that deletes a queue.
 pub(super) fn delete_command(queue: &str, vhost: &str) -> String {
     let vhost_flag = if vhost == "/" { String::new() } else { format!(" --vhost {vhost}") };
     format!("`rabbitmqctl delete_queue {queue}{vhost_flag}`")
