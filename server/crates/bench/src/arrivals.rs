@@ -76,7 +76,7 @@ pub(crate) struct Arrivals {
 struct Inner {
     /// Delivery time in nanoseconds, indexed by update; 0 if not yet delivered.
     times: Vec<u64>,
-    /// Latest version of each [`Files::Untimed`](crate::file_names::Files) file.
+    /// Latest version of each untimed file.
     versions: Vec<usize>,
     /// Number of untimed updates published, inferred from the versions received.
     untimed: usize,

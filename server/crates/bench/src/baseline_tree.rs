@@ -46,7 +46,6 @@ impl Node {
         node
     }
 
-    /// Connects to the parent.
     pub(crate) async fn join(&self, parent: SocketAddr) -> io::Result<()> {
         let stream = TcpStream::connect(parent).await?;
         self.attach(stream, parent).await;

@@ -64,7 +64,6 @@ impl BusyReport {
     }
 }
 
-/// Number of updates this phase publishes.
 pub(crate) fn update_count(busy: Duration) -> usize {
     RATE * ceil_seconds(busy)
 }

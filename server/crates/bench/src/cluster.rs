@@ -326,7 +326,6 @@ impl Cluster {
             .map(|(number, child)| (number, procfs::memory(child.pid)))
     }
 
-    /// Sends `SIGKILL` to a process.
     pub(crate) fn kill(&mut self, process: usize) -> Result<(), BenchError> {
         if let Some(child) = self.children.get_mut(process) {
             child.process.start_kill()?;
@@ -335,7 +334,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sends a signal, such as `SIGSTOP` or `SIGCONT`, to a process.
     pub(crate) fn signal(&self, process: usize, signal: Signal) -> Result<(), BenchError> {
         let pid = self.children.get(process).and_then(|child| Pid::from_raw(child.pid.cast_signed()));
         Ok(kill_process(pid.ok_or(BenchError::NoSuchNode(process))?, signal).map_err(std::io::Error::from)?)

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::file_names::FilePattern;
 
-/// A request from the parent to a child process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ChildRequest {
     /// Joins `node` to the overlay through `contact`.
@@ -26,7 +25,6 @@ pub(crate) enum ChildRequest {
     Behind {
         updates: usize,
     },
-    /// Requests the socket write counters.
     Traffic,
 }
 
@@ -52,7 +50,6 @@ pub(crate) struct Stream {
     pub(crate) files: FilePattern,
 }
 
-/// A child process's response to the parent.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ChildResponse {
     /// Listen addresses, in node order.
@@ -84,7 +81,6 @@ pub(crate) struct Status {
     pub(crate) lost: BTreeMap<String, u64>,
 }
 
-/// Socket write counters.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct WriteCounters {
     /// Number of write calls.
@@ -95,7 +91,6 @@ pub(crate) struct WriteCounters {
 }
 
 impl Stream {
-    /// A stream of `count` updates at a fixed rate.
     pub(crate) fn paced(count: usize, per_second: usize) -> Self {
         let gap_us = 1_000_000 / u64::try_from(per_second.max(1)).unwrap_or(u64::MAX);
         Self { count, gap_us, window: 0, files: FilePattern::Own }
@@ -118,7 +113,6 @@ impl Status {
         Self { neighbours, files, files_at_ns: 0, suspected: 0, suspected_at_ns: 0, lost: BTreeMap::new() }
     }
 
-    /// Merges the statuses of two sets of nodes.
     pub(crate) fn merge(mut self, other: Self) -> Self {
         for (reason, count) in other.lost {
             *self.lost.entry(reason).or_default() += count;

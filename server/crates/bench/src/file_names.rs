@@ -41,7 +41,6 @@ impl FilePattern {
     }
 }
 
-/// Returns the ID of a preloaded file.
 pub(crate) fn preloaded_id(number: usize) -> Result<FileId, IdError> {
     format!("f-{number}").parse()
 }

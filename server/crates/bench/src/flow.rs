@@ -85,7 +85,6 @@ impl FlowReport {
     }
 }
 
-/// Measures the traffic and CPU usage of an idle overlay.
 pub(crate) async fn idle(cluster: &mut Cluster) -> Result<IdleReport, BenchError> {
     let before = cluster.usage().await?;
     sleep(cluster.args.idle).await;

@@ -7,7 +7,6 @@ pub(crate) const LOST_AFTER: Duration = Duration::from_secs(10);
 /// Delay before and after a fault, so that one phase does not affect the next.
 pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Returns a duration in seconds, rounded up.
 pub(crate) fn ceil_seconds(duration: Duration) -> usize {
     usize::try_from(duration.as_millis().div_ceil(1000)).unwrap_or(usize::MAX)
 }

@@ -60,7 +60,6 @@ impl SplitReport {
     }
 }
 
-/// Number of updates this phase publishes.
 pub(crate) fn update_count(split: Duration) -> usize {
     2 * updates_per_half(split)
 }

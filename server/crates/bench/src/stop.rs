@@ -59,7 +59,6 @@ impl StopReport {
     }
 }
 
-/// Number of updates this phase publishes.
 pub(crate) fn update_count(rate: usize, stop: Duration) -> usize {
     rate * ceil_seconds(WARM_UP + stop + 2 * MARGIN)
 }

@@ -13,12 +13,10 @@ pub(crate) struct DeliveryTimes {
 }
 
 impl DeliveryTimes {
-    /// Number of missing deliveries.
     pub(crate) fn missing(&self) -> usize {
         self.nodes.iter().map(|(_, times)| times.iter().filter(|time| **time == 0).count()).sum()
     }
 
-    /// Returns the timestamps of the nodes that match `wanted`.
     pub(crate) fn filter_nodes(&self, wanted: impl Fn(usize) -> bool) -> Self {
         Self { nodes: self.nodes.iter().filter(|(node, _)| wanted(*node)).cloned().collect() }
     }
@@ -54,13 +52,11 @@ impl DeliveryTimes {
         self.nodes.iter().flat_map(|(_, times)| times).max().copied().unwrap_or(0)
     }
 
-    /// Keeps only the first `count` updates.
     pub(crate) fn truncate(mut self, count: usize) -> Self {
         self.nodes.iter_mut().for_each(|(_, times)| times.truncate(count));
         self
     }
 
-    /// Yields each node's timestamp for `update`.
     pub(crate) fn for_update(&self, update: usize) -> impl Iterator<Item = u64> {
         self.nodes.iter().filter_map(move |(_, times)| times.get(update).copied())
     }

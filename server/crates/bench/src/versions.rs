@@ -43,7 +43,6 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// Samples the memory usage of all live processes.
     pub(crate) fn sample(cluster: &Cluster) -> Self {
         let (mut sum, mut largest, mut processes) = (Memory::default(), Memory::default(), 0);
         for (_, memory) in cluster.memory() {

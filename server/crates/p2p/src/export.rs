@@ -45,7 +45,6 @@ mod state;
 const MAX_HOOKS: usize = 4;
 /// Maximum concurrent exports, including those waiting to run their hook.
 const MAX_JOBS: usize = 256;
-/// Backoff for failed exports.
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// Shutdown timeout, applied first to running exports and then to closing the database.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,7 +52,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// File name of the export state database in the data directory.
 pub const STATE_FILE: &str = "export.sqlite";
 
-/// An error exporting files.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     #[error("cannot export to {}", path.display())]
@@ -161,8 +159,8 @@ pub async fn start(
     let folder = opened.map_err(|panicked| ExportError::Write(io::Error::other(panicked)))??;
     let seed = getrandom::u64().unwrap_or_default();
     let scheduler = Scheduler {
-        folder,
-        program: config.program,
+        dir: folder,
+        hook: config.program,
         hook_permits: Arc::new(Semaphore::new(MAX_HOOKS)),
         jobs: BTreeMap::new(),
         due: BTreeSet::new(),
@@ -174,8 +172,8 @@ pub async fn start(
 
 /// Schedules export jobs and their retries.
 struct Scheduler {
-    folder: ExportDir,
-    program: Option<Hook>,
+    dir: ExportDir,
+    hook: Option<Hook>,
     /// Limits concurrent hooks without blocking other exports.
     hook_permits: Arc<Semaphore>,
     /// Unfinished jobs, at most one per file.
@@ -217,7 +215,7 @@ impl Scheduler {
         let ended = async { while self.running.join_next().await.is_some() {} };
         drop(timeout(CLOSE_TIMEOUT, ended).await);
         self.running.shutdown().await;
-        self.folder.close(CLOSE_TIMEOUT).await;
+        self.dir.close(CLOSE_TIMEOUT).await;
     }
 
     fn enqueue(&mut self, item: ExportItem) {
@@ -248,8 +246,8 @@ impl Scheduler {
             let Some((_, file)) = self.due.pop_first() else { return };
             let Some(job) = self.jobs.get_mut(&file) else { continue };
             job.is_running = true;
-            let (item, folder) = (job.item.clone(), self.folder.clone());
-            let program = self.program.clone().zip(Some(Arc::clone(&self.hook_permits)));
+            let (item, folder) = (job.item.clone(), self.dir.clone());
+            let program = self.hook.clone().zip(Some(Arc::clone(&self.hook_permits)));
             self.running.spawn(async move { (file, export(folder, program, item).await) });
         }
     }

@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep_until};
 /// Maximum number of active faults. Every message is checked against all of them.
 const MAX_FAULTS: usize = 100;
 
-/// An error injecting a fault.
 #[derive(Debug, thiserror::Error)]
 pub enum InjectionError {
     #[error(transparent)]
@@ -104,7 +103,6 @@ impl FaultInjection {
         }
     }
 
-    /// Returns the active faults by number.
     pub fn list(&self) -> BTreeMap<u32, Fault> {
         self.table.borrow().faults.clone()
     }

@@ -49,7 +49,6 @@ pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Capacity of the command queue. A full queue applies backpressure to publishers.
 const COMMAND_QUEUE: usize = 64;
 
-/// Startup configuration of a peer.
 #[derive(Debug, Clone, Default)]
 pub struct PeerConfig {
     /// Address that other peers should dial, if it differs from the bound address.
@@ -64,7 +63,6 @@ pub struct PeerConfig {
     pub data_dir: Option<PathBuf>,
     /// Generates a new peer ID even if `data_dir` already contains a key.
     pub new_identity: bool,
-    /// Gossip protocol parameters.
     pub gossip: Config,
     /// Counters for outgoing traffic.
     pub traffic: Arc<Traffic>,
@@ -119,7 +117,6 @@ impl PeerError {
     }
 }
 
-/// Handle to a running peer.
 #[derive(Debug)]
 pub struct PeerHandle {
     id: PeerId,
@@ -191,7 +188,6 @@ impl PeerHandle {
     }
 }
 
-/// Waits up to [`LEAVE_TIMEOUT`] for the transfer task to finish.
 async fn join_transfer(transfer: Option<JoinHandle<()>>) {
     if let Some(transfer) = transfer {
         drop(tokio::time::timeout(LEAVE_TIMEOUT, transfer).await);

@@ -27,7 +27,6 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_secs(5), longest: Durat
 /// Time for a peer to send the manifest and confirm that it has the whole blob. Allows 4 MiB at 140 kB/s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An error repairing a blob from one peer.
 #[derive(Debug, thiserror::Error)]
 enum RepairError {
     #[error(transparent)]

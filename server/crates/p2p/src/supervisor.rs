@@ -49,7 +49,6 @@ const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of stopped peers retained for a restart.
 const MAX_STOPPED: usize = 1000;
 
-/// An error managing a local peer.
 #[derive(Debug, thiserror::Error)]
 pub enum SupervisorError {
     #[error("there is no local peer {0}")]
@@ -72,7 +71,6 @@ pub enum SupervisorError {
     ShuttingDown,
 }
 
-/// Configuration for the server's local peers.
 #[derive(Debug, Clone)]
 pub struct SupervisorConfig {
     /// IP address on which the peers listen.
@@ -88,7 +86,6 @@ pub struct SupervisorConfig {
     /// Bootstrap peers on other machines.
     pub contacts: Vec<HostPort>,
     pub cluster: Cluster,
-    /// Gossip protocol parameters.
     pub gossip: Config,
     /// Blob storage settings. With `None`, peers replicate metadata only and there is no origin peer.
     pub contents: Option<LocalBlobConfig>,
@@ -170,7 +167,6 @@ impl Supervisor {
         &self.cluster
     }
 
-    /// Returns the fault injector for the local peers.
     pub fn faults(&self) -> &FaultInjection {
         &self.faults
     }
@@ -264,7 +260,6 @@ impl Supervisor {
     }
 }
 
-/// Waits up to `limit` for a peer's reply.
 async fn await_reply<T>(response: Option<oneshot::Receiver<T>>, limit: Duration) -> Option<T> {
     timeout(limit, response?).await.ok()?.ok()
 }
@@ -441,7 +436,6 @@ impl Actor {
         Ok(id)
     }
 
-    /// Builds the observers for a new peer.
     fn observers(&self, publisher: Arc<dyn Observer>) -> Observers {
         let observers =
             Observers::default().and(self.logs.of_a_peer()).and(publisher).and(Arc::new(EventCounters::default()));

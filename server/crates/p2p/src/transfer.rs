@@ -67,7 +67,6 @@ pub struct TransferConfig {
 /// Download filter and resource limits. Clones share the bandwidth limits.
 #[derive(Debug, Clone, Default)]
 pub struct TransferPolicy {
-    /// Selects the files to download.
     pub follow: Follow,
     /// Upload bandwidth limit.
     pub up: Arc<Throttle>,
@@ -93,7 +92,6 @@ pub enum Follow {
 }
 
 impl Follow {
-    /// Whether a file with this name should be downloaded.
     fn wants(&self, name: &str) -> bool {
         match self {
             Self::All => true,

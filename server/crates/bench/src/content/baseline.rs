@@ -27,7 +27,6 @@ impl Cost {
         Self { wall: median(costs.iter().map(|cost| cost.wall)), cpu: median(costs.iter().map(|cost| cost.cpu)) }
     }
 
-    /// Divides each field by the same field of `other`.
     pub(super) fn ratio_to(&self, other: &Self) -> Self {
         Self { wall: self.wall / other.wall, cpu: self.cpu / other.cpu }
     }
@@ -40,9 +39,6 @@ pub(super) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
 }
 
 /// Measures the `floor` and `ideal` baselines of [`ContentReport`](crate::content::ContentReport).
-///
-/// # Errors
-/// Fails on a disk or socket error.
 pub(super) async fn measure(source: PathBuf, dir: PathBuf, nodes: usize) -> io::Result<(Cost, Cost)> {
     let measured = move || {
         let copies: Vec<PathBuf> = (0..nodes).map(|node| dir.join(format!("copy-{node}"))).collect();

@@ -37,11 +37,9 @@ const CHANNEL_CAPACITY: usize = 1024;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 const MULTIPART_BOUNDARY: &str = "grapevine-bench";
 
-/// A file to upload.
 pub(super) struct Upload(NamedTempFile);
 
 impl Upload {
-    /// Writes `bytes` to a file in `dir`.
     pub(super) fn new(dir: &Path, bytes: &[u8]) -> io::Result<Self> {
         let mut file = NamedTempFile::new_in(dir)?;
         file.write_all(bytes)?;
@@ -88,7 +86,6 @@ impl Network {
         Ok(Self { dir, api, processes, held, _readers: readers })
     }
 
-    /// The run's temporary directory.
     pub(super) fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -124,7 +121,7 @@ impl Network {
             loop {
                 tokio::select! {
                     files = &mut files => break files?,
-                    Some(held) = self.held.recv() => early.push(held),
+                    Some(download) = self.held.recv() => early.push(download),
                 }
             }
         };
@@ -171,11 +168,11 @@ impl Network {
     ) -> Result<(Instant, u64), BenchError> {
         let (mut missing, mut last, mut most) = (files.len() * self.peers(), Instant::now(), 0);
         while missing > 0 {
-            let held = self.next_download().await?;
-            if files.contains(held.file.as_str()) && held.version == version {
+            let download = self.next_download().await?;
+            if files.contains(download.file.as_str()) && download.version == version {
                 missing -= 1;
-                last = held.at;
-                most = most.max(held.fetched_bytes);
+                last = download.at;
+                most = most.max(download.fetched_bytes);
             }
         }
         Ok((last, most))

@@ -18,10 +18,8 @@ const DISPLACED_PREFIX: &str = ".grapevine-former ";
 /// Name suffix under which a locally modified file is preserved.
 pub(super) const MINE: &str = ".mine";
 
-/// Replaces `name` with [`TEMP_NAME`]. The old file is deleted if its hash is in `exported_hashes`, and preserved otherwise.
-///
-/// # Errors
-/// Fails on an I/O error or if another process creates `name` concurrently.
+/// Replaces `name` with [`TEMP_NAME`]. The old file is deleted if its hash is in `exported_hashes`, and preserved
+/// otherwise. Fails if another process creates `name` concurrently.
 pub(super) fn replace(dir: &Dir, name: &str, exported_hashes: &[String]) -> io::Result<()> {
     clean_up_displaced(dir, name, exported_hashes)?;
     let displaced = displaced_name(name);
@@ -61,9 +59,6 @@ fn is_unsupported(error: Errno) -> bool {
 }
 
 /// Deletes `name` if its hash is in `exported_hashes`, and renames it to `NAME.mine` otherwise.
-///
-/// # Errors
-/// Fails on an I/O error.
 pub(super) fn remove_or_preserve(dir: &Dir, name: &str, exported_hashes: &[String]) -> io::Result<()> {
     clean_up_displaced(dir, name, exported_hashes)?;
     match dir.rename(name, dir, displaced_name(name)) {
@@ -72,11 +67,8 @@ pub(super) fn remove_or_preserve(dir: &Dir, name: &str, exported_hashes: &[Strin
     }
 }
 
-/// Cleans up the file displaced from `name`, possibly by an interrupted export: deletes it if its hash is in `exported_hashes`,
-/// and renames it to `NAME.mine` otherwise.
-///
-/// # Errors
-/// Fails on an I/O error.
+/// Deletes the file displaced from `name`, possibly by an interrupted export, if its hash is in `exported_hashes`.
+/// Otherwise renames it to `NAME.mine`.
 pub(super) fn clean_up_displaced(dir: &Dir, name: &str, exported_hashes: &[String]) -> io::Result<()> {
     let displaced = displaced_name(name);
     if dir.symlink_metadata(&displaced).is_err() {
@@ -95,10 +87,6 @@ pub(super) fn clean_up_displaced(dir: &Dir, name: &str, exported_hashes: &[Strin
     Ok(())
 }
 
-/// Whether the file's hash is one of `contents`.
-///
-/// # Errors
-/// Fails if the file cannot be read.
 pub(super) fn has_any_hash(dir: &Dir, name: &str, contents: &[String]) -> io::Result<bool> {
     for content in contents {
         if has_hash(dir, name, content)? {
@@ -109,9 +97,6 @@ pub(super) fn has_any_hash(dir: &Dir, name: &str, contents: &[String]) -> io::Re
 }
 
 /// Whether `name` is a regular file with the hash `content`.
-///
-/// # Errors
-/// Fails if the file cannot be read.
 pub(super) fn has_hash(dir: &Dir, name: &str, content: &str) -> io::Result<bool> {
     let found = dir.symlink_metadata(name);
     if !found.is_ok_and(|found| found.is_file()) {
@@ -121,9 +106,6 @@ pub(super) fn has_hash(dir: &Dir, name: &str, content: &str) -> io::Result<bool>
 }
 
 /// Returns the file's BLAKE3 hash in hex.
-///
-/// # Errors
-/// Fails if the file cannot be read.
 pub(super) fn hash_of(file: File) -> io::Result<String> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(file)?;

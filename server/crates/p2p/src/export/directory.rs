@@ -60,15 +60,10 @@ impl ExportDir {
         Ok(Self { root, _lock: lock, path, db, write_lock: Arc::new(Semaphore::new(1)) })
     }
 
-    /// Closes the state database, waiting at most `limit`.
     pub(super) async fn close(&self, limit: Duration) {
         self.db.close(limit).await;
     }
 
-    /// Looks up a file's export record.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub(super) async fn exported(&self, file: &FileId) -> Result<Option<ExportRecord>, ExportError> {
         let file = file.clone();
         Ok(self.db.read(move |connection| state::find(connection, &file)).await?)
@@ -76,9 +71,6 @@ impl ExportDir {
 
     /// Exports a version from the blob directory `blob_dir`. Returns the exported path, or the blob's path if there is
     /// no export directory.
-    ///
-    /// # Errors
-    /// Fails on an I/O or database error.
     pub(super) async fn put(&self, update: Arc<FileUpdate>, blob_dir: Arc<Path>) -> Result<PathBuf, ExportError> {
         let _permit = self.write_lock.acquire().await;
         let owner = update.owner.as_ref().map_or_else(|| "_".to_owned(), |owner| names::component(owner.as_str()));
@@ -117,9 +109,6 @@ impl ExportDir {
     }
 
     /// Restores an exported file if it was deleted from the export directory.
-    ///
-    /// # Errors
-    /// Fails on an I/O or database error.
     pub(super) async fn restore(&self, update: Arc<FileUpdate>, blob_dir: Arc<Path>) -> Result<(), ExportError> {
         let Some(known) = self.exported(&update.file).await?.filter(ExportRecord::is_present) else { return Ok(()) };
         let folder = self.clone();
@@ -132,9 +121,6 @@ impl ExportDir {
     }
 
     /// Removes earlier exports of a file whose latest version is deleted or not stored locally.
-    ///
-    /// # Errors
-    /// Fails on an I/O or database error.
     pub(super) async fn remove(&self, update: &FileUpdate) -> Result<(), ExportError> {
         let _permit = self.write_lock.acquire().await;
         let file = update.file.clone();
@@ -155,10 +141,6 @@ impl ExportDir {
         Ok(self.db.write(move |connection| state::save(connection, &file, &none, "")).await?)
     }
 
-    /// Records that a version was exported and its hook succeeded.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub(super) async fn mark_done(&self, file: FileId, version: Version) -> Result<(), ExportError> {
         Ok(self.db.write(move |connection| state::mark_done(connection, &file, version)).await?)
     }
@@ -312,7 +294,6 @@ fn make_dir(root: &Dir, name: &str) -> io::Result<Dir> {
     root.open_dir(name)
 }
 
-/// Syncs a directory's entries to disk.
 fn sync(dir: &Dir) -> io::Result<()> {
     dir.open(".")?.sync_all()
 }
@@ -410,106 +391,106 @@ mod tests {
 
     #[tokio::test]
     async fn interrupted_export_is_not_mistaken_for_local_edit() {
-        let place = Fixture::new();
-        place.put("f", 1, "one").await;
+        let fixture = Fixture::new();
+        fixture.put("f", 1, "one").await;
         // Simulate a crash after version 2 was swapped in, before version 1 was cleaned up.
         let attempt = |content: &str, name: &str| {
             let (owner, name) = ("_".to_owned(), name.to_owned());
             ExportRecord { version: Version(2), is_done: false, content: hash(content).to_string(), owner, name }
         };
         let (two, elsewhere) = (attempt("two", "a"), attempt("two", "b"));
-        std::fs::write(place.path("b"), "two").unwrap();
+        std::fs::write(fixture.path("b"), "two").unwrap();
         let begins = move |connection: &Connection| {
             state::record_attempt(connection, &"f".parse().unwrap(), &elsewhere)?;
             state::record_attempt(connection, &"f".parse().unwrap(), &two)
         };
-        place.folder.db.write(begins).await.unwrap();
-        std::fs::rename(place.path("a"), place.path(".grapevine-former a")).unwrap();
-        std::fs::write(place.path("a"), "two").unwrap();
+        fixture.folder.db.write(begins).await.unwrap();
+        std::fs::rename(fixture.path("a"), fixture.path(".grapevine-former a")).unwrap();
+        std::fs::write(fixture.path("a"), "two").unwrap();
         // The user keeps a copy.
-        std::fs::write(place.path("a.mine"), "one").unwrap();
-        place.put("f", 3, "three").await;
-        assert_eq!(place.all(), pairs(&[("a", "three"), ("a.mine", "one")]));
+        std::fs::write(fixture.path("a.mine"), "one").unwrap();
+        fixture.put("f", 3, "three").await;
+        assert_eq!(fixture.all(), pairs(&[("a", "three"), ("a.mine", "one")]));
         // Deleting the file also removes its interrupted exports.
         let four = attempt("four", "c");
-        std::fs::write(place.path("c"), "four").unwrap();
+        std::fs::write(fixture.path("c"), "four").unwrap();
         let begins = move |connection: &Connection| state::record_attempt(connection, &"f".parse().unwrap(), &four);
-        place.folder.db.write(begins).await.unwrap();
-        place.folder.remove(&place.version("f", 4, "")).await.unwrap();
-        assert_eq!(place.all(), pairs(&[("a.mine", "one")]));
+        fixture.folder.db.write(begins).await.unwrap();
+        fixture.folder.remove(&fixture.version("f", 4, "")).await.unwrap();
+        assert_eq!(fixture.all(), pairs(&[("a.mine", "one")]));
     }
 
     #[tokio::test]
     async fn local_edits_survive_interrupted_export() {
-        let place = Fixture::new();
-        place.put("f", 1, "one").await;
-        std::fs::write(place.path(".grapevine-former a"), "local edit").unwrap();
-        place.put("f", 2, "two").await;
-        std::fs::write(place.path("a"), "another").unwrap();
-        place.put("f", 3, "three").await;
-        assert_eq!(place.all(), pairs(&[("a", "three"), ("a.mine", "local edit"), ("a.mine.1", "another")]));
+        let fixture = Fixture::new();
+        fixture.put("f", 1, "one").await;
+        std::fs::write(fixture.path(".grapevine-former a"), "local edit").unwrap();
+        fixture.put("f", 2, "two").await;
+        std::fs::write(fixture.path("a"), "another").unwrap();
+        fixture.put("f", 3, "three").await;
+        assert_eq!(fixture.all(), pairs(&[("a", "three"), ("a.mine", "local edit"), ("a.mine.1", "another")]));
     }
 
     #[tokio::test]
     async fn name_collision_keeps_both_files_and_local_edits() {
         for is_changed in [false, true] {
-            let place = Fixture::new();
+            let fixture = Fixture::new();
             // The older file arrives second.
-            place.put("f2", 1, "younger").await;
+            fixture.put("f2", 1, "younger").await;
             if is_changed {
-                std::fs::write(place.path("a"), "local edit").unwrap();
+                std::fs::write(fixture.path("a"), "local edit").unwrap();
             }
-            place.put("f1", 1, "older").await;
+            fixture.put("f1", 1, "older").await;
             let mine = is_changed.then_some(("a.mine", "local edit"));
             let both = [("a", "older"), ("a (f2)", "younger")].into_iter().chain(mine);
-            assert_eq!(place.all(), pairs(&both.collect::<Vec<_>>()));
+            assert_eq!(fixture.all(), pairs(&both.collect::<Vec<_>>()));
         }
     }
 
     #[tokio::test]
     async fn older_file_gets_plain_name_in_any_order() {
         for order in [["f1", "f2"], ["f2", "f1"]] {
-            let place = Fixture::new();
+            let fixture = Fixture::new();
             for file in order {
                 let name = if file == "f1" { "n" } else { "N" };
-                let update = FileUpdate { name: name.to_owned(), ..FileUpdate::clone(&place.version(file, 1, file)) };
-                place.folder.put(Arc::new(update), place.dir.path().into()).await.unwrap();
+                let update = FileUpdate { name: name.to_owned(), ..FileUpdate::clone(&fixture.version(file, 1, file)) };
+                fixture.folder.put(Arc::new(update), fixture.dir.path().into()).await.unwrap();
             }
-            assert_eq!(place.all(), pairs(&[("N (f2)", "f2"), ("n", "f1")]), "{order:?}");
+            assert_eq!(fixture.all(), pairs(&[("N (f2)", "f2"), ("n", "f1")]), "{order:?}");
         }
     }
 
     #[tokio::test]
     async fn deleted_export_is_restored_and_updates_keep_permissions() {
-        let place = Fixture::new();
-        place.put("f", 1, "one").await;
-        std::fs::set_permissions(place.path("a"), Permissions::from_mode(0o750)).unwrap();
-        place.put("f", 2, "two").await;
-        assert_eq!(std::fs::metadata(place.path("a")).unwrap().permissions().mode() & 0o777, 0o750);
+        let fixture = Fixture::new();
+        fixture.put("f", 1, "one").await;
+        std::fs::set_permissions(fixture.path("a"), Permissions::from_mode(0o750)).unwrap();
+        fixture.put("f", 2, "two").await;
+        assert_eq!(std::fs::metadata(fixture.path("a")).unwrap().permissions().mode() & 0o777, 0o750);
         let restore = async || {
-            let update = place.version("f", 2, "two");
-            place.folder.restore(update, place.dir.path().into()).await.unwrap();
-            place.all()
+            let update = fixture.version("f", 2, "two");
+            fixture.folder.restore(update, fixture.dir.path().into()).await.unwrap();
+            fixture.all()
         };
-        std::fs::remove_dir_all(place.path("")).unwrap();
+        std::fs::remove_dir_all(fixture.path("")).unwrap();
         assert_eq!(restore().await, pairs(&[("a", "two")]));
         // An existing file is left alone.
-        std::fs::write(place.path("a"), "local edit").unwrap();
+        std::fs::write(fixture.path("a"), "local edit").unwrap();
         assert_eq!(restore().await, pairs(&[("a", "local edit")]));
     }
 
     #[tokio::test]
     async fn corrupt_state_triggers_full_export() {
-        let place = Fixture::new();
-        place.put("f", 1, "one").await;
-        let Fixture { dir, folder } = place;
+        let fixture = Fixture::new();
+        fixture.put("f", 1, "one").await;
+        let Fixture { dir, folder } = fixture;
         folder.close(Duration::from_secs(10)).await;
         drop(folder);
         std::fs::write(dir.path().join("state"), vec![7; 20_000]).unwrap();
         let folder = ExportDir::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
-        let place = Fixture { dir, folder };
-        assert!(place.folder.exported(&"f".parse().unwrap()).await.unwrap().is_none());
-        place.put("f", 1, "one").await;
-        assert_eq!(place.all(), pairs(&[("a", "one")]));
+        let fixture = Fixture { dir, folder };
+        assert!(fixture.folder.exported(&"f".parse().unwrap()).await.unwrap().is_none());
+        fixture.put("f", 1, "one").await;
+        assert_eq!(fixture.all(), pairs(&[("a", "one")]));
     }
 }

@@ -13,13 +13,11 @@ use tokio::time::timeout;
 /// A program to run for each exported version.
 #[derive(Debug, Clone)]
 pub struct Hook {
-    /// Path of the executable.
     pub path: PathBuf,
     /// Time after which the hook is killed.
     pub limit: Duration,
 }
 
-/// The file details passed to a hook.
 #[derive(Debug, Clone)]
 pub(super) struct HookArgs {
     pub(super) file: FileId,
@@ -52,10 +50,6 @@ impl Drop for ProcessGroupGuard {
 }
 
 impl Hook {
-    /// Runs the hook to completion.
-    ///
-    /// # Errors
-    /// Returns a message if the hook cannot start, fails or times out.
     pub(super) async fn run(&self, args: &HookArgs) -> Result<(), String> {
         let HookArgs { file, version, name, path, content } = args;
         let (version, content) = (version.0.to_string(), content.to_string());

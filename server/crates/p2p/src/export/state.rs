@@ -21,7 +21,6 @@ const SCHEMA: &str = "
 /// Placeholder version of an unfinished export attempt.
 pub(super) const NO_VERSION: Version = Version(0);
 
-/// The export record of one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ExportRecord {
     pub(super) version: Version,
@@ -46,7 +45,6 @@ impl ExportRecord {
         self.version > update.version || (self.version == update.version && (is_same || !is_held))
     }
 
-    /// Whether both records refer to the same path.
     pub(super) fn same_path(&self, other: &Self) -> bool {
         (&self.owner, &self.name) == (&other.owner, &other.name)
     }
@@ -64,7 +62,6 @@ pub(super) fn init(connection: &Connection, task: &str) -> Result<(), DbError> {
     Ok(())
 }
 
-/// Looks up a file's export record.
 pub(super) fn find(connection: &Connection, file: &FileId) -> Result<Option<ExportRecord>, DbError> {
     let select = "SELECT file, version, done, content, owner, name FROM exported WHERE file = ?1";
     Ok(connection.prepare_cached(select)?.query_row([file.as_str()], from_row).optional()?)
@@ -145,7 +142,6 @@ pub(super) fn is_taken(connection: &Connection, owner: &str, name: &str, except:
     Ok(connection.query_row(exists, [owner, name, except.as_str()], |row| row.get(0))?)
 }
 
-/// Updates the name in a file's export record.
 pub(super) fn rename(connection: &Connection, file: &FileId, name: &str) -> Result<(), DbError> {
     connection.execute("UPDATE exported SET name = ?2 WHERE file = ?1", [file.as_str(), name])?;
     Ok(())

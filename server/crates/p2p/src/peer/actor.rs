@@ -55,10 +55,8 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff after `accept` fails, usually because file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
-/// A request to the peer actor.
 #[derive(Debug)]
 pub enum Command {
-    /// Broadcasts a file update.
     Publish(Arc<FileUpdate>),
     /// Returns the peer's links and counters.
     Describe(oneshot::Sender<PeerSaysOut>),
@@ -71,7 +69,7 @@ pub enum Command {
 /// Owns a peer's protocol state, connections and journal.
 #[derive(Debug)]
 pub struct Actor {
-    place: PeerEndpoint,
+    endpoint: PeerEndpoint,
     config: PeerConfig,
     node: Node,
     started_at: tokio::time::Instant,
@@ -97,7 +95,6 @@ pub struct Actor {
     save_addrs_at: Option<tokio::time::Instant>,
     /// When the wall clock was last read.
     clock_read: tokio::time::Instant,
-    /// The cluster's current revocation list.
     revoked: Option<watch::Receiver<Option<Arc<RevocationList>>>>,
     /// Addresses used for certificate renewal, which also serve as bootstrap contacts.
     contacts: Option<watch::Receiver<Vec<HostPort>>>,
@@ -132,10 +129,10 @@ impl Actor {
         let bound = listener.local_addr().map_err(PeerError::Listen)?;
         let listen = config.advertise.unwrap_or(bound);
         let me = config.cluster.credentials(&persisted.key, LeafKind::Peer)?;
-        let place = PeerEndpoint { peer: me.peer(), addr: wildcard_to_loopback(listen), bound };
-        observers.started(place, &persisted.catalogue);
+        let endpoint = PeerEndpoint { peer: me.peer(), addr: wildcard_to_loopback(listen), bound };
+        observers.started(endpoint, &persisted.catalogue);
         let identity = Identity {
-            peer: place.peer,
+            peer: endpoint.peer,
             listen,
             durable: persisted.journal.is_some(),
             content: config.transfer.is_some(),
@@ -155,7 +152,7 @@ impl Actor {
         let (faults, transfer) = (config.faults.clone(), None);
         let context = ConnContext { me, faults, events, open, tasks: tasks.clone(), traffic, original, pool, transfer };
         Ok(Self {
-            place,
+            endpoint,
             config,
             node,
             started_at,
@@ -187,9 +184,9 @@ impl Actor {
     /// Fails if system randomness is unavailable.
     pub fn begin_transfers(&mut self) -> Result<Option<JoinHandle<()>>, PeerError> {
         let Some(config) = self.config.transfer.take() else { return Ok(None) };
-        let (observers, place) = (self.observers.clone(), self.place);
+        let (observers, endpoint) = (self.observers.clone(), self.endpoint);
         let faults = self.config.faults.clone();
-        let reporter = Reporter(Arc::new(move |event| observers.content(place, &event)));
+        let reporter = Reporter(Arc::new(move |event| observers.content(endpoint, &event)));
         let (me, cluster) = (self.context.me.clone(), self.config.cluster.name());
         let known: Vec<_> = self.node.catalogue().iter().filter(|update| has_content(update)).cloned().collect();
         let (transfer, end) = Transfer::start((me, cluster, faults), config, known, reporter, &self.tasks)?;
@@ -199,7 +196,7 @@ impl Actor {
 
     /// Returns the peer's ID and addresses.
     pub fn place(&self) -> PeerEndpoint {
-        self.place
+        self.endpoint
     }
 
     /// Runs until [`Command::Leave`] (graceful shutdown) or cancellation (immediate stop).
@@ -221,8 +218,8 @@ impl Actor {
                 next = self.next(&mut commands) => next,
                 () = &mut timer => Next::Wake,
             };
-            if self.config.faults.is_frozen(&self.place.peer) {
-                let thawed = token.run_until_cancelled(self.config.faults.thawed(&self.place.peer)).await;
+            if self.config.faults.is_frozen(&self.endpoint.peer) {
+                let thawed = token.run_until_cancelled(self.config.faults.thawed(&self.endpoint.peer)).await;
                 if thawed.is_none() {
                     return self.stopped(PeerState::Killed);
                 }
@@ -261,27 +258,27 @@ impl Actor {
         let mut clock = Clock::default();
         for (file, version) in std::mem::take(&mut self.config.inject) {
             if self.node.catalogue().of_file(&file).is_none_or(|known| known.version < version) {
-                let update = FileUpdate::injected(file, version, clock.tick(clock::now_ms()), self.place.peer);
+                let update = FileUpdate::injected(file, version, clock.tick(clock::now_ms()), self.endpoint.peer);
                 self.feed(Input::Publish { update: update.into() });
             }
         }
     }
 
     fn join_through(&mut self, contacts: Vec<HostPort>) {
-        for place in contacts {
-            if let Some(addr) = place.addr() {
+        for contact in contacts {
+            if let Some(addr) = contact.addr() {
                 self.feed(Input::Contact { addr });
                 continue;
             }
-            let name = HostName(place.to_string().into());
-            self.names.insert(name.clone(), place);
+            let name = HostName(contact.to_string().into());
+            self.names.insert(name.clone(), contact);
             self.feed(Input::Name { name });
         }
     }
 
     fn wake_at(&self) -> tokio::time::Instant {
         let wake_at = self.started_at + (self.node.next_wake() - Instant::START);
-        self.save_addrs_at.map_or(wake_at, |keep_at| wake_at.min(keep_at))
+        self.save_addrs_at.map_or(wake_at, |save_at| wake_at.min(save_at))
     }
 
     async fn next(&mut self, commands: &mut mpsc::Receiver<Command>) -> Next {
@@ -434,7 +431,7 @@ impl Actor {
     fn send(&mut self, to: &[LinkId], message: &PeerMessage) -> Vec<Input> {
         let result = self.links.append(to, message);
         result.unwrap_or_else(|error| {
-            error!(%error, peer.addr = %self.place.addr, "[P2P] failed to encode a peer message");
+            error!(%error, peer.addr = %self.endpoint.addr, "[P2P] failed to encode a peer message");
             Vec::new()
         })
     }
@@ -442,7 +439,7 @@ impl Actor {
     fn send_lines(&mut self, to: &[LinkId], lines: &[Line]) -> Vec<Input> {
         let result = self.links.append_lines(to, lines);
         result.unwrap_or_else(|error| {
-            error!(%error, peer.addr = %self.place.addr, "[P2P] failed to encode a legacy JSON-lines message");
+            error!(%error, peer.addr = %self.endpoint.addr, "[P2P] failed to encode a legacy JSON-lines message");
             Vec::new()
         })
     }
@@ -453,10 +450,10 @@ impl Actor {
     }
 
     fn dial_name(&self, name: HostName) {
-        if let Some(place) = self.names.get(&name) {
+        if let Some(contact) = self.names.get(&name) {
             let ConnContext { me, events, tasks, .. } = &self.context;
             let (resolver, token) = (self.config.resolver.clone(), tasks.token().clone());
-            let dialling = dialling::dial_name(name, place.clone(), me.clone(), resolver, events.clone(), token);
+            let dialling = dialling::dial_name(name, contact.clone(), me.clone(), resolver, events.clone(), token);
             self.tasks.spawn(dialling);
         }
     }
@@ -480,7 +477,7 @@ impl Actor {
         if let Some(transfer) = &self.context.transfer {
             notify_transfers(transfer, event);
         }
-        self.observers.observe(self.place, event);
+        self.observers.observe(self.endpoint, event);
     }
 
     /// Flushes the links first, then the journal, which may have to wait for the disk.
@@ -503,7 +500,7 @@ impl Actor {
             drop(journal.changes.send(Change::Updates(std::mem::take(&mut self.changes))).await);
         }
         let now = tokio::time::Instant::now();
-        if self.save_addrs_at.take_if(|keep_at| *keep_at <= now).is_none() {
+        if self.save_addrs_at.take_if(|save_at| *save_at <= now).is_none() {
             return;
         }
         let known: Vec<SocketAddr> = self.node.known().collect();
@@ -532,7 +529,7 @@ impl Actor {
     }
 
     fn stopped(&self, state: PeerState) {
-        self.observers.stopped(self.place, state, &self.node.stats());
+        self.observers.stopped(self.endpoint, state, &self.node.stats());
     }
 }
 

@@ -12,13 +12,10 @@ use crate::peer::observer::PeerEndpoint;
 /// The effect of an event on a peer's health conditions.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ConditionChange {
-    /// Raises a condition with a message.
     Raise(Condition, String),
-    /// Clears these conditions.
     Clear(&'static [Condition]),
 }
 
-/// Returns the condition change that `event` causes, if any.
 pub(super) fn change(at: PeerEndpoint, event: &NodeEvent) -> Option<ConditionChange> {
     let (who, me) = (at.peer.short(), at.addr);
     Some(match event {

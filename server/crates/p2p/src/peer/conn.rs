@@ -116,7 +116,6 @@ pub enum ConnEvent {
 pub struct ConnContext {
     /// The local peer's credentials.
     pub me: Credentials,
-    /// Injected faults that apply to the connections.
     pub faults: InjectedFaults,
     pub events: mpsc::Sender<ConnEvent>,
     /// Each connection holds a clone until its last byte is sent, so that shutdown can wait for it.

@@ -11,7 +11,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::peer::conn::ConnEvent;
 
-/// Connects to `addr` and sends the result to `events`.
 pub(super) async fn dial(addr: SocketAddr, me: Credentials, events: mpsc::Sender<ConnEvent>, token: CancellationToken) {
     let (target, resolver) = (addr.into(), Resolver::System);
     let dialling = Connection::dial(&target, &resolver, &me);

@@ -40,10 +40,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pending connections per address that get the full timeout. Beyond this the timeout shrinks proportionally, so that
 /// one address cannot hold all slots with idle connections.
 const FAIR_SHARE: u32 = 8;
-/// Failed handshakes allowed per address and [`FAILURE_WINDOW`]; each costs 0.5 ms of CPU. Further connections are dropped
-/// until the period ends. Sized for a machine with dozens of peers and an outdated certificate.
+/// Failed handshakes allowed per address and [`FAILURE_WINDOW`]; each costs 0.5 ms of CPU. Further connections are
+/// dropped until the window ends. Sized for a machine with dozens of peers and an outdated certificate.
 const MAX_FAILURES: u32 = 100;
-/// Window for counting failed handshakes.
 const FAILURE_WINDOW: Duration = Duration::from_secs(1);
 /// How long an address is exempt from the failure limit after a member authenticates from it, since other hosts may
 /// share that address.
@@ -73,7 +72,6 @@ pub fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
 #[derive(Debug)]
 pub struct PeerAcceptor {
     slots: Arc<Semaphore>,
-    /// Number of pending connections per address.
     pending_by_addr: Arc<Mutex<HashMap<IpAddr, u32>>>,
     /// Whether all handshake slots are taken.
     saturated: watch::Sender<bool>,
@@ -118,8 +116,8 @@ impl Slot {
 
     /// Returns this connection's handshake timeout while all slots are taken.
     fn busy_timeout(&self) -> Duration {
-        let pending_by_addr = lock(&self.pending_by_addr).get(&self.address).copied().unwrap_or(1);
-        BUSY_TIMEOUT * FAIR_SHARE / pending_by_addr.max(FAIR_SHARE)
+        let pending = lock(&self.pending_by_addr).get(&self.address).copied().unwrap_or(1);
+        BUSY_TIMEOUT * FAIR_SHARE / pending.max(FAIR_SHARE)
     }
 }
 
@@ -195,10 +193,8 @@ impl PeerAcceptor {
     }
 }
 
-/// State needed by a protocol detection task.
 struct DetectionContext {
     me: Credentials,
-    /// Whether the legacy JSON-lines protocol is accepted.
     allow_legacy: bool,
     /// Receives blob transfer connections.
     transfer: Option<Transfer>,
@@ -344,7 +340,6 @@ fn decode(codec: &mut Codec, read: usize, bytes: usize) -> (Vec<Line>, Option<De
     (lines, detection)
 }
 
-/// Returns the detection result for a connection that timed out.
 fn on_timeout(codec: &Codec) -> Detection {
     match codec {
         Codec::Lines(_) => Detection::Link,
@@ -378,10 +373,10 @@ mod tests {
     /// Opens `count` connections and returns their detection tasks and client sockets.
     async fn connect_clients(count: usize, events: &mpsc::Sender<ConnEvent>) -> (JoinSet<()>, Vec<Client>) {
         let listener = bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let (acceptor, mut pending_by_addr, mut clients) = (PeerAcceptor::default(), Vec::new(), Vec::new());
+        let (acceptor, mut accepted, mut clients) = (PeerAcceptor::default(), Vec::new(), Vec::new());
         for _ in 0..count {
             clients.push(Client::connect(listener.local_addr().unwrap()).unwrap());
-            pending_by_addr.push(acceptor.accept(&listener).await.unwrap());
+            accepted.push(acceptor.accept(&listener).await.unwrap());
         }
         let host = || DetectionContext {
             me: Credentials::of_nobody(PeerId([1; 32])),
@@ -392,7 +387,7 @@ mod tests {
             history: Arc::clone(&acceptor.history),
         };
         let detect = |pending| detect_protocol(pending, host());
-        let tasks = pending_by_addr.into_iter().map(detect).collect();
+        let tasks = accepted.into_iter().map(detect).collect();
         // Let every task start waiting.
         yield_now().await;
         (tasks, clients)

@@ -1,5 +1,4 @@
-//! Logs peer events. Links between peers of this process and already logged addresses use debug level. [`warning_throttle`]
-//! throttles recurring warnings.
+//! Logs peer events. Links between peers of this process and already logged addresses use debug level.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -13,7 +13,6 @@ use tracing::info;
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint};
 
-/// Event counters of one peer.
 #[derive(Debug, Default)]
 pub struct EventCounters {
     events: Mutex<BTreeMap<(&'static str, Option<&'static str>), u64>>,

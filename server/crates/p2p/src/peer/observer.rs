@@ -43,7 +43,6 @@ pub trait Observer: Debug + Send + Sync {
 pub struct Observers(Vec<Arc<dyn Observer>>);
 
 impl Observers {
-    /// Appends an observer.
     #[must_use]
     pub fn and(mut self, observer: Arc<dyn Observer>) -> Self {
         self.0.push(observer);

@@ -16,7 +16,6 @@ const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 /// Capacity retained after a flush. Small because most links are idle.
 const RETAINED_BYTES: usize = 512;
 
-/// The output buffers of a peer's open links.
 #[derive(Debug)]
 pub struct SendBuffers {
     open: BTreeMap<LinkId, SendBuffer>,
@@ -47,7 +46,6 @@ impl SendBuffers {
         self.open.remove(&link);
     }
 
-    /// Returns the IDs of all open links.
     pub fn all(&self) -> Vec<LinkId> {
         self.open.keys().copied().collect()
     }

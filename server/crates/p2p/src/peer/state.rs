@@ -42,7 +42,6 @@ const SCHEMA: &str = "
 /// Peer state loaded at startup.
 #[derive(Debug)]
 pub struct PersistedState {
-    /// The peer's identity key.
     pub key: Key,
     pub catalogue: Catalogue,
     /// Addresses of other peers saved by the previous run.
@@ -62,7 +61,6 @@ pub struct Journal {
     pub stored: watch::Receiver<JournalSeq>,
 }
 
-/// A change to the persisted peer state.
 #[derive(Debug)]
 pub enum Change {
     /// File updates to store in the catalogue.
@@ -78,7 +76,6 @@ pub enum Identity {
     Kept,
     /// Generates a new key, so that a copied data directory does not duplicate a peer ID.
     New,
-    /// Uses the supplied key.
     Given(Key),
 }
 

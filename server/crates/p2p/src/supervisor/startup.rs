@@ -14,7 +14,6 @@ use crate::supervisor::{Supervisor, SupervisorError};
 /// Retry interval. Short, so that an operator who frees space sees the effect quickly.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Peers that have not been started yet.
 struct PendingPeers {
     supervisor: Supervisor,
     locals: u32,
@@ -73,10 +72,7 @@ impl PendingPeers {
     }
 }
 
-/// Maps a successful start to `true` and a disk-full error to `false`.
-///
-/// # Errors
-/// Returns any other startup error.
+/// Maps a successful start to `true` and a disk-full error to `false`. Other errors pass through.
 fn check_started<T>(started: Result<T, SupervisorError>) -> Result<bool, SupervisorError> {
     match started {
         Err(SupervisorError::Start(error)) if error.is_disk_full() => Ok(false),

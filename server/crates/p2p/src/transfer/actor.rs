@@ -99,7 +99,6 @@ pub(super) struct Actor {
     retry_at: BTreeMap<ManifestHash, tokio::time::Instant>,
     maintenance_at: tokio::time::Instant,
     busy_at: tokio::time::Instant,
-    /// When free space was last checked.
     space_checked_at: Option<tokio::time::Instant>,
     /// Position of the periodic scan over complete blobs.
     scan_cursor: ManifestHash,

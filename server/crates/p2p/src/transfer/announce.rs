@@ -37,7 +37,6 @@ impl Announcer {
         interests.len() <= MAX_INTERESTS
     }
 
-    /// Unsubscribes a connection from a blob's announcements.
     pub(super) fn unsubscribe(&mut self, source: SourceId, manifest: ManifestHash) {
         if let Some(interests) = self.interested.get_mut(&source) {
             interests.remove(&manifest);
@@ -70,7 +69,6 @@ impl Announcer {
         interested.filter_map(|(source, interests)| interests.remove(&manifest).map(|_heard| *source)).collect()
     }
 
-    /// Returns the time of the next announcement.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.downloads.values().filter_map(|download| download.due).min()
     }

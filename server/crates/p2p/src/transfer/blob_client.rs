@@ -33,7 +33,6 @@ const REQUEST_BYTES: u32 = 2 << 20;
 /// Timeout for one chunk. Allows 1 MiB at 35 kB/s.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An error querying or downloading from a specific peer.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobClientError {
     #[error("failed to query the peer: {0}")]

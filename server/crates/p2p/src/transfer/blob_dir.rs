@@ -37,7 +37,6 @@ const MAX_RESERVE_BYTES: u64 = 1 << 30;
 /// Batch size from which one `syncfs` is assumed to be cheaper than syncing each file.
 const SYNCFS_THRESHOLD: usize = 8;
 
-/// The hash and size of a complete blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CompleteBlob {
     pub(super) content: ContentHash,
@@ -47,7 +46,6 @@ pub(super) struct CompleteBlob {
 /// The previous versions retained for each download in progress.
 pub(super) type PreviousVersions = BTreeMap<ManifestHash, Vec<(ManifestHash, CompleteBlob)>>;
 
-/// A peer's blob directory.
 #[derive(Debug, Clone)]
 pub(super) struct BlobDir {
     dir: Arc<Path>,
@@ -65,10 +63,7 @@ impl BlobDir {
         Arc::clone(&self.dir)
     }
 
-    /// Creates the directory and its `partial_path` subdirectory.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
+    /// Creates the directory and its `partial` subdirectory.
     pub(super) fn create(&self) -> io::Result<()> {
         fs::create_dir_all(self.dir.join(PARTIAL))
     }
@@ -108,9 +103,6 @@ impl BlobDir {
     }
 
     /// Starts or resumes a download, reusing chunks from an earlier run and from the versions in `previous`.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn prepare(&self, manifest: Manifest, previous: &[Arc<LocalBlob>]) -> io::Result<LocalBlob> {
         let (name, path) = (manifest.name(), self.partial_path(manifest.name()));
         // The directories may have been deleted.
@@ -125,8 +117,8 @@ impl BlobDir {
         let mut have = BitSet::default();
         if let Some((file, chunks)) = resumed {
             for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
-                if let Some(place) = manifest.chunk(chunk) {
-                    body.copy(chunk, &place, &file, place.offset)?;
+                if let Some(location) = manifest.chunk(chunk) {
+                    body.copy(chunk, &location, &file, location.offset)?;
                     have.insert(chunk);
                 }
             }
@@ -139,17 +131,14 @@ impl BlobDir {
     }
 
     /// Copies a partial blob to a new, unshared file, omitting the chunks in `corrupt`.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn salvage(&self, damaged: &LocalBlob, corrupt: &[Run]) -> io::Result<LocalBlob> {
         let (manifest, path) = (damaged.manifest.clone(), self.partial_path(damaged.manifest.name()));
         let body = BlobFile::create(&path.with_extension("new"), manifest.size_bytes())?;
         let is_wrong = |chunk: u32| corrupt.iter().any(|run| (run.first..run.end()).contains(&chunk));
         let mut have = BitSet::default();
         for chunk in (0..manifest.chunks()).filter(|chunk| damaged.has(*chunk) && !is_wrong(*chunk)) {
-            if let Some(place) = manifest.chunk(chunk) {
-                body.copy(chunk, &place, damaged.body.file(), place.offset)?;
+            if let Some(location) = manifest.chunk(chunk) {
+                body.copy(chunk, &location, damaged.body.file(), location.offset)?;
                 have.insert(chunk);
             }
         }
@@ -184,9 +173,6 @@ impl BlobDir {
     }
 
     /// Turns a complete blob back into a partial download that lacks only the corrupt `chunk`.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn reopen_as_partial(&self, damaged: &LocalBlob, chunk: u32) -> io::Result<()> {
         let (manifest, path) = (&damaged.manifest, self.partial_path(damaged.manifest.name()));
         fs::rename(self.complete_path(manifest.content()), &path)?;
@@ -197,9 +183,6 @@ impl BlobDir {
     }
 
     /// Syncs a partial blob and records which chunks it contains.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn checkpoint(&self, blob: &LocalBlob) -> io::Result<()> {
         let runs = blob.runs();
         blob.body.sync()?;
@@ -208,9 +191,6 @@ impl BlobDir {
 
     /// Renames a blob's files and returns the paths for the caller to delete. Deletion can be slow, and the blob may be
     /// downloaded again in the meantime.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn stage_removal(&self, name: ManifestHash, content: Option<ContentHash>) -> io::Result<Vec<PathBuf>> {
         let partial = self.partial_path(name);
         remove(&partial.with_extension("have"))?;
@@ -223,11 +203,11 @@ impl BlobDir {
         Ok(gone)
     }
 
-    fn move_to_trash(&self, place: &Path) -> io::Result<Option<PathBuf>> {
+    fn move_to_trash(&self, path: &Path) -> io::Result<Option<PathBuf>> {
         let mut name = OsString::from("gone-");
-        name.push(place.file_name().unwrap_or_default());
+        name.push(path.file_name().unwrap_or_default());
         let trash = free_name(&self.dir.join(PARTIAL).join(name));
-        match fs::rename(place, &trash) {
+        match fs::rename(path, &trash) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Err(_) => Ok(None),
             Ok(()) => Ok(Some(trash)),
@@ -236,9 +216,6 @@ impl BlobDir {
 
     /// Deletes blobs and partial files that are not in `wanted`. Returns the number of blobs deleted and the previous
     /// versions retained for pending downloads.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn remove_unreferenced(
         &self,
         wanted: &BTreeMap<ManifestHash, ContentHash>,
@@ -273,9 +250,6 @@ impl BlobDir {
 
     /// Records the previous versions to retain during a download. Not synced, since losing the list only deletes them
     /// sooner.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn save_previous(
         &self,
         name: ManifestHash,
@@ -291,17 +265,14 @@ impl BlobDir {
     }
 
     /// Returns the free disk space minus a reserve, which defaults to 1% of the disk and at most 1 GiB.
-    ///
-    /// # Errors
-    /// Fails if `statvfs` fails.
-    pub(super) fn available_bytes(&self, kept: Option<u64>) -> io::Result<u64> {
+    pub(super) fn available_bytes(&self, reserve: Option<u64>) -> io::Result<u64> {
         let disk = statvfs(&*self.dir)?;
         if disk.f_blocks == 0 {
             return Ok(u64::MAX);
         }
         let usual = (disk.f_blocks.saturating_mul(disk.f_frsize) / 100).min(MAX_RESERVE_BYTES);
-        let kept = kept.unwrap_or(usual);
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(kept))
+        let reserve = reserve.unwrap_or(usual);
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve))
     }
 
     fn complete_path(&self, content: ContentHash) -> PathBuf {

@@ -22,7 +22,6 @@ const READ_BYTES: usize = 256 * 1024;
 #[derive(Debug)]
 pub(super) struct BlobFile {
     file: File,
-    /// Chunks that have been written to the file.
     written: Mutex<Written>,
     /// Whether the whole file has been verified. Locked while hashing, so that concurrent callers hash it once.
     checked: Mutex<bool>,
@@ -47,9 +46,6 @@ impl BlobFile {
     }
 
     /// Creates a sparse file of `size_bytes` at `path`. Blocking.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn create(path: &Path, size_bytes: u64) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
         file.set_len(size_bytes)?;
@@ -70,7 +66,6 @@ impl BlobFile {
         &self.file
     }
 
-    /// Whether a chunk has been written.
     pub(super) fn has(&self, chunk: u32) -> bool {
         match &*self.lock() {
             Written::All => true,
@@ -89,9 +84,6 @@ impl BlobFile {
     }
 
     /// Writes a verified chunk unless it is already present. Blocking.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn write(&self, chunk: u32, location: &ChunkLocation, bytes: &[u8]) -> io::Result<()> {
         if !self.has(chunk) {
             self.file.write_all_at(bytes, location.offset)?;
@@ -130,9 +122,6 @@ impl BlobFile {
     }
 
     /// Creates a hard link to the file at `path`. Blocking.
-    ///
-    /// # Errors
-    /// Fails if the file system cannot create the link.
     pub(super) fn link(&self, path: &Path) -> io::Result<()> {
         let open = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         Ok(linkat(CWD, open, CWD, path, AtFlags::SYMLINK_FOLLOW)?)
@@ -146,9 +135,6 @@ impl BlobFile {
     }
 
     /// Whether the whole file has the hash `content`. Blocking.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn verify(&self, content: ContentHash) -> io::Result<bool> {
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
         if !*checked {
@@ -167,9 +153,6 @@ impl BlobFile {
     }
 
     /// Returns the chunks that do not match their hashes. Blocking.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn corrupt_chunks(&self, manifest: &Manifest) -> io::Result<Vec<Run>> {
         let mut corrupt = BitSet::default();
         for chunk in 0..manifest.chunks() {
@@ -181,9 +164,6 @@ impl BlobFile {
     }
 
     /// Whether a chunk matches its hash. Blocking.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn verify_chunk(&self, manifest: &Manifest, chunk: u32) -> io::Result<bool> {
         let Some(location) = manifest.chunk(chunk) else { return Ok(false) };
         match self.read(location.offset, location.len_bytes) {
@@ -193,9 +173,6 @@ impl BlobFile {
     }
 
     /// Syncs all writes to disk. Blocking.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub(super) fn sync(&self) -> io::Result<()> {
         let _guard = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         self.check_usable()?;
@@ -208,9 +185,6 @@ impl BlobFile {
         Ok(())
     }
 
-    /// Checks that the file is still usable.
-    ///
-    /// # Errors
     /// Fails if a sync has failed or the file was deleted. The blob must then be written to a new file.
     pub(super) fn check_usable(&self) -> io::Result<()> {
         if self.failed.load(Ordering::Acquire) {
@@ -219,7 +193,6 @@ impl BlobFile {
         if self.file.metadata()?.nlink() == 0 { Err(io::Error::other("the blob file was removed")) } else { Ok(()) }
     }
 
-    /// Returns the file's inode, or `None` if `fstat` fails.
     pub(super) fn inode(&self) -> Option<Inode> {
         self.file.metadata().ok().as_ref().map(Inode::of)
     }

@@ -10,7 +10,6 @@ use shared::wire::update::FileUpdate;
 #[derive(Debug, Default)]
 pub(super) struct BlobRefs {
     newest: BTreeMap<FileId, Arc<FileUpdate>>,
-    /// The files that refer to each blob.
     refs: BTreeMap<ManifestHash, BTreeSet<FileId>>,
 }
 
@@ -54,7 +53,6 @@ impl BlobRefs {
         change
     }
 
-    /// Returns the files that refer to a blob.
     pub(super) fn referring_to(&self, name: ManifestHash) -> impl Iterator<Item = &Arc<FileUpdate>> {
         self.refs.get(&name).into_iter().flatten().filter_map(|file| self.newest.get(file))
     }

@@ -30,7 +30,6 @@ use crate::transfer::session::{Event, Link, LinkError, OUTGOING_QUEUE, SentReque
 use crate::transfer::throttle::Throttle;
 use crate::transfer::writer::Writer;
 
-/// Backoff for redialling an unreachable peer.
 const DIAL_BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_secs(30) };
 /// Number of non-neighbours dialled at once when searching for a blob.
 const SEARCH_FANOUT: usize = 3;

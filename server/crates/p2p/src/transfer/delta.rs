@@ -16,9 +16,6 @@ const MAX_DELTA_RUN: usize = 16;
 
 /// Copies the chunks that also occur in previous versions and adds them to `have`. Returns delta bases for the
 /// remaining chunks.
-///
-/// # Errors
-/// Fails on an I/O error.
 pub(super) fn reuse_chunks(
     manifest: &Manifest,
     previous: &[Arc<LocalBlob>],

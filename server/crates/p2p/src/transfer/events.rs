@@ -94,14 +94,12 @@ pub(super) struct ProgressReport {
 }
 
 impl Progress {
-    /// Starts tracking a download.
     pub(super) fn begin(&mut self, manifest: ManifestHash, now: Instant) {
         let download =
             Download { started_at: now, reported_at: now, new_bytes: 0, total_bytes: 0, from: BTreeSet::new() };
         self.downloads.entry(manifest).or_insert(download);
     }
 
-    /// Records bytes received from a peer.
     pub(super) fn record(&mut self, manifest: ManifestHash, from: PeerId, bytes: u32) {
         if let Some(download) = self.downloads.get_mut(&manifest) {
             self.unreported.insert(manifest);
@@ -119,7 +117,6 @@ impl Progress {
             .map_or((Duration::ZERO, 0), |download| (now - download.started_at, download.total_bytes))
     }
 
-    /// Returns the time of the next progress report.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.unreported
             .iter()

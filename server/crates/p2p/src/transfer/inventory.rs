@@ -12,7 +12,6 @@ use crate::transfer::local_blob::LocalBlob;
 /// Number of complete blobs kept open. Should exceed the number requested concurrently.
 const MAX_OPEN_BLOBS: usize = 16;
 
-/// Index of a peer's complete and partial blobs.
 #[derive(Debug)]
 pub(super) struct BlobInventory {
     pub(super) blob_dir: BlobDir,
@@ -50,22 +49,18 @@ impl BlobInventory {
         }
     }
 
-    /// Registers a download in progress.
     pub(super) fn insert_partial(&self, blob: Arc<LocalBlob>) {
         self.lock().partial.insert(blob.manifest.name(), blob);
     }
 
-    /// Returns the blob if it is being downloaded.
     pub(super) fn partial(&self, name: ManifestHash) -> Option<Arc<LocalBlob>> {
         self.lock().partial.get(&name).cloned()
     }
 
-    /// Returns the total size of the complete blobs.
     pub(super) fn size_bytes(&self) -> u64 {
         self.lock().size_bytes
     }
 
-    /// Returns all downloads in progress.
     pub(super) fn all_partial(&self) -> Vec<Arc<LocalBlob>> {
         self.lock().partial.values().cloned().collect()
     }
@@ -91,7 +86,6 @@ impl BlobInventory {
         self.lock().complete.range(range).take(count).map(|(name, info)| (*name, *info)).collect()
     }
 
-    /// Looks up a complete blob by manifest hash.
     pub(super) fn complete(&self, name: ManifestHash) -> Option<CompleteBlob> {
         self.lock().complete.get(&name).copied()
     }

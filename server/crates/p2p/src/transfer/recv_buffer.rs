@@ -75,7 +75,6 @@ impl RecvBuffer {
         }
     }
 
-    /// Returns the unconsumed bytes.
     pub(super) fn buffered(&self) -> &[u8] {
         self.bytes.get(self.start..self.end).unwrap_or_default()
     }
@@ -85,7 +84,6 @@ impl RecvBuffer {
         self.buffered().get(..usize::try_from(len_bytes).unwrap_or(usize::MAX)).unwrap_or_default()
     }
 
-    /// Discards the first `count` buffered bytes.
     pub(super) fn consume(&mut self, count: usize) {
         self.start = self.start.saturating_add(count).min(self.end);
         if self.start == self.end {
@@ -131,9 +129,6 @@ impl RecvBuffer {
     }
 
     /// Reads and discards `len_bytes` bytes.
-    ///
-    /// # Errors
-    /// Fails if the connection ends first.
     pub(super) async fn skip(&mut self, len_bytes: u32) -> Result<(), LinkError> {
         let mut left = usize::try_from(len_bytes).unwrap_or(usize::MAX);
         loop {

@@ -40,7 +40,7 @@ pub(super) struct OpenRequests {
     requests: Mutex<BTreeMap<u32, u64>>,
 }
 
-/// Handles the requests received on one transfer connection.
+/// Handles the requests received on one transfer connection. Handlers fail if the response queue is full.
 #[derive(Debug)]
 pub(super) struct Responder {
     pub(super) inventory: Arc<BlobInventory>,
@@ -73,18 +73,10 @@ impl OpenRequests {
 }
 
 impl Responder {
-    /// Handles a request for a manifest's root.
-    ///
-    /// # Errors
-    /// Fails if the response queue is full.
     pub(super) fn root(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
         self.respond(request, manifest, |blob| Ok((0, Response::Root(request, blob))))
     }
 
-    /// Handles a request for manifest pages.
-    ///
-    /// # Errors
-    /// Fails if the response queue is full.
     pub(super) fn pages(&self, request: u32, manifest: ManifestHash, pages: Run) -> Result<(), LinkError> {
         self.respond(request, manifest, |blob| {
             let in_range = pages.end() <= blob.manifest.pages();
@@ -92,10 +84,6 @@ impl Responder {
         })
     }
 
-    /// Handles a request for chunks.
-    ///
-    /// # Errors
-    /// Fails if the response queue is full.
     pub(super) fn chunks(
         &self,
         request: u32,
@@ -117,10 +105,6 @@ impl Responder {
         })
     }
 
-    /// Handles a request for a signed receipt that this peer stores a complete blob.
-    ///
-    /// # Errors
-    /// Fails if the response queue is full.
     pub(super) fn receipt(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
         self.respond(request, manifest, |blob| {
             if blob.servable_runs().is_some() {

@@ -78,7 +78,6 @@ pub(super) enum LinkError {
     TooManyRequests,
 }
 
-/// Builds this peer's hello message.
 pub(super) fn hello(peer: PeerId, cluster: &ClusterName) -> ContentHello {
     ContentHello { major: MAJOR, minor: MINOR, cluster: cluster.to_string(), peer }
 }
@@ -93,7 +92,6 @@ pub(super) struct Link {
     /// Queue of outgoing control messages.
     pub(super) outgoing: mpsc::Sender<ContentMessage>,
     pub(super) sent_requests: Arc<SentRequests>,
-    /// Aborts the connection.
     pub(super) abort: CancellationToken,
 }
 
@@ -113,7 +111,6 @@ impl Link {
         self.send(ContentMessage::AskChunks { request: request.0, manifest, chunks, near: Vec::new() });
     }
 
-    /// Cancels an outstanding request.
     pub(super) fn cancel(&self, request: RequestId) {
         self.sent_requests.abandon(request);
         self.send(ContentMessage::Cancel { request: request.0 });

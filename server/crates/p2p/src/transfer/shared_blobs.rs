@@ -47,9 +47,6 @@ impl SharedBlobs {
     }
 
     /// Returns the file of a download in progress, or creates it with `make`. Blocking.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be created.
     pub(super) fn get_or_create(
         &self,
         name: ManifestHash,

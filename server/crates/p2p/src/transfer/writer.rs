@@ -21,7 +21,6 @@ use crate::transfer::throttle::Throttle;
 
 /// Chunk data up to this size is buffered with its header, which saves a system call.
 const MAX_INLINE_BYTES: u64 = 16 * 1024;
-/// Buffer size at which output is flushed.
 const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 /// Chunk bytes sent between checks for control messages: about a millisecond's worth.
 const PART_BYTES: u64 = 1 << 20;
@@ -39,15 +38,11 @@ pub(super) struct Writer {
     pub(super) open: Arc<OpenRequests>,
     /// Upload bandwidth limit.
     pub(super) up: Arc<Throttle>,
-    /// Output buffer.
     pub(super) out: Vec<u8>,
 }
 
 impl Writer {
     /// Writes until the control message channel closes.
-    ///
-    /// # Errors
-    /// Fails on a socket, disk or encoding error.
     pub(super) async fn run(mut self) -> Result<(), LinkError> {
         loop {
             tokio::select! {

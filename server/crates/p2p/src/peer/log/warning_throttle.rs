@@ -44,7 +44,6 @@ impl WarningThrottle {
         self.unreached.over(now)
     }
 
-    /// Records the loss of a neighbour.
     pub(super) fn lost(&mut self, neighbour: &PeerId) {
         self.neighbours.remove(neighbour);
     }

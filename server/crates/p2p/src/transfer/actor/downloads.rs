@@ -92,11 +92,10 @@ impl Actor {
         self.report_already_stored();
     }
 
-    /// Reports the files whose blobs were found to be stored already.
     pub(super) fn report_already_stored(&mut self) {
         if !self.already_stored.is_empty() {
-            let kept = std::mem::take(&mut self.already_stored);
-            self.report(ContentEvent::Kept(kept, self.inventory.blob_dir.dir()));
+            let files = std::mem::take(&mut self.already_stored);
+            self.report(ContentEvent::Kept(files, self.inventory.blob_dir.dir()));
         }
     }
 
@@ -263,12 +262,11 @@ impl Actor {
         let names = std::mem::take(&mut self.commit_queue);
         let contents: Vec<_> = names.iter().filter_map(|name| self.inventory.partial(*name)).collect();
         self.spawn_disk_job(move |blob_dir| {
-            let kept = blob_dir.commit(&contents);
-            JobResult::Committed(contents.into_iter().zip(kept).collect())
+            let results = blob_dir.commit(&contents);
+            JobResult::Committed(contents.into_iter().zip(results).collect())
         });
     }
 
-    /// Handles the result of a background disk job.
     pub(super) fn on_job_done(&mut self, done: JobResult) {
         match done {
             JobResult::Prepared(name, Ok(blob)) => self.on_prepared(name, blob),
@@ -284,7 +282,7 @@ impl Actor {
                 }
             }
             JobResult::Inspected(name, chunk, damaged) => self.on_inspected(name, chunk, damaged.as_deref()),
-            JobResult::ManifestRebuilt(name, cut) => self.on_manifest_rebuilt(name, &cut),
+            JobResult::ManifestRebuilt(name, result) => self.on_manifest_rebuilt(name, &result),
             JobResult::Removed => {}
         }
     }
@@ -319,10 +317,10 @@ impl Actor {
 
     fn on_committed(&mut self, contents: Vec<(Arc<LocalBlob>, io::Result<()>)>) {
         self.is_committing = false;
-        for (blob, kept) in contents {
+        for (blob, result) in contents {
             let (name, content) = (blob.manifest.name(), blob.manifest.content());
             let files: Vec<_> = self.files.referring_to(name).cloned().collect();
-            match kept {
+            match result {
                 Ok(()) if !files.is_empty() => {
                     // A file may have changed and then reverted to this blob during the commit.
                     if self.fetcher.rest_bytes(name).is_some() {

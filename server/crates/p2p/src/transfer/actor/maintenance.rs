@@ -157,7 +157,6 @@ impl Actor {
         }
     }
 
-    /// Handles the result of rebuilding a missing manifest.
     pub(super) fn on_manifest_rebuilt(&mut self, name: ManifestHash, result: &Result<(), BlobError>) {
         let now = Instant::now();
         self.rebuild_at = Some(if result.is_ok() { now } else { now + REBUILD_BACKOFF });
@@ -174,7 +173,7 @@ impl Actor {
         self.start_download(name, Vec::new());
     }
 
-    /// Marks an origin blob as waiting for repair by the store. `read` identifies the corrupt file.
+    /// Marks an origin blob as waiting for repair by the store, and reports the corrupt file's inode.
     fn request_repair(&mut self, name: ManifestHash, read: Option<Inode>) {
         self.missing.insert(name, read);
         if let Some(read) = read {
