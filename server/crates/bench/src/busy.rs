@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::BenchError;
 use crate::cluster::Cluster;
 use crate::control::Stream;
-use crate::latency::{Latency, ns_to_ms};
+use crate::latency::Latency;
 use crate::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::procfs::now_ns;
 
@@ -106,7 +106,7 @@ async fn measure_detection(cluster: &mut Cluster) -> Result<Latency, BenchError>
         }
         let after =
             if suspected_at < stopped_at { began.elapsed() } else { Duration::from_nanos(suspected_at - stopped_at) };
-        detection.push(ns_to_ms(u64::try_from(after.as_nanos()).unwrap_or(u64::MAX)));
+        detection.push(after.as_secs_f64() * 1000.0);
         cluster.signal(victim, Signal::CONT)?;
     }
     Ok(Latency::from_samples(detection))

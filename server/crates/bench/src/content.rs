@@ -4,7 +4,6 @@
 //! comparison.
 
 use std::io::Write;
-use std::time::Duration;
 
 use serde::Serialize;
 use shared::ids::Version;
@@ -14,7 +13,7 @@ use crate::BenchError;
 use crate::args::BenchContent;
 use crate::content::baseline::Cost;
 use crate::content::network::{Network, Upload};
-use crate::latency::{Latency, counter_delta, ns_to_ms};
+use crate::latency::{Latency, counter_delta};
 
 mod baseline;
 mod network;
@@ -169,7 +168,7 @@ async fn measure_latency(network: &mut Network, args: &BenchContent) -> Result<O
         let upload =
             Upload::new(network.dir(), &random_bytes(u64::try_from(round).unwrap_or(0) | 1 << 40, MEDIUM_FILE_BYTES))?;
         let (cost, _) = network.replicate(&upload).await?;
-        times.push(ns_to_ms(u64::try_from(Duration::from_secs_f64(cost.wall).as_nanos()).unwrap_or(u64::MAX)));
+        times.push(cost.wall * 1000.0);
     }
     Ok((!times.is_empty()).then(|| Latency::from_samples(times)))
 }

@@ -580,14 +580,10 @@ pub(super) async fn flushed(mut stored: watch::Receiver<JournalSeq>) {
 }
 
 /// Waits for the next revocation list. Never completes if the channel is absent or closed.
-async fn next_revoked(revoked: Option<&mut watch::Receiver<Option<Arc<RevocationList>>>>) -> Arc<RevocationList> {
-    let Some(revoked) = revoked else { return pending().await };
+async fn next_revoked(mut revoked: Option<&mut watch::Receiver<Option<Arc<RevocationList>>>>) -> Arc<RevocationList> {
     loop {
-        if revoked.changed().await.is_err() {
-            return pending().await;
-        }
-        if let Some(list) = &*revoked.borrow_and_update() {
-            return Arc::clone(list);
+        if let Some(list) = next_value(revoked.as_deref_mut()).await {
+            return list;
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The transfer event loop. It passes events to [`Fetcher::handle`] and performs the resulting I/O. Disk operations are
 //! in [`downloads`].
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -411,19 +411,16 @@ impl Actor {
         }
     }
 
-    /// Passes an input to the fetcher and executes its outputs, feeding back any inputs they produce.
+    /// Passes an input to the fetcher and executes its outputs.
     fn feed(&mut self, input: Input) {
         self.discount_suspension(tokio::time::Instant::now());
-        let mut inputs = VecDeque::from([input]);
-        while let Some(input) = inputs.pop_front() {
-            self.fetcher.handle(Instant::START + self.clock_origin.elapsed(), input);
-            while let Some(output) = self.fetcher.poll_output() {
-                inputs.extend(self.execute(output));
-            }
+        self.fetcher.handle(Instant::START + self.clock_origin.elapsed(), input);
+        while let Some(output) = self.fetcher.poll_output() {
+            self.execute(output);
         }
     }
 
-    fn execute(&mut self, output: Output) -> Option<Input> {
+    fn execute(&mut self, output: Output) {
         match output {
             Output::Interest { source, manifest } => self.send(source, ContentMessage::Interest { manifest }),
             Output::NoInterest { source, manifest } => self.send(source, ContentMessage::NoInterest { manifest }),
@@ -451,7 +448,6 @@ impl Actor {
             Output::State { manifest, state } => self.on_state_changed(manifest, state),
             Output::Slow { source, time } => debug!(source = source.0, ?time, "a download source is slow"),
         }
-        None
     }
 
     /// Disconnects a source that the fetcher has dropped.
