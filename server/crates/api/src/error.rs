@@ -19,6 +19,7 @@ use grapevine_storage::store::error::StoreError;
 use shared::ids::{IdError, UserId, Version};
 use shared::wire::accounts::UserRole;
 use shared::wire::rest::{Problem, USER_HEADER};
+use tokio::task::JoinError;
 use tracing::error;
 
 use crate::headers::etag;
@@ -342,6 +343,12 @@ impl From<LabError> for ApiError {
             LabError::Busy => Self::Conflict(error.to_string()),
             LabError::Invalid(_) => Self::Invalid(error.to_string()),
         }
+    }
+}
+
+impl From<JoinError> for ApiError {
+    fn from(error: JoinError) -> Self {
+        Self::Internal(error.into())
     }
 }
 

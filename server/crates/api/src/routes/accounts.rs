@@ -145,6 +145,5 @@ async fn change<T: Send + 'static>(
     change: impl FnOnce(&Directory) -> Result<T, AccountsError> + Send + 'static,
 ) -> Result<T, ApiError> {
     let (dir, _accounts) = accounts(state)?;
-    let changed = spawn_blocking(move || change(&dir)).await;
-    Ok(changed.map_err(|error| ApiError::Internal(error.into()))??)
+    Ok(spawn_blocking(move || change(&dir)).await??)
 }

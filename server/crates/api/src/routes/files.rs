@@ -219,8 +219,7 @@ async fn run_to_completion<T: Send + 'static>(
     state: &AppState,
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let task = state.tasks.spawn(work);
-    Ok(task.await.map_err(|error| ApiError::Internal(error.into()))??)
+    Ok(state.tasks.spawn(work).await??)
 }
 
 /// Inserts a header, or logs an error if the value is invalid.

@@ -57,7 +57,7 @@ pub(crate) async fn start(
     let swarm = state.swarm.clone();
     // Use a task so that a client disconnect cannot leave the peer half started.
     let task = state.tasks.spawn(async move { swarm.start_peer().await });
-    let id = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    let id = task.await??;
     let location = [(header::LOCATION, format!("/peers/{id}"))];
     Ok((StatusCode::CREATED, location, Json(find_peer(&state, id)?)).into_response())
 }
@@ -109,7 +109,7 @@ pub(crate) async fn remove(
 ) -> Result<StatusCode, ApiError> {
     let (swarm, id, forget) = (state.swarm.clone(), peer_id(&id)?, query?.0.forget);
     let task = state.tasks.spawn(async move { if forget { swarm.forget(id).await } else { swarm.leave(id).await } });
-    task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    task.await??;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -139,7 +139,7 @@ pub(crate) async fn act(
         }
     });
     // The peer gets a new ID if its stored state was corrupt.
-    let id = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    let id = task.await??;
     Ok(Json(find_peer(&state, id)?))
 }
 

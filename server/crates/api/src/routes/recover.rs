@@ -55,6 +55,6 @@ pub(crate) async fn recover(
     let store = state.store.clone();
     // Use a task so that recovery completes even if the client disconnects.
     let task = state.tasks.spawn(async move { store.recover(&known, origin).await });
-    let files = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    let files = task.await??;
     Ok(Json(RecoverOut { files, elsewhere }))
 }

@@ -50,7 +50,7 @@ pub(crate) async fn republish(
     let store = state.store.clone();
     // Use a task so that republishing completes even if the client disconnects.
     let task = state.tasks.spawn(async move { store.republish(since_ms).await });
-    let versions = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    let versions = task.await??;
     Ok((StatusCode::ACCEPTED, Json(RepublishOut { versions })))
 }
 
@@ -82,6 +82,6 @@ pub(crate) async fn requeue(
         };
         Ok::<_, ApiError>(from_outbox + from_broker)
     });
-    let messages = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    let messages = task.await??;
     Ok((StatusCode::ACCEPTED, Json(RequeueOut { messages })))
 }

@@ -38,7 +38,7 @@ pub(crate) async fn share(
     let store = state.store.clone();
     // Use a task so that the event is emitted even if the client disconnects.
     let task = state.tasks.spawn(async move { store.share(file, user, target).await });
-    let share = task.await.map_err(|error| ApiError::Internal(error.into()))??;
+    let share = task.await??;
     Ok((StatusCode::CREATED, Json(describe(&share))))
 }
 
