@@ -16,7 +16,6 @@ use crate::wire::peer::{Claim, Fingerprint, PeerMessage, Set, Wanted};
 
 pub mod fetch;
 
-/// Schedules and drives set reconciliation with a node's neighbours.
 #[derive(Debug)]
 pub struct AntiEntropy {
     /// How long a fingerprint mismatch must stay unchanged before it triggers reconciliation.
@@ -37,8 +36,8 @@ pub struct Sets<'a> {
 }
 
 impl AntiEntropy {
-    /// Creates an idle scheduler. A fingerprint mismatch must last for `grace_period` to trigger reconciliation, which runs
-    /// at most once per `min_interval` on each link.
+    /// A fingerprint mismatch must last for `grace_period` to trigger reconciliation, which runs at most once per
+    /// `min_interval` on each link.
     pub fn new(grace_period: Duration, min_interval: Duration) -> Self {
         Self { grace_period, min_interval, fetch: Fetch::default(), reconcile_all_at: None }
     }

@@ -23,10 +23,9 @@ pub const INITIAL_RTO: Duration = Duration::from_millis(100);
 /// joins is not corrected while the link is idle.
 pub const MAX_RTO: Duration = Duration::from_secs(1);
 
-/// Plumtree state of the link to one neighbour.
 #[derive(Debug)]
 pub struct Branch {
-    /// Whether this node eagerly pushes broadcasts to the neighbour. The neighbour decides this.
+    /// Whether this node pushes broadcasts to the neighbour, which decides this.
     outbound_eager: bool,
     /// Whether this node has asked the neighbour for eager push, making the neighbour a parent.
     inbound_eager: bool,
@@ -46,7 +45,6 @@ pub struct Branch {
     /// Approximate number of broadcasts in `lazy_queue`.
     lazy_count: u32,
     last_lazy_push: Option<Instant>,
-    /// When the next announcement is due.
     lazy_push_at: Option<Instant>,
     /// Announcements since the tree or active view last changed. Used as the backoff exponent.
     backoff_step: u32,

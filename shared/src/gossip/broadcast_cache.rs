@@ -8,7 +8,6 @@ use crate::time::Instant;
 use crate::wire::broadcast::{IdRange, MessageId};
 use crate::wire::peer::Payload;
 
-/// A broadcast payload and its hop count.
 #[derive(Debug, Clone)]
 pub struct Pushed {
     pub hops: u16,
@@ -23,8 +22,7 @@ pub struct Route {
     pub hops: u16,
 }
 
-/// A cache of recent broadcasts for serving grafts. Most are never requested, so this is a plain queue with cheap
-/// inserts and linear lookups.
+/// Most cached broadcasts are never requested, so this is a plain queue with cheap inserts and linear lookups.
 #[derive(Debug)]
 pub struct BroadcastCache {
     /// Cached broadcasts in arrival order.

@@ -45,7 +45,6 @@ pub fn short_id(peer: PeerId) -> u64 {
     peer.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// A census record and its arrival time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CensusEntry {
     pub record: Arc<Record>,
@@ -71,12 +70,10 @@ impl Entry for CensusEntry {
 pub struct Census {
     config: CensusRate,
     records: FingerprintTree<CensusEntry>,
-    /// When this peer last published its record.
     last_published: Option<Instant>,
     /// The first active view change since the last published record.
     changed: Option<PendingChange>,
     serial: u64,
-    /// The count of applied updates in the last published record.
     last_published_applied: Option<u64>,
 }
 

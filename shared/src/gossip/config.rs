@@ -10,7 +10,6 @@ use crate::stamp::MAX_CLOCK_SKEW;
 /// peer needs 2^31 messages to exhaust the version space.
 pub const VERSION_STEP: u64 = 1 << 32;
 
-/// Configuration of a gossip node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// Name of the overlay. Peers with a different cluster name are rejected.
@@ -83,7 +82,6 @@ pub struct Shuffle {
     pub soon: u32,
 }
 
-/// Lower and upper bounds on an interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IntervalBounds {
     pub shortest: Duration,

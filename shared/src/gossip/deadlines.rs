@@ -3,7 +3,6 @@
 
 use crate::time::Instant;
 
-/// Identifies one of a node's timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Deadline {
     /// Check links for due heartbeats, handshake timeouts and deferred reconciliations.

@@ -72,7 +72,7 @@ impl EventMapper {
         self.local_peers.insert(peer, state);
         if self.local_peers.values().any(|state| state.runs()) {
             let others: Vec<PeerId> = self.remote_peers.keys().copied().collect();
-            let forgotten = others.into_iter().filter_map(|other| self.forgotten(peer, other));
+            let forgotten = others.into_iter().filter_map(|other| self.on_forgotten(peer, other));
             return std::iter::once(Event::PeerStopped { peer, state }).chain(forgotten).collect();
         }
         self.remote_peers.clear();
@@ -108,7 +108,7 @@ impl EventMapper {
                 Event::LinkDown { peer, neighbour: *neighbour, reason: reason.to_string() }
             }
             NodeEvent::Recorded { record } => return self.on_record(peer, record),
-            NodeEvent::Unrecorded { peer: other } => return self.forgotten(peer, *other),
+            NodeEvent::Unrecorded { peer: other } => return self.on_forgotten(peer, *other),
             NodeEvent::Twin { addr, stays_out: true } => return self.on_standby(peer, *addr),
             NodeEvent::Twin { addr, stays_out: false } => return self.on_duplicate(peer, *addr),
             NodeEvent::Twins { peer, addrs: [_, other] } => return self.on_duplicate(*peer, *other),
@@ -159,7 +159,7 @@ impl EventMapper {
 
     /// Records that the local peer `by` dropped `peer` from its census. Reports the removal once no local peer knows
     /// it.
-    fn forgotten(&mut self, by: PeerId, peer: PeerId) -> Option<Event> {
+    fn on_forgotten(&mut self, by: PeerId, peer: PeerId) -> Option<Event> {
         let other = self.remote_peers.get_mut(&peer)?;
         other.known_by.remove(&by);
         if other.known_by.is_empty() { self.remove(peer) } else { None }

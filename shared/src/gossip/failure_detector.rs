@@ -7,7 +7,6 @@ use crate::gossip::config::Liveness;
 use crate::gossip::latency::RttEstimator;
 use crate::time::Instant;
 
-/// Tracks whether the remote end of one link is alive.
 #[derive(Debug, Clone)]
 pub struct FailureDetector {
     heard: Instant,
@@ -19,7 +18,7 @@ pub struct FailureDetector {
     round_trip: RttEstimator,
 }
 
-/// Returns how long a neighbour stays suspected before its link is closed, given the probe timeout `check_timeout`.
+/// Returns how long a neighbour stays suspected before its link is closed. `wait` is the probe timeout.
 pub fn suspicion_timeout(wait: Duration, config: &Liveness) -> Duration {
     wait * config.suspicion_multiplier
 }
@@ -56,7 +55,6 @@ impl FailureDetector {
         self.suspected = false;
     }
 
-    /// Returns when the last message was received.
     pub fn last_heard(&self) -> Instant {
         self.heard
     }

@@ -50,7 +50,6 @@ pub fn key_of(name: &[u8]) -> Key {
     hash.as_bytes().first_chunk().map_or(Key(0), |bytes| Key(u128::from_be_bytes(*bytes)))
 }
 
-/// The range that covers all keys.
 pub const FULL_RANGE: Prefix = Prefix { depth: 0, digits: 0 };
 
 impl Prefix {

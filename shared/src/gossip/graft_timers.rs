@@ -3,16 +3,16 @@
 //! Most announced broadcasts arrive by eager push moments later, and a premature graft duplicates them all. Hence:
 //!
 //! - A parent that was not grafted recently only announces broadcasts it will not push, so it is grafted after one
-//!   round trip ([`crate::gossip::plumtree`] detects this case).
+//!   round trip (see [`super::branch::Branch::wait_for_announced`]).
 //! - Other announcers are grafted after the longest recent delay between announcement and push, plus twice this node's
-//!   scheduling lag ([`GraftTimers::graft_timeout`]). Jitter up to doubles the timeout: all peers in a detached subtree
+//!   scheduling lag ([`GraftTimers::graft_timeout`]). Jitter can double the timeout: all peers in a detached subtree
 //!   miss the same broadcasts, and the first graft repairs them all.
 //! - Each new announcer restarts the timer, because the broadcast is still spreading. The timeout also grows with the
 //!   total number of missing broadcasts, which indicates load.
 //! - The graft is postponed while the gap is filling, and once if this node was stalled and has unread input.
 //! - Among the announcers that have the start of the gap, parents are tried first, with one graft for all due ranges.
-//!   Retries go to the next announcer with exponential backoff, or immediately if the link closes. After [`MAX_ATTEMPTS`]
-//!   attempts the gap is left to anti-entropy.
+//!   Retries go to the next announcer with exponential backoff, or immediately if the link closes. After
+//!   [`MAX_ATTEMPTS`] attempts the gap is left to anti-entropy.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

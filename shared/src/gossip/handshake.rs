@@ -145,7 +145,6 @@ impl Handshake {
     }
 }
 
-/// Returns the features that this node advertises in `Hello`.
 fn features(rt: &Runtime) -> Vec<Feature> {
     let all = [(DURABLE, rt.me.durable), (CONTENT, rt.me.content)];
     let offered = all.into_iter().filter(|(_, is_offered)| *is_offered);

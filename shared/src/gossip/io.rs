@@ -23,7 +23,6 @@ pub struct HostName(pub Arc<str>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct JournalSeq(pub u64);
 
-/// A node's identity and capabilities.
 #[derive(Debug)]
 pub struct Identity {
     pub peer: PeerId,
@@ -46,7 +45,6 @@ pub enum Input {
     Wake,
     /// Ping the neighbours whose round-trip time has not been measured yet.
     Measure,
-    /// A connection was established.
     LinkUp {
         link: LinkId,
         remote: SocketAddr,
@@ -149,8 +147,9 @@ pub enum NodeEvent {
         /// Whether the update was new to this node.
         fresh: bool,
     },
-    /// The node learned a new peer address.
-    Learned { addr: SocketAddr },
+    Learned {
+        addr: SocketAddr,
+    },
     /// A peer was added to the active view.
     NeighbourUp {
         peer: PeerId,
@@ -182,7 +181,9 @@ pub enum NodeEvent {
         is_named: bool,
     },
     /// The node knows peer addresses but has had no neighbours for `time`.
-    Alone { time: Duration },
+    Alone {
+        time: Duration,
+    },
     /// A peer reported an external address of this node, which listens on a wildcard address.
     SeenAt {
         /// The observed IP address, with this node's listen port.
@@ -197,11 +198,18 @@ pub enum NodeEvent {
     /// The other peer with this node's ID is gone. A node on standby rejoins the overlay.
     NoTwin,
     /// Another peer's census record was added or updated.
-    Recorded { record: Arc<Record> },
+    Recorded {
+        record: Arc<Record>,
+    },
     /// A peer's census record expired.
-    Unrecorded { peer: PeerId },
+    Unrecorded {
+        peer: PeerId,
+    },
     /// Two other running peers share an ID.
-    Twins { peer: PeerId, addrs: [SocketAddr; 2] },
+    Twins {
+        peer: PeerId,
+        addrs: [SocketAddr; 2],
+    },
     /// A legacy JSON line failed to parse. The sender is not notified and stays connected.
     NotUnderstood {
         remote: SocketAddr,
@@ -210,15 +218,19 @@ pub enum NodeEvent {
         lines: u64,
     },
     /// The link to a neighbour is congested. Anti-entropy will deliver the broadcasts it misses.
-    Slow { peer: PeerId },
+    Slow {
+        peer: PeerId,
+    },
     /// A congested link has drained, and reconciliation is about to start.
     KeepsUp {
         peer: PeerId,
         /// Number of broadcasts skipped during the congestion.
         withheld: u64,
     },
-    /// An update was rejected.
-    Rejected { file: FileId, reason: Refusal },
+    Rejected {
+        file: FileId,
+        reason: Refusal,
+    },
     /// A connection was closed because of a protocol violation.
     Misbehaved {
         remote: SocketAddr,

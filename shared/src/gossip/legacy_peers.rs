@@ -65,7 +65,6 @@ pub struct LegacyPeers {
     peers_at: Instant,
     /// When the next catalogue page may be sent.
     state_at: Instant,
-    /// Number of lines that failed to parse.
     not_understood: u64,
 }
 
@@ -134,7 +133,6 @@ impl LegacyPeers {
         evicted.is_some_and(|evicted| self.known.remove(&evicted).is_some())
     }
 
-    /// Whether `addr` is tracked as a legacy peer.
     pub fn knows(&self, addr: &SocketAddr) -> bool {
         self.known.contains_key(addr)
     }
@@ -233,7 +231,6 @@ impl LegacyPeers {
         }
     }
 
-    /// Whether it is time to check the peer list for changes.
     pub fn are_peers_due(&self, now: Instant) -> bool {
         now >= self.peers_at && self.sessions().next().is_some()
     }

@@ -12,10 +12,8 @@ use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::peer::{Incarnation, Partner, Purpose};
 
-/// State of one open connection.
 #[derive(Debug, Clone)]
 pub struct Link {
-    /// The socket's remote address.
     pub remote: SocketAddr,
     /// The dial target and purpose, or `None` for an inbound connection.
     pub dialled: Option<Dialled>,
@@ -24,7 +22,6 @@ pub struct Link {
     pub detector: FailureDetector,
     /// The heartbeat partner status that the remote peer last reported.
     pub partner: Partner,
-    /// Schedule of catalogue reconciliation on this link.
     pub comparison: ReconcileSchedule,
     /// The remote peer's incarnation, if it sent one.
     pub life: Option<Incarnation>,
@@ -61,7 +58,6 @@ pub enum Admission {
     Admitted,
     /// The rate limit was exceeded.
     TooMany,
-    /// The link is closed.
     Closed,
 }
 
@@ -216,7 +212,6 @@ impl Links {
         }
     }
 
-    /// Removes a link and returns its state.
     pub fn close(&mut self, id: LinkId) -> Option<Link> {
         let link = self.open.remove(&id)?;
         self.active -= usize::from(link.role.is_neighbour());

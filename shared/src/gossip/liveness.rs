@@ -23,12 +23,10 @@ pub struct Liveness {
     health: LocalHealth,
 }
 
-/// Result of checking the liveness of all links.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LivenessReport {
     /// Peers whose ping timed out. The node broadcasts a suspicion for each.
     pub suspects: Vec<PeerId>,
-    /// Links to close, each with the reason.
     pub dead: Vec<(LinkId, Reason)>,
 }
 
@@ -112,7 +110,6 @@ impl Liveness {
         report
     }
 
-    /// Returns the timeout policy for a link's role.
     fn timeout_policy(&self, link: &Link) -> TimeoutPolicy {
         match link.role {
             Role::Stranger | Role::Asked { .. } | Role::Expected { .. } => {
@@ -138,9 +135,7 @@ impl Liveness {
     }
 }
 
-/// How a link times out.
 enum TimeoutPolicy {
-    /// The link never times out.
     None,
     /// Close the link at this time, with this reason.
     Until(Instant, Reason),
@@ -175,7 +170,6 @@ pub fn on_suspicion(peer: PeerId, rt: &mut Runtime) {
     }
 }
 
-/// Responds to a `Ping`.
 pub fn on_ping(link: LinkId, nonce: u32, partner: Partner, catalogue: Fingerprint, rt: &mut Runtime) {
     store_partner_status(link, partner, rt);
     let partner = local_partner_status(link, rt);

@@ -41,7 +41,6 @@ pub mod shuffle_walks;
 /// How long a node may have no neighbours before it reports isolation. Joins take about a second, restarts a few.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node's `HyParView` membership state.
 #[derive(Debug)]
 pub struct Membership {
     config: Views,

@@ -37,7 +37,6 @@ mod link_teardown;
 /// response.
 const MAX_OUTPUTS: usize = 16_384;
 
-/// The gossip state machine of one peer.
 #[derive(Debug)]
 pub struct Node {
     rt: Runtime,
@@ -49,13 +48,11 @@ pub struct Node {
     anti_entropy: AntiEntropy,
     census: Census,
     legacy_peers: LegacyPeers,
-    /// Whether legacy JSON-lines peers are accepted.
     accepts_legacy_peers: bool,
     /// While this node is on standby, the address of the older peer with the same ID.
     older_duplicate: Option<SocketAddr>,
     /// Counters that no component owns.
     stats: Stats,
-    /// The next scheduled wake-up.
     wake_at: Instant,
 }
 
@@ -119,7 +116,6 @@ impl Node {
         self.wake_at = self.rt.deadlines.next(self.rt.leaving).unwrap_or(now);
     }
 
-    /// Returns the next action for the driver to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.rt.poll_output()
     }
@@ -226,7 +222,6 @@ impl Node {
         self.anti_entropy.tick(sets, &mut self.rt);
     }
 
-    /// Adds a seed address configured by the operator.
     fn add_seed(&mut self, addr: SocketAddr) {
         if self.legacy_peers.knows(&addr) {
             self.legacy_peers.learn(addr, true, self.rt.now);

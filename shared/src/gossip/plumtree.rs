@@ -4,13 +4,13 @@
 //! All sources share one tree (section 3.8), which delivers each broadcast once per peer. Differences from the paper:
 //!
 //! - Message IDs are (source, sequence number) pairs. Announcements are therefore ranges instead of hash lists, and
-//!   duplicate detection does not expire ([`crate::gossip::sequence_tracker`]).
+//!   duplicate detection does not expire ([`super::sequence_tracker`]).
 //! - Announcements are delayed, by milliseconds after a tree change and up to seconds on a stable, quiet tree. They are
 //!   dropped if the neighbour announces the same range first. Section 3.4 leaves this policy open.
 //! - The graft timeout adapts to the round-trip time and to recent push delays. Section 3.5 uses a constant.
 //! - The receiver alone decides whether each direction of a link is eager. A duplicate prunes the longer path rather
 //!   than the slower one, and never the last ([`Tree::on_duplicate`]), so bursts rarely detach peers.
-//! - The tree is optimised (section 3.8) only for one elected source ([`crate::gossip::root_election`]), so that it converges.
+//! - The tree is optimised (section 3.8) only for one elected source ([`super::root_election`]), so that it converges.
 //! - When a tree link fails, all other links become eager until pruned, since several neighbours may have failed.
 //!   Section 3.6 waits for announcements.
 //! - A congested link is skipped ([`Tree::congested`]) and reconciled once it drains.
@@ -43,7 +43,6 @@ pub struct Tree {
     cache: BroadcastCache,
     graft_timers: GraftTimers,
     branches: BTreeMap<LinkId, Branch>,
-    /// Queued messages and their recipients.
     outgoing: VecDeque<(Vec<LinkId>, PeerMessage)>,
     /// Number of duplicate broadcasts received.
     pub duplicates: u64,
@@ -65,7 +64,6 @@ impl Tree {
         }
     }
 
-    /// Returns the next queued message and its recipients.
     pub fn poll_outgoing(&mut self) -> Option<(Vec<LinkId>, PeerMessage)> {
         self.outgoing.pop_front()
     }
@@ -140,7 +138,6 @@ impl Tree {
         }
     }
 
-    /// Resets the announcement backoff on every link, because gaps are likely after a topology change.
     fn reset_lazy_backoff(&mut self) {
         self.branches.values_mut().for_each(Branch::unsettle);
     }

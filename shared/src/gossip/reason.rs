@@ -14,7 +14,6 @@ pub enum Reason {
     /// The remote peer exceeded the message rate limit.
     #[error("too many messages")]
     TooManyMessages,
-    /// A legacy peer exceeded the message rate limit.
     #[error("too many lines per second")]
     TooManyLines,
     /// One batch of requests would cause too many responses.
@@ -23,25 +22,19 @@ pub enum Reason {
     /// The total or per-IP connection limit was reached.
     #[error("too many links")]
     TooManyLinks,
-    /// The remote peer uses a different major protocol version.
     #[error("unsupported protocol version {0}; this peer speaks {MAJOR}")]
     OtherVersion(u16),
-    /// The remote peer has a different cluster name.
     #[error("cluster {theirs:?}; this peer is in {:?}", own.as_str())]
     OtherCluster { theirs: String, own: ClusterName },
-    /// The first message was not `Hello`.
     #[error("received a message before hello")]
     BeforeHello,
-    /// The remote peer sent `Hello` twice.
     #[error("received a second hello")]
     SecondHello,
     /// The purpose in `Hello` is invalid for the direction of the connection.
     #[error("received a hello with an unexpected purpose")]
     UnexpectedPurpose,
-    /// A client sent a message reserved for neighbours.
     #[error("client sent a message reserved for neighbours")]
     NoNeighbour,
-    /// The remote end sent JSON lines, but the legacy protocol is disabled.
     #[error("the legacy JSON lines protocol is disabled")]
     LinesTurnedOff,
     /// The driver could not decode the incoming data.
@@ -61,7 +54,6 @@ pub enum Reason {
     /// This node dialled itself.
     #[error("this is myself")]
     Myself,
-    /// A peer with the same ID is already connected from the given address.
     #[error("a peer with the same id is already connected from {0}")]
     Twin(SocketAddr),
     /// The remote peer has this node's ID and started later.
@@ -70,7 +62,6 @@ pub enum Reason {
     /// The remote peer has this node's ID and started earlier.
     #[error("duplicate peer id: yielding to the older peer")]
     IsYounger,
-    /// This node is going on standby because an older peer has its ID.
     #[error("entering standby: another peer has the same id")]
     StaysOut,
     /// The node is shutting down.

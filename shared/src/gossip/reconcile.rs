@@ -1,8 +1,9 @@
 //! Range-based set reconciliation (Meyer, 2022, section 3). Two peers compare range fingerprints, split the ranges that
 //! differ and exchange item sets for small ones, so the cost depends on the size of the difference.
 //!
-//! Ranges are prefixes of hashed entry names ([`crate::gossip::fingerprint_tree`]). Both sides therefore split at the same boundaries and
-//! need no session state. Entries are sent only on request, one page at a time, to avoid flooding either side.
+//! Ranges are prefixes of hashed entry names ([`super::fingerprint_tree`]). Both sides therefore split at the same
+//! boundaries and need no session state. Entries are sent only on request, one page at a time, to avoid flooding either
+//! side.
 
 use std::collections::BTreeSet;
 

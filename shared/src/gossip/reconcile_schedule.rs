@@ -9,7 +9,6 @@ use crate::wire::peer::Fingerprint;
 /// do under constant updates. A heuristic.
 const MAX_MISMATCH_AGE: Duration = Duration::from_secs(30);
 
-/// Reconciliation schedule of one link.
 #[derive(Debug, Clone, Default)]
 pub struct ReconcileSchedule {
     /// When this node last started a reconciliation.
@@ -20,7 +19,6 @@ pub struct ReconcileSchedule {
     difference: Option<Difference>,
 }
 
-/// A mismatch between the local and remote catalogue fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Difference {
     mine: Fingerprint,
@@ -30,8 +28,8 @@ struct Difference {
 }
 
 impl ReconcileSchedule {
-    /// Records the start of a reconciliation and returns `None`. If the previous one started less than `min_interval` ago,
-    /// defers this one and returns its start time.
+    /// Records the start of a reconciliation and returns `None`. If the previous one started less than `min_interval`
+    /// ago, defers this one and returns its start time.
     pub fn begin(&mut self, now: Instant, min_interval: Duration) -> Option<Instant> {
         let later = self.last.map(|last| last + min_interval).filter(|later| now < *later);
         self.deferred = later.is_some();

@@ -41,7 +41,6 @@ pub struct RootElection {
     leader: Option<Source>,
     lead: u32,
     beacon: Backoff,
-    /// When this node last published a broadcast.
     last_published: Instant,
     beacon_at: Option<Instant>,
     /// Beacons that this node has sent since it became the root.
@@ -55,7 +54,6 @@ impl RootElection {
         Self { own, chosen, leader, lead, beacon, last_published: Instant::START, beacon_at: None, beacons: 0 }
     }
 
-    /// Whether no root has been chosen yet.
     pub fn is_unknown(&self) -> bool {
         self.chosen.is_none()
     }

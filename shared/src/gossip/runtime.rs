@@ -17,7 +17,6 @@ use crate::wire::peer::{Incarnation, PeerMessage};
 /// Bits in a random source ID. 56 bits encode as an 8-byte varint.
 const SOURCE_BITS: u32 = 56;
 
-/// State shared by all components of a node.
 #[derive(Debug)]
 pub struct Runtime {
     /// Time of the input being processed.
@@ -96,12 +95,10 @@ impl Runtime {
         self.push(Output::Send { to: vec![link], message });
     }
 
-    /// Queues an event for logging and monitoring.
     pub fn event(&mut self, event: NodeEvent) {
         self.push(Output::Event(event));
     }
 
-    /// Queues an output for the driver.
     pub fn push(&mut self, output: Output) {
         self.outputs.push_back(output);
     }

@@ -12,7 +12,6 @@ const MAX_BACKFILL: u64 = 64;
 /// A full table evicts one in this many sources at a time.
 const EVICTION_DIVISOR: usize = 4;
 
-/// The sequence numbers received from each broadcast source.
 #[derive(Debug)]
 pub struct SequenceTracker {
     known: BTreeMap<Source, SourceState>,

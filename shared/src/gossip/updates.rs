@@ -38,7 +38,6 @@ pub struct Updates {
     journal: Journal,
 }
 
-/// The result of trying to apply an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpdateOutcome {
     /// The update was new and should be propagated.
@@ -133,7 +132,6 @@ impl Updates {
         UpdateOutcome::Applied
     }
 
-    /// Counts and reports a rejected update.
     pub fn reject(&mut self, update: &FileUpdate, refusal: Refusal, rt: &mut Runtime) -> UpdateOutcome {
         count(&mut self.rejected, refusal.name());
         rt.event(NodeEvent::Rejected { file: update.file.clone(), reason: refusal });
@@ -225,7 +223,6 @@ impl Updates {
     }
 }
 
-/// Clears the clock skew warning.
 pub fn clear_clock_skew(rt: &mut Runtime) {
     rt.deadlines.stop(Deadline::Clocks);
     rt.event(NodeEvent::ClocksAgree);

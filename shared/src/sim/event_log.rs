@@ -13,7 +13,6 @@ use crate::wire::overview::{Overview, RestoredFiles};
 use crate::wire::queue::ChangeKind;
 use crate::wire::update::FileUpdate;
 
-/// An item in a simulation's event log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SimEvent {
     /// The catalogue a peer loads from disk as it starts.
@@ -42,7 +41,6 @@ pub(super) struct EventLog {
 }
 
 impl EventLog {
-    /// Creates an empty log that observes the hosts in `observed`.
     pub(super) fn new(observed: Range<usize>) -> Self {
         Self { observed, mapper: event_mapping::EventMapper::default(), seq: 0, events: Vec::new() }
     }
@@ -83,7 +81,6 @@ impl EventLog {
         }
     }
 
-    /// Records an event emitted by a host's node.
     pub(super) fn on_node_event(&mut self, host: usize, event: &NodeEvent, at_ms: u64) {
         if self.observed.contains(&host)
             && let Some(event) = self.mapper.heard(peer_id(host), event)
@@ -92,7 +89,6 @@ impl EventLog {
         }
     }
 
-    /// Drains the buffered events.
     pub(super) fn take(&mut self) -> Vec<SimEvent> {
         std::mem::take(&mut self.events)
     }

@@ -20,7 +20,6 @@ pub struct HostIncarnation {
     pub start: u32,
 }
 
-/// A simulated machine.
 #[derive(Debug, Default)]
 pub struct Host {
     /// The running node; `None` while the host is down.
@@ -40,7 +39,6 @@ pub struct Host {
     pub paused: bool,
     /// Extra latency on all traffic to and from this host.
     pub slow: Duration,
-    /// The node's next scheduled wake-up.
     pub wake_at: Option<Instant>,
 }
 

@@ -11,13 +11,10 @@ use crate::wire::update::FileUpdate;
 /// A violated safety or liveness invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    /// A file's version decreased in a peer's catalogue.
     #[error("host {host} rolled {file} back from version {from} to {to}")]
     WentBack { host: usize, file: FileId, from: Version, to: Version },
-    /// A peer holds an update that was never published.
     #[error("host {host} has {file} v{version}, which was never published")]
     Invented { host: usize, file: FileId, version: Version },
-    /// Two connected peers have different catalogues.
     #[error("hosts {a} and {b} are connected, but their catalogues still differ after {after:?}")]
     Diverged {
         a: usize,
@@ -25,7 +22,6 @@ pub enum Violation {
         /// Time since the faults ended.
         after: Duration,
     },
-    /// Two peers stayed in separate overlays although one knows the other's address.
     #[error("host {a} knows the address of host {b}, yet they are in different overlays after {after:?}")]
     Apart {
         a: usize,

@@ -7,7 +7,6 @@ use crate::rng::Rng;
 use crate::sim::host::HostIncarnation;
 use crate::time::Instant;
 
-/// Parameters of the simulated network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
     /// Range from which each link's base latency is drawn.
@@ -32,7 +31,6 @@ impl Network {
     }
 }
 
-/// A simulated connection between two hosts.
 #[derive(Debug)]
 pub struct Connection {
     pub ends: [HostIncarnation; 2],
@@ -110,7 +108,6 @@ impl Connection {
 pub struct Connections(Vec<Option<Connection>>);
 
 impl Connections {
-    /// Adds a connection and returns its ID.
     pub fn open(&mut self, wire: Connection) -> LinkId {
         self.0.push(Some(wire));
         LinkId(u64::try_from(self.0.len()).unwrap_or(u64::MAX))

@@ -12,7 +12,6 @@ use crate::ids::{FileId, Version};
 use crate::time::Instant;
 use crate::wire::update::FileUpdate;
 
-/// Collects metrics during a run.
 #[derive(Debug)]
 pub struct MetricsCollector {
     from: Instant,
@@ -43,7 +42,6 @@ struct Round {
     last_hop: u16,
 }
 
-/// Summary metrics of a simulation run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
     /// Updates published after the warm-up.
@@ -77,7 +75,6 @@ pub struct Report {
     pub sent: BTreeMap<&'static str, Sent>,
 }
 
-/// Summary statistics of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Distribution {
     pub mean: f64,
@@ -113,7 +110,6 @@ impl MetricsCollector {
         self.rounds.push(Round { file, version, publisher, at, applied: Vec::new(), copies: 0, last_hop: 0 });
     }
 
-    /// Records that `host` applied an update.
     pub fn applied(&mut self, host: usize, update: &FileUpdate, now: Instant) {
         let round = self.by_name.get(&(update.file.clone(), update.version));
         if let Some(round) = round.and_then(|index| self.rounds.get_mut(*index))
@@ -134,7 +130,6 @@ impl MetricsCollector {
         }
     }
 
-    /// Records a sent frame.
     pub fn sent(&mut self, kind: &'static str, bytes: usize, now: Instant) {
         if now < self.from {
             return;

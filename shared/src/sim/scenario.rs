@@ -82,7 +82,6 @@ pub enum ScenarioName {
     Chaos,
 }
 
-/// The error returned when parsing an unknown scenario name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown scenario; expected one of: {names}", names = ScenarioName::ALL.map(|name| name.to_string()).join(", "))]
 pub struct UnknownScenario;

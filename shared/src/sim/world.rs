@@ -64,7 +64,6 @@ pub struct World {
     trace: blake3::Hasher,
 }
 
-/// A summary of the active faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Faults {
     /// Number of hosts partitioned from the default group.

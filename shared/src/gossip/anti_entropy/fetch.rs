@@ -24,7 +24,6 @@ pub struct Fetch {
     waiting: BTreeSet<(LinkId, Set)>,
 }
 
-/// A fetch in progress from one neighbour.
 #[derive(Debug)]
 struct ActiveFetch {
     link: LinkId,

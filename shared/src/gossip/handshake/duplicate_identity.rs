@@ -3,8 +3,9 @@
 //! Each `Hello` carries the start time of the sender's incarnation. Of two live peers with one ID, the younger goes on
 //! standby, probes the older periodically and rejoins once the older stops responding.
 //!
-//! A third peer that is linked to one and dialled by the other passes on the first one's address ([`crate::gossip::handshake::find_duplicate_identity`]),
-//! so that the two connect and confirm the conflict. Otherwise they discover each other through census records.
+//! A third peer that is linked to one and dialled by the other passes on the first one's address
+//! ([`super::find_duplicate_identity`]), so that the two connect and confirm the conflict. Otherwise they discover each
+//! other through census records.
 
 use crate::gossip::runtime::Runtime;
 use crate::wire::census::Record;

@@ -13,7 +13,6 @@ use crate::time::Instant;
 /// by tens of milliseconds.
 pub const LAG_TOLERANCE: Duration = Duration::from_millis(50);
 
-/// Tracks how late this node's timers fire.
 #[derive(Debug, Clone, Default)]
 pub struct LocalHealth {
     recent_lag: DecayingMax,

@@ -49,10 +49,8 @@ enum DialState {
     Linked,
 }
 
-/// Selects one of the address book's two pools.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AddressPool {
-    /// The passive view.
     Passive,
     /// Addresses that failed or were evicted from the passive view. A last resort after mass failure.
     Reserve,
@@ -146,7 +144,6 @@ impl AddressBook {
         );
     }
 
-    /// Marks `addr` as being dialled.
     pub fn dialling(&mut self, addr: SocketAddr, purpose: Purpose) {
         self.change(&addr, |contact| contact.state = DialState::Dialling(purpose));
     }

@@ -28,7 +28,6 @@ pub struct Contacts {
     failed: u32,
 }
 
-/// How a link ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseKind {
     /// Closed gracefully, for example because an active view was full or the link was a duplicate.
@@ -52,7 +51,6 @@ impl Contacts {
         &self.book
     }
 
-    /// Whether no address or host name is known.
     pub fn is_empty(&self) -> bool {
         self.book.is_empty() && self.names.is_empty()
     }
@@ -247,7 +245,6 @@ impl Contacts {
         self.seek_soon(rt);
     }
 
-    /// Whether `addr` is connected, is being dialled or belongs to a legacy peer.
     fn is_in_use(&self, addr: &SocketAddr, legacy_peers: &LegacyPeers) -> bool {
         self.book.is_in_use(addr) || legacy_peers.knows(addr)
     }

@@ -10,7 +10,6 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::peer::Purpose;
 
-/// Seed host names with their dial state and backoff.
 #[derive(Debug, Default)]
 pub struct SeedHosts {
     known: BTreeMap<HostName, SeedHost>,
@@ -61,7 +60,6 @@ impl SeedHosts {
         }
     }
 
-    /// Records that the dial of `name` failed.
     pub fn failed(&mut self, name: &HostName) {
         if let Some(name) = self.known.get_mut(name) {
             name.dialling = None;

@@ -104,7 +104,6 @@ impl Node {
         self.anti_entropy.came(link, page, sets, &mut self.rt);
     }
 
-    /// Returns when to publish this node's census record.
     fn record_due(&self) -> Option<Instant> {
         let can_publish = self.census.is_on() && !self.rt.leaving && self.rt.links.active() > 0;
         self.census.next_due(self.updates.applied()).filter(|_| can_publish)

@@ -22,7 +22,6 @@ const LEGACY_ORIGIN: PeerId = PeerId([0; 32]);
 const MAX_PEERS: usize = 256;
 
 impl Node {
-    /// Handles a batch of JSON lines received on a link.
     pub(super) fn on_lines(&mut self, id: LinkId, lines: Vec<Line>) {
         let Some((role, dialled, remote)) = self.rt.links.get(id).map(|link| (link.role, link.dialled, link.remote))
         else {
@@ -133,7 +132,6 @@ impl Node {
     }
 }
 
-/// Whether `role` is that of an outbound link to a legacy peer.
 fn is_dialled(role: Role) -> bool {
     matches!(role, Role::Original { dialled: Some(_) })
 }

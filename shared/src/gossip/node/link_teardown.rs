@@ -18,8 +18,8 @@ use crate::wire::peer::{MAX_REASON_BYTES, PeerMessage};
 const STANDBY_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a node on standby waits for the older peer to respond. Equal to the handshake timeout.
 const STANDBY_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Silence after which a younger peer with this node's ID is presumed gone. That peer probes every [`STANDBY_INTERVAL`],
-/// and one probe may be lost.
+/// Silence after which a younger peer with this node's ID is presumed gone. That peer probes every
+/// [`STANDBY_INTERVAL`], and one probe may be lost.
 pub(super) const DUPLICATE_EXPIRY: Duration = Duration::from_mins(3);
 
 impl Node {
@@ -66,7 +66,6 @@ impl Node {
         }
     }
 
-    /// Counts and reports a protocol violation.
     pub(super) fn report_violation(&mut self, remote: SocketAddr, reason: Reason) {
         count(&mut self.stats.offences, reason.name());
         let offences = self.stats.offences.values().sum();
@@ -135,7 +134,7 @@ impl Node {
         self.close_all(&Reason::Leaving);
     }
 
-    /// Goes on standby because the peer at `older_duplicate` has the same ID. No departure is broadcast, since the ID stays in
+    /// Goes on standby because the peer at `older` has the same ID. No departure is broadcast, since the ID stays in
     /// use. Standby is temporary: the `Hello` could be forged, and the older peer may stop.
     pub(super) fn enter_standby(&mut self, older: SocketAddr) {
         self.rt.leaving = true;

@@ -26,7 +26,6 @@ impl Tree {
         self.graft_timers.add(range, announcer, GraftDeadline { at: now + wait, urgent }, now);
     }
 
-    /// Sends grafts for the gaps whose timers have expired.
     pub(super) fn send_due_grafts(&mut self, now: Instant) {
         if self.graft_timers.next_wake().is_none_or(|at| now < at) {
             return;

@@ -48,7 +48,6 @@ impl World {
         Ok(())
     }
 
-    /// Summarizes the active faults.
     pub fn faults(&self) -> Faults {
         let count = |predicate: fn(&Host) -> bool| self.hosts.iter().filter(|host| predicate(host)).count();
         Faults {

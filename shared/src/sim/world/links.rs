@@ -13,7 +13,6 @@ use crate::wire::json_lines::{self, Line};
 use crate::wire::peer::PeerMessage;
 
 impl World {
-    /// Whether two hosts are in different groups of a partition.
     pub(super) fn are_partitioned(&self, a: usize, b: usize) -> bool {
         let side = |host: usize| self.hosts.get(host).map(|host| host.side);
         side(a) != side(b)
@@ -43,14 +42,12 @@ impl World {
         self.feed(from, Input::LinkUp { link, remote: addr, dialled: Some(addr) })
     }
 
-    /// Encodes a message and sends it on each link in `to`.
     pub(super) fn send(&mut self, from: HostIncarnation, to: &[LinkId], message: &PeerMessage) {
         let Ok(frame) = frame::encode(message) else { return };
         let ordered = matches!(message, PeerMessage::Hello(_) | PeerMessage::Goodbye { .. });
         self.send_bytes(from, to, &frame.into(), message.kind().name, ordered);
     }
 
-    /// Encodes legacy JSON lines and sends them on each link in `to`.
     pub(super) fn send_lines(&mut self, from: HostIncarnation, to: &[LinkId], lines: &[Line]) {
         for line in lines {
             let Ok(bytes) = json_lines::encode(line) else { return };
@@ -134,7 +131,6 @@ impl World {
         }
     }
 
-    /// Handles a close by the remote end.
     pub(super) fn on_remote_close(&mut self, link: LinkId, to: HostIncarnation) -> Result<(), Violation> {
         let open = self
             .connections
