@@ -70,8 +70,7 @@ impl AntiEntropy {
     pub fn tick(&mut self, sets: Sets<'_>, rt: &mut Runtime) {
         if let Some((first, last)) = self.reconcile_all_at.filter(|(first, _)| *first <= rt.now) {
             self.reconcile_all_at = (first < last).then_some((last, last));
-            let neighbours: Vec<LinkId> = rt.links.neighbours().map(|neighbour| neighbour.link).collect();
-            for link in neighbours {
+            for link in rt.links.neighbour_links() {
                 self.compare_with(link, sets.catalogue, rt);
             }
         }

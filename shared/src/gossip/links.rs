@@ -236,6 +236,10 @@ impl Links {
         })
     }
 
+    pub(super) fn neighbour_links(&self) -> Vec<LinkId> {
+        self.neighbours().map(|neighbour| neighbour.link).collect()
+    }
+
     /// Returns the links to all neighbours except `link`.
     pub fn neighbours_but(&self, link: LinkId) -> Vec<LinkId> {
         self.neighbours().map(|neighbour| neighbour.link).filter(|id| *id != link).collect()

@@ -154,8 +154,7 @@ pub fn probe(link: LinkId, rt: &mut Runtime) {
 /// Pings the neighbours that have no round-trip sample yet. On an idle link only one side pings, so the other may have
 /// none.
 pub fn measure(rt: &mut Runtime) {
-    let links: Vec<LinkId> = rt.links.neighbours().map(|neighbour| neighbour.link).collect();
-    for link in links {
+    for link in rt.links.neighbour_links() {
         if rt.links.get(link).is_some_and(|link| link.detector.round_trip().is_none()) {
             probe(link, rt);
         }

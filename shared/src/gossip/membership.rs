@@ -174,8 +174,7 @@ impl Membership {
         let Shuffle { walk: ttl, active, passive, every, soon } = self.config.shuffle;
         let delay = every.delay(self.walks.doublings(soon), &mut rt.rng);
         rt.deadlines.set(Deadline::Shuffle, rt.now + delay);
-        let neighbours: Vec<LinkId> = rt.links.neighbours().map(|neighbour| neighbour.link).collect();
-        let Some(next) = rt.rng.pick(neighbours) else { return };
+        let Some(next) = rt.rng.pick(rt.links.neighbour_links()) else { return };
         let walk = self.walks.begin(&mut rt.rng);
         let neighbours = rt.links.neighbours().map(|neighbour| neighbour.addr).collect();
         let mut addrs = rt.rng.sample(neighbours, active);

@@ -129,7 +129,7 @@ pub fn page<T: Entry>(tree: &FingerprintTree<T>, wanted: &Wanted) -> (Vec<T>, Op
 
 /// Packs `claims` into `Reconcile` messages within the size limits.
 pub fn messages(set: Set, claims: Vec<Claim>) -> impl Iterator<Item = PeerMessage> {
-    let mut claims = claims.into_iter().peekable();
+    let mut claims = claims.into_iter();
     std::iter::from_fn(move || {
         let mut keys = 0;
         let mut part = Vec::new();

@@ -52,6 +52,10 @@ impl Connection {
         Self { ends, open: [true; 2], latency, first_at: [None; 2], last_at: [now; 2], free_at: [now; 2] }
     }
 
+    pub(super) fn is_open_at(&self, host: HostIncarnation) -> bool {
+        self.ends.into_iter().zip(self.open).any(|(end, open)| end == host && open)
+    }
+
     /// Returns the index of the end opposite `life`.
     pub fn peer_end(&self, life: HostIncarnation) -> Option<usize> {
         self.ends.iter().position(|end| *end != life)

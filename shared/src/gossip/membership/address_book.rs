@@ -72,7 +72,7 @@ impl AddressBook {
             self.change(&addr, |contact| contact.in_passive_view = true);
             return false;
         }
-        self.evict_if_full(AddressPool::Passive, self.views.passive, rng);
+        self.evict_if_full(AddressPool::Passive, rng);
         let contact =
             Contact { state: DialState::Idle, in_passive_view: true, is_seed: false, failures: 0, not_before: now };
         self.put(addr, contact);
@@ -112,7 +112,7 @@ impl AddressBook {
     /// Removes the address of a peer that left the overlay. A seed is only marked as failed, because any peer can claim
     /// an address as its own.
     pub fn left(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
-        if self.known.get(&addr).is_some_and(|contact| contact.is_seed) {
+        if self.is_named(&addr) {
             return self.lost(addr, now, rng);
         }
         self.forget(&addr);
@@ -181,12 +181,8 @@ impl AddressBook {
 
     fn back_off(&mut self, addr: SocketAddr, now: Instant, in_passive_view: bool, rng: &mut Rng) {
         let Some(contact) = self.take(&addr) else { return };
-        let (pool, limit) = if in_passive_view {
-            (AddressPool::Passive, self.views.passive)
-        } else {
-            (AddressPool::Reserve, self.views.reserve)
-        };
-        self.evict_if_full(pool, limit, rng);
+        let pool = if in_passive_view { AddressPool::Passive } else { AddressPool::Reserve };
+        self.evict_if_full(pool, rng);
         let backoff = if in_passive_view { self.views.redial } else { self.views.redial_lost };
         let delay = backoff.delay(contact.failures, rng);
         let failures = contact.failures.saturating_add(1);
@@ -222,7 +218,7 @@ impl AddressBook {
 
     /// Returns up to `limit` random addresses from the passive view.
     pub fn sample(&self, limit: usize, rng: &mut Rng) -> Vec<SocketAddr> {
-        rng.sample(self.idle(AddressPool::Passive).map(|(addr, _)| addr).collect(), limit)
+        rng.sample(self.passive_view().collect(), limit)
     }
 
     pub fn passive_view(&self) -> impl Iterator<Item = SocketAddr> {
@@ -275,17 +271,17 @@ impl AddressBook {
 
     /// Evicts one address if the pool is full. The passive view moves a random address to the reserve; the reserve
     /// drops the non-seed address with the most failures.
-    fn evict_if_full(&mut self, pool: AddressPool, limit: usize, rng: &mut Rng) {
+    fn evict_if_full(&mut self, pool: AddressPool, rng: &mut Rng) {
         match pool {
-            AddressPool::Passive if self.counts.passive >= limit => {
-                self.evict_if_full(AddressPool::Reserve, self.views.reserve, rng);
+            AddressPool::Passive if self.counts.passive >= self.views.passive => {
+                self.evict_if_full(AddressPool::Reserve, rng);
                 let index = rng.pick(0..self.counts.passive).unwrap_or(0);
                 let evicted = self.idle(pool).nth(index).map(|(addr, _)| addr);
                 if let Some(addr) = evicted {
                     self.change(&addr, |contact| contact.in_passive_view = false);
                 }
             }
-            AddressPool::Reserve if self.counts.reserve >= limit => {
+            AddressPool::Reserve if self.counts.reserve >= self.views.reserve => {
                 let non_seeds = self.idle(pool).filter(|(_, contact)| !contact.is_seed);
                 let evicted = non_seeds.max_by_key(|(_, contact)| contact.failures).map(|(addr, _)| addr);
                 if let Some(addr) = evicted {

@@ -88,8 +88,7 @@ impl World {
         if self.are_partitioned(from.host, to.host) {
             return Ok(());
         }
-        let is_open = wire.ends.into_iter().zip(wire.open).any(|(end, open)| end == to && open);
-        if !is_open {
+        if !wire.is_open_at(to) {
             // A closed socket responds with a reset, which arrives after any data it sent earlier.
             let at = wire.end_arrives(peer_end, self.now);
             self.queue.push(at, Scheduled::Closed { link, to: from });
@@ -132,11 +131,7 @@ impl World {
     }
 
     pub(super) fn on_remote_close(&mut self, link: LinkId, to: HostIncarnation) -> Result<(), Violation> {
-        let open = self
-            .connections
-            .get(link)
-            .is_some_and(|wire| wire.ends.into_iter().zip(wire.open).any(|(end, open)| end == to && open));
-        if !open {
+        if !self.connections.get(link).is_some_and(|wire| wire.is_open_at(to)) {
             return Ok(());
         }
         self.close(link, to);
