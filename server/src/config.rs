@@ -312,6 +312,22 @@ mod tests {
     }
 
     #[test]
+    fn file_key_keeps_positional_arguments_in_order() {
+        let mut config = tempfile::NamedTempFile::new().unwrap();
+        writeln!(config, "[trace]\nfile = 'plan.txt'").unwrap();
+        for (positional, file, authority) in [
+            (&[][..], "plan.txt", "127.0.0.1:8000"),
+            (&["other.txt"][..], "other.txt", "127.0.0.1:8000"),
+            (&["other.txt", "http://127.0.0.1:8100"][..], "other.txt", "127.0.0.1:8100"),
+        ] {
+            let args = ["grapevine", "trace", "--config", config.path().to_str().unwrap()];
+            let settings = read(args.iter().chain(positional).map(OsString::from), |_: &str| None).unwrap();
+            let cli::Command::Way(flags) = settings.cli.command else { panic!("expected the trace command") };
+            assert_eq!((flags.file.as_str(), flags.url.authority.as_str()), (file, authority));
+        }
+    }
+
+    #[test]
     fn unknown_key_is_rejected() {
         for (file, key) in [
             ("[serve]\nprot = 1", "serve.prot"),

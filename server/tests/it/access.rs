@@ -263,7 +263,7 @@ async fn stream_hides_other_users_files_and_closes_on_revocation() {
             }
         }
     };
-    assert!(timeout(TIMEOUT, end).await.unwrap().contains("isn't valid any more"));
+    assert!(timeout(TIMEOUT, end).await.unwrap().contains("is no longer valid"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -276,7 +276,7 @@ async fn browser_signs_in_with_a_token() {
         browser.click("button").await;
     };
     enter("gvt_0_0").await;
-    browser.wait_until("return document.body.innerText.includes(`isn't valid`)").await;
+    browser.wait_until("return document.body.innerText.includes(`token is invalid`)").await;
     assert!(
         std::fs::read_to_string(app.dir.join("audit.log")).unwrap().contains("\"/signin\""),
         "the failed sign-in was not audited"
@@ -314,21 +314,21 @@ fn cli_manages_accounts_and_public_bind_requires_them() {
         (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
     };
     let (code, output) = run("serve --host 0.0.0.0 --port 0");
-    assert!(code == 2 && output.contains("whoever reaches it could do everything"), "{output}");
-    assert!(run("user add bob").1.contains("has to be an admin"));
-    assert!(run("user add ann --role admin").1.contains("lets nobody in without one"));
+    assert!(code == 2 && output.contains("refusing to listen on non-loopback address"), "{output}");
+    assert!(run("user add bob").1.contains("must be an admin"));
+    assert!(run("user add ann --role admin").1.contains("now requires authentication"));
     let (_, token) = run("token create ann --expires 90d");
     let (id, secret) = token.trim().strip_prefix("gvt_").unwrap().split_once('_').unwrap();
     for (args, code, part) in [
         ("user list", 0, "ann  admin"),
         ("token list", 0, id),
-        ("user add ann", 2, "there is a user ann already"),
+        ("user add ann", 2, "user ann already exists"),
         ("user remove ann", 2, "is the last admin"),
         ("user change ann --role viewer", 2, "is the last admin"),
-        ("user change ann --role admin", 0, "ann may use the API as admin now"),
-        ("token create bob", 2, "there is no user bob"),
-        ("token revoke 0", 2, "there is no token 0"),
-        (&format!("token revoke {id}"), 0, "of no use"),
+        ("user change ann --role admin", 0, "Changed the role of user ann to admin"),
+        ("token create bob", 2, "user bob does not exist"),
+        ("token revoke 0", 2, "token 0 does not exist"),
+        (&format!("token revoke {id}"), 0, "Revoked token"),
     ] {
         let (ended, output) = run(args);
         assert!(ended == code && output.contains(part), "{args}: {output}");

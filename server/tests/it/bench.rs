@@ -80,7 +80,7 @@ fn partition_requires_a_private_network_namespace() {
     let output = bench("--phases split");
     assert_eq!(output.status.code(), Some(1));
     let message = String::from_utf8(output.stderr).unwrap();
-    assert!(message.contains("the network can't be split") && message.lines().count() == 1, "{message}");
+    assert!(message.contains("failed to partition the network") && message.lines().count() == 1, "{message}");
 }
 
 /// Lists the benchmark files that a process has open, excluding memfds.

@@ -228,7 +228,7 @@ async fn bridge_without_entry_peer_logs_queue_depth() {
         fixture.send(Uuid::new_v4(), upload_event(&format!("f{number}"))).await;
     }
     tokio::time::sleep(Duration::from_secs(61)).await;
-    assert!(log.text().contains(&format!("no entry peer for 60s: {COUNT} messages wait")), "{}", log.text());
+    assert!(log.text().contains(&format!("no entry peer for 60s: {COUNT} messages are waiting")), "{}", log.text());
     fixture.stop().await;
 }
 
@@ -251,8 +251,8 @@ async fn each_connection_failure_is_logged_once() {
         link.send(&PeerMessage::Hello(response)).await;
     }
     let reasons = [
-        format!("forward failed: {}: it can't be reached: Connection refused", at(closed)),
-        format!("forward failed: {}: it speaks JSON lines", legacy.addr),
+        format!("forward failed: {}: failed to connect to the peer: Connection refused", at(closed)),
+        format!("forward failed: {}: the peer uses the legacy JSON lines protocol", legacy.addr),
         format!("forward failed: {}: the peer belongs to the cluster", foreign.addr),
     ];
     bridge.wait_for_logs(&reasons);

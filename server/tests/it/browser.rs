@@ -222,7 +222,7 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
     browser.wait_for_text("connection", "Connected").await;
-    browser.wait_for_text("age", "heard").await;
+    browser.wait_for_text("age", "updated").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
     browser.wait_for_text("upload-progress", "5 of 5 peers").await;
@@ -237,7 +237,7 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
         browser.wait_for_attribute(&format!("[data-testid='{action}']"), "aria-disabled", "true").await;
     }
     browser.click("[data-testid='peer-kill']").await;
-    browser.wait_for_text("notice", "nothing was done").await;
+    browser.wait_for_text("notice", "The request was not sent").await;
     server.thaw();
     browser.wait_for_text("connection", "Connected").await;
     browser.wait_for_count("[data-testid='stale']", 0).await;
@@ -247,7 +247,7 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     browser.wait_for_text("connection", "Disconnected").await;
     browser.wait_for_text("stale", "ago").await;
     browser.open_view("time").await;
-    browser.wait_for_text("not-fetched", "couldn't be fetched").await;
+    browser.wait_for_text("not-fetched", "Failed to load this view").await;
     let _again = serve(port, dir.path());
     browser.wait_for_text("connection", "Connected").await;
     browser.click_button("Try again").await;
@@ -308,9 +308,9 @@ async fn dashboard_is_accessible_in_both_themes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn conditions_are_shown_and_cleared_under_a_base_path() {
     let app = App::start_under("/vine").await;
-    app.state.hub.raise(Condition::DamagedPeerState, "the state of peer 2 was set aside");
+    app.state.hub.raise(Condition::DamagedPeerState, "the state of peer 2 was quarantined");
     let browser = Browser::open(&app.url("/vine/ui/")).await;
-    browser.wait_for_text("conditions", "the state of peer 2 was set aside").await;
+    browser.wait_for_text("conditions", "the state of peer 2 was quarantined").await;
     browser.open_view("time").await;
     browser.wait_for_text("event-row", "condition").await;
     browser.set_color_scheme("dark").await;

@@ -83,7 +83,7 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
         (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     assert_eq!(run(&["init", CLUSTER, "--data-dir", path(&first)]).0, 0);
     let (code, output) = run(&["init", CLUSTER, "--data-dir", path(&first)]);
-    assert!(code == 2 && output.contains("belongs to the cluster home already"), "{output}");
+    assert!(code == 2 && output.contains("already belongs to the cluster home"), "{output}");
     let (code, output) = run(&["invite", "--data-dir", path(&second)]);
     assert!(code == 2 && output.contains("belongs to no cluster"), "{output}");
 
@@ -98,7 +98,7 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
     assert_eq!(code, 0, "{output}");
     let (code, output) = run(&["join", invitation, "--data-dir", path(&third)]);
     assert!(code == 1 && output.contains("no such invitation"), "{output}");
-    assert!(!server.process().wait_for_log("isn't let in").contains(invitation));
+    assert!(!server.process().wait_for_log("refused to enrol machine").contains(invitation));
 
     let (code, output) = run(&["status", "--json", "--data-dir", path(&second)]);
     assert!(code == 0 && output.contains(r#""cluster":"home""#) && output.contains(r#""invites":false"#), "{output}");
@@ -107,7 +107,7 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
     peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
     drop(peer);
     let (code, output) = run_serve(path(&second));
-    assert!(code == 2 && output.contains("as peer; this command needs api"), "{output}");
+    assert!(code == 2 && output.contains("requires the role api, but this machine has the role peer"), "{output}");
     assert_eq!(run(&["leave", "--data-dir", path(&second)]).0, 0);
     assert!(run(&["status", "--data-dir", path(&second)]).1.contains("belongs to no cluster"));
     let (code, output) = run(&["leave", "--data-dir", path_of(server.dir())]);
@@ -268,11 +268,11 @@ async fn non_members_are_rejected_with_a_reason() {
     let garbage = vec![22; 70_000];
     let line = br#"{"type": "hello", "from": "127.0.0.1:9", "ts": 1}"#;
     for (bytes, reason) in [
-        (&plain_hello[..], "doesn't encrypt"),
-        (&line[..], "doesn't encrypt"),
-        (b"GET / HTTP/1.1\r\n\r\n", "doesn't encrypt"),
+        (&plain_hello[..], "does not use TLS"),
+        (&line[..], "does not use TLS"),
+        (b"GET / HTTP/1.1\r\n\r\n", "does not use TLS"),
         (&[22, 3, 1, 0, 200], "closed the connection"),
-        (&garbage, "doesn't encrypt"),
+        (&garbage, "does not use TLS"),
     ] {
         let mut stream = connect(target).await;
         let addr = stream.local_addr().unwrap();
@@ -294,16 +294,16 @@ async fn non_members_are_rejected_with_a_reason() {
         params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
     };
     for (identity, reason) in [
-        (None, "shows no certificate"),
+        (None, "presented no certificate"),
         (Some(ClientIdentity::issued_by(&key(), |_| {})), "different clusters"),
         (Some(ClientIdentity::issued_by(&ours, |params| params.not_after = (now - DAY).into())), "has expired"),
         (
             Some(ClientIdentity::issued_by(&ours, |params| params.not_before = (now + 2 * DAY).into())),
-            "isn't valid yet",
+            "is not valid yet",
         ),
-        (Some(ClientIdentity::issued_by(&ours, bridges_only)), "allows nothing of that kind"),
+        (Some(ClientIdentity::issued_by(&ours, bridges_only)), "does not permit this use"),
         // A peer certificate used to connect as a bridge.
-        (Some(ClientIdentity::issued_by(&ours, |_| {})), "another role"),
+        (Some(ClientIdentity::issued_by(&ours, |_| {})), "does not permit this role"),
     ] {
         refused(send_bridge_hello(target, &roots, &TLS13, identity).await, reason);
     }
@@ -312,10 +312,10 @@ async fn non_members_are_rejected_with_a_reason() {
         (hello.listen, hello.purpose) = (Some(target), Purpose::Join);
     }
     let right = Some(ClientIdentity::issued_by(&ours, |_| {}));
-    refused(send_over_tls(target, &roots, &TLS13, right, &as_peer).await, "somebody else's");
+    refused(send_over_tls(target, &roots, &TLS13, right, &as_peer).await, "does not match the claimed peer ID");
     refused(
         send_bridge_hello(target, &roots, &TLS12, Some(ClientIdentity::issued_by(&ours, |_| {}))).await,
-        "another version of TLS",
+        "incompatible TLS version",
     );
 
     let file = upload(&server, "plan.txt", b"plan").await;
@@ -336,7 +336,7 @@ async fn expired_certificate_is_renewed_only_for_its_key_holder() {
     std::fs::write(&path, serde_json::to_vec(&old).unwrap()).unwrap();
     let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", self::path(&dir)]);
-    peer.wait_for_log("this machine has a new certificate");
+    peer.wait_for_log("renewed this machine's certificate");
     peer.wait_for_log("[P2P] connected ");
     let renewed = read();
     assert!(renewed.until_ms >= fresh.until_ms && renewed.peers == fresh.peers);
@@ -346,7 +346,7 @@ async fn expired_certificate_is_renewed_only_for_its_key_holder() {
     std::fs::remove_file(dir.path().join("identity.key")).unwrap();
     grapevine_base::identity::Key::of(dir.path(), false).unwrap();
     let refused = pki::renewal::renew(dir.path()).await.unwrap_err().to_string();
-    assert!(refused.contains("has to be invited"), "{refused}");
+    assert!(refused.contains("not a known member; join with a new invitation"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -372,7 +372,7 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
     kept.wait_for_log(format!("lost neighbour {}", machine.short()));
     let unknown = "ab".repeat(32);
     let (code, output) = run(&["revoke", &unknown, "--data-dir", dir]);
-    assert!(code == 0 && output.contains("No machine with this id"), "{output}");
+    assert!(code == 0 && output.contains("not in the local member registry"), "{output}");
     assert!(run(&["members", "--data-dir", dir]).1.contains(&format!("{}  peer  since", machine.short())));
     assert!(
         run(&["members", "--json", "--data-dir", dir])
@@ -401,7 +401,7 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
     assert_eq!(run(&["leave", "--data-dir", path(&dirs[1])]).0, 0);
     grapevine_base::private_file::write(&key, &old).unwrap();
     let refused = pki::join(dirs[1].path(), &again).await.unwrap_err().to_string();
-    assert!(refused.contains("it needs another key"), "{refused}");
+    assert!(refused.contains("needs a new key"), "{refused}");
     std::fs::remove_file(&key).unwrap();
     pki::join(dirs[1].path(), &again).await.unwrap();
 }

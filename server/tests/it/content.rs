@@ -249,7 +249,7 @@ async fn peer_refetches_blob_after_fsck_repair() {
     let (code, report, _) = fsck(&[]);
     assert!(code == 1 && report.contains(&file.content_hash), "{report}");
     let (code, report, _) = fsck(&["--repair"]);
-    assert!(code == 0 && report.contains("the peer fetches it again"), "{report}");
+    assert!(code == 0 && report.contains("the peer will download it again"), "{report}");
     peer.restart();
     peer.wait_for_blob(&file, &bytes);
 }
@@ -347,8 +347,8 @@ async fn only_verified_chunks_are_accepted_from_a_corrupt_source() {
     let path = server.dir().join("contents").join(&file.content_hash);
     fs::File::options().write(true).open(&path).unwrap().write_all_at(&[!bytes[MIB]], MIB as u64).unwrap();
     let peer = Peer::start(&[port]);
-    peer.process().wait_for_log("sends contents that aren't right");
-    server.process().wait_for_log("damaged on the disk");
+    peer.process().wait_for_log("sent corrupt data; temporarily excluded");
+    server.process().wait_for_log("is corrupt on disk");
     assert!(!peer.blob_path(&file).exists());
     // Uploading the same content repairs the blob.
     let again = server.upload("b".to_owned(), bytes.clone()).await.unwrap();

@@ -89,7 +89,7 @@ async fn failed_start_preserves_mismatched_wal() {
     let opened = open(dir.path()).await;
     assert!(matches!(opened, Err(StoreError::EmptyCatalogue { .. })), "{opened:?}");
     let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
-    assert!(code == 1 && output.contains("there is its log"), "{output}");
+    assert!(code == 1 && output.contains("a write-ahead log exists"), "{output}");
     assert!(fs::read(&log).unwrap() == written);
     fs::write(&catalogue, right).unwrap();
     let store = open(dir.path()).await.unwrap();
@@ -122,7 +122,7 @@ async fn wal_from_another_catalogue_state_is_rejected() {
     let new = fs::read(&catalogue).unwrap();
     drop(app);
 
-    for (bytes, reason) in [(&old, "it is older than its log"), (&new, "it is newer than its log")] {
+    for (bytes, reason) in [(&old, "is older than its write-ahead log"), (&new, "is newer than its write-ahead log")] {
         fs::write(&catalogue, bytes).unwrap();
         fs::write(&log, &its_log).unwrap();
         let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
@@ -187,7 +187,7 @@ async fn removing_lock_file_does_not_admit_a_second_server() {
     let server = Process::start(&args);
     server.wait_for_log(Line::Ready(None));
     fs::remove_file(dir.path().join("lock")).unwrap();
-    server.wait_for_log("displaced lock: ");
+    server.wait_for_log("lock file moved or replaced: ");
     let (code, output) = grapevine(&args);
     assert!(code == 2 && output.contains("in use"), "{code}: {output}");
     assert!(server.terminate().success());
@@ -275,13 +275,16 @@ async fn fsck_reports_every_obstructed_path() {
     for place in &places {
         assert!(output.lines().any(|line| line.starts_with(place)), "{place}: {output}");
     }
-    assert!(code == 1 && output.contains("8 faults, 0 of them") && output.contains("name of a file"), "{output}");
-    assert!(output.ends_with("--repair puts right what can be\n"), "{output}");
+    assert!(
+        code == 1 && output.contains("8 problems found, 0 repaired") && output.contains("name of a file"),
+        "{output}"
+    );
+    assert!(output.ends_with("; try --repair\n"), "{output}");
     let (code, output) = grapevine(&["fsck", "--repair", "--data-dir", data]);
-    assert!(code == 1 && output.contains("8 faults, 3 of them mended"), "{output}");
+    assert!(code == 1 && output.contains("8 problems found, 3 repaired"), "{output}");
     // The remaining faults cannot be repaired.
     let (code, output) = grapevine(&["fsck", "--data-dir", data]);
-    assert!(code == 1 && output.ends_with("grapevine: error: 5 faults\n"), "{output}");
+    assert!(code == 1 && output.ends_with("grapevine: error: found 5 problems\n"), "{output}");
 }
 
 #[tokio::test]

@@ -176,7 +176,7 @@ async fn corrupt_catalogue_is_rejected() {
     refused(dir.path()).await;
     let (code, _, output) =
         grapevine(&["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()]);
-    assert!(code == 2 && output.lines().count() == 1 && output.contains("it has no table shares"), "{code}: {output}");
+    assert!(code == 2 && output.lines().count() == 1 && output.contains("table shares is missing"), "{code}: {output}");
     assert!(blob_path(dir.path(), "kept").exists());
     fs::write(&catalogue, whole).unwrap();
     open(dir.path(), StoreConfig::default()).await.unwrap();
@@ -323,7 +323,7 @@ async fn missing_blobs_are_reported_at_startup() {
     let ready: Value = app.request(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
     eventually("both blobs are counted", async || {
         let ready: Value = app.request(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
-        ready["conditions"][0]["detail"].as_str().unwrap().starts_with("2 contents")
+        ready["conditions"][0]["detail"].as_str().unwrap().starts_with("2 blobs")
     })
     .await;
     assert_eq!(ready["ready"], true);
@@ -338,7 +338,7 @@ async fn fsck_reports_and_repairs_faults() {
     };
     let entries = || fs::read_dir(dir.path()).unwrap().count();
     let before = entries();
-    assert_eq!(fsck(&[]), (0, vec!["4 contents were read; 0 faults, 0 of them mended".to_owned()]));
+    assert_eq!(fsck(&[]), (0, vec!["4 blobs checked; 0 problems found, 0 repaired".to_owned()]));
     assert_eq!(entries() - before, 1, "fsck must create only the lock file");
     fs::write(blob_path(dir.path(), "damaged"), "DAMAGED").unwrap();
     fs::remove_file(blob_path(dir.path(), "missing")).unwrap();
@@ -354,11 +354,11 @@ async fn fsck_reports_and_repairs_faults() {
     };
     for _ in 0..2 {
         let (code, output) = fsck(&[]);
-        assert_eq!((code, output.last().unwrap().as_str()), (1, "5 contents were read; 5 faults, 0 of them mended"));
-        has(&output, &blob_path(dir.path(), "damaged"), "its bytes don't match its hash");
-        has(&output, &blob_path(dir.path(), "missing"), "it isn't on the disk");
-        has(&output, &blob_path(dir.path(), "mislaid"), "it is whole in");
-        has(&output, &blob_path(dir.path(), "unknown"), "no file has it");
+        assert_eq!((code, output.last().unwrap().as_str()), (1, "5 blobs checked; 5 problems found, 0 repaired"));
+        has(&output, &blob_path(dir.path(), "damaged"), "blob does not match its hash");
+        has(&output, &blob_path(dir.path(), "missing"), "blob not found on disk");
+        has(&output, &blob_path(dir.path(), "mislaid"), "an intact copy exists at");
+        has(&output, &blob_path(dir.path(), "unknown"), "not referenced by any file");
         has(&output, &dir.path().join("contents/tmp/.tmpAbc"), "interrupted");
         has(&output, &dir.path().join("peers/1/peer.sqlite"), "not a database");
     }
@@ -373,7 +373,7 @@ async fn fsck_reports_and_repairs_faults() {
     assert!(!dir.path().join("contents/tmp/.tmpAbc").exists());
     let app = App::start_in(dir.path(), UPLOAD_MAX).await;
     let (code, _, output) = grapevine(&["fsck", "--data-dir", "/nowhere"]);
-    assert!(code == 2 && output.contains("no data directory"), "{code}: {output}");
+    assert!(code == 2 && output.contains("data directory") && output.contains("does not exist"), "{code}: {output}");
     app.upload("alice", "a", "damaged").await;
     app.upload("alice", "a", "missing").await;
     stop(app).await;
@@ -382,8 +382,8 @@ async fn fsck_reports_and_repairs_faults() {
     // Without a catalogue, blobs are verified against the hashes in their names.
     fs::remove_file(dir.path().join("grapevine.db")).unwrap();
     let (code, output) = fsck(&[]);
-    has(&output, &dir.path().join("grapevine.db"), "there is none");
-    assert_eq!((code, output.last().unwrap().as_str()), (1, "4 contents were read; 1 fault, 0 of them mended"));
+    has(&output, &dir.path().join("grapevine.db"), "the catalogue is missing");
+    assert_eq!((code, output.last().unwrap().as_str()), (1, "4 blobs checked; 1 problem found, 0 repaired"));
 }
 
 #[tokio::test]
@@ -400,7 +400,7 @@ async fn republish_queues_latest_versions_again() {
     changes.mark_unchanged();
     let url = format!("http://{}", app.address);
     let (code, output, stderr) = tokio::task::spawn_blocking(move || grapevine(&["republish", &url])).await.unwrap();
-    assert_eq!((code, output.as_str()), (0, "2 versions are being published again\n"), "{stderr}");
+    assert_eq!((code, output.as_str()), (0, "2 versions queued for republishing\n"), "{stderr}");
     assert!(changes.has_changed().unwrap());
     let again = store.outbox_pending(0, 10).await.unwrap();
     let events = |kind| again.iter().find(|row| row.event.event == kind).unwrap();

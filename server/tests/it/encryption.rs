@@ -51,12 +51,12 @@ async fn amqps_traffic_is_encrypted() {
 
     let stranger = broker(&theirs, recorder.port()).publisher().await.unwrap_err();
     let reason = explain(&stranger);
-    assert!(reason.contains("no encrypted connection with localhost: ") && reason.contains("--ca-file"), "{reason}");
+    assert!(reason.contains("TLS handshake with localhost failed: ") && reason.contains("--ca-file"), "{reason}");
     let nobody = Amqp::new(&url("amqps", recorder.port()), "secret").unwrap().publisher().await.unwrap_err();
-    assert!(explain(&nobody).contains("no authority"), "{nobody}");
+    assert!(explain(&nobody).contains("requires trusted CA certificates"), "{nobody}");
     let in_the_clear = RecordingProxy::start(rabbit.port(), &tasks).await;
     let plain = explain(&broker(&ours, in_the_clear.port()).publisher().await.unwrap_err());
-    assert!(plain.contains("no encrypted connection with localhost: "), "{plain}");
+    assert!(plain.contains("TLS handshake with localhost failed: "), "{plain}");
     assert!(!in_the_clear.contains("guest"), "the client fell back to plaintext");
     publish_secret(&Amqp::new(&url("amqp", in_the_clear.port()), "secret").unwrap()).await;
     assert!(SECRETS[..4].iter().all(|secret| in_the_clear.contains(secret)), "the control run must expose the secrets");
@@ -71,12 +71,12 @@ async fn https_traffic_is_encrypted() {
     let (url, printed) = (format!("https://localhost:{}", recorder.port()), CapturedOutput::default());
     let (mut out, trust, token) = (printed.clone(), authority.trust(), tasks.token().clone());
     tasks.spawn(async move { watch::run(&url.parse().unwrap(), Some(trust), false, &mut out, &token).await });
-    eventually("the overview is printed", async || printed.text().contains("0 local peers run")).await;
+    eventually("the overview is printed", async || printed.text().contains("0 local peers running")).await;
     let (mut out, again) =
         (printed.clone(), RecordingProxy::start(authority.start_tls_proxy(app.address, &tasks).await, &tasks).await);
     let url = format!("https://localhost:{}", again.port());
     republish::run(&url.parse().unwrap(), Some(&authority.trust()), None, &mut out).await.unwrap();
-    assert!(printed.text().contains("0 versions are being published again"));
+    assert!(printed.text().contains("0 versions queued for republishing"));
     for recorder in [recorder, again] {
         assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
         assert!(SECRETS.iter().all(|secret| !recorder.contains(secret)));
@@ -90,7 +90,7 @@ async fn stalled_tls_handshake_times_out() {
     let site: Endpoint = format!("https://localhost:{}", listener.local_addr().unwrap().port()).parse().unwrap();
     let reason =
         republish::run(&site, Some(&TestCa::new().trust()), None, &mut CapturedOutput::default()).await.unwrap_err();
-    assert!(explain(&reason).contains("no answer within"), "{reason:?}");
+    assert!(explain(&reason).contains("connection timed out after"), "{reason:?}");
     assert!(began.elapsed() < TIMEOUT, "took {:?} of virtual time", began.elapsed());
 }
 

@@ -183,7 +183,7 @@ fn peer_rejects_a_server_data_directory() {
     let args = ["peer", "--port", "0", "--data-dir", dir.path().to_str().unwrap()];
     let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).output().unwrap();
     let output = String::from_utf8(done.stderr).unwrap();
-    assert!(done.status.code() == Some(2) && output.contains("is the folder of a server"), "{output}");
+    assert!(done.status.code() == Some(2) && output.contains("is a server's data directory"), "{output}");
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn invalid_flags_fail_with_one_line_before_startup() {
         ("serve --amqp-url http://me:secret@broker", "--amqp-url"),
         ("serve --no-bridge", "--amqp-url"),
         ("serve --port 9003", "--peer-port"),
-        ("serve --peer-port 65533", "no port 65537"),
+        ("serve --peer-port 65533", "would need port 65537"),
         ("serve --host 0.0.0.0", "--allow-unauthenticated"),
         ("serve --max-upload-bytes 0", "--max-upload-bytes"),
         ("serve --disk-reserve-bytes 18446744073709551615", "--disk-reserve-bytes"),
@@ -305,8 +305,8 @@ fn port_in_use_fails_before_startup() {
     let port = address.port().to_string();
     for args in [["serve", "--port", &port], ["peer", "--port", &port]] {
         let output = usage_error(&args);
-        assert!(output.contains(&format!("can't listen on {address}")), "{output}");
-        assert!(output.contains("--port names another port"), "{output}");
+        assert!(output.contains(&format!("failed to listen on {address}")), "{output}");
+        assert!(output.contains("use --port to choose another port"), "{output}");
     }
 }
 
@@ -325,7 +325,7 @@ fn global_options_come_last_in_help() {
     for command in [&["serve"][..], &["watch"], &["bench", "gossip"]] {
         let help = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(command).arg("--help").output().unwrap();
         let help = String::from_utf8(help.stdout).unwrap();
-        let (_, last) = help.split_once("Options of every command:").unwrap();
+        let (_, last) = help.split_once("Global options:").unwrap();
         assert!(last.contains("--config") && last.contains("--log-format"), "{help}");
         let flags: Vec<&str> = last.lines().filter(|line| line.trim_start().starts_with("--")).collect();
         assert_eq!(flags.len(), 2, "{flags:?}");

@@ -177,7 +177,7 @@ fn exhausted_reserve_returns_507_and_is_reported() {
             let ready: Value = app.request(Method::GET, "/ready").send().await.unwrap().json().await.unwrap();
             ready["conditions"][0]["detail"]
                 .as_str()
-                .is_some_and(|detail| detail.contains("the reserve is used up, too"))
+                .is_some_and(|detail| detail.contains("the reserve is also exhausted"))
         })
         .await;
     });
@@ -241,9 +241,9 @@ fn peers_start_once_space_is_freed() {
         std::fs::remove_dir_all(server.dir().join("peers")).unwrap();
         let full = DiskFiller::fill(&dir);
         server.restart();
-        server.process().wait_for_log("until that is over: 2 local peers, and the server's own");
+        server.process().wait_for_log("waiting to start 2 local peers and the origin peer");
         drop(full);
-        server.process().wait_for_log("no more peers not started");
+        server.process().wait_for_log("condition cleared: peers not started");
         let file = server.upload("a".to_owned(), b"grapevine".to_vec()).await.unwrap();
         let is_held =
             async || server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await.peers_holding == Some(2);
@@ -260,7 +260,7 @@ fn large_blob_is_fetched_once_space_is_freed() {
         let peer = Peer::at(tempfile::tempdir_in(&dir).unwrap(), &[server.peer_port().await], &["--keep-free", "6MiB"]);
         let (large, small) = (vec![2; 8 << 20], vec![3; 1 << 20]);
         let waiting = server.upload("large".to_owned(), large.clone()).await.unwrap();
-        peer.process().wait_for_log("there is no room");
+        peer.process().wait_for_log("not enough disk space");
         let file = server.upload("small".to_owned(), small.clone()).await.unwrap();
         peer.wait_for_file(&file, &small);
         std::fs::remove_file(ballast).unwrap();

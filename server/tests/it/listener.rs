@@ -306,7 +306,7 @@ async fn server_works_with_a_low_open_file_limit() {
         dir.path().display()
     );
     let server = Process::shell(&command);
-    server.wait_for_logs(&["few open files: the process may have 256 files open", "Grapevine is ready"]);
+    server.wait_for_logs(&["open file limit too low: the open file limit of 256 allows", "Grapevine is ready"]);
     let address = ([127, 0, 0, 1], port).into();
     let mut halves = Vec::new();
     for _ in 0..250 {

@@ -69,7 +69,10 @@ async fn legacy_exchange_is_replaced_and_unrouted_messages_are_reported() {
     assert_eq!(broker.waiting().await.unwrap(), 1);
     let monitor = MonitorFixture::on(broker.clone()).await;
     monitor
-        .wait_for_condition(Condition::UnroutedMessages, &["1 messages", "grapevine republish", "delete_queue"])
+        .wait_for_condition(
+            Condition::UnroutedMessages,
+            &["1 unroutable messages", "grapevine republish", "delete_queue"],
+        )
         .await;
     admin.delete_queue(LEGACY_UNROUTED).await;
     monitor.wait_until_cleared(Condition::UnroutedMessages).await;
@@ -226,7 +229,7 @@ async fn requeue_handles_deleted_and_full_source_queues() {
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "crammed", "^crammed$", r#"{"max-length":1}"#]).await;
     fill_queue(&mut crammed.publisher().await.unwrap()).await;
     let refused = explain(&own.requeue().await.unwrap_err());
-    assert!(refused.contains("1 stay dead letters"), "{refused}");
+    assert!(refused.contains("1 messages remain dead-lettered"), "{refused}");
     assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (1, 1));
     rabbit.ctl(&["clear_policy", "crammed"]).await;
     assert_eq!(own.requeue().await.unwrap(), 1);
@@ -389,7 +392,7 @@ async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
     let parts = ["--amqp-url", &url, "--queue", "shared"];
     let (server, other) = (Server::start(1, &parts), Server::start(1, &parts));
     for server in [&server, &other] {
-        server.process().wait_for_log("1 more read RabbitMQ's queue shared");
+        server.process().wait_for_log("queue shared has 1 consumers besides");
     }
     // Each bridge receives some of the events. The origin address in them lets the overlays find each other.
     let mut files = Vec::new();

@@ -1,4 +1,4 @@
-//! Tests against the real parts: HTTP, TCP, processes, RabbitMQ, a browser.
+//! Integration tests that use real sockets, processes, RabbitMQ and a browser.
 #![cfg(test)]
 
 mod access;

@@ -14,7 +14,7 @@ use grapevine_base::log_lines::{HOLDS, LISTENING, Line, READY};
 use shared::wire::rest::{FileOut, HoldersOut};
 use tempfile::TempDir;
 
-use crate::support::app::eventually;
+use crate::support::app::{App, eventually};
 use crate::support::ports::free_ports;
 use crate::support::process::{Process, applied, forwarded};
 use crate::support::rabbit::Rabbit;
@@ -299,4 +299,16 @@ fn relative_links_and_anchors_resolve() {
     }
     assert!(checked > 0, "found no links to check");
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[tokio::test]
+async fn troubleshooting_covers_every_condition() {
+    let app = App::start().await;
+    let api: serde_json::Value = app.get("alice", "/openapi.json").await.json().await.unwrap();
+    let codes = api["components"]["schemas"]["Condition"]["enum"].as_array().unwrap();
+    assert!(!codes.is_empty());
+    let page = fs::read_to_string(root().join("docs/TROUBLESHOOTING.md")).unwrap();
+    for code in codes.iter().map(|code| code.as_str().unwrap()) {
+        assert!(page.contains(&format!("# `{code}`\n")), "TROUBLESHOOTING.md has no section for {code}");
+    }
 }

@@ -198,7 +198,7 @@ async fn faults_can_be_injected_and_healed() {
     assert_eq!(stop_peer(&app, &peer).await, 409, "a frozen peer cannot leave gracefully");
     assert_eq!(post(&app, &actions, &json!({ "action": "kill" })).await.status(), 200);
     let again = app.request(Method::DELETE, &format!("/peers/{}", peer.id)).send().await.unwrap();
-    assert!(again.text().await.unwrap().contains("stopped already"));
+    assert!(again.text().await.unwrap().contains("already stopped"));
     assert_eq!(post(&app, &actions, &json!({ "action": "rejoin" })).await.status(), 200);
     assert_eq!(list_peers(&app).await[0].state, PeerState::Frozen, "the fault must survive a rejoin");
     assert_eq!(heal(&path).await.status(), 204);

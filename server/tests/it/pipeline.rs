@@ -320,7 +320,7 @@ async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
     std::fs::rename(&copy, &catalogue).unwrap();
     server.restart();
 
-    let behind = format!("{} (v1 here, v2 there)", file.id);
+    let behind = format!("{} (catalogue: v1, peers: v2)", file.id);
     eventually("CatalogueBehind is raised", async || {
         server.catalogue_behind().await.is_some_and(|detail| detail.contains(&behind))
     })
@@ -335,7 +335,7 @@ async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
     let peers: Vec<PeerOut> = server.get("/peers").await;
     let (entry, injected) = (peers[0].addr.to_string(), format!("{}:9", file.id));
     let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &injected]);
-    let behind = format!("{} (v3 here, v9 there)", file.id);
+    let behind = format!("{} (catalogue: v3, peers: v9)", file.id);
     eventually("CatalogueBehind is raised", async || {
         server.catalogue_behind().await.is_some_and(|detail| detail.contains(&behind))
     })
@@ -355,7 +355,7 @@ async fn next_version_does_not_skip_beyond_the_version_step() {
     let peers: Vec<PeerOut> = server.get("/peers").await;
     let (entry, last) = (peers[0].addr.to_string(), VERSION_STEP);
     let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &format!("{}:{last}", file.id)]);
-    let behind = format!("{} (v1 here, v{last} there)", file.id);
+    let behind = format!("{} (catalogue: v1, peers: v{last})", file.id);
     eventually("CatalogueBehind is raised", async || {
         server.catalogue_behind().await.is_some_and(|detail| detail.contains(&behind))
     })

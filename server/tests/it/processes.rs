@@ -222,7 +222,7 @@ async fn malformed_input_is_logged_and_counted() {
     assert!(line.contains("offences=2"), "{line}");
     let mut client = PeerClient::client(peer.addr).await;
     client.write(&[0; 4]).await;
-    let line = peer.process().wait_for_log(Line::Refused(client.addr(), "bad frame: an empty frame"));
+    let line = peer.process().wait_for_log(Line::Refused(client.addr(), "bad frame: empty frame"));
     assert!(line.contains("offences=3"), "{line}");
     peer.submit(&files("after")).await;
 }
@@ -268,7 +268,8 @@ async fn legacy_lines_are_parsed_leniently_and_errors_are_logged() {
     for file in ["spaces", "state", "no-end"] {
         peer.wait_for_updates(&[file.to_owned()]);
     }
-    let line = peer.process().wait_for_log("[P2P] not understood: 127.0.0.1: no usable \"file_id\" in a line");
+    let line =
+        peer.process().wait_for_log("[P2P] invalid legacy message: 127.0.0.1: missing or invalid field \"file_id\"");
     assert!(line.contains("lines=1"), "{line}");
 }
 
@@ -277,7 +278,7 @@ async fn mixing_up_http_and_peer_ports_is_diagnosed() {
     let peer = Peer::start(None, &[]);
     let mut browser = TcpStream::connect(peer.addr).await.unwrap();
     browser.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
-    peer.process().wait_for_log("bad frame: this is HTTP: is this the API's address?");
+    peer.process().wait_for_log("bad frame: received HTTP on a peer connection; check that the API");
 
     let api = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let lost = Peer::start(None, &["--peer", &api.local_addr().unwrap().to_string()]);
@@ -286,7 +287,7 @@ async fn mixing_up_http_and_peer_ports_is_diagnosed() {
     stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
     let text = "[P2P] can't join through 127.0.0.1:";
     let line = lost.process().wait_for_log(text);
-    assert!(line.contains("this is HTTP: is this the API's address?"), "{line}");
+    assert!(line.contains("received HTTP on a peer connection; check that the API"), "{line}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -299,12 +300,12 @@ async fn each_join_failure_is_logged_once_on_both_sides() {
     let reasons = [
         format!("[P2P] can't join through {here}: cluster \"grapevine\"; this peer is in \"another\""),
         format!("[P2P] can't join through {nowhere}: Connection refused"),
-        "[P2P] can't join through no.such.invalid:1: no.such.invalid can't be looked up".to_owned(),
+        "[P2P] can't join through no.such.invalid:1: failed to resolve no.such.invalid".to_owned(),
     ];
     lost.process().wait_for_logs(&reasons);
     strict.process().wait_for_log("cluster \"another\"; this peer is in \"grapevine\"");
     // The condition is raised after ten seconds of failed attempts.
-    lost.process().wait_for_log("peer without neighbours: peer ");
+    lost.process().wait_for_log("isolated peer: peer ");
     for reason in &reasons {
         assert_eq!(lost.process().count(reason), 1, "{reason}");
     }
@@ -316,7 +317,7 @@ async fn logs_include_advertised_and_lost_neighbour_addresses() {
     let [port] = free_ports();
     let args = ["peer", "--host", "127.0.0.3", "--port", &port.to_string(), "--advertise", "127.0.0.1:9"];
     let hidden = Process::start(&args);
-    hidden.wait_for_log(format!("[P2P] listening 127.0.0.3:{port}, known as 127.0.0.1:9"));
+    hidden.wait_for_log(format!("[P2P] listening 127.0.0.3:{port}, advertised as 127.0.0.1:9"));
     let mut first = Peer::start(None, &[]);
     let second = Peer::start(Some(&first), &[]);
     second.process().wait_for_log(format!("[P2P] connected {}", first.addr));
@@ -347,9 +348,10 @@ async fn copied_data_directory_needs_a_new_identity() {
     let args = ["peer", "--port", &port, "--data-dir", path, "--peer", &contact];
     let duplicate = Process::start(&args);
     duplicate.wait_for_log(
-        "has the same identity: was its data directory copied? Stop one of them. Started once with --new-identity",
+        "has the same identity: was its data directory copied? Stop one of them. \
+         To get a new identity, start once with --new-identity",
     );
-    first.process().wait_for_log(format!("[P2P] the peer at 127.0.0.1:{port} has this one's identity"));
+    first.process().wait_for_log(format!("[P2P] the peer at 127.0.0.1:{port} has the same identity as this peer"));
     assert_eq!(first.process().count("[P2P] lost neighbour"), 0, "the older peer must keep its links");
     duplicate.kill();
     let cured = Process::start(&[&args[..], &["--new-identity"]].concat());
@@ -367,8 +369,21 @@ async fn peer_logs_its_counters_on_shutdown() {
     peer.wait_for_log(applied("f"));
     peer.wait_for_log(applied("g"));
     let (_, lines) = peer.stop();
-    let counted = lines.iter().find(|line| line.contains("[P2P] counted ")).unwrap();
+    let counted = lines.iter().find(|line| line.contains("[P2P] counters: ")).unwrap();
     for part in ["applied 2, ", "received.news 2", "neighbour_up 1", "closed.leaving 1"] {
         assert!(counted.contains(part), "{counted}");
+    }
+}
+
+#[test]
+fn json_log_and_filter_keep_released_targets() {
+    // `Process` removes `RUST_LOG` from the command's environment, so a wrapper sets it.
+    let mut command = Command::new("env");
+    command.args(["RUST_LOG=server::peer=info", env!("CARGO_BIN_EXE_grapevine")]);
+    let peer = Process::start_via(command, &["peer", "--port", "0", "--log-format", "json"]);
+    peer.wait_for_log("[P2P] listening");
+    for line in peer.stop().1 {
+        let record: serde_json::Value = serde_json::from_str(&line).expect(&line);
+        assert_eq!(record["target"], "server::peer::log", "{line}");
     }
 }

@@ -235,5 +235,5 @@ fn base_path_that_shadows_a_route_is_rejected() {
     let refused = refused.unwrap();
     assert_eq!(refused.status.code(), Some(2));
     let output = String::from_utf8(refused.stderr).unwrap();
-    assert!(output.lines().count() == 1 && output.contains("can't be told from the server's own /files"), "{output}");
+    assert!(output.lines().count() == 1 && output.contains("conflicts with the server route /files"), "{output}");
 }

@@ -38,7 +38,7 @@ async fn receipts_verify_unless_tampered_or_from_another_cluster() {
     assert!(code == 0 && output.matches(" held 4 bytes with the BLAKE3 hash ").count() == 3, "{output}");
     let (code, output) = verify(&issued, &other, dir.path());
     assert!(
-        code == 1 && output.contains("which are other bytes") && output.contains("0 of 3 receipts are good"),
+        code == 1 && output.contains("does not match --file") && output.contains("0 of 3 receipts are valid"),
         "{output}"
     );
 
@@ -52,15 +52,18 @@ async fn receipts_verify_unless_tampered_or_from_another_cluster() {
     digit.replace_range(index..=index, another);
     changed.receipts[1].truncate(100);
     let (code, output) = verify(&changed, &plan, dir.path());
-    assert!(code == 1 && output.contains("its signature is wrong") && output.contains("not a whole one"), "{output}");
+    assert!(
+        code == 1 && output.contains("signature is invalid") && output.contains("malformed or incomplete"),
+        "{output}"
+    );
     let (code, output) = verify(&issued, &plan, first_member().dir());
-    assert!(code == 1 && output.matches("belongs to another cluster").count() == 3, "{output}");
+    assert!(code == 1 && output.matches("was signed in another cluster").count() == 3, "{output}");
 
     let machine = run(&["status", "--json", "--data-dir", path(&dir)]).1;
     let machine = serde_json::from_str::<shared::wire::enrolment::Status>(&machine).unwrap().machine.to_string();
     assert_eq!(run(&["revoke", &machine, "--data-dir", server.dir().to_str().unwrap()]).0, 0);
     let (code, output) = verify(&issued, &plan, server.dir());
-    assert!(code == 0 && output.matches("(revoked since)").count() == 1, "{output}");
+    assert!(code == 0 && output.matches("(now revoked)").count() == 1, "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,7 +57,7 @@ async fn stale_catalogue_recovers_files_from_peers() {
     remove_contents(server.dir());
     server.restart();
 
-    let forgotten = format!("{} (none here, v1 there)", later.id);
+    let forgotten = format!("{} (catalogue: none, peers: v1)", later.id);
     eventually("CatalogueBehind is raised", async || {
         server.catalogue_behind().await.is_some_and(|reported| reported.contains(&forgotten))
     })
@@ -66,7 +66,7 @@ async fn stale_catalogue_recovers_files_from_peers() {
 
     let browser = Browser::open(&format!("{}/ui/#files", server.url)).await;
     browser.click("[data-testid='/recover']").await;
-    browser.wait_for_text("notice", "is back").await;
+    browser.wait_for_text("notice", "Recovered this server's files").await;
     browser.find(&format!("[data-testid='file-row'][data-file-id='{}']", later.id)).await;
     eventually("CatalogueBehind clears", async || server.catalogue_behind().await.is_none()).await;
     eventually("the new file is recovered", async || {
@@ -145,9 +145,9 @@ async fn recovery_without_local_peers_keeps_the_last_available_blob() {
         })
         .await;
     };
-    reported(&precious, "v1 here, v2 there").await;
-    reported(&deleted, "v1 here, v2 there").await;
-    reported(&changed, "v1 here, v3 there").await;
+    reported(&precious, "catalogue: v1, peers: v2").await;
+    reported(&deleted, "catalogue: v1, peers: v2").await;
+    reported(&changed, "catalogue: v1, peers: v3").await;
     server.delete(&changed.id, 1).await;
     server.process().wait_for_log(Line::Forwarded(&changed.id.parse().unwrap(), Version(4)));
     assert_eq!(recover(&server, "").await.files, 2);

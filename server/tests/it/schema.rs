@@ -155,7 +155,7 @@ fn fsck_reads_every_version_without_migrating() {
             .output()
             .unwrap();
         let output = String::from_utf8(done.stdout).unwrap();
-        assert!(done.status.success() && output.starts_with("3 contents were read; 0 faults"), "{name}: {output}");
+        assert!(done.status.success() && output.starts_with("3 blobs checked; 0 problems"), "{name}: {output}");
         assert_eq!(version(&Connection::open(dir.path().join("grapevine.db")).unwrap()).unwrap(), from, "{name}");
     }
 }

@@ -1,5 +1,4 @@
-//! What the scripts change on a machine, and how it is undone; in folders of their own, with stand-ins for the commands
-//! that would change this one.
+//! Build, install and setup scripts. They run in temporary directories, with stubs for commands that modify the host.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,7 +7,7 @@ use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
-/// The overrides are lines of a file, as `rustup override list` prints them; other calls are noted.
+/// Stub that keeps overrides in a file, in the format of `rustup override list`, and records all other calls.
 const RUSTUP: &str = r#"#!/bin/sh
 overrides=$HOME/overrides
 case "$1 $2" in
@@ -17,10 +16,10 @@ case "$1 $2" in
     *) echo "rustup $*" >>"$HOME/calls" ;;
 esac
 "#;
-/// Nothing is removed that isn't this test's.
+/// Stub that records its arguments and deletes nothing.
 const RM: &str = "#!/bin/sh\necho \"rm $*\" >>\"$HOME/calls\"\n";
 
-/// Says of two crates that it compiles them, waits until that has been noted, prints what was, and fails.
+/// Stub that reports build progress, waits for the script to record it, prints the record and fails.
 const CARGO: &str = r#"#!/bin/bash
 printf '   Compiling serde v1.0.0\n    Building [==>      ] 3/9: serde, syn(build.rs)      \r' >&2
 for _ in {1..600}; do [ -s "$GRAPEVINE_STAGES/the server" ] && break; sleep 0.1; done
@@ -31,7 +30,7 @@ exit 101
 
 const SUDO: &str = "#!/bin/sh\nexec \"$@\"\n";
 
-/// A machine with checkouts, of which all have the override.
+/// A temporary home directory whose checkouts each have a `rustup` override.
 struct Machine(TempDir);
 
 impl Machine {
@@ -58,14 +57,14 @@ impl Machine {
         self.0.path().join(name)
     }
 
-    fn setup(&self, checkout: &str, word: &str) -> Output {
+    fn setup(&self, checkout: &str, arg: &str) -> Output {
         let home = self.0.path();
         let path = format!("{}:{}", home.join(".cargo/bin").display(), std::env::var("PATH").unwrap());
         let mut command = Command::new(home.join(checkout).join("scripts/wasm-setup.sh"));
         for variable in ["CARGO_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"] {
             command.env_remove(variable);
         }
-        command.arg(word).env("HOME", home).env("PATH", path).output().unwrap()
+        command.arg(arg).env("HOME", home).env("PATH", path).output().unwrap()
     }
 
     fn reads(&self, file: &str) -> String {
@@ -78,17 +77,17 @@ fn root() -> PathBuf {
 }
 
 #[test]
-fn an_undo_in_one_checkout_leaves_the_others_what_they_use() {
+fn undo_keeps_toolchain_used_by_other_checkouts() {
     let machine = Machine::with_checkouts(&["one", "two with spaces"]);
     let refused = machine.setup("one", "--undo-all");
     assert_eq!(refused.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("two with spaces"), "{refused:?}");
-    assert_eq!(machine.reads("overrides").lines().count(), 2, "nothing was done");
+    assert_eq!(machine.reads("overrides").lines().count(), 2, "a refused undo must change nothing");
 
     assert!(machine.setup("one", "--undo").status.success());
     let left = machine.reads("overrides");
     assert!(left.lines().count() == 1 && left.contains("two with spaces"), "{left}");
-    assert_eq!(machine.reads("calls"), "", "what both share is still there");
+    assert_eq!(machine.reads("calls"), "", "the shared toolchain must be kept");
 
     assert!(machine.setup("two with spaces", "--undo-all").status.success());
     assert_eq!(machine.reads("overrides"), "");
@@ -96,12 +95,12 @@ fn an_undo_in_one_checkout_leaves_the_others_what_they_use() {
 }
 
 #[test]
-fn what_is_installed_can_be_uninstalled() {
+fn uninstall_removes_installed_binary() {
     let (built, machine) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let make = |target: &str| {
         let destination = format!("DESTDIR={}", machine.path().display());
-        let words = [target, "PREFIX=/opt/grape vine", &destination];
-        Command::new("make").current_dir(root()).args(words).env("CARGO_TARGET_DIR", built.path()).output().unwrap()
+        let args = [target, "PREFIX=/opt/grape vine", &destination];
+        Command::new("make").current_dir(root()).args(args).env("CARGO_TARGET_DIR", built.path()).output().unwrap()
     };
     let early = make("install");
     assert!(!early.status.success() && String::from_utf8_lossy(&early.stderr).contains("run make build first"));
@@ -116,7 +115,7 @@ fn what_is_installed_can_be_uninstalled() {
 }
 
 #[test]
-fn how_far_a_build_is_is_noted_and_what_is_wrong_is_shown_in_full() {
+fn build_records_progress_and_prints_full_errors() {
     let dir = tempfile::tempdir().unwrap();
     let cargo = dir.path().join("cargo");
     std::fs::write(&cargo, CARGO).unwrap();
@@ -125,19 +124,19 @@ fn how_far_a_build_is_is_noted_and_what_is_wrong_is_shown_in_full() {
     let mut bash = Command::new("bash");
     bash.args(["-c", script, "bash"]).arg(&cargo).current_dir(root()).env_remove("GRAPEVINE_STAGES");
     let done = bash.output().unwrap();
-    let said = String::from_utf8(done.stdout).unwrap();
-    assert_eq!(said, "3 of 9 (serde)\nerror[E0425]: cannot find value `y`\n\n  --> src/main.rs:1:38\n");
+    let stdout = String::from_utf8(done.stdout).unwrap();
+    assert_eq!(stdout, "3 of 9 (serde)\nerror[E0425]: cannot find value `y`\n\n  --> src/main.rs:1:38\n");
     assert_eq!(done.status.code(), Some(101));
 }
 
 #[test]
-fn what_is_run_is_built_soonest_and_what_is_installed_runs_fastest() {
-    let told = |target: &str| {
+fn run_uses_quick_profile_and_install_uses_release() {
+    let dry_run = |target: &str| {
         let mut make = Command::new("make");
         make.args(["--dry-run", "--no-print-directory", target]).current_dir(root()).env("CARGO_TARGET_DIR", "built");
         String::from_utf8(make.output().unwrap().stdout).unwrap()
     };
-    assert_eq!(told("run"), "scripts/build.sh --quick\n\"built/quick/grapevine\" serve \n");
-    assert_eq!(told("build"), "scripts/build.sh\n");
-    assert!(told("install").contains("built/release/grapevine"));
+    assert_eq!(dry_run("run"), "scripts/build.sh --quick\n\"built/quick/grapevine\" serve \n");
+    assert_eq!(dry_run("build"), "scripts/build.sh\n");
+    assert!(dry_run("install").contains("built/release/grapevine"));
 }

@@ -40,11 +40,11 @@ async fn malformed_multipart_body_creates_no_file() {
         (format!("--b\r\n{FIELD}hello"), 0, "incomplete data"),
         (format!("--b\r\n{FIELD}hello\r\n--b--\r\n"), 1_000, ""),
         (format!("--b\r\n{FIELD}hello\r\n"), 1_000, ""),
-        (format!("--b\r\n{FIELD}hello\r\n--b--\r\n{}", "x".repeat(200_000)), 0, "more than 65536 bytes"),
-        (format!("--b\r\nx: {}\r\nhello\r\n--b--\r\n", "y".repeat(200_000)), 0, "more than 65536 bytes"),
+        (format!("--b\r\n{FIELD}hello\r\n--b--\r\n{}", "x".repeat(200_000)), 0, "exceed 65536 bytes"),
+        (format!("--b\r\nx: {}\r\nhello\r\n--b--\r\n", "y".repeat(200_000)), 0, "exceed 65536 bytes"),
         (String::new(), 0, "incomplete"),
-        (format!("--b\r\n{FIELD}hello\r\n--b--\r\n--b\r\n{FIELD}two\r\n--b--\r\n"), 0, "after its last boundary"),
-        (format!("--b\r\n{FIELD}hello\r\n--b--\r\nan epilogue"), 0, "after its last boundary"),
+        (format!("--b\r\n{FIELD}hello\r\n--b--\r\n--b\r\n{FIELD}two\r\n--b--\r\n"), 0, "after the closing multipart"),
+        (format!("--b\r\n{FIELD}hello\r\n--b--\r\nan epilogue"), 0, "after the closing multipart"),
     ] {
         let response = post(&app, body.as_bytes(), missing).await;
         assert_eq!((response.status, response.problem().as_str()), (400, "broken-body"), "{body:.100}");

@@ -16,16 +16,16 @@ async fn broker_outage_lesson_and_dead_letter_requeue() {
     let browser = Browser::open(&format!("{}/ui/", server.url)).await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     browser.click("[data-testid='learn']").await;
-    browser.click_button("The broker dies in mid-upload (needs RabbitMQ)").await;
+    browser.click_button("Upload during a broker outage (needs RabbitMQ)").await;
     browser.wait_for_attribute("[data-testid='lesson']", "data-done", "0").await;
     rabbit.ctl(&["stop_app"]).await;
     browser.wait_for_attribute("[data-testid='lesson']", "data-done", "1").await;
-    browser.wait_for_text("headline", "Broker away for ").await;
+    browser.wait_for_text("headline", "Broker unreachable for ").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
     browser.wait_for_attribute("[data-testid='lesson']", "data-done", "2").await;
     rabbit.ctl(&["start_app"]).await;
-    browser.wait_for_text("lesson-done", "Done").await;
+    browser.wait_for_text("lesson-done", "Lesson complete").await;
     browser.wait_for_text("file-way", &name).await;
     browser.click_button("Close").await;
 
@@ -36,7 +36,7 @@ async fn broker_outage_lesson_and_dead_letter_requeue() {
     publisher.settled().await.unwrap();
     browser.wait_for_text("conditions", "dead letters").await;
     browser.click("[data-testid='/requeue']").await;
-    browser.wait_for_text("notice", "They go their way again").await;
+    browser.wait_for_text("notice", "Requeued.").await;
     let events = async || server.get_response("/events?topic=broker").await.text().await.unwrap();
     eventually("the message is dead-lettered again", async || events().await.matches("dead_lettered").count() == 2)
         .await;

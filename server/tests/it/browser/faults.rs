@@ -26,9 +26,9 @@ async fn partitioned_peers_catch_up_after_healing() {
     select_peers(&browser, 2).await;
     let links = "Number(document.querySelector('canvas').dataset.links)";
     let before = browser.eval(&format!("return {links}")).await.unwrap();
-    browser.click_button("Cut off").await;
-    browser.wait_for_text("faults", "cut off from all others").await;
-    browser.wait_for_text("headline", "1 fault made by hand").await;
+    browser.click_button("Isolate").await;
+    browser.wait_for_text("faults", "partitioned from all others").await;
+    browser.wait_for_text("headline", "1 fault injected").await;
 
     let (song, _) = file("song", &vec![b'x'; 300_000]);
     browser.select_file("[data-testid='upload-input']", song.path()).await;
@@ -74,7 +74,7 @@ async fn partitioned_peers_catch_up_after_healing() {
     // A tab opened later also shows the propagation tree.
     let late = Browser::open(&format!("http://127.0.0.1:{port}/ui/#hops")).await;
     late.wait_until("return Number(document.querySelector('canvas').dataset.links) >= 3").await;
-    late.wait_until("return !document.querySelector('.modes').textContent.includes('this is the map')").await;
+    late.wait_until("return !document.querySelector('.modes').textContent.includes('Showing the map')").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,15 +87,15 @@ async fn single_link_can_be_cut_and_components_show_status() {
         .click_canvas_until("document.querySelector(`[data-testid='inspector'] h2`)?.textContent.includes(' – ')")
         .await;
     browser.wait_for_count("[data-testid='peer-links'] tr", 1).await;
-    browser.click_button("Cut off").await;
-    browser.wait_for_text("faults", "cut off from each other").await;
+    browser.click_button("Isolate").await;
+    browser.wait_for_text("faults", "partitioned from each other").await;
     browser.click_button("Heal").await;
 
     let panel = "document.querySelector(`[data-testid='server-part']`)";
-    browser.click_canvas_until(&format!("{panel}?.textContent.includes('Keeps what changed')")).await;
+    browser.click_canvas_until(&format!("{panel}?.textContent.includes('Keeps changes on disk')")).await;
     browser.wait_for_count("[data-testid='peer-row'] input:checked", 0).await;
     // Arrow keys move on to the next component.
-    for (key, expected) in [("ArrowRight", "outbox to the bridge"), ("ArrowRight", "hears when that has them")] {
+    for (key, expected) in [("ArrowRight", "outbox to the bridge"), ("ArrowRight", "waits until it has stored them")] {
         let press =
             format!("document.querySelector('canvas').dispatchEvent(new KeyboardEvent('keydown', {{ key: '{key}' }}))");
         browser.eval(&press).await.unwrap();
@@ -140,12 +140,12 @@ async fn frozen_peer_catches_up_and_lesson_tracks_progress() {
         .eval("document.querySelectorAll(`[data-testid='inspector'] details`).forEach(part => part.open = true)")
         .await
         .unwrap();
-    browser.wait_for_text("peer-log", "linked with").await;
+    browser.wait_for_text("peer-log", "connected to").await;
     let (early, name) = file("early", b"la");
     browser.select_file("[data-testid='upload-input']", early.path()).await;
-    browser.wait_for_text("peer-files", &format!("{name} v1: has it")).await;
+    browser.wait_for_text("peer-files", &format!("{name} v1: complete")).await;
     browser.click_button("Freeze").await;
-    browser.wait_for_text("inspector", "It says nothing of itself now").await;
+    browser.wait_for_text("inspector", "No details available").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='frozen']", 1).await;
     let (song, _) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
@@ -155,8 +155,8 @@ async fn frozen_peer_catches_up_and_lesson_tracks_progress() {
     browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
     browser.wait_for_text("peer-counters", "applied").await;
     browser.click("[data-testid='ripple']").await;
-    browser.wait_for_text("lesson-done", "Done").await;
-    browser.click_button("A race and its cure").await;
+    browser.wait_for_text("lesson-done", "Lesson complete").await;
+    browser.click_button("A race condition and its fixes").await;
     browser.wait_for_attribute("[data-testid='lesson']", "data-done", "0").await;
     browser.click_button("Close").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
@@ -168,23 +168,24 @@ async fn lab_shows_starvation_deadlock_and_lost_updates() {
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#lab")).await;
     browser.find("[data-testid='lab-run']").await;
-    let packets = "[...document.querySelectorAll('.fields label')].find(label => /Packets/.test(label.textContent))";
+    let packets =
+        "[...document.querySelectorAll('.fields label')].find(label => /Items per producer/.test(label.textContent))";
     let change = format!(
         "const field = {packets}.querySelector('input'); field.value = 1; field.dispatchEvent(new Event('change'))"
     );
     browser.eval(&change).await.unwrap();
     browser.click("[data-testid='lab-run']").await;
     browser.click("[data-testid='lab-stop']").await;
-    browser.wait_for_text("lab-section", "The run is over").await;
+    browser.wait_for_text("lab-section", "Run finished").await;
     browser.click("[data-testid='lab-run']").await;
-    browser.wait_for_text("lab-turns", "who asked first").await;
-    browser.wait_for_text("lab-deadlocks", "A cycle: thread").await;
+    browser.wait_for_text("lab-turns", "FIFO").await;
+    browser.wait_for_text("lab-deadlocks", "Deadlock: thread").await;
     browser.wait_for_text("lab-deadlocks", "No deadlock").await;
     browser.wait_for_count("[data-testid='lab-log'] li", 6).await;
-    browser.click_button("Thread 1 goes on").await;
-    browser.click_button("Thread 2 goes on").await;
+    browser.click_button("Step thread 1").await;
+    browser.click_button("Step thread 2").await;
     browser.wait_for_count("[data-testid='interleavings'] [data-possible='true']", 2).await;
     browser.wait_for_count("[data-testid='interleavings'] [data-possible='true'][data-lost='true']", 2).await;
-    browser.click_button("Begin anew").await;
+    browser.click_button("Reset").await;
     browser.wait_for_count("[data-testid='interleavings'] [data-possible='true']", 6).await;
 }

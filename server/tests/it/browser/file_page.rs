@@ -18,7 +18,7 @@ async fn propagation_trace_has_a_permalink() {
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
     browser.wait_for_text("file-way", &name).await;
-    browser.wait_for_text("file-way", "bytes: 5 of 5 peers").await;
+    browser.wait_for_text("file-way", "content: 5 of 5 peers").await;
     browser.click_canvas_until("document.activeElement.matches(`[data-testid='peer-row'] input`)").await;
     browser.click("[data-testid='ripple']").await;
     browser.wait_for_attribute("[data-testid='ripple']", "aria-current", "true").await;
@@ -64,19 +64,19 @@ async fn file_page_shows_versions_holders_and_shares() {
     for file in ["song.txt", &stored.id] {
         let (code, stdout, stderr) = grapevine(&["way", file, &url, "--user", "alice"]);
         assert!(code == 0 && stdout.starts_with("song.txt v2: known to 5 of 5 peers, "), "{stdout}{stderr}");
-        assert!(stdout.lines().any(|line| line.starts_with("know ") && line.ends_with('█')), "{stdout}");
+        assert!(stdout.lines().any(|line| line.starts_with("metadata ") && line.ends_with('█')), "{stdout}");
     }
     let (code, _, stderr) = grapevine(&["way", &stored.id, &url]);
-    assert!(code == 1 && stderr.contains("the server wants to know who is asking"), "{stderr}");
+    assert!(code == 1 && stderr.contains("the server requires authentication"), "{stderr}");
     // The origin peer is also a holder.
     browser.wait_for_count("[data-testid='holders'] li", 6).await;
-    browser.click_button("Download from it").await;
+    browser.click_button("Download from peer").await;
     browser.wait_for_text("notice", "Downloaded song.txt").await;
     browser.wait_for_text("shares", "bob").await;
     let bobs = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files/{}", stored.id)).await;
     bobs.switch_user("bob").await;
     bobs.wait_for_text("versions", "v2 · 11 B").await;
-    browser.click_button("End").await;
+    browser.click_button("Revoke").await;
     browser.wait_for_count("[data-testid='shares'] li", 0).await;
     // Revoking the share updates the recipient's open tab.
     bobs.wait_for_count("[data-testid='versions'] li", 0).await;
@@ -90,6 +90,6 @@ async fn file_page_shows_versions_holders_and_shares() {
     browser.click("[data-testid='file-row'] a.name").await;
     browser.click("[data-testid='deeds'] button[aria-expanded]:nth-of-type(3)").await;
     browser.click("[data-testid='file-page'] [data-testid='file-delete-confirm']").await;
-    browser.wait_for_text("file-page", "It was deleted").await;
+    browser.wait_for_text("file-page", "This file was deleted").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }

@@ -22,7 +22,7 @@ async fn peer_dashboard_shows_overlay_and_files_read_only() {
 
     let browser = Browser::open(&format!("http://{address}/")).await;
     // The remote peers include the origin peer.
-    browser.wait_for_text("headline", "1 of 1 peer up, 6 elsewhere").await;
+    browser.wait_for_text("headline", "1 of 1 peer up, 6 remote").await;
     browser.open_view("files").await;
     browser.wait_until("return document.body.innerText.includes('None yet.')").await;
     let form = Form::new().part("uploaded", Part::bytes(b"la la".to_vec()).file_name("song.ogg"));
@@ -42,7 +42,7 @@ async fn peer_dashboard_shows_overlay_and_files_read_only() {
     let response = Client::new().get(&url).header("range", "bytes=3-4").send().await.unwrap();
     assert_eq!((response.status().as_u16(), response.text().await.unwrap().as_str()), (206, "la"));
     browser.click("[data-testid='file-row'] .name").await;
-    browser.wait_for_text("event-row", "holds song.ogg v1").await;
+    browser.wait_for_text("event-row", "stored song.ogg v1").await;
     browser.wait_for_text("deeds", "Download").await;
     browser.open_view("live").await;
     let acts = "return [...document.querySelectorAll(`[data-testid='peer-kill'], [data-testid='upload-input'], [data-testid='peer-start']`)].some(button => button.checkVisibility())";

@@ -30,7 +30,7 @@ async fn simulator_runs_offline_and_matches_native_digest() {
     browser.wait_for_text("stale", "ago").await;
     browser.eval("location.hash = '#simulator/churn/32/1'").await.unwrap();
     browser.wait_until("return document.querySelector(`[data-testid='scenario']`).value === 'churn'").await;
-    browser.click_button("Run it to its end").await;
+    browser.click_button("Run to end").await;
     let digest = CHURN_32_SEED_1.trim_end();
     browser.wait_for_text("outcome", &digest[..16]).await;
     assert_eq!(simulate(ScenarioName::Churn, 32, 1).unwrap().digest, digest);
@@ -67,7 +67,7 @@ async fn simulator_supports_fault_injection_and_rewind() {
     browser.wait_for_text("peers-up", "20 of 20 up").await;
     seek(18_100).await;
     browser.wait_for_text("peers-up", "14 of 20 up").await;
-    browser.click_button("Restart all that were killed").await;
+    browser.click_button("Restart killed peers").await;
     browser.wait_for_text("peers-up", "20 of 20 up").await;
 
     let chosen = "[...document.querySelectorAll('button')].some(button => button.textContent === 'Publish here')";
@@ -80,21 +80,21 @@ async fn simulator_supports_fault_injection_and_rewind() {
     browser.wait_for_text("peers-up", "20 of 20 up").await;
     browser.click_button("Kill").await;
     browser.wait_for_text("peers-up", "19 of 20 up").await;
-    let share = "const share = [...document.querySelectorAll('.deeds label')].find(label => /Share/.test(label.textContent)).querySelector('input')";
+    let share = "const share = [...document.querySelectorAll('.deeds label')].find(label => /Percentage/.test(label.textContent)).querySelector('input')";
     browser.eval(&format!("{share}; share.value = 20; share.dispatchEvent(new Event('change'))")).await.unwrap();
-    browser.click_button("Lose 20 % of the messages").await;
-    browser.wait_for_text("sim-faults", "20 % of all messages lost").await;
+    browser.click_button("Drop 20 % of messages").await;
+    browser.wait_for_text("sim-faults", "20% message loss").await;
     browser.click_button("Step").await;
     browser.wait_for_text("now", "18.1 s").await;
-    browser.click_button("Lose no messages").await;
+    browser.click_button("Stop dropping messages").await;
     browser.eval("const speed = document.querySelector('.transport select'); speed.value = 10000; speed.dispatchEvent(new Event('change'))").await.unwrap();
     browser.click_button("Play").await;
     browser.wait_for_text("outcome", "Delivered").await;
     browser.click_button("Play again").await;
     browser.wait_for_count("[data-testid='outcome']", 0).await;
     // A reset discards manual actions.
-    browser.click_button("Begin anew").await;
-    browser.wait_until("return !document.body.innerText.includes('Begin anew')").await;
+    browser.click_button("Reset").await;
+    browser.wait_until("return !document.body.innerText.includes('Reset')").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
 
@@ -106,7 +106,7 @@ async fn recording_replays_from_a_link_and_from_a_file() {
     browser.wait_for_text("headline", "5 of 5 peers up").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_for_text("file-way", "bytes: 5 of 5 peers").await;
+    browser.wait_for_text("file-way", "content: 5 of 5 peers").await;
     browser.click("[data-testid='peer-kill']").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='killed']", 1).await;
 
@@ -137,7 +137,7 @@ async fn recording_replays_from_a_link_and_from_a_file() {
     let another = Browser::open(link.as_str().unwrap()).await;
     another.wait_for_text("past-events", "was killed").await;
     let forgotten = Browser::open(&format!("http://127.0.0.1:{port}/ui/#time/1000")).await;
-    forgotten.wait_for_text("notice", "isn't among what the server has recorded").await;
+    forgotten.wait_for_text("notice", "is outside the server's recording").await;
 
     let recording = Client::new().get(format!("http://127.0.0.1:{port}/recording")).send().await.unwrap();
     let mut saved = tempfile::Builder::new().suffix(".json").tempfile().unwrap();
@@ -147,7 +147,7 @@ async fn recording_replays_from_a_link_and_from_a_file() {
     drop(server);
     fresh.wait_for_text("stale", "ago").await;
     fresh.select_file("[data-testid='recording']", song.path()).await;
-    fresh.wait_for_text("notice", "this isn't a recording").await;
+    fresh.wait_for_text("notice", "invalid recording").await;
     fresh.select_file("[data-testid='recording']", saved.path()).await;
     to(&fresh, "slider.max").await;
     fresh.wait_for_text("past-events", "was killed").await;
@@ -161,7 +161,7 @@ async fn recording_replays_from_a_link_and_from_a_file() {
     // Events from before a server restart are kept.
     let _server = serve(port, dir.path());
     browser.click("[data-testid='live']").await;
-    browser.wait_for_text("past-events", "holds").await;
+    browser.wait_for_text("past-events", "stored").await;
     let topic = "const topic = document.querySelector(`select[aria-label='Topic']`)";
     browser.eval(&format!("{topic}; topic.value = 'peer'; topic.dispatchEvent(new Event('change'))")).await.unwrap();
     browser.wait_for_text("past-events", "was killed").await;

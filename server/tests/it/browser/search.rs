@@ -45,7 +45,7 @@ async fn files_can_be_searched_and_sorted() {
     set_field(&browser, "find", "notes").await;
     expect_rows(&["Notes of old", "notes.txt"]).await;
     set_field(&browser, "find", "nothing").await;
-    browser.wait_until("return document.body.innerText.includes('No file\\'s name has “nothing” in it.')").await;
+    browser.wait_until("return document.body.innerText.includes('No file names contain “nothing”.')").await;
     set_field(&browser, "find", "").await;
     set_field(&browser, "order", "name").await;
     expect_rows(&["Notes of old", "notes.txt", "song.ogg"]).await;
@@ -134,7 +134,7 @@ async fn long_peer_list_is_paginated() {
     }
     browser.wait_for_count("[data-testid='more-peers']", 0).await;
     upload(port, "everywhere.txt", 9).await;
-    browser.wait_for_text("file-way", "bytes: 320 of 320 peers").await;
+    browser.wait_for_text("file-way", "content: 320 of 320 peers").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,8 +151,8 @@ async fn lasso_selects_peers_and_shortcut_toggles_presentation_mode() {
     browser.eval(around).await.unwrap();
     // The selection includes the origin peer.
     browser.wait_for_count("[data-testid='peer-row'] input:checked", 6).await;
-    browser.click_button("Cut off").await;
-    browser.wait_for_text("faults", "cut off").await;
+    browser.click_button("Isolate").await;
+    browser.wait_for_text("faults", "partitioned from").await;
     browser.click_button("Heal").await;
 
     let size = "return parseFloat(getComputedStyle(document.querySelector('h1')).fontSize)";

@@ -35,9 +35,9 @@ async fn ca_can_be_restored_on_another_machine() {
     let second = tempfile::tempdir().unwrap();
     let restore = |key: &str| run(&["restore", path_of(&file), "--recovery-key", key, "--data-dir", path(&second)]);
     let (code, output) = restore(&format!("gvk1.{}", "A".repeat(43)));
-    assert!(code == 2 && output.contains("doesn't open"), "{output}");
+    assert!(code == 2 && output.contains("failed to decrypt"), "{output}");
     let (code, output) = restore(&key);
-    assert!(code == 0 && output.contains("can let others into the cluster home now"), "{output}");
+    assert!(code == 0 && output.contains("can now enrol machines in the cluster home"), "{output}");
     let server = Server::start_in(second, 1, &[]);
     let file = upload(&server, "plan.txt", b"plan").await;
     let newcomer = member(&server, Role::Peer).await;
@@ -52,7 +52,7 @@ async fn ca_can_be_restored_on_another_machine() {
     let stranger = tempfile::tempdir().unwrap();
     pki::init(stranger.path(), &CLUSTER.parse().unwrap()).unwrap();
     let (code, output) = run(&["renew", &address, "--data-dir", path(&stranger)]);
-    assert!(code == 1 && output.contains("no peer of this cluster's authority"), "{output}");
+    assert!(code == 1 && output.contains("failed to reach the cluster's CA"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,9 +170,9 @@ async fn members_follow_key_rotation_without_losing_updates() {
     };
     let (rotated, uploaded) = tokio::join!(rotated, uploaded);
     let (code, output) = rotated.unwrap();
-    let (followers, others) = output.split_once("These don't belong").unwrap();
+    let (followers, others) = output.split_once("These machines are no longer members").unwrap();
     assert!(code == 0 && !followers.contains(&id) && others.contains(&id), "{output}");
-    peer.wait_for_log("the authority has another key");
+    peer.wait_for_log("[Cluster] the CA key was rotated");
     for file in &uploaded {
         peer.wait_for_log(Line::Holds(file, Version(1)));
     }
@@ -188,7 +188,7 @@ async fn members_follow_key_rotation_without_losing_updates() {
     let again = pki::backup::restore(server.dir(), &backup, &first_key);
     assert!(again.is_err(), "a backup of the old key was restored");
     let (code, output) = renews();
-    assert!(code == 1 && output.contains("isn't known as a member"), "{output}");
+    assert!(code == 1 && output.contains("is not a known member"), "{output}");
     drop(thief);
     let new_backup = files.path().join("new");
     let key = pki::backup::save(server.dir(), &new_backup).unwrap();
@@ -207,20 +207,20 @@ async fn second_ca_machine_reports_superseded_key() {
     let member = member(&second, Role::Peer).await;
 
     assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
-    second.process().wait_for_log("superseded authority: ");
+    second.process().wait_for_log("CA key superseded: ");
     let ready = second.get_response("/ready").await.text().await.unwrap();
     assert!(ready.contains("authority_superseded"), "{ready}");
     let on_second = |command: &str| run(&[command, "--data-dir", path_of(second.dir())]);
     for command in ["invite", "status"] {
         let (_code, output) = on_second(command);
-        assert!(output.contains("got another key on another machine"), "{output}");
+        assert!(output.contains("CA key was rotated on another machine"), "{output}");
     }
     let (code, output) =
         run(&["renew", &format!("127.0.0.1:{}", second.peer_port().await), "--data-dir", path(&member)]);
-    assert!(code == 1 && output.contains("got another key on another machine"), "{output}");
+    assert!(code == 1 && output.contains("CA key was rotated on another machine"), "{output}");
     // If an attacker did the rotation, this machine can rotate again.
     assert_eq!(on_second("rotate").0, 0);
-    second.process().wait_for_log("no more superseded authority");
+    second.process().wait_for_log("condition cleared: CA key superseded");
     assert_eq!(on_second("invite").0, 0);
 }
 
@@ -237,12 +237,12 @@ async fn unreachable_ca_is_reported_until_renewal() {
     second.process().wait_for_log("[P2P] connected ");
 
     assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
-    second.process().wait_for_log("unheard authority: ");
+    second.process().wait_for_log("CA unreachable: ");
     let ready = second.get_response("/ready").await.text().await.unwrap();
     assert!(ready.contains("authority_unheard"), "{ready}");
     let (code, output) = run(&["renew", &address, "--data-dir", path_of(second.dir())]);
     assert_eq!(code, 0, "{output}");
-    second.process().wait_for_log("no more unheard authority");
+    second.process().wait_for_log("condition cleared: CA unreachable");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -257,17 +257,17 @@ async fn superseded_ca_machine_becomes_an_ordinary_member() {
 
     let rotate = || assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
     rotate();
-    second.wait_for_log("got another key on another machine");
+    second.wait_for_log("CA key was rotated on another machine");
     let outdated = pki::backup::restore(dir.path(), &file, &key).unwrap_err().to_string();
-    assert!(outdated.contains("was made before"), "{outdated}");
+    assert!(outdated.contains("predates the current CA key"), "{outdated}");
     let (code, output) = run(&["renew", &address, "--data-dir", path(&dir)]);
-    assert!(code == 0 && output.contains("can't let others in any more"), "{output}");
+    assert!(code == 0 && output.contains("can no longer enrol others"), "{output}");
     // The machine follows the next rotation like any member.
     rotate();
     let plan = upload(&first, "plan.txt", b"plan").await;
     second.wait_for_log(Line::Holds(&plan.id.parse().unwrap(), Version(1)));
     // Once for the manual renewal and once automatically.
-    second.wait_for_log_count("the authority has another key", 2, TIMEOUT);
+    second.wait_for_log_count("[Cluster] the CA key was rotated", 2, TIMEOUT);
 
     // Replication does not need the CA key.
     first.kill();

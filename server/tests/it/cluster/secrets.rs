@@ -73,7 +73,7 @@ async fn openssl_client_without_certificate_is_rejected() {
     let output = output.await.unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(text.contains("TLSv1.3") && text.contains("certificate required"), "{text}");
-    server.process().wait_for_log("it shows no certificate");
+    server.process().wait_for_log("presented no certificate");
 }
 
 #[test]

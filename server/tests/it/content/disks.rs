@@ -81,7 +81,7 @@ async fn old_version_is_kept_when_new_one_exceeds_quota() {
     peer.restart();
     let has = |files: &[FileOut]| files.iter().filter(|file| peer.blob_path(file).exists()).count();
     eventually("one new version is stored", async || has(&new) == 1).await;
-    peer.process().wait_for_log("within the quota");
+    peer.process().wait_for_log("not enough disk space or quota");
     assert_eq!((has(&new), has(&former)), (1, 1));
 }
 
@@ -101,6 +101,6 @@ async fn old_version_is_kept_while_new_one_has_no_source() {
     server.kill();
     peer.contacts = vec![metadata_peer.port];
     peer.restart();
-    peer.process().wait_for_logs(&[&applied_line, "no content of"]);
+    peer.process().wait_for_logs(&[&applied_line, "cannot download"]);
     assert!(peer.blob_path(&first).exists(), "neither version is stored");
 }

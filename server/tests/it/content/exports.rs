@@ -78,7 +78,7 @@ async fn export_directory_is_locked() {
     let data = tempfile::tempdir().unwrap();
     let [data, dir] = [&data, &dir].map(|dir| dir.path().to_str().unwrap());
     let other = Process::start(&["peer", "--port", "0", "--data-dir", data, "--export", dir]);
-    other.wait_for_log("another grapevine exports there");
+    other.wait_for_log("another grapevine process is exporting");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +91,7 @@ async fn corrupt_blob_is_refetched_before_export() {
     fs::write(peer.blob_path(&file), b"two").unwrap();
     fs::remove_dir_all(dir.path().join("alice")).unwrap();
     peer.restart();
-    peer.process().wait_for_log("was damaged; it is fetched again");
+    peer.process().wait_for_log("is corrupt and will be downloaded again");
     wait_for_content(&dir.path().join("alice/a"), b"one").await;
 }
 
@@ -130,7 +130,7 @@ async fn hook_runs_once_per_version_and_retries_on_failure() {
     let file = server.upload(name.to_owned(), b"one".to_vec()).await.unwrap();
     let first = format!("1|{name}|one\n").repeat(2);
     wait_for_content(&log, first.as_bytes()).await;
-    peer.process().wait_for_log("has run for");
+    peer.process().wait_for_log("ran hook");
     peer.kill();
     peer.restart();
     server.put(&file.id, 1, b"two".to_vec()).await;
