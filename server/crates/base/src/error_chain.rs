@@ -1,4 +1,4 @@
-//! Formats an error together with its causes.
+//! Error formatting.
 
 use std::error::Error;
 

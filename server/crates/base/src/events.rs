@@ -26,12 +26,10 @@ use crate::events::subscription::Subscription;
 /// How long the encoded recording is cached, so that a burst of requests costs one encoding.
 const RECORDING_CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// The hub's current state and recent history.
 #[derive(Debug)]
 struct HubState {
     overview: Overview,
     recording: Recording,
-    /// The latest outbox counts.
     outbox: Option<OutboxView>,
     /// Number of bulk loads, which change the overview without emitting an event.
     loads: u64,

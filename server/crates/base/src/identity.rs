@@ -19,7 +19,6 @@ pub const IDENTITY_FILE: &str = "identity.key";
 /// Domain separation prefix for signatures made during enrolment and renewal.
 const SIGNATURE_CONTEXT: &[u8] = b"grapevine renewal";
 
-/// An error generating, reading or writing a key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     #[error("failed to generate a key")]
@@ -145,10 +144,6 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// Fails if the signing operation fails.
-    ///
-    /// # Errors
-    ///
     /// Fails if the cryptography provider cannot sign.
     pub fn sign_bound(&self, binding: &[u8], message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         self.pair.sign(&[SIGNATURE_CONTEXT, binding, message].concat())
@@ -169,7 +164,6 @@ pub fn verify_bound(public: &[u8; 32], binding: &[u8], message: &[u8], signature
     UnparsedPublicKey::new(&ED25519, public).verify(&[SIGNATURE_CONTEXT, binding, message].concat(), signature).is_ok()
 }
 
-/// Derives the peer ID from a public key.
 pub fn peer_id_of(public: &[u8; 32]) -> PeerId {
     PeerId(*blake3::hash(public).as_bytes())
 }

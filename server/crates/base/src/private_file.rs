@@ -10,7 +10,6 @@ use tempfile::NamedTempFile;
 const FILE_MODE: u32 = 0o600;
 /// Any user who can open a data directory could lock it and keep the server from starting.
 const DIR_MODE: u32 = 0o700;
-/// Permission bits for group and others.
 const GROUP_OTHER_MASK: u32 = 0o077;
 
 /// Atomically creates or replaces an owner-only file and syncs it to disk. Blocking.

@@ -49,7 +49,6 @@ const DIAL_NAME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write may stall before the connection counts as broken. Slightly longer than the idle timeout of a link.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Size of the read buffer.
 const READ_BYTES: usize = 16 * 1024;
 /// Read size when peeking at the first byte.
 const PEEK_BYTES: usize = 1024;
@@ -236,7 +235,7 @@ impl Connection {
     ///
     /// Fails if the connection is broken.
     pub async fn hear(&mut self, codec: &mut Codec) -> io::Result<usize> {
-        hear(&mut self.stream, self.session.as_deref(), codec).await
+        read_into_codec(&mut self.stream, self.session.as_deref(), codec).await
     }
 
     /// Writes all of `bytes`. Not cancel safe: discard the connection if the future is dropped.
@@ -248,7 +247,6 @@ impl Connection {
         write_all(&self.stream, &encrypt_if_tls(self.session.as_deref(), bytes)?).await
     }
 
-    /// Splits the connection into independent read and write halves.
     pub fn split(self) -> (Input, Output) {
         let (input, output) = self.stream.into_split();
         (Input(input, self.session.clone()), Output(output, self.session))
@@ -262,7 +260,7 @@ impl Input {
     ///
     /// Fails if the connection is broken.
     pub async fn hear(&mut self, codec: &mut Codec) -> io::Result<usize> {
-        hear(&mut self.0, self.1.as_deref(), codec).await
+        read_into_codec(&mut self.0, self.1.as_deref(), codec).await
     }
 
     /// Discards incoming data until end of stream.
@@ -304,8 +302,7 @@ impl Output {
     }
 }
 
-/// Reads available data into `codec`. Returns the byte count, or 0 at end of stream.
-async fn hear(
+async fn read_into_codec(
     stream: &mut (impl AsyncRead + Unpin),
     session: Option<&Session>,
     codec: &mut Codec,

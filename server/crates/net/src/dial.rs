@@ -117,7 +117,6 @@ pub fn wildcard_to_loopback(addr: SocketAddr) -> SocketAddr {
 /// A function that resolves a host name.
 pub type Lookup = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
-/// A host name resolver.
 #[derive(Clone, Default)]
 pub enum Resolver {
     #[default]

@@ -14,7 +14,6 @@ use crate::dial::{HostPort, Resolver};
 use crate::pki::certificates::Member;
 use crate::pki::credentials::{Credentials, FORGED_REVOCATIONS};
 
-/// An error communicating with a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     #[error("failed to connect to the peer")]
@@ -65,7 +64,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Connects to `entry` with the credentials `me` and exchanges hellos.
+    /// Connects to `entry` and exchanges hellos.
     ///
     /// # Errors
     ///

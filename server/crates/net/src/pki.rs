@@ -49,7 +49,6 @@ pub mod rotation;
 const DIR: &str = "cluster";
 /// File that stores the machine's [`Admission`].
 const MEMBER_FILE: &str = "member.json";
-/// Message for a machine whose CA key was rotated on another machine.
 pub const SUPERSEDED: &str = "the cluster's CA key was rotated on another machine, so this machine can no longer enrol or revoke members. \
  If you rotated it, restore a new backup of that machine here. If not, the key was stolen: run `grapevine \
  cluster rotate` here";
@@ -88,13 +87,11 @@ pub enum ClusterError {
          full ID for a machine enrolled elsewhere"
     )]
     WhichMachine { id: String, count: usize },
-    /// Leaving the cluster would delete its CA key.
     #[error(
         "cannot leave the cluster {cluster}: this machine holds its CA key. If another machine also has the \
          key, or you are retiring the cluster, remove {folder} and the identity.key next to it"
     )]
     Leave { cluster: ClusterName, folder: PathBuf },
-    /// The CA key was rotated on another machine.
     #[error("{SUPERSEDED}")]
     Superseded,
     /// A CA machine tried to revoke itself, which could not be undone.

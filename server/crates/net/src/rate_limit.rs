@@ -22,7 +22,7 @@ pub struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Creates a limiter that allows each address the given number of events per window.
+    /// Allows each address `limit` events per `window`.
     pub fn new(limit: u32, window: Duration) -> Self {
         Self { limit, window, counts: Mutex::default() }
     }

@@ -187,7 +187,6 @@ fn load_server_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig
     Ok(Arc::new(config))
 }
 
-/// A TCP stream with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
     Plain(TcpStream),

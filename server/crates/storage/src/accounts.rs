@@ -28,7 +28,6 @@ const SECRET_BYTES: usize = 32;
 /// Minimum interval between updates of a token's last-used time.
 const LAST_USED_INTERVAL: Duration = Duration::from_mins(1);
 
-/// An error from reading or updating accounts.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountsError {
     #[error("failed to access {0}")]
@@ -254,7 +253,6 @@ pub fn change_role(dir: &Path, user: &UserId, role: UserRole) -> Result<(), Acco
     })
 }
 
-/// Rejects a change to `user` that leaves no admin.
 fn ensure_admin_remains(accounts: &Accounts, user: &UserId) -> Result<(), AccountsError> {
     let has_admin = accounts.users.values().any(|role| *role == UserRole::Admin);
     if has_admin { Ok(()) } else { Err(AccountsError::LastAdmin(user.clone())) }

@@ -31,7 +31,6 @@ use crate::blobs::writer::{BlobWriter, StagedBlob};
 pub const LOST_DIR: &str = "lost";
 /// Subdirectory for quarantined damaged blobs.
 pub const DAMAGED_DIR: &str = "damaged";
-/// Subdirectory for temporary files.
 pub const TEMP_DIR: &str = "tmp";
 
 /// A directory of content-addressed blobs.

@@ -45,7 +45,6 @@ pub enum DbError {
     },
     #[error("the database is damaged: {0}")]
     Damaged(String),
-    /// The database file or its WAL was moved, replaced or removed.
     #[error("{0} was moved, replaced or removed while it was in use; nothing was changed")]
     Displaced(PathBuf),
     #[error("failed to start the database writer thread")]
@@ -55,7 +54,6 @@ pub enum DbError {
     /// The job succeeded, but its group commit failed.
     #[error("failed to commit the transaction")]
     Commit(#[source] Arc<rusqlite::Error>),
-    /// The group of jobs was rolled back because of another job's failure, such as a full disk.
     #[error("transaction rolled back because another write in the same batch failed")]
     RolledBack,
     #[error("the database is closed")]
@@ -118,7 +116,6 @@ enum Job {
     Grouped(Work),
     /// Runs in its own transaction.
     Alone(Work),
-    /// Stops the writer.
     Close,
 }
 
@@ -143,7 +140,7 @@ impl Db {
         connection.execute_batch("BEGIN IMMEDIATE").map_err(DbError::from)?;
         let (changes, layout) = (connection.total_changes(), schema_versions(&connection).map_err(DbError::from)?);
         let prepared = in_savepoint(&connection, prepare)?;
-        if self::schema_versions(&connection).map_err(DbError::from)? == layout {
+        if schema_versions(&connection).map_err(DbError::from)? == layout {
             bump_commit_number_if_changed(&connection, changes).map_err(DbError::from)?;
         } else {
             wal_check::bump_commit_number(&connection).map_err(DbError::from)?;
@@ -308,7 +305,6 @@ impl Readers {
     }
 }
 
-/// Main loop of the writer thread.
 fn run_writer(connection: Connection, mut queue: Receiver<Job>, before_writing: impl Fn(), inode_guard: &InodeGuard) {
     let mut left_over = None;
     while let Some(job) = left_over.take().or_else(|| queue.blocking_recv()) {

@@ -122,7 +122,7 @@ struct StoreInner {
     outbox: watch::Sender<u64>,
     /// Allows one republish operation at a time.
     republishing: Semaphore,
-    /// Number of most recent versions per file whose blobs are retained. 0 retains all.
+    /// See [`StoreConfig::keep_versions`].
     keep_versions: u64,
     /// Detects when the lock file is moved, replaced or removed.
     lock: InodeGuard,

@@ -58,7 +58,7 @@ impl Frame {
     }
 }
 
-/// Returns the cached value or computes it with `write`. Concurrent callers may each compute it.
+/// Concurrent callers may each compute the value.
 fn get_or_try_init<T: Clone>(cell: &OnceLock<T>, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if let Some(written) = cell.get() {
         return Ok(written.clone());

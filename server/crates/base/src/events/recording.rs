@@ -41,7 +41,6 @@ struct Recorded {
 }
 
 impl Recording {
-    /// Starts an empty recording with `overview` as its initial state.
     pub(super) fn starting_from(overview: &Overview) -> Self {
         let before = Arc::new(Overview { file_limit: SNAPSHOT_FILES, ..overview.clone() });
         Self { before, frames: VecDeque::new(), open: Vec::new(), due: None, size: 0 }
@@ -72,7 +71,6 @@ impl Recording {
         self.due
     }
 
-    /// Turns the pending events into a batch frame.
     pub(super) fn close_batch(&mut self) {
         self.due = None;
         let entries = std::mem::take(&mut self.open);
@@ -115,10 +113,6 @@ impl Recording {
     }
 
     /// Encodes the recording as a JSON array: the initial snapshot, then the frames.
-    ///
-    /// # Errors
-    ///
-    /// Fails if serialisation fails.
     pub(super) fn json(&self) -> io::Result<Vec<u8>> {
         let mut json = serde_json::to_vec(&[StreamFrame::snapshot(Overview::clone(&self.before))])?;
         json.pop(); // the closing bracket

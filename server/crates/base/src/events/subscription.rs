@@ -27,7 +27,6 @@ pub struct Subscription {
     loaded: Option<u64>,
     /// The outbox counts last delivered.
     outbox: Option<OutboxView>,
-    /// When the next heartbeat is due.
     heartbeat_at: Instant,
 }
 

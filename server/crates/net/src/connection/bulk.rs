@@ -17,7 +17,6 @@ use crate::connection::session::Session;
 use crate::connection::{Connection, WRITE_TIMEOUT, encrypt_if_tls, write_all};
 use crate::pki::certificates::Member;
 
-/// Size of the ciphertext read buffer.
 const CIPHERTEXT_BYTES: usize = 256 * 1024;
 /// Bytes of a file encrypted at a time. Estimated to fit in the CPU cache.
 const PIECE_BYTES: u64 = 128 * 1024;

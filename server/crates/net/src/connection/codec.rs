@@ -21,7 +21,6 @@ pub enum Codec {
     Neither(frame::Decoder),
 }
 
-/// A batch of decoded messages.
 #[derive(Debug)]
 pub enum Decoded {
     Messages(Vec<PeerMessage>),

@@ -14,7 +14,6 @@ use crate::pki::revocations::Revocations;
 const RECORD_BYTES: usize = 16 * 1024;
 /// Overhead per TLS record: header, content type and tag (RFC 8446, sections 5.2 and 5.3).
 const OVERHEAD_BYTES: usize = 22;
-/// Error message for certificates issued by different CAs.
 const CA_MISMATCH: &str =
     "the remote and local certificates are from different clusters, or one predates a CA key rotation";
 
@@ -44,10 +43,6 @@ impl Session {
         Ok(Self { tls: Mutex::new(tls), member, revocations, authority })
     }
 
-    /// Checks that the session may still carry data.
-    ///
-    /// # Errors
-    ///
     /// Fails if either machine was revoked or the CA key was rotated.
     pub(super) fn check(&self) -> io::Result<()> {
         if !self.revocations.trusts(&self.authority) {
@@ -68,7 +63,6 @@ impl Session {
         self.revocations.part(&self.member.machine)
     }
 
-    /// Returns the current revocation list, if any.
     pub(super) fn revoked(&self) -> Option<Arc<RevocationList>> {
         self.revocations.newest()
     }

@@ -49,11 +49,6 @@ pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
     members_of(&authority).map_err(|error| ClusterError::File(folder, error))
 }
 
-/// Lists the machines enrolled by `authority`. Blocking.
-///
-/// # Errors
-///
-/// Fails if the registry or revocation list cannot be read.
 pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {
     let (members, list) = (authority.registry().all()?, authority.revoked()?.machines);
     let member = |(machine, MemberRecord { role, since, host, renewed, revoked, .. }): (PeerId, MemberRecord)| {

@@ -32,10 +32,6 @@ const MAX_HOST_CHARS: usize = 255;
 const LOCK: &str = "authority.lock";
 
 /// Locks the CA in `folder` until the returned file is dropped. Blocking.
-///
-/// # Errors
-///
-/// Fails if the lock cannot be acquired.
 pub(super) fn lock(folder: &Path) -> io::Result<File> {
     private_file::lock(&folder.join(LOCK))
 }
@@ -86,10 +82,6 @@ struct Inner {
 }
 
 /// Builds a renewal request, signed over the TLS channel `binding`.
-///
-/// # Errors
-///
-/// Fails if the request cannot be signed.
 pub(super) fn renewal(key: &Key, admission: &Admission, binding: &[u8]) -> Result<Renewal, rcgen::Error> {
     let (role, standing) = (admission.role, admission.standing.clone());
     Ok(Renewal { key: key.public(), signature: key.sign_bound(binding, &[])?, role, standing })
@@ -105,11 +97,7 @@ impl Authority {
         Self::load_from(dir, KEY, cluster)
     }
 
-    /// Loads the CA from the key file `name` in `dir`, if it exists. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the key is unreadable, invalid or accessible to other users.
+    /// Like [`Self::load`], from the key file `name`.
     pub(super) fn load_from(dir: &Path, name: &str, cluster: &ClusterName) -> Result<Option<Self>, KeyError> {
         let path = dir.join(name);
         if !path.exists() {
@@ -121,10 +109,6 @@ impl Authority {
     }
 
     /// Builds the CA from its `key` and the contents of the key `file`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the cross-certificates in the file are malformed.
     pub(super) fn from_key(dir: &Path, cluster: &ClusterName, key: Key, file: &[u8]) -> io::Result<Self> {
         let cross_certificates = key_chain::parse_cross_certificates(file)?;
         // Each rotated key has its own directory, so records made under earlier keys no longer apply.
@@ -143,10 +127,6 @@ impl Authority {
     }
 
     /// Records an enrolment in the member registry. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the record cannot be written.
     pub(super) fn register(&self, machine: PeerId, role: Role, host: &str, invitation: String) -> io::Result<()> {
         // Operators choose machines to revoke by this name, so strip characters that could disguise it.
         let is_plain = |char: &char| char.is_ascii_alphanumeric() || "-._".contains(*char);
@@ -163,11 +143,6 @@ impl Authority {
         &self.0.registry
     }
 
-    /// Reads the revocation list. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file cannot be read.
     pub(super) fn revoked(&self) -> io::Result<RevocationList> {
         revocations::read(&self.0.dir, &self.0.cluster, &self.public())
     }
@@ -208,28 +183,24 @@ impl Authority {
     /// # Errors
     ///
     /// Fails if the invitation is invalid, the machine is revoked or no certificate can be issued.
-    pub(super) fn admit(&self, application: &JoinRequest, binding: &[u8]) -> Result<Admission, AdmissionError> {
-        let id = peer_id_of(&application.key);
+    pub(super) fn admit(&self, request: &JoinRequest, binding: &[u8]) -> Result<Admission, AdmissionError> {
+        let id = peer_id_of(&request.key);
         let _lock = self.check(id)?;
-        if !verify_bound(&application.key, binding, &[], &application.signature) {
+        if !verify_bound(&request.key, binding, &[], &request.signature) {
             return Err(AdmissionError::Uninvited);
         }
-        let role = self
-            .0
-            .invitations
-            .redeem(application, binding)
-            .map_err(internal_error)?
-            .ok_or(AdmissionError::Uninvited)?;
+        let role =
+            self.0.invitations.redeem(request, binding).map_err(internal_error)?.ok_or(AdmissionError::Uninvited)?;
         // Another CA machine may have revoked a user of this invitation, who could be returning with a new key.
-        for machine in self.0.invitations.users_of(application.invitation).map_err(internal_error)? {
+        for machine in self.0.invitations.users_of(request.invitation).map_err(internal_error)? {
             if self.has_revoked(machine).map_err(internal_error)? {
                 self.0.invitations.cancel_used_by(machine).map_err(internal_error)?;
                 return Err(AdmissionError::Uninvited);
             }
         }
-        let invitation = u128::from_be_bytes(application.invitation).to_string();
-        self.register(id, role, &application.host, invitation).map_err(internal_error)?;
-        self.sign(role, application.key).map_err(internal_error)
+        let invitation = u128::from_be_bytes(request.invitation).to_string();
+        self.register(id, role, &request.host, invitation).map_err(internal_error)?;
+        self.sign(role, request.key).map_err(internal_error)
     }
 
     /// Issues a new certificate to a member. Blocking.
@@ -254,10 +225,6 @@ impl Authority {
     }
 
     /// Builds the success response, signed over the TLS channel `binding`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the response cannot be encoded or signed.
     pub(super) fn signed_response(
         &self,
         admission: &Admission,
@@ -289,10 +256,6 @@ impl Authority {
     }
 
     /// Collects the CA key, members and revocations for a backup made by the machine `by`. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the CA's files cannot be read.
     pub(super) fn back_up(&self, by: PeerId) -> io::Result<Backup> {
         let members =
             self.0.registry.all()?.into_iter().map(|(machine, record)| (machine, record.to_string())).collect();
@@ -301,10 +264,6 @@ impl Authority {
     }
 
     /// Writes the CA from `backup` into `dir`, and adds the `revoked` records to its registry. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the CA's files cannot be written.
     pub(super) fn restore(
         dir: &Path,
         backup: &Backup,
@@ -322,10 +281,6 @@ impl Authority {
     }
 
     /// Issues a machine certificate and a proof of enrolment for the key `public`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if either cannot be signed.
     pub(super) fn sign(&self, role: Role, public: [u8; 32]) -> Result<Admission, rcgen::Error> {
         let Inner { cluster, key, .. } = &*self.0;
         let until = SystemTime::now() + VALIDITY;

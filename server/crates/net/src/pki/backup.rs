@@ -26,7 +26,6 @@ const MAGIC: &[u8] = b"grapevine authority 1\n";
 /// Prefix that makes an encoded recovery key recognisable.
 const KEY_PREFIX: &str = "gvk1.";
 
-/// An error creating or restoring a CA backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("failed to access {0}")]

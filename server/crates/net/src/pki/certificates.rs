@@ -63,19 +63,11 @@ impl LeafKind {
 }
 
 /// Creates the cluster's self-signed root certificate.
-///
-/// # Errors
-///
-/// Fails if `rcgen` cannot sign it.
 pub(super) fn authority(cluster: &ClusterName, key: &Key) -> Result<Certificate, rcgen::Error> {
     authority_params(cluster).self_signed(key.pair())
 }
 
 /// Cross-signs a new CA key with the `former` one.
-///
-/// # Errors
-///
-/// Fails if `rcgen` cannot sign the certificate.
 pub(super) fn cross_sign(cluster: &ClusterName, key: &Key, former: &Key) -> Result<Certificate, rcgen::Error> {
     // The path length must allow for later cross-certificates and a machine certificate.
     let params = signing_params(cluster.as_str(), MAX_MISSED_ROTATIONS);
@@ -105,10 +97,6 @@ pub(super) fn cross_signed_key(certificate: &CertificateDer<'_>, by: [u8; 32]) -
 }
 
 /// Issues a machine certificate for the key `public` that expires at `until`.
-///
-/// # Errors
-///
-/// Fails if `rcgen` cannot sign it.
 pub(super) fn machine(
     cluster: &ClusterName,
     role: Role,
@@ -127,11 +115,7 @@ pub(super) fn machine(
 }
 
 /// Issues a leaf certificate for `key`. Only the machine certificate's expiry limits its validity.
-///
-/// # Errors
-///
-/// Fails if `rcgen` cannot sign it.
-pub(super) fn speaker(speaker: LeafKind, key: &Key, machine: &Key) -> Result<Certificate, rcgen::Error> {
+pub(super) fn leaf(speaker: LeafKind, key: &Key, machine: &Key) -> Result<Certificate, rcgen::Error> {
     let mut params = CertificateParams::new([speaker.name().to_owned()])?;
     params.distinguished_name = common_name(speaker.name());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -37,7 +37,6 @@ const MAX_UNTRUSTED: usize = 64;
 /// ALPN identifier of the enrolment and renewal protocol.
 pub(crate) const ENROLMENT_ALPN: &[u8] = b"grapevine-join/1";
 
-/// An error loading or issuing TLS credentials.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     #[error(transparent)]
@@ -57,38 +56,21 @@ pub enum CredentialsError {
 }
 
 /// Returns the public key of the CA that issued `admission`.
-///
-/// # Errors
-///
-/// Fails if the CA certificate is malformed.
 pub(super) fn ca_public_key(admission: &Admission) -> Result<[u8; 32], CredentialsError> {
     Ok(certificates::public_key(&CertificateDer::from_pem_slice(admission.authority.as_bytes())?)?)
 }
 
-/// Returns the machine certificate in `admission`.
-///
-/// # Errors
-///
-/// Fails if its PEM encoding is malformed.
 pub(super) fn certificate_of(admission: &Admission) -> Result<CertificateDer<'static>, CredentialsError> {
     Ok(CertificateDer::from_pem_slice(admission.certificate.as_bytes())?)
 }
 
 /// Builds a verifier for member certificates issued by `authority`.
-///
-/// # Errors
-///
-/// Fails if the root store is unusable.
 pub(super) fn member_verifier(authority: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     Ok(WebPkiClientVerifier::builder_with_provider(authority, provider).build()?)
 }
 
 /// Builds a root store from the CA's PEM certificate.
-///
-/// # Errors
-///
-/// Fails if the certificate is malformed.
 pub(super) fn root_store(authority: &str) -> Result<Arc<RootCertStore>, CredentialsError> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.as_bytes())?)?;
@@ -146,7 +128,6 @@ pub(crate) struct TlsContext {
     pub(crate) server: Arc<ServerConfig>,
     /// For inbound enrolment connections, on a CA machine.
     pub(crate) enrolment: Option<(Arc<ServerConfig>, Authority)>,
-    /// Signs storage receipts.
     pub(crate) signer: receipt_signer::Signer,
     pub(crate) revocations: Arc<Revocations>,
     /// Public key of the issuing CA.
@@ -185,7 +166,7 @@ impl MachineTls {
         })
     }
 
-    fn signer(&self) -> CaKey {
+    fn ca_key(&self) -> CaKey {
         let key = self.enrolment.as_ref().map(|(_config, authority)| authority.key().clone());
         CaKey { public: self.authority, key }
     }
@@ -193,10 +174,6 @@ impl MachineTls {
 
 impl Machine {
     /// Sets up an enrolled machine and loads its revocation list from `folder`. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the certificates are invalid or the list is unreadable.
     pub(super) fn new(
         key: Key,
         admission: &Admission,
@@ -204,7 +181,7 @@ impl Machine {
         folder: &Path,
     ) -> Result<Self, CredentialsError> {
         let tls = MachineTls::new(&key, admission, authority)?;
-        let revocations = Arc::new(Revocations::load(folder, &admission.cluster, tls.signer(), key.peer())?);
+        let revocations = Arc::new(Revocations::load(folder, &admission.cluster, tls.ca_key(), key.peer())?);
         let (cluster, tls) = (admission.cluster.clone(), Mutex::new(Arc::new(tls)));
         Ok(Self { cluster, key, tls, revocations, untrusted: watch::Sender::default() })
     }
@@ -221,7 +198,7 @@ impl Machine {
     /// Fails if the new certificates are unusable. The previous ones then stay in effect.
     pub(super) fn replace(&self, admission: &Admission, authority: Option<Authority>) -> Result<(), CredentialsError> {
         let tls = Arc::new(MachineTls::new(&self.key, admission, authority)?);
-        self.revocations.trust(tls.signer())?;
+        self.revocations.trust(tls.ca_key())?;
         *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = tls;
         // Previously untrusted peers may verify now.
         self.untrusted.send_replace(Vec::new());
@@ -246,7 +223,7 @@ impl Machine {
         speaker: LeafKind,
         key: &Key,
     ) -> Result<TlsContext, CredentialsError> {
-        let own = certificates::speaker(speaker, key, &self.key)?;
+        let own = certificates::leaf(speaker, key, &self.key)?;
         let certificates = [own.der().clone(), tls.certificate.clone()];
         let mut client = tls.client.clone().with_client_auth_cert(certificates.to_vec(), key.der())?;
         client.alpn_protocols = vec![PEER_ALPN.to_vec()];
@@ -305,10 +282,6 @@ impl Credentials {
     }
 
     /// Creates credentials for `key`, with a leaf certificate if `machine` is given.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the certificate cannot be issued.
     pub(super) fn new(key: &Key, speaker: LeafKind, machine: Option<Arc<Machine>>) -> Result<Self, CredentialsError> {
         let leaf = machine.map(|machine| Leaf::new(key, speaker, machine)).transpose()?;
         Ok(Self { peer: key.peer(), leaf: leaf.map(Arc::new) })

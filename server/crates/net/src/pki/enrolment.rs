@@ -5,8 +5,8 @@
 //! new machine                                          CA machine
 //!    ─── TLS, without a client certificate ──────────────▶
 //!    ◀── certificate from the CA named in the invitation ─
-//!    ─── Application: invitation ID, proof, public key ──▶
-//!    ◀── Answer: certificates or a refusal ───────────────
+//!    ─── JoinRequest: invitation ID, proof, public key ──▶
+//!    ◀── EnrolmentResponse: certificates or a refusal ────
 //! ```
 
 use std::io;
@@ -64,10 +64,6 @@ pub enum JoinError {
 }
 
 /// Requests a machine certificate for `key` with an invitation.
-///
-/// # Errors
-///
-/// Fails if the CA is unreachable or refuses.
 pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission, JoinError> {
     let apply =
         |binding: &[u8]| application(invitation.secret, key, binding).map(Request::Join).map_err(io::Error::other);
@@ -75,10 +71,6 @@ pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission
 }
 
 /// Requests a new certificate from the first peer listed in `admission`.
-///
-/// # Errors
-///
-/// Fails if the CA is unreachable or refuses.
 pub(super) async fn renew(admission: &Admission, key: &Key) -> Result<Admission, JoinError> {
     let known = ca_public_key(admission)?;
     let place = admission.peers.first().ok_or_else(|| JoinError::Nowhere("no peer address is recorded".to_owned()))?;
@@ -87,10 +79,6 @@ pub(super) async fn renew(admission: &Admission, key: &Key) -> Result<Admission,
 }
 
 /// Fetches a CA machine's current public key, following cross-certificates from the `known` key.
-///
-/// # Errors
-///
-/// Fails if no CA machine of this cluster responds at the address.
 pub(super) async fn fetch_ca_key(
     place: &HostPort,
     cluster: &ClusterName,
@@ -218,10 +206,6 @@ impl Applicant {
     /// # Errors
     ///
     /// Fails if the request is malformed, or the connection breaks or times out.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the connection breaks or the request is malformed.
     pub async fn admit(self) -> io::Result<(PeerId, Result<bool, AdmissionError>)> {
         let Self { stream, authority } = self;
         let binding = binding(stream.get_ref().1)?;

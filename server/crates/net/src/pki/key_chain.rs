@@ -16,20 +16,11 @@ pub(super) const KEY: &str = "authority.key";
 const SUPERSEDED: &str = "superseded";
 
 /// Writes the CA key file and clears the superseded marker. Blocking.
-///
-/// # Errors
-///
-/// Fails if `folder` is not writable.
 pub(super) fn install(folder: &Path, key: &[u8]) -> io::Result<()> {
     clear_superseded(folder)?;
     private_file::write(&folder.join(KEY), key)
 }
 
-/// Removes the marker that flags the local CA key as superseded. Blocking.
-///
-/// # Errors
-///
-/// Fails if the marker exists and cannot be removed.
 pub(super) fn clear_superseded(folder: &Path) -> io::Result<()> {
     match fs::remove_file(superseded_file(folder)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -37,16 +28,11 @@ pub(super) fn clear_superseded(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the path of the marker that flags the local CA key as superseded.
 pub(super) fn superseded_file(folder: &Path) -> PathBuf {
     folder.join(SUPERSEDED)
 }
 
 /// Parses the cross-certificates from a CA key file (PEM), newest first.
-///
-/// # Errors
-///
-/// Fails if they are malformed.
 pub(super) fn parse_cross_certificates(file: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(file)
         .take(MAX_MISSED_ROTATIONS.into())

@@ -1,4 +1,4 @@
-//! The CA's registry of enrolled machines.
+//! The CA's on-disk registry of enrolled machines. All access is blocking.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,6 @@ const LOCK: &str = "lock";
 /// Field value that marks a record as revoked.
 const REVOKED: &str = "revoked";
 
-/// The registry record of an enrolled machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRecord {
     pub role: Role,
@@ -57,7 +56,6 @@ impl MemberRecord {
     }
 }
 
-/// The on-disk registry of enrolled machines.
 #[derive(Debug)]
 pub struct MemberRegistry(PathBuf);
 
@@ -67,10 +65,6 @@ impl MemberRegistry {
     }
 
     /// Inserts or updates a machine's record. A revoked machine stays revoked. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the record cannot be written.
     pub(super) fn upsert(&self, machine: PeerId, record: &MemberRecord) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         let _lock = private_file::lock(&self.0.join(LOCK))?;
@@ -79,11 +73,6 @@ impl MemberRegistry {
         private_file::write(&self.0.join(machine.to_string()), record.to_string().as_bytes())
     }
 
-    /// Returns the record of `machine`, if any. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the record cannot be read.
     pub(super) fn find(&self, machine: PeerId) -> io::Result<Option<MemberRecord>> {
         match fs::read_to_string(self.0.join(machine.to_string())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -91,11 +80,6 @@ impl MemberRegistry {
         }
     }
 
-    /// Returns all records. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the registry cannot be read.
     pub(super) fn all(&self) -> io::Result<BTreeMap<PeerId, MemberRecord>> {
         let mut machines = BTreeMap::new();
         let entries = match fs::read_dir(&self.0) {

@@ -33,17 +33,12 @@ impl Proof {
 }
 
 /// Builds an enrolment request that proves knowledge of `secret`, tied to the TLS channel `binding`.
-///
-/// # Errors
-///
-/// Fails if the request cannot be signed.
 pub(super) fn application(secret: [u8; 16], key: &Key, binding: &[u8]) -> Result<JoinRequest, rcgen::Error> {
     let (proof, signature, key) = (Proof::of(secret), key.sign_bound(binding, &[])?, key.public());
     let (invitation, proof) = (proof.invitation, prove(&proof.key, key, binding));
     Ok(JoinRequest { invitation, proof, key, signature, host: host() })
 }
 
-/// Returns this machine's host name.
 pub(super) fn host() -> String {
     uname().nodename().to_string_lossy().into_owned()
 }
@@ -52,7 +47,6 @@ fn prove(proof_key: &[u8; 32], key: [u8; 32], binding: &[u8]) -> [u8; 32] {
     *blake3::keyed_hash(proof_key, &[&key, binding].concat()).as_bytes()
 }
 
-/// The on-disk store of open invitations.
 #[derive(Debug)]
 pub(super) struct Invitations(PathBuf);
 
@@ -62,10 +56,6 @@ impl Invitations {
     }
 
     /// Creates an invitation for up to `uses` machines and returns its secret. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the invitation cannot be stored.
     pub(super) fn create(&self, role: Role, uses: u32, validity: Duration) -> io::Result<[u8; 16]> {
         let mut secret = [0; 16];
         getrandom::fill(&mut secret)?;
@@ -83,10 +73,6 @@ impl Invitations {
 
     /// Verifies the request's proof and claims one use of its invitation; a retry reuses the machine's earlier claim.
     /// Returns the granted role, or `None` if the invitation is invalid, expired or used up. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the claim cannot be stored.
     pub(super) fn redeem(&self, application: &JoinRequest, binding: &[u8]) -> io::Result<Option<Role>> {
         let machine = peer_id_of(&application.key).to_string();
         for (path, open) in self.uses(application.invitation, &machine) {
@@ -105,10 +91,6 @@ impl Invitations {
     }
 
     /// Returns the machines that have used an invitation. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory cannot be read.
     pub(super) fn users_of(&self, invitation: [u8; 16]) -> io::Result<Vec<PeerId>> {
         let prefix = file_name(invitation, "");
         let machine = |name: String| name.strip_prefix(&prefix)?.parse().ok();
@@ -117,10 +99,6 @@ impl Invitations {
     }
 
     /// Cancels the invitation that `machine` used, so that it cannot rejoin with a new key. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be removed.
     pub(super) fn cancel_used_by(&self, machine: PeerId) -> io::Result<()> {
         let Ok(entries) = fs::read_dir(&self.0) else { return Ok(()) };
         let paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;

@@ -1,4 +1,4 @@
-//! Signs receipts, which prove that a peer holds a blob.
+//! Signs storage receipts with a peer's key.
 
 use grapevine_base::clock;
 use grapevine_base::identity::Key;
@@ -7,7 +7,6 @@ use rustls::pki_types::CertificateDer;
 use shared::ids::{ClusterName, ContentHash};
 use shared::wire::receipts::Receipt;
 
-/// Signs receipts with a peer's key.
 #[derive(Debug)]
 pub(crate) struct Signer {
     cluster: ClusterName,

@@ -27,7 +27,6 @@ pub fn encode(receipt: &Receipt) -> Option<String> {
     Some(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(enrolment::write(receipt).ok()?)))
 }
 
-/// An error verifying a receipt.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiptError {
     #[error("the receipt is malformed or incomplete")]
@@ -38,7 +37,6 @@ pub enum ReceiptError {
     Forged,
 }
 
-/// A verified receipt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedReceipt {
     pub receipt: Receipt,

@@ -82,10 +82,6 @@ pub async fn renew_through(dir: &Path, addr: &HostPort) -> Result<Renewed, Clust
 }
 
 /// On a CA machine, stores a fresh certificate, so that the machine stays a member even without the CA key.
-///
-/// # Errors
-///
-/// Fails if the certificate cannot be written.
 pub(super) fn sign_own(dir: &Path) -> Result<(), ClusterError> {
     match load_membership(dir)? {
         Some((_key, own, Some(_authority))) => save_admission(dir, &own),

@@ -24,7 +24,6 @@ const FILE: &str = "revoked";
 /// Lock file held while replacing the list.
 const LOCK: &str = "revoked.lock";
 
-/// An error revoking a machine.
 #[derive(Debug, thiserror::Error)]
 pub enum RevocationError {
     #[error("the revocation list is full ({MAX_REVOKED} machines): run `grapevine cluster rotate` to start a new one")]
@@ -50,17 +49,12 @@ pub struct Revocations {
     update_lock: Mutex<()>,
     /// This machine's ID.
     own: PeerId,
-    /// The cluster directory.
     folder: PathBuf,
     newest: watch::Sender<Option<Arc<RevocationList>>>,
 }
 
 impl Revocations {
     /// Loads the revocation list stored in `folder`. `own` is this machine's ID. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the list cannot be read.
     pub(super) fn load(folder: &Path, cluster: &ClusterName, authority: CaKey, own: PeerId) -> io::Result<Self> {
         let (folder, newest, authority) = (folder.to_owned(), watch::Sender::new(None), RwLock::new(authority));
         let revocations =
@@ -70,10 +64,6 @@ impl Revocations {
     }
 
     /// Switches to accepting only lists signed by `authority`. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the stored list cannot be read.
     pub(super) fn trust(&self, authority: CaKey) -> io::Result<()> {
         let _lock = self.update_lock();
         let list = Arc::new(read(&self.folder, &self.cluster, &authority.public)?);
@@ -223,10 +213,6 @@ fn merged(
 }
 
 /// Signs a revocation list. `machines` must be sorted.
-///
-/// # Errors
-///
-/// Fails if the list cannot be encoded or signed.
 pub(super) fn sign(
     serial: u64,
     machines: Vec<PeerId>,
@@ -240,10 +226,6 @@ pub(super) fn sign(
 }
 
 /// Stores a list from a CA backup, unless the local one is newer. Blocking.
-///
-/// # Errors
-///
-/// Fails if the list cannot be written.
 pub(super) fn import(
     folder: &Path,
     cluster: &ClusterName,
@@ -255,10 +237,6 @@ pub(super) fn import(
 }
 
 /// Reads the stored list. Returns an empty list if the file is missing or not signed by `authority`. Blocking.
-///
-/// # Errors
-///
-/// Fails if the file cannot be read.
 pub(super) fn read(folder: &Path, cluster: &ClusterName, authority: &[u8; 32]) -> io::Result<RevocationList> {
     let list: RevocationList = match fs::read(folder.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(RevocationList::default()),

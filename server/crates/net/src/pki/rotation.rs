@@ -165,14 +165,14 @@ mod tests {
             assert_eq!(newest_key(first.public(), &forged), first.public());
         }
         let mut changed = signed(&second, &first).to_vec();
-        for place in 0..changed.len() {
-            changed[place] ^= 1;
+        for index in 0..changed.len() {
+            changed[index] ^= 1;
             assert_eq!(
                 newest_key(first.public(), &[CertificateDer::from(changed.as_slice())]),
                 first.public(),
-                "{place}"
+                "{index}"
             );
-            changed[place] ^= 1;
+            changed[index] ^= 1;
         }
     }
 }

@@ -7,7 +7,6 @@ use shared::wire::manifest::ManifestError;
 
 use crate::blobs::fault::BlobFault;
 
-/// An error while storing or reading a blob.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
     #[error("failed to {doing}")]

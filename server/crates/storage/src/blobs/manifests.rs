@@ -1,7 +1,5 @@
 //! On-disk cache of manifests, keyed by blob hash. A manifest can be rebuilt from its blob, so the files are not
 //! synced, and single-chunk blobs have none.
-//!
-//! In every function, `contents` is the blob directory.
 
 use std::fs;
 use std::io::{self, Read as _};

@@ -60,7 +60,7 @@ struct Source {
 }
 
 impl BlobReader {
-    /// Opens a blob in the directory `contents` and reads the first chunk of the range.
+    /// Opens a blob and reads the first chunk of the range.
     pub(super) async fn open(contents: PathBuf, range: BlobRange) -> Result<Self, BlobError> {
         let first = task::spawn_blocking(move || Source::open(&contents, &range)?.read()).await;
         Ok(Self { prefetch: Some(Prefetch::Ready(first.map_err(|_panicked| BlobError::Interrupted)??)) })

@@ -118,9 +118,6 @@ impl DiskSpace {
 
     /// Checks that writing `bytes` leaves both the reserve and the margin free. Without the margin, an upload that is
     /// eventually refused would first trigger release of the reserve. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Returns [`BlobError::NoRoom`], or an I/O error if free space cannot be queried.
     pub(super) fn check(&self, bytes: u64) -> Result<(), BlobError> {
         let needed = self.with_reserve(self.margin().saturating_add(bytes));
         if self.total()? < needed { Err(BlobError::NoRoom) } else { Ok(()) }

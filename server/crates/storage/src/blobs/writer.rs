@@ -66,7 +66,6 @@ pub struct StagedBlob {
 }
 
 impl BlobWriter {
-    /// Creates a file in the directory `temporary` for a blob of at most `bytes_max` bytes.
     pub(super) async fn begin(temporary: PathBuf, bytes_max: u64, space: Arc<DiskSpace>) -> Result<Self, BlobError> {
         let make = move || NamedTempFile::new_in(temporary).map_err(BlobError::io("create a temporary file"));
         let written = PartialFile {

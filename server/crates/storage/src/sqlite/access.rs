@@ -11,7 +11,6 @@ use crate::sqlite::{DbError, wal_check};
 
 /// How long a statement waits for another process's database lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Capacity of each connection's prepared statement cache.
 const STATEMENT_CACHE_SIZE: usize = 64;
 
 /// Whether other processes can open the database.

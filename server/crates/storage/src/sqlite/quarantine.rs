@@ -26,7 +26,6 @@ pub fn quarantine(path: &Path) -> std::io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// Returns the paths of the database and its `-wal` and `-shm` files.
 fn parts(path: &Path) -> [PathBuf; 3] {
     ["", "-wal", "-shm"].map(|suffix| beside(path, suffix))
 }

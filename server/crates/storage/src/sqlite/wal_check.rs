@@ -30,9 +30,6 @@ const PAGE_BYTES: std::ops::RangeInclusive<u32> = 512..=65_536;
 const MAX_ATTEMPTS: u32 = 5;
 
 /// Increments the commit number in the current transaction.
-///
-/// # Errors
-/// Fails on a database error.
 pub(super) fn bump_commit_number(connection: &Connection) -> rusqlite::Result<()> {
     let last: i32 = connection.query_row("PRAGMA application_id", [], |row| row.get(0))?;
     connection.pragma_update(None, "application_id", last.wrapping_add(1))

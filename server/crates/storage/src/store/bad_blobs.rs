@@ -16,7 +16,6 @@ const MAX_TRACKED: usize = 10_000;
 /// Maximum number of bad blobs logged individually per batch; enough to show a pattern.
 const MAX_LOGGED: usize = 10;
 
-/// A missing or damaged blob.
 #[derive(Debug, Clone)]
 pub struct BadBlob {
     pub content: ContentHash,
@@ -25,7 +24,6 @@ pub struct BadBlob {
     pub files: String,
 }
 
-/// The set of blobs known to be missing or damaged.
 #[derive(Debug)]
 pub struct BadBlobs {
     hub: Hub,

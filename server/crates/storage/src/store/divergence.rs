@@ -24,7 +24,7 @@ const MAX_QUEUED: usize = 100_000;
 #[derive(Debug, Default)]
 pub(super) struct Divergence {
     /// Updates received by the origin peer and not compared yet.
-    heard: BTreeMap<FileId, Arc<FileUpdate>>,
+    queued: BTreeMap<FileId, Arc<FileUpdate>>,
     files: BTreeMap<FileId, VersionGap>,
 }
 
@@ -42,17 +42,17 @@ struct VersionGap {
 impl Divergence {
     /// Returns the peers' version of a file if it may be newer than the catalogue's.
     pub(super) fn peer_version(&self, file: &FileId) -> Option<Version> {
-        let heard = self.heard.get(file).map(|update| update.version);
+        let heard = self.queued.get(file).map(|update| update.version);
         heard.max(self.files.get(file).map(|ahead| ahead.peer_version))
     }
 
     /// Records comparison results without overwriting newer updates that arrived in the meantime.
     fn record(&mut self, found: Vec<Comparison>) {
         for (update, ahead) in found {
-            if self.heard.get(&update.file).is_some_and(|heard| Arc::ptr_eq(heard, &update)) {
-                self.heard.remove(&update.file);
+            if self.queued.get(&update.file).is_some_and(|heard| Arc::ptr_eq(heard, &update)) {
+                self.queued.remove(&update.file);
             }
-            if self.files.get(&update.file).is_some_and(|known| known.peer_version > update.version) {
+            if self.files.get(&update.file).is_some_and(|gap| gap.peer_version > update.version) {
                 continue;
             }
             match ahead {
@@ -86,8 +86,8 @@ impl Store {
     /// Queues an update received by the origin peer for comparison with the catalogue.
     pub fn heard(&self, update: &Arc<FileUpdate>) {
         let mut divergence = self.inner.divergence();
-        if divergence.heard.len() < MAX_QUEUED {
-            divergence.heard.insert(update.file.clone(), Arc::clone(update));
+        if divergence.queued.len() < MAX_QUEUED {
+            divergence.queued.insert(update.file.clone(), Arc::clone(update));
         }
     }
 
@@ -111,7 +111,7 @@ impl Store {
 
     /// Compares the catalogue with the updates queued since the last comparison.
     pub(super) async fn compare_queued(&self) {
-        let heard: Vec<_> = self.inner.divergence().heard.values().cloned().collect();
+        let heard: Vec<_> = self.inner.divergence().queued.values().cloned().collect();
         if !heard.is_empty() {
             self.compare(&heard).await;
         }
@@ -161,7 +161,7 @@ mod tests {
         let (old, new) = (update(2), update(3));
         let ahead = |peer_version| Some(VersionGap { local: Some(Version(1)), peer_version: Version(peer_version) });
         let mut divergence = Divergence::default();
-        divergence.heard.insert(new.file.clone(), Arc::clone(&new));
+        divergence.queued.insert(new.file.clone(), Arc::clone(&new));
         divergence.record(vec![(Arc::clone(&old), ahead(2))]);
         assert_eq!(
             divergence.peer_version(&old.file),
@@ -170,7 +170,9 @@ mod tests {
         );
         divergence.record(vec![(Arc::clone(&new), ahead(3))]);
         divergence.record(vec![(old, None)]);
-        assert!(divergence.heard.is_empty() && divergence.explain().is_some_and(|detail| detail.contains("peers: v3")));
+        assert!(
+            divergence.queued.is_empty() && divergence.explain().is_some_and(|detail| detail.contains("peers: v3"))
+        );
         divergence.record(vec![(new, None)]);
         assert_eq!(divergence.explain(), None);
     }

@@ -14,7 +14,6 @@ pub enum StoreError {
     Db(#[from] DbError),
     #[error(transparent)]
     Contents(#[from] BlobError),
-    /// The catalogue is missing, but data from it still exists.
     #[error(
         "catalogue {} is missing, but the directory contains {beside}: restore the catalogue, or pass \
          --new-catalogue to create an empty one (existing content moves to contents/lost). If this directory \
@@ -25,7 +24,6 @@ pub enum StoreError {
         /// Description of the data that was found.
         beside: &'static str,
     },
-    /// The catalogue is empty, but data from it still exists.
     #[error(
         "catalogue {} is empty, but the directory contains {beside}: the write-ahead log that held its data \
          is missing. Restore the log or a backup of the catalogue, or pass --new-catalogue to start over \
@@ -37,7 +35,6 @@ pub enum StoreError {
         /// Description of the data that was found.
         beside: &'static str,
     },
-    /// The catalogue failed an integrity check.
     #[error(
         "catalogue {} is damaged ({why}); nothing was changed. Restore it from a backup; content uploaded \
          since the backup will be kept", path.display()

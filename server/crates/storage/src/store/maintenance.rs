@@ -24,7 +24,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_PER_RECOUNT: u32 = 60;
 /// Interval between scans for missing blobs. Not tuned; a scan reads only file metadata.
 const SCAN_INTERVAL: Duration = Duration::from_mins(10);
-/// Blobs checked per batch.
 const SCAN_BATCH_SIZE: u32 = 500;
 
 impl Store {

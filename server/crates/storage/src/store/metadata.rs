@@ -26,7 +26,6 @@ pub struct FileRecord {
     pub size_bytes: u64,
     /// Blob hash. `None` for a tombstone or a pruned version.
     pub content: Option<ContentHash>,
-    /// SHA-256 of the blob.
     pub sha256: Option<[u8; 32]>,
     /// Manifest hash. `None` if there is no blob or it has not been chunked yet.
     pub manifest: Option<ManifestHash>,
@@ -152,7 +151,6 @@ pub(super) fn describe(file: &FileId, version: Version, name: &str) -> String {
     format!("{file} v{version} ({name:?})")
 }
 
-/// Records blobs as pending deletion.
 pub(super) fn insert_pending_deletions(
     connection: &Connection,
     contents: &[ContentHash],
@@ -172,7 +170,6 @@ pub fn pending_deletions(connection: &Connection) -> Result<Vec<(ContentHash, u6
     Ok(select.query_map([], |row| Ok((parsed(row, 0)?, unsigned(row, 1)?)))?.collect::<Result<_, _>>()?)
 }
 
-/// Removes a blob's pending-deletion record.
 pub(super) fn remove_pending_deletion(connection: &Connection, content: ContentHash) -> Result<(), DbError> {
     connection.prepare_cached("DELETE FROM forgotten WHERE content = ?1")?.execute([content.to_string()])?;
     Ok(())
@@ -384,7 +381,6 @@ pub(super) fn next_unchunked(connection: &Connection, after: &str) -> Result<Opt
     Ok(connection.prepare_cached(select)?.query_row([after], |row| parsed(row, 0)).optional()?)
 }
 
-/// Returns the manifest hash recorded for a blob, if any.
 pub(super) fn manifest_of(connection: &Connection, content: ContentHash) -> Result<Option<ManifestHash>, DbError> {
     let select = "SELECT manifest FROM versions WHERE content = ?1 AND manifest IS NOT NULL LIMIT 1";
     Ok(connection.prepare_cached(select)?.query_row([content.to_string()], |row| parsed(row, 0)).optional()?)

@@ -18,7 +18,6 @@ use crate::sqlite::{Db, DbError};
 use crate::store::error::StoreError;
 use crate::store::{metadata, schema};
 
-/// File name of the catalogue database.
 pub const CATALOGUE_FILE: &str = "grapevine.db";
 /// Tables present in every schema version.
 pub const TABLES: [&str; 5] = ["meta", "files", "versions", "shares", "outbox"];
@@ -33,9 +32,7 @@ pub(super) struct OpenParams<'a> {
     pub(super) dir: &'a Path,
     pub(super) contents: &'a BlobStore,
     pub(super) space: &'a Arc<DiskSpace>,
-    /// Allows creating a catalogue even though data from a previous one exists.
     pub(super) new_catalogue: bool,
-    /// Generates a new identity key for this host.
     pub(super) new_identity: bool,
 }
 
@@ -155,7 +152,6 @@ pub fn predates_deletion(contents: &BlobStore, hash: ContentHash, forgotten_ms: 
     contents.named_ms(hash).is_some_and(|named_ms| named_ms.saturating_add(CTIME_MARGIN_MS) < forgotten_ms)
 }
 
-/// Returns the message of the error's root cause.
 fn root_cause(error: &DbError) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(source) = cause.source() {

@@ -7,9 +7,7 @@ use crate::store::error::StoreError;
 /// A set of file versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Versions {
-    /// Matches every version.
     Any,
-    /// Matches only the listed versions.
     OneOf(Vec<Version>),
 }
 

@@ -38,7 +38,6 @@ pub(super) fn create(connection: &Connection) -> Result<(), DbError> {
     set_version(connection)
 }
 
-/// Migrates the catalogue to the current schema version.
 pub(super) fn migrate(connection: &Connection) -> Result<(), DbError> {
     let from = version(connection)?;
     if from == VERSION {
