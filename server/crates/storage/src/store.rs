@@ -499,14 +499,6 @@ impl Store {
         Ok(())
     }
 
-    fn db(&self) -> &Db {
-        &self.db
-    }
-
-    fn outbox_sender(&self) -> &watch::Sender<u64> {
-        &self.inner.outbox
-    }
-
     /// Emits the event for a committed change, then wakes the relay, so that the relay's events follow this one.
     fn notify_change(&self, change: ChangeKind, file: &FileRecord, shared_with: Vec<UserId>) {
         let audience = Audience { owner: Some(file.owner.clone()), shared_with };

@@ -95,7 +95,7 @@ impl Store {
     pub async fn compare(&self, known: &[Arc<FileUpdate>]) {
         for batch in known.chunks(BATCH_SIZE) {
             let (batch, local) = (batch.to_vec(), self.node());
-            match self.db().read(move |connection| find_gaps(connection, batch, local)).await {
+            match self.db.read(move |connection| find_gaps(connection, batch, local)).await {
                 Ok(found) => self.inner.divergence().record(found),
                 Err(error) => {
                     warn!(error = &error as &dyn std::error::Error, "failed to compare the catalogue with the peers");

@@ -80,7 +80,7 @@ impl Store {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for tick in 0_u32.. {
             ticks.tick().await;
-            let (inner, db) = (Arc::clone(&self.inner), self.db().clone());
+            let (inner, db) = (Arc::clone(&self.inner), self.db.clone());
             let check = task::spawn_blocking(move || {
                 inner.check_free_space();
                 inner.report_displaced(db.displaced());
@@ -100,7 +100,7 @@ impl Store {
         let mut chunked = 0_u64;
         while let Some(content) = {
             let from = after.clone();
-            self.db().read(move |connection| Ok::<_, StoreError>(metadata::next_unchunked(connection, &from)?)).await?
+            self.db.read(move |connection| Ok::<_, StoreError>(metadata::next_unchunked(connection, &from)?)).await?
         } {
             after = content.to_string();
             let inner = Arc::clone(&self.inner);
@@ -127,7 +127,7 @@ impl Store {
         loop {
             let from = after.clone();
             let batch =
-                self.db().read(move |connection| metadata::contents_after(connection, &from, SCAN_BATCH_SIZE)).await?;
+                self.db.read(move |connection| metadata::contents_after(connection, &from, SCAN_BATCH_SIZE)).await?;
             let Some((last, _)) = batch.last() else { return Ok(()) };
             after = last.to_string();
             let inner = Arc::clone(&self.inner);
@@ -138,7 +138,7 @@ impl Store {
             }
             let inner = Arc::clone(&self.inner);
             // Recheck on the writer, where no blob can be added or deleted concurrently.
-            self.db().write_alone(move |connection| inner.confirm(connection, &suspects)).await?;
+            self.db.write_alone(move |connection| inner.confirm(connection, &suspects)).await?;
         }
     }
 }

@@ -27,7 +27,7 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn outbox_pending(&self, after: i64, limit: u32) -> Result<Vec<OutboxRow>, StoreError> {
-        self.db().read(move |connection| Ok(pending(connection, after, limit).map_err(DbError::from)?)).await
+        self.db.read(move |connection| Ok(pending(connection, after, limit).map_err(DbError::from)?)).await
     }
 
     /// Atomically deletes events that the broker has confirmed.
@@ -35,7 +35,7 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn outbox_sent(&self, ids: Vec<Uuid>) -> Result<(), StoreError> {
-        self.db()
+        self.db
             .write(move |connection| {
                 let remove = "DELETE FROM outbox WHERE message_id = ?1";
                 let mut remove = connection.prepare_cached(remove).map_err(DbError::from)?;
@@ -52,7 +52,7 @@ impl Store {
     /// Fails on a database error.
     pub async fn outbox_dead(&self, id: Uuid, reason: String) -> Result<(), StoreError> {
         let mark = "UPDATE outbox SET dead_reason = ?2 WHERE message_id = ?1";
-        let done = self.db().write(move |connection| Ok(connection.execute(mark, params![id.to_string(), reason])?));
+        let done = self.db.write(move |connection| Ok(connection.execute(mark, params![id.to_string(), reason])?));
         done.await.map(drop).map_err(|error: DbError| error.into())
     }
 
@@ -64,7 +64,7 @@ impl Store {
         // Assign new sequence numbers, because the relay's cursor has passed the old ones.
         let again = "INSERT OR REPLACE INTO outbox (message_id, event, created_ms)
                      SELECT message_id, event, created_ms FROM outbox WHERE dead_reason IS NOT NULL ORDER BY seq";
-        let requeued = self.db().write(move |connection| Ok::<_, DbError>(connection.execute(again, [])?)).await?;
+        let requeued = self.db.write(move |connection| Ok::<_, DbError>(connection.execute(again, [])?)).await?;
         self.wake_relay();
         Ok(u64::try_from(requeued).unwrap_or(u64::MAX))
     }
@@ -76,7 +76,7 @@ impl Store {
     pub async fn outbox_counts(&self) -> Result<(u64, u64), StoreError> {
         let pending = "SELECT count(*) FROM outbox WHERE dead_reason IS NULL";
         let dead = "SELECT count(*) FROM outbox WHERE dead_reason IS NOT NULL";
-        self.db().read(move |connection| Ok((count(connection, pending)?, count(connection, dead)?))).await
+        self.db.read(move |connection| Ok((count(connection, pending)?, count(connection, dead)?))).await
     }
 
     /// Enqueues an event for each file whose latest version or tombstone was stored at or after `since_ms` (Unix
@@ -97,7 +97,7 @@ impl Store {
             }
             let (from, origin) = (after, self.inner.key.peer());
             let again = move |connection: &Connection| republish_batch(connection, &from, since_ms, origin);
-            let (last, written) = self.db().write(again).await?;
+            let (last, written) = self.db.write(again).await?;
             events += written;
             self.wake_relay();
             match last {
@@ -114,7 +114,7 @@ impl Store {
             let newest = metadata::set_manifest(connection, content, manifest)?;
             Ok::<_, StoreError>(newest.iter().try_for_each(|newest| republish_version(connection, newest, origin))?)
         };
-        self.db().write(set).await?;
+        self.db.write(set).await?;
         self.wake_relay();
         Ok(())
     }
@@ -125,12 +125,12 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn handed_over(&self, limit: u32) -> Result<Vec<(FileId, Version)>, StoreError> {
-        self.db().read(move |connection| Ok(metadata::published_versions(connection, limit)?)).await
+        self.db.read(move |connection| Ok(metadata::published_versions(connection, limit)?)).await
     }
 
     /// Returns a receiver that is notified after each commit that adds an event.
     pub fn outbox_changes(&self) -> watch::Receiver<u64> {
-        self.outbox_sender().subscribe()
+        self.inner.outbox.subscribe()
     }
 }
 

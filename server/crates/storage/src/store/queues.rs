@@ -15,7 +15,7 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn use_queue(&self, queue: String) -> Result<Vec<String>, StoreError> {
-        self.db().write(move |connection| Ok(record_queue(connection, &queue).map_err(DbError::from)?)).await
+        self.db.write(move |connection| Ok(record_queue(connection, &queue).map_err(DbError::from)?)).await
     }
 
     /// Removes the record of a queue that no longer exists.
@@ -27,7 +27,7 @@ impl Store {
             let forgotten = connection.execute("DELETE FROM meta WHERE key = ?1", [format!("{PREFIX}{queue}")]);
             Ok(forgotten.map(drop).map_err(DbError::from)?)
         };
-        self.db().write(forget).await
+        self.db.write(forget).await
     }
 }
 

@@ -28,7 +28,7 @@ impl Store {
         let mut files = 0;
         for batch in made.chunks(BATCH_SIZE) {
             let (inner, batch) = (Arc::clone(&self.inner), batch.to_vec());
-            let (imported, unused) = self.db().write(move |connection| inner.import_batch(connection, &batch)).await?;
+            let (imported, unused) = self.db.write(move |connection| inner.import_batch(connection, &batch)).await?;
             self.wake_relay();
             files += imported;
             self.delete_unreferenced(unused).await;
