@@ -62,7 +62,7 @@ mod tests {
 
     /// Users' scripts and runbooks depend on this exact wording.
     #[test]
-    fn the_log_lines_that_people_know_are_as_they_know_them() {
+    fn wording_is_stable() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 9001));
         let (file, version) = ("track_a".parse().unwrap(), Version(1));
         for (line, known) in [
