@@ -16,13 +16,11 @@ pub enum RestError {
     },
     #[error("cannot reach the server")]
     Unreachable,
-    /// The response body could not be parsed.
     #[error("invalid response from the server: {0}")]
     Answer(String),
     /// The file that the user selected is invalid.
     #[error("{0}")]
     File(String),
-    /// A browser API call failed.
     #[error("browser operation failed: {0}")]
     Browser(String),
 }

@@ -34,7 +34,6 @@ impl Point {
     }
 }
 
-/// Canvas dimensions.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Size {
     pub width: f64,
@@ -57,7 +56,7 @@ pub struct Polar {
 }
 
 impl Polar {
-    /// Converts to canvas coordinates, with `middle` as the centre.
+    /// Converts to canvas coordinates, given the graph's centre.
     pub fn from(self, middle: Point) -> Point {
         Point { x: middle.x + self.reach * sine(self.turn), y: middle.y - self.reach * cosine(self.turn) }
     }
@@ -83,7 +82,7 @@ impl Polar {
         (other.turn - self.turn + 1.5).fract() - 0.5
     }
 
-    /// Interpolates angle and radius towards `other` by the fraction `share`. The resulting spiral takes the shorter
+    /// Interpolates angle and radius towards `other` by `fraction`. The resulting spiral takes the shorter
     /// direction and never crosses the centre.
     #[must_use]
     pub fn towards(self, other: Self, share: f64) -> Self {

@@ -16,7 +16,6 @@ pub struct Lesson {
     pub steps: &'static [Step],
 }
 
-/// One instruction in a lesson, with its completion check.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
     /// Instruction shown to the user.

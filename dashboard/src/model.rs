@@ -40,7 +40,6 @@ pub struct Hop {
 /// Error from applying a stream frame. None of the frame's entries were applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// The server and the dashboard use different stream format versions.
     #[error("the server uses event stream version {found}, but this dashboard requires version {VERSION}")]
     Format {
         /// The server's version.
@@ -71,7 +70,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// Applies one frame. `watched` is whether the page is visible: a hidden page discards hop animations, which would
+    /// Applies one frame. A hidden page discards hop animations, which would
     /// otherwise play later as if they were live.
     ///
     /// # Errors
@@ -186,7 +185,7 @@ impl Model {
         &self.by_address
     }
 
-    /// Returns up to `limit` peers in display order, preferring those in `chosen` and then unhealthy ones.
+    /// Returns up to `limit` peers in display order, preferring those in `selected` and then unhealthy ones.
     pub fn foremost(&self, limit: usize, chosen: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let peers = &self.by_address;
         if peers.len() <= limit {

@@ -12,7 +12,6 @@ pub trait Playback {
     /// Returns the total duration.
     fn end(&self) -> Duration;
 
-    /// Resets the playback position to zero.
     fn rewind(&mut self);
 
     /// Advances the position to `until`, stopping early if the callback returns `false`.
@@ -20,7 +19,7 @@ pub trait Playback {
 
     /// Applies the events since the previous call to `model`, and returns whether there were any.
     ///
-    /// Pass a fresh model after [`Playback::rewind`]. See [`Model::apply`] for `watched`.
+    /// Pass a fresh model after [`Playback::rewind`]. See [`Model::apply`] for `is_visible`.
     fn tell(&mut self, model: &mut Model, watched: bool) -> bool;
 }
 

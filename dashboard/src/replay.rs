@@ -10,7 +10,6 @@ use crate::json;
 use crate::model::Model;
 use crate::playback::Playback;
 
-/// Error from loading or extending a recording.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     /// The input is not a valid `GET /recording` response.
@@ -19,7 +18,6 @@ pub enum ReplayError {
     /// The recording does not start with a snapshot in the supported format version.
     #[error("the recording is empty or from an incompatible version of Grapevine")]
     Format,
-    /// Entries are missing or out of order.
     #[error("the recording has missing or out-of-order events")]
     Gap,
 }
@@ -44,7 +42,6 @@ pub struct Replay {
     applied: usize,
 }
 
-/// A recorded frame with its timestamps.
 #[derive(Debug)]
 struct TimedFrame {
     /// Offset from the start of playback.
@@ -199,7 +196,7 @@ impl Replay {
         self.frames.last().map_or(0, |last| last.at_ms)
     }
 
-    /// Returns a histogram of matching events over playback time, with `parts` buckets.
+    /// Returns a histogram of matching events over playback time.
     pub fn counts(&self, parts: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
         let mut counts = vec![0_usize; parts];
         let wanted = self.frames.iter().filter(|moment| moment.entry().is_some_and(|entry| is_wanted(&entry.event)));

@@ -20,7 +20,6 @@ impl Tab {
     /// All tabs in navigation order.
     pub const ALL: [Self; 5] = [Self::Live, Self::Files, Self::Time, Self::Lab, Self::Simulator];
 
-    /// Returns the tab's label.
     pub fn name(self) -> &'static str {
         match self {
             Self::Live => "Live",

@@ -39,7 +39,6 @@ const FIRST_MANUAL_FILE: u32 = 1_000_000;
 pub struct SimulationParams {
     pub scenario: ScenarioName,
     pub peers: usize,
-    /// Seed for all randomness in the run.
     pub seed: u64,
 }
 
@@ -50,7 +49,7 @@ impl Default for SimulationParams {
 }
 
 impl SimulationParams {
-    /// Parses a URL fragment such as `#simulator/churn/32/1`. Missing or invalid values come from [`SimulationParams::default`].
+    /// Parses a URL fragment such as `#simulator/churn/32/1`. Missing or invalid values take their defaults.
     pub fn at(address: &str) -> Self {
         let mut parts = address.split('/').skip(1);
         let default = Self::default();
@@ -81,7 +80,6 @@ impl SimulationParams {
 pub enum ManualAction {
     /// Publishes a new file at the given peer, or at a random one.
     Publish(Option<PeerId>),
-    /// Crashes the peer.
     Kill(PeerId),
     /// Crashes this percentage of the running peers.
     KillSome(u32),

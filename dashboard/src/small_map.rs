@@ -25,7 +25,6 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.0.insert(index, (key, value));
     }
 
-    /// Removes and returns the value of `key`.
     pub fn take(&mut self, key: &K) -> Option<V> {
         let index = self.find(key).ok()?;
         Some(self.0.remove(index).1)

@@ -20,7 +20,7 @@ const LABEL_WIDTH: usize = 19;
 /// Bar glyphs for the fraction of peers reached, in eighths.
 const LEVELS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// The propagation timeline of a file version. Times are milliseconds since the version was stored.
+/// Times at which a file version reached each stage and peer, in milliseconds since it was stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Timeline {
     /// The time and name of each server stage.
@@ -96,7 +96,6 @@ fn sorted(times: impl Iterator<Item = u64>) -> Vec<u64> {
     all
 }
 
-/// Returns the terminal column for a time.
 fn column(axis: Axis, ms: u64) -> usize {
     usize::try_from(x_position(axis, ms) * LAST_COLUMN / WIDTH).unwrap_or(0)
 }

@@ -15,7 +15,6 @@ pub mod upload;
 
 use leptos::prelude::*;
 
-/// Renders a sequence of sibling views.
 fn list(items: impl IntoIterator<Item = AnyView>) -> AnyView {
     Vec::from_iter(items).into_any()
 }

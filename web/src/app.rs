@@ -34,7 +34,7 @@ pub fn App() -> impl IntoView {
         >
             <a class="skip" href="#content">"Skip to content"</a>
             <nav class="rail" aria-label="Views">
-                {Tab::ALL.map(|place| link(session, place)).into_iter().collect_view()}
+                {Tab::ALL.map(|tab| link(session, tab)).into_iter().collect_view()}
                 <button
                     type="button"
                     class="quiet"
@@ -70,27 +70,27 @@ pub fn App() -> impl IntoView {
 }
 
 /// Renders a view whose code is loaded on the first visit.
-fn lazy_view(session: Session, place: Tab, fetch: Loader) -> impl IntoView {
-    let is_shown = move || session.view().place == place;
+fn lazy_view(session: Session, tab: Tab, loader: Loader) -> impl IntoView {
+    let is_shown = move || session.view().place == tab;
     view! {
-        <div class="place" class:live=matches!(place, Tab::Simulator | Tab::Time) class:film=place == Tab::Simulator hidden=flag(move || !is_shown())>
-            <Later session=session is_shown=flag(is_shown) fetch=fetch />
+        <div class="place" class:live=matches!(tab, Tab::Simulator | Tab::Time) class:film=tab == Tab::Simulator hidden=flag(move || !is_shown())>
+            <Later session=session is_shown=flag(is_shown) fetch=loader />
         </div>
     }
 }
 
-fn link(session: Session, place: Tab) -> impl IntoView {
-    let current = text(move || if session.view().place == place { "page" } else { "false" });
+fn link(session: Session, tab: Tab) -> impl IntoView {
+    let current = text(move || if session.view().place == tab { "page" } else { "false" });
     view! {
-        <a href=place.address() aria-current=current>
-            <svg viewBox="0 0 24 24" aria-hidden="true"><path d=icon(place) /></svg>
-            {place.name()}
+        <a href=tab.address() aria-current=current>
+            <svg viewBox="0 0 24 24" aria-hidden="true"><path d=icon(tab) /></svg>
+            {tab.name()}
         </a>
     }
 }
 
-fn icon(place: Tab) -> &'static str {
-    match place {
+fn icon(tab: Tab) -> &'static str {
+    match tab {
         Tab::Live => {
             "M12 10a2 2 0 1 0 0 4 2 2 0 1 0 0-4M12 6a6 6 0 1 0 0 12 6 6 0 1 0 0-12M12 2a10 10 0 1 0 0 20 10 10 0 1 0 0-20"
         }

@@ -5,7 +5,6 @@ use shared::wire::stream::StreamFrame;
 /// Buffer limit in bytes, roughly the size of the server's recording. After an overflow the recording is fetched again.
 const BUFFER_LIMIT: usize = 5_000_000;
 
-/// Recently received frames and the time of the last one.
 #[derive(Debug, Default)]
 pub struct RecentFrames {
     /// When the last frame arrived, in Unix milliseconds by the browser's clock.

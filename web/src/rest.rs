@@ -16,7 +16,6 @@ use wasm_bindgen_futures::JsFuture;
 
 use crate::rest::request::{ApiRequest, decode, text};
 
-/// One page of the list of files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilePage {
     pub files: Vec<FileOut>,
@@ -61,8 +60,8 @@ pub async fn list_files(user: &UserId, path: &str) -> Result<FilePage, RestError
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn delete_file(user: &UserId, id: &str, version: Version) -> Result<(), RestError> {
-    let call = ApiRequest::new("DELETE", &file_path(id), user).with_header("if-match", format!("\"{version}\""));
-    call.send().await.map(drop)
+    let request = ApiRequest::new("DELETE", &file_path(id), user).with_header("if-match", format!("\"{version}\""));
+    request.send().await.map(drop)
 }
 
 /// Shares a file with `target`.

@@ -37,7 +37,6 @@ const NAME_LIMIT: usize = 2000;
 /// Maximum number of notifications shown at once.
 const MAX_NOTICES: usize = 3;
 
-/// The key that toggles presentation mode.
 const PRESENT_KEY: &str = "p";
 /// The target of the "Skip to content" link.
 const CONTENT: &str = "#content";
@@ -59,13 +58,12 @@ pub struct Notice {
     until_ms: u64,
 }
 
-/// State shared by all views. Copies refer to the same session.
+/// A handle to the shared state. Copies refer to the same session.
 #[derive(Debug, Clone, Copy)]
 pub struct Session {
     pub user: RwSignal<UserId>,
     /// The state built from the event stream. Notifications to subscribers are throttled.
     pub model: RwSignal<Model>,
-    /// The event stream's connection state.
     pub connection: RwSignal<Connection>,
     /// Seconds since the last stream frame, or `None` before the first.
     pub age_s: RwSignal<Option<u64>>,
@@ -90,7 +88,6 @@ pub struct Session {
     redraw: StoredValue<RedrawThrottle>,
 }
 
-/// Throttling state for notifying the model's subscribers.
 #[derive(Debug, Clone, Copy, Default)]
 struct RedrawThrottle {
     is_due: bool,
@@ -137,21 +134,21 @@ impl Session {
         if let Ok(timer) = set_interval_with_handle(move || self.update_age(), TICK) {
             on_cleanup(move || timer.clear());
         }
-        let back = move || {
+        let resume = move || {
             self.update_age();
             if is_tab_visible() && matches!(self.connection.get_untracked(), Connection::Waiting { .. }) {
                 self.hurry();
             }
         };
-        let online = window_event_listener(ev::online, move |_| back());
-        let moved = window_event_listener_untyped("hashchange", move |_| {
+        let online = window_event_listener(ev::online, move |_| resume());
+        let hash_change = window_event_listener_untyped("hashchange", move |_| {
             let address = address::fragment();
             // The skip link does not change the view.
             if address != CONTENT {
                 self.address.set(address);
             }
         });
-        let typed = window_event_listener_untyped("keydown", move |event| {
+        let key_down = window_event_listener_untyped("keydown", move |event| {
             let event: ev::KeyboardEvent = event.unchecked_into();
             let has_modifier = event.ctrl_key() || event.alt_key() || event.meta_key();
             if event.key() == PRESENT_KEY && !has_modifier && !is_typing() {
@@ -162,12 +159,12 @@ impl Session {
             }
         });
         // This event bubbles from the document to the window.
-        let seen = window_event_listener_untyped("visibilitychange", move |_| back());
+        let visibility = window_event_listener_untyped("visibilitychange", move |_| resume());
         on_cleanup(move || {
             online.remove();
-            moved.remove();
-            typed.remove();
-            seen.remove();
+            hash_change.remove();
+            key_down.remove();
+            visibility.remove();
         });
     }
 
@@ -178,7 +175,7 @@ impl Session {
     }
 
     fn update_age(self) {
-        let age_s = self.heard_ms().map(|heard_ms| now_ms().saturating_sub(heard_ms) / 1000);
+        let age_s = self.heard_ms().map(|last_frame_ms| now_ms().saturating_sub(last_frame_ms) / 1000);
         if self.age_s.get_untracked() != age_s {
             self.age_s.set(age_s);
         }
@@ -325,8 +322,8 @@ impl Listener for Session {
         self.recent.update_value(|recent| recent.note(&frame, text));
         self.update_age();
         // Do not animate events that occurred while disconnected.
-        let is_now = is_tab_visible() && self.connection.get_untracked() == Connection::Connected;
-        let applied = self.model.try_update_untracked(|model| model.apply(frame, is_now));
+        let is_live = is_tab_visible() && self.connection.get_untracked() == Connection::Connected;
+        let applied = self.model.try_update_untracked(|model| model.apply(frame, is_live));
         self.notify_soon();
         applied.unwrap_or(Ok(()))
     }
@@ -357,7 +354,6 @@ pub fn utc_offset_min() -> i32 {
     -behind
 }
 
-/// Whether the browser tab is visible.
 fn is_tab_visible() -> bool {
     window().and_then(|window| window.document()).is_none_or(|document| !document.hidden())
 }

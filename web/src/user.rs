@@ -6,7 +6,6 @@ use dashboard::format;
 use shared::ids::UserId;
 use web_sys::Storage;
 
-/// Local storage key for the user name.
 const USER_KEY: &str = "grapevine.user";
 /// Local storage key set by the sign-in page. Its presence means that the server requires tokens.
 const SIGNED_IN_KEY: &str = "grapevine.signed-in";

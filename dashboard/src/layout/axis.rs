@@ -23,7 +23,7 @@ impl Axis {
         }
     }
 
-    /// Returns an axis from 0 to `most` hops.
+    /// Returns an axis from 0 to `max_hops`.
     pub fn of_hops(most: u64) -> Self {
         Self { end: u32::try_from(most).unwrap_or(u32::MAX).max(1), is_of_hops: true }
     }

@@ -37,7 +37,6 @@ const UNLABELLED_SPACING: f64 = 22.0;
 /// Number of candidate angles for the ring labels. Chosen so that candidates are less than a label's height apart.
 const LABEL_ANGLES: u32 = 32;
 
-/// A peer to draw.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
     pub state: PeerState,

@@ -13,7 +13,6 @@ use crate::model::Model;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Headline {
     pub words: String,
-    /// Whether the status reports a problem.
     pub is_alarm: bool,
 }
 

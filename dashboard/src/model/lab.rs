@@ -10,7 +10,6 @@ use crate::small_map::SmallMap;
 /// Number of log lines kept: the last few screens. The largest run (8 producers, 100 packets) logs 1,600.
 const LINE_LIMIT: usize = 500;
 
-/// Current state of a concurrency lab run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LabView {
     /// Run ID. `None` before the first run.
@@ -30,7 +29,6 @@ pub struct LabView {
     pub race: Vec<RaceOut>,
 }
 
-/// Activity timeline of one lab thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lane {
     /// The thread's latest step.

@@ -34,7 +34,6 @@ pub struct Arrival {
     pub after_ms: Option<u64>,
 }
 
-/// Propagation trace of one file version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Trace {
     /// Written to the server's stable storage.

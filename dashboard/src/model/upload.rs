@@ -26,12 +26,10 @@ pub enum UploadPhase {
     Stored(Box<FileOut>),
     /// The request failed. If only the response was lost, the file may still have been stored.
     Failed {
-        /// Error message.
         detail: String,
         /// Whether another client changed the file in the meantime.
         conflict: bool,
     },
-    /// The user cancelled the upload.
     Cancelled {
         /// Whether sending had started. If so, the file may have been stored: browsers do not report how much arrived.
         has_begun: bool,
@@ -54,7 +52,6 @@ impl UploadPhase {
         matches!(self, Self::Stored(_))
     }
 
-    /// Returns whether the upload failed because another client changed the file.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::Failed { conflict: true, .. })
     }
@@ -82,7 +79,6 @@ pub struct SpeedMeter {
 }
 
 impl SpeedMeter {
-    /// Creates a meter for an upload that starts at `now_ms`.
     pub fn new(now_ms: u64) -> Self {
         Self { samples: [(now_ms, 0)].into() }
     }

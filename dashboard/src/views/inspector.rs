@@ -77,7 +77,6 @@ pub fn files(model: &Model, peer: &PeerId, name: &dyn Fn(&FileId) -> String) -> 
     list(model.overview().into_iter().flat_map(|overview| overview.files.iter().rev()).filter_map(item).take(MAX_FILES))
 }
 
-/// Renders a peer's counters as table rows.
 pub fn counters(report: &PeerSaysOut) -> AnyView {
     list(report.counters.iter().map(|(name, count)| table::row(counter_label(name), [format::grouped(*count)])))
 }

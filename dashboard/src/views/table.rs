@@ -4,7 +4,6 @@ use leptos::prelude::*;
 
 use super::list;
 
-/// Renders a header cell for each column.
 pub fn headers(names: &[&'static str]) -> AnyView {
     list(names.iter().map(|&name| view! { <th scope="col">{name}</th> }.into_any()))
 }
@@ -13,7 +12,6 @@ pub(super) fn cells(values: impl IntoIterator<Item = String>) -> AnyView {
     list(values.into_iter().map(|value| view! { <td>{value}</td> }.into_any()))
 }
 
-/// Renders a row that starts with a header cell.
 pub(super) fn row(header: String, values: impl IntoIterator<Item = String>) -> AnyView {
     view! { <tr><th scope="row">{header}</th>{cells(values)}</tr> }.into_any()
 }

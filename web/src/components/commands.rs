@@ -9,7 +9,6 @@ use web_sys::{Element, HtmlDocument, Window};
 use crate::components::reactive::{click, text};
 use crate::tasks;
 
-/// The state of a copy button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CopyStatus {
     NotYet,
@@ -25,14 +24,14 @@ pub fn Commands(lines: Signal<Vec<String>>) -> impl IntoView {
         let (copied, code) = (RwSignal::new(CopyStatus::NotYet), NodeRef::<Code>::new());
         let line_text = command.clone();
         let copy = move |_| {
-            let (line, shown) = (line_text.clone(), code.get_untracked());
+            let (line, element) = (line_text.clone(), code.get_untracked());
             tasks::spawn(async move {
-                let result = copy(&line, shown.as_ref().map(AsRef::as_ref)).await;
+                let result = copy(&line, element.as_ref().map(AsRef::as_ref)).await;
                 // The component may have been unmounted by now.
                 copied.try_set(result);
             });
         };
-        let words = text(move || match copied.get() {
+        let label = text(move || match copied.get() {
             CopyStatus::NotYet => "Copy",
             CopyStatus::Done => "Copied",
             CopyStatus::Selected => "Selected: press Ctrl+C",
@@ -40,7 +39,7 @@ pub fn Commands(lines: Signal<Vec<String>>) -> impl IntoView {
         view! {
             <li>
                 <code tabindex="0" node_ref=code>{command}</code>
-                <button type="button" class="quiet" on:click=click(copy)>{words}</button>
+                <button type="button" class="quiet" on:click=click(copy)>{label}</button>
             </li>
         }
     };

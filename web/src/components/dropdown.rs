@@ -20,9 +20,9 @@ pub fn Choice(
     options: Memo<Vec<(String, String)>>,
 ) -> impl IntoView {
     // Set `selected` on each option: when options change, the browser keeps the index rather than the value.
-    let option = move |(value, words): (String, String)| {
-        let is_chosen = value.clone();
-        view! { <option value=value prop:selected=move || chosen.get() == is_chosen>{words}</option> }
+    let option = move |(value, label): (String, String)| {
+        let own_value = value.clone();
+        view! { <option value=value prop:selected=move || chosen.get() == own_value>{label}</option> }
     };
     view! {
         <select aria-label=what on:change=move |event| choose.run(event_target_value(&event))>

@@ -15,7 +15,6 @@ use crate::components::reactive::{Content, Text, click, flag, memo, part, text};
 use crate::components::upload::collect;
 use crate::user::curl_auth;
 
-/// Callbacks for the actions on a file.
 #[derive(Debug, Clone, Copy)]
 pub struct FileActions {
     pub download: Callback<FileOut>,
@@ -48,7 +47,6 @@ struct Toggles {
 #[component]
 pub fn FileTableRow(
     file: Signal<FileOut>,
-    /// The current user.
     user: Signal<UserId>,
     /// The file's replication status.
     spread: Content,
@@ -57,26 +55,26 @@ pub fn FileTableRow(
     actions: FileActions,
 ) -> impl IntoView {
     let id = file.get().id;
-    let way = format!("{}/{}", Tab::Files.address(), js_sys::encode_uri_component(&id));
-    let mine = memo(move || file.get().owner_id == user.get().as_str());
+    let href = format!("{}/{}", Tab::Files.address(), js_sys::encode_uri_component(&id));
+    let is_owner = memo(move || file.get().owner_id == user.get().as_str());
     let opener = NodeRef::new();
     let spread = match spread {
         Content::View(content) => view! { <div class="spread">{content}</div> }.into_any(),
         Content::Html(html) => view! { <div class="spread" inner_html=html></div> }.into_any(),
     };
-    let (buttons, unfolded) = action_controls(file, user, api, actions, opener);
+    let (buttons, expanded) = action_controls(file, user, api, actions, opener);
     view! {
         <tr data-testid="file-row" data-file-id=id.clone()>
             <td class="wide">
-                <a class="name" href=way title="Show versions, replicas and shares">{text(move || file.get().filename)}</a>
-                <small class="muted">{text(move || owner_label(&file.get(), mine.get()))}</small>
+                <a class="name" href=href title="Show versions, replicas and shares">{text(move || file.get().filename)}</a>
+                <small class="muted">{text(move || owner_label(&file.get(), is_owner.get()))}</small>
             </td>
             <td>{text(move || format!("v{}", file.get().version))}</td>
             <td>{text(move || format::bytes(file.get().size_bytes))}</td>
             <td>{spread}</td>
             <td class="actions">{menu(file, format!("menu-{id}"), opener, buttons)}</td>
         </tr>
-        {part(move || unfolded().map(|content| view! { <tr class="panel"><td colspan="5">{content}</td></tr> }))}
+        {part(move || expanded().map(|content| view! { <tr class="panel"><td colspan="5">{content}</td></tr> }))}
     }
 }
 
@@ -114,14 +112,14 @@ pub fn action_controls(
 ) -> (impl IntoView, impl Fn() -> Option<AnyView> + 'static) {
     let panel = RwSignal::new(None);
     // Memoised so that changes to the file do not recreate a focused button.
-    let mine = memo(move || file.get().owner_id == user.get().as_str());
+    let is_owner = memo(move || file.get().owner_id == user.get().as_str());
     let toggles = Toggles { share: NodeRef::new(), delete: NodeRef::new(), menu };
     let expanded = move || match panel.get()? {
         Panel::Share => Some(share_panel(file, panel, toggles, actions).into_any()),
         Panel::Delete => Some(delete_panel(file, panel, toggles, actions).into_any()),
         Panel::Curl => {
             let api = api.clone();
-            let lines = Signal::derive(move || curl_lines(&api, &user.get(), &file.get(), mine.get()));
+            let lines = Signal::derive(move || curl_lines(&api, &user.get(), &file.get(), is_owner.get()));
             let close = click(move |_| close_panel(panel, toggles, NodeRef::new()));
             Some(
                 view! { <Commands lines=lines /><button type="button" class="quiet" on:click=close>"Close"</button> }
@@ -129,15 +127,15 @@ pub fn action_controls(
             )
         }
     };
-    (view! { <Buttons file=file mine=mine panel=panel toggles=toggles actions=actions /> }, expanded)
+    (view! { <Buttons file=file is_owner=is_owner panel=panel toggles=toggles actions=actions /> }, expanded)
 }
 
 /// Closes the panel and returns focus to the button that opened it.
 fn close_panel(panel: RwSignal<Option<Panel>>, toggles: Toggles, toggle: NodeRef<Button>) {
     panel.set(None);
     focus::when_lost(move || {
-        let there = |button: NodeRef<Button>| button.try_get_untracked().flatten();
-        there(toggles.menu).or_else(|| there(toggle)).map(Into::into)
+        let mounted = |button: NodeRef<Button>| button.try_get_untracked().flatten();
+        mounted(toggles.menu).or_else(|| mounted(toggle)).map(Into::into)
     });
 }
 
@@ -151,12 +149,12 @@ pub fn last_found(find: impl Fn() -> Option<FileOut> + Send + Sync + 'static) ->
 #[component]
 fn Buttons(
     file: Signal<FileOut>,
-    mine: Memo<bool>,
+    is_owner: Memo<bool>,
     panel: RwSignal<Option<Panel>>,
     toggles: Toggles,
     actions: FileActions,
 ) -> impl IntoView {
-    let own = part(move || mine.get().then(|| owner_buttons(file, panel, toggles, actions)));
+    let own = part(move || is_owner.get().then(|| owner_buttons(file, panel, toggles, actions)));
     view! {
         <button
             type="button"
@@ -181,14 +179,14 @@ fn owner_buttons(
 ) -> impl IntoView {
     let input = NodeRef::<Input>::new();
     // Capture the version at the time of the click, so that a newer one causes a conflict.
-    let meant = StoredValue::new(None);
-    let chosen = move |_| {
+    let target_file = StoredValue::new(None);
+    let on_change = move |_| {
         let Some(input) = input.get_untracked() else { return };
         let replacement = input.files().and_then(|list| collect(&list).into_iter().next());
         input.set_value("");
         if let Some(replacement) = replacement {
-            let meant = meant.try_update_value(Option::take).flatten();
-            actions.replace.run((meant.unwrap_or_else(|| file.get_untracked()), replacement));
+            let target_file = target_file.try_update_value(Option::take).flatten();
+            actions.replace.run((target_file.unwrap_or_else(|| file.get_untracked()), replacement));
         }
     };
     view! {
@@ -201,8 +199,8 @@ fn owner_buttons(
                 aria-label=text(move || action_label("Replace", file))
                 disabled=flag(move || actions.off.get())
                 node_ref=input
-                on:click=click(move |_| meant.set_value(Some(file.get_untracked())))
-                on:change=chosen
+                on:click=click(move |_| target_file.set_value(Some(file.get_untracked())))
+                on:change=on_change
             />
         </label>
         {toggle_button(panel, Panel::Share, "Share", toggles.share, actions.off)}
@@ -213,7 +211,7 @@ fn owner_buttons(
 fn toggle_button(
     panel: RwSignal<Option<Panel>>,
     wanted: Panel,
-    what: &'static str,
+    label: &'static str,
     button: NodeRef<Button>,
     off: Signal<bool>,
 ) -> impl IntoView {
@@ -233,7 +231,7 @@ fn toggle_button(
             node_ref=button
             on:click=click(toggle)
         >
-            {what}
+            {label}
         </button>
     }
 }
@@ -251,11 +249,11 @@ fn share_panel(
     let target = RwSignal::new(String::new());
     let field = NodeRef::<Input>::new();
     field.on_load(|field| focus::focus(&field));
-    let fold = move || close_panel(panel, toggles, toggles.share);
+    let close = move || close_panel(panel, toggles, toggles.share);
     let submit = move |event: leptos::ev::SubmitEvent| {
         event.prevent_default();
         actions.share.run((file.get_untracked(), target.get_untracked()));
-        fold();
+        close();
     };
     view! {
         <form class="inline" on:submit=submit>
@@ -275,7 +273,7 @@ fn share_panel(
                 />
             </label>
             <button type="submit" aria-disabled=text(move || actions.off.get().to_string())>"Share"</button>
-            <button type="button" class="quiet" on:click=click(move |_| fold())>"Cancel"</button>
+            <button type="button" class="quiet" on:click=click(move |_| close())>"Cancel"</button>
         </form>
     }
 }
@@ -290,10 +288,10 @@ fn delete_panel(
     let target_file = StoredValue::new(file.get_untracked());
     let keep = NodeRef::<Button>::new();
     keep.on_load(|keep| focus::focus(&keep));
-    let fold = move || close_panel(panel, toggles, toggles.delete);
+    let close = move || close_panel(panel, toggles, toggles.delete);
     let confirm = move |_| {
         actions.delete.run(target_file.get_value());
-        fold();
+        close();
     };
     view! {
         <div class="inline" role="group" aria-label="Confirm">
@@ -307,21 +305,21 @@ fn delete_panel(
             >
                 "Delete"
             </button>
-            <button type="button" class="quiet" node_ref=keep on:click=click(move |_| fold())>"Keep"</button>
+            <button type="button" class="quiet" node_ref=keep on:click=click(move |_| close())>"Keep"</button>
         </div>
     }
 }
 
-fn owner_label(file: &FileOut, mine: bool) -> String {
+fn owner_label(file: &FileOut, is_owner: bool) -> String {
     match file.owner_id.as_str() {
-        _ if mine => "yours".to_owned(),
+        _ if is_owner => "yours".to_owned(),
         // The file was published directly to peers and has no owner.
         "" => String::new(),
         owner => format!("{owner}'s"),
     }
 }
 
-fn curl_lines(api: &str, user: &UserId, file: &FileOut, mine: bool) -> Vec<String> {
+fn curl_lines(api: &str, user: &UserId, file: &FileOut, is_owner: bool) -> Vec<String> {
     let auth = curl_auth(user);
     let (id, version) = (&file.id, file.version);
     let name = format::quoted(&file.filename);
@@ -330,7 +328,7 @@ fn curl_lines(api: &str, user: &UserId, file: &FileOut, mine: bool) -> Vec<Strin
         format!("curl {auth} -o {name} {api}/peers/PEER/files/{id}"),
         format!("curl {auth} {api}/files/{id}/trace"),
     ];
-    if mine {
+    if is_owner {
         let if_match = format!("-H 'If-Match: \"{version}\"'");
         lines.push(format!("curl -X PUT {auth} {if_match} -F uploaded=@FILE {api}/files/{id}"));
         lines.push(format!(

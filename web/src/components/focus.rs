@@ -4,7 +4,6 @@ use leptos::leptos_dom::helpers::request_animation_frame;
 use wasm_bindgen::JsCast;
 use web_sys::{Document, Element, FocusOptions, HtmlElement, ScrollIntoViewOptions, ScrollLogicalPosition};
 
-/// Selector for focusable elements.
 const FOCUSABLE: &str = "button, input, select, summary, a[href], [tabindex]";
 
 /// Focuses `successor` if the pending DOM update removes the focused element.
@@ -19,7 +18,6 @@ pub fn when_lost(successor: impl FnOnce() -> Option<Element> + 'static) {
     });
 }
 
-/// Returns the element with this ID.
 pub fn by_id(id: &str) -> Option<Element> {
     document()?.get_element_by_id(id)
 }

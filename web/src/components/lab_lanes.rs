@@ -20,7 +20,6 @@ pub fn LabLanes(lab: Signal<LabView>) -> impl IntoView {
     }
 }
 
-/// Shows the threads' log messages.
 #[component]
 pub fn LabLog(lab: Signal<LabView>) -> impl IntoView {
     view! {

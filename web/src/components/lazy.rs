@@ -25,28 +25,28 @@ enum LoadState {
 /// Loads a component when it first becomes visible, showing a placeholder or a load error until then.
 #[component]
 pub fn Later(session: Session, is_shown: Flag, fetch: Loader) -> impl IntoView {
-    let code = RwSignal::new(LoadState::NotRequested);
-    let ask = move || {
-        code.set(LoadState::Loading);
+    let state = RwSignal::new(LoadState::NotRequested);
+    let load = move || {
+        state.set(LoadState::Loading);
         tasks::spawn(async move {
-            code.try_set(fetch().await.map_or(LoadState::Failed, LoadState::Loaded));
+            state.try_set(fetch().await.map_or(LoadState::Failed, LoadState::Loaded));
         });
     };
     effect(move || {
-        if is_shown() && matches!(code.get_untracked(), LoadState::NotRequested) {
-            ask();
+        if is_shown() && matches!(state.get_untracked(), LoadState::NotRequested) {
+            load();
         }
     });
     part(move || {
-        Some(match code.get() {
-            LoadState::Loaded(make) => make(session),
+        Some(match state.get() {
+            LoadState::Loaded(build) => build(session),
             LoadState::NotRequested | LoadState::Loading => {
                 view! { <p class="muted" role="status">"Loading…"</p> }.into_any()
             }
             LoadState::Failed => view! {
                 <p role="alert" data-testid="not-fetched">
                     "Failed to load this view. If the server was upgraded, reload the page. "
-                    <button type="button" on:click=click(move |_| ask())>"Try again"</button>
+                    <button type="button" on:click=click(move |_| load())>"Try again"</button>
                 </p>
             }
             .into_any(),

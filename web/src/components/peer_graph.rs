@@ -25,7 +25,6 @@ use crate::components::peer_graph::palette::Palette;
 use crate::components::peer_graph::selection::{draw_lasso, handle_click, handle_key, peer_at};
 use crate::components::reactive::{click, effect, memo, text};
 
-/// A canvas and its drawing context.
 #[derive(Debug)]
 struct Layer {
     canvas: HtmlCanvasElement,
@@ -41,7 +40,6 @@ struct Renderer {
     palette: Option<Palette>,
     /// Whether the background layer is up to date.
     is_painted: bool,
-    /// Whether the user prefers reduced motion.
     reduced_motion: bool,
     /// The canvas size, cached because reading it forces a page layout.
     size: Size,
@@ -54,7 +52,6 @@ struct Renderer {
     requested: Option<AnimationFrameRequestHandle>,
 }
 
-/// The selected peers.
 pub type SelectedPeers = RwSignal<BTreeSet<PeerId>>;
 
 type RendererSlot = StoredValue<Option<Renderer>, LocalStorage>;
@@ -72,7 +69,7 @@ pub fn PeerGraph(
     /// Whether the selection is of peers, a link or a server component.
     pointed: RwSignal<SelectionKind>,
 ) -> impl IntoView {
-    let (canvas, upper) = (NodeRef::<Canvas>::new(), NodeRef::<Canvas>::new());
+    let (canvas, top_canvas) = (NodeRef::<Canvas>::new(), NodeRef::<Canvas>::new());
     let slot: RendererSlot = StoredValue::new_local(None);
     let drawn = RwSignal::new((0, 0));
     let topology = track_topology(model, ripple);
@@ -82,31 +79,31 @@ pub fn PeerGraph(
     });
 
     effect(move || {
-        if let Some((ground, messages)) = canvas.get().zip(upper.get()) {
-            slot.set_value(open(ground, messages));
+        if let Some((background, messages)) = canvas.get().zip(top_canvas.get()) {
+            slot.set_value(open(background, messages));
             watch_size_and_theme(slot, drawn);
         }
     });
     effect(move || {
         canvas.get();
-        upper.get();
+        top_canvas.get();
         model.with(|_| ());
         let hops = model.try_update_untracked(Model::take_hops).unwrap_or_default();
-        let note = |topology: &Topology| {
-            slot.try_update_value(|slot| slot.as_mut().is_some_and(|picture| picture.update(topology, hops)))
+        let apply = |topology: &Topology| {
+            slot.try_update_value(|slot| slot.as_mut().is_some_and(|renderer| renderer.update(topology, hops)))
         };
-        let due = topology.with(note);
+        let due = topology.with(apply);
         if due == Some(true) {
             request_frame(slot, drawn);
         }
     });
     effect(move || {
         stale.get();
-        let meant = (chosen.get(), pointed.get());
-        slot.try_update_value(|slot| slot.as_mut().map(|picture| (picture.chosen, picture.pointed) = meant));
+        let selection = (chosen.get(), pointed.get());
+        slot.try_update_value(|slot| slot.as_mut().map(|renderer| (renderer.chosen, renderer.pointed) = selection));
         repaint(slot, drawn);
     });
-    let point = click(move |event| handle_click(slot, chosen, pointed, &event));
+    let on_click = click(move |event| handle_click(slot, chosen, pointed, &event));
     // Setting the canvas title gives the hovered peer a native tooltip.
     let hover = click(move |event| {
         if draw_lasso(slot, &event) {
@@ -115,11 +112,11 @@ pub fn PeerGraph(
         }
         let name = peer_at(slot, &event).map(|peer| model.with_untracked(|model| model.peer_label(&peer)));
         slot.with_value(|slot| {
-            slot.as_ref().map(|picture| picture.background.canvas.set_title(&name.unwrap_or_default()))
+            slot.as_ref().map(|renderer| renderer.background.canvas.set_title(&name.unwrap_or_default()))
         });
     });
     on_cleanup(move || {
-        slot.try_update_value(|slot| slot.take().and_then(|picture| picture.requested).map(|frame| frame.cancel()));
+        slot.try_update_value(|slot| slot.take().and_then(|renderer| renderer.requested).map(|frame| frame.cancel()));
     });
     view! {
         <canvas
@@ -131,11 +128,11 @@ pub fn PeerGraph(
             data-links=text(move || drawn.get().1.to_string())
             node_ref=canvas
             tabindex="0"
-            on:click=point
+            on:click=on_click
             on:mousemove=hover
             on:keydown=move |event| handle_key(slot, model, chosen, pointed, &event)
         ></canvas>
-        <canvas class="topology messages" aria-hidden="true" node_ref=upper></canvas>
+        <canvas class="topology messages" aria-hidden="true" node_ref=top_canvas></canvas>
     }
 }
 
@@ -182,20 +179,20 @@ impl Renderer {
     /// Draws one frame and returns whether another is needed.
     fn draw(&mut self) -> bool {
         let now_ms = now_ms();
-        let glides = self.scene.glides();
+        let nodes_move = self.scene.glides();
         let moves = self.scene.step(now_ms);
-        let is_painted = std::mem::replace(&mut self.is_painted, true) && !glides;
+        let is_painted = std::mem::replace(&mut self.is_painted, true) && !nodes_move;
         if !is_painted {
             self.palette = Palette::of(&self.background.canvas);
         }
         if let Some(palette) = &self.palette {
             let (size, still) = (self.size, self.reduced_motion);
             let (chosen, pointed, lasso) = (&self.chosen, self.pointed, self.lasso.as_slice());
-            let moment = paint::FrameParams { now_ms, size, still, chosen, pointed, lasso };
+            let frame = paint::FrameParams { now_ms, size, still, chosen, pointed, lasso };
             if !is_painted {
-                paint::background(&self.background.context, &self.scene, palette, moment);
+                paint::background(&self.background.context, &self.scene, palette, frame);
             }
-            paint::messages(&self.messages.context, &self.scene, palette, moment);
+            paint::messages(&self.messages.context, &self.scene, palette, frame);
         }
         moves
     }
@@ -217,13 +214,13 @@ impl Renderer {
     }
 }
 
-fn open(ground: HtmlCanvasElement, messages: HtmlCanvasElement) -> Option<Renderer> {
+fn open(background: HtmlCanvasElement, messages: HtmlCanvasElement) -> Option<Renderer> {
     let layer = |canvas: HtmlCanvasElement| {
         let context = canvas.get_context("2d").ok().flatten()?.dyn_into().ok()?;
         Some(Layer { canvas, context })
     };
-    let mut picture = Renderer {
-        background: layer(ground)?,
+    let mut renderer = Renderer {
+        background: layer(background)?,
         messages: layer(messages)?,
         palette: None,
         is_painted: false,
@@ -236,13 +233,13 @@ fn open(ground: HtmlCanvasElement, messages: HtmlCanvasElement) -> Option<Render
         lasso: Vec::new(),
         requested: None,
     };
-    picture.fit();
-    Some(picture)
+    renderer.fit();
+    Some(renderer)
 }
 
 /// Schedules a redraw of both layers.
 fn repaint(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
-    slot.try_update_value(|slot| slot.as_mut().map(|picture| picture.is_painted = false));
+    slot.try_update_value(|slot| slot.as_mut().map(|renderer| renderer.is_painted = false));
     request_frame(slot, drawn);
 }
 
@@ -250,10 +247,10 @@ fn repaint(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
 fn request_frame(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
     let frame = move || {
         let moving = slot.try_update_value(|slot| {
-            let picture = slot.as_mut()?;
-            picture.requested = None;
-            let moving = picture.draw();
-            Some((moving, count(picture.scene.nodes.entries().len()), count(picture.scene.links.len())))
+            let renderer = slot.as_mut()?;
+            renderer.requested = None;
+            let moving = renderer.draw();
+            Some((moving, count(renderer.scene.nodes.entries().len()), count(renderer.scene.links.len())))
         });
         let Some(Some((moving, peers, links))) = moving else { return };
         if drawn.get_untracked() != (peers, links) {
@@ -264,8 +261,8 @@ fn request_frame(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
         }
     };
     slot.try_update_value(|slot| {
-        if let Some(picture) = slot.as_mut().filter(|picture| picture.requested.is_none()) {
-            picture.requested = request_animation_frame_with_handle(frame).ok();
+        if let Some(renderer) = slot.as_mut().filter(|renderer| renderer.requested.is_none()) {
+            renderer.requested = request_animation_frame_with_handle(frame).ok();
         }
     });
 }
@@ -275,9 +272,9 @@ fn watch_size_and_theme(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
     let resized = Closure::<dyn FnMut()>::new(move || {
         // Draw immediately, because resizing clears a canvas.
         slot.try_update_value(|slot| {
-            slot.as_mut().map(|picture| {
-                picture.fit();
-                picture.draw()
+            slot.as_mut().map(|renderer| {
+                renderer.fit();
+                renderer.draw()
             })
         });
         request_frame(slot, drawn);
@@ -286,16 +283,16 @@ fn watch_size_and_theme(slot: RendererSlot, drawn: RwSignal<(u64, u64)>) {
     let observer = ResizeObserver::new(resized.as_ref().unchecked_ref()).ok();
     let scheme = media("(prefers-color-scheme: dark)");
     slot.try_update_value(|slot| {
-        if let (Some(observer), Some(picture)) = (&observer, slot) {
-            observer.observe(&picture.background.canvas);
+        if let (Some(observer), Some(renderer)) = (&observer, slot) {
+            observer.observe(&renderer.background.canvas);
         }
     });
     if let Some(scheme) = &scheme {
         scheme.set_onchange(Some(recoloured.as_ref().unchecked_ref()));
     }
-    let kept = StoredValue::new_local((observer, scheme, resized, recoloured));
+    let listeners = StoredValue::new_local((observer, scheme, resized, recoloured));
     on_cleanup(move || {
-        kept.try_update_value(|(observer, scheme, _, _)| {
+        listeners.try_update_value(|(observer, scheme, _, _)| {
             observer.as_ref().map(ResizeObserver::disconnect);
             scheme.as_ref().map(|scheme| scheme.set_onchange(None))
         });

@@ -13,7 +13,6 @@ use crate::components::peer_graph::SelectedPeers;
 use crate::components::peer_graph::selection::choose;
 use crate::components::reactive::{Content, Text, click, part, text};
 
-/// Callbacks for the actions on a peer.
 #[derive(Debug, Clone, Copy)]
 pub struct PeerActions {
     /// Shuts the peer down gracefully.
@@ -41,14 +40,14 @@ pub fn PeerTableRow(
     api: String,
     actions: PeerActions,
 ) -> impl IntoView {
-    let unfolded = RwSignal::new(false);
+    let expanded = RwSignal::new(false);
     let lines = Signal::derive(move || curl_lines(&api, peer, state.get()));
     let facts = match facts {
         Content::View(content) => view! { <td class="wide" title=peer.to_string()>{content}</td> }.into_any(),
         Content::Html(html) => view! { <td class="wide" title=peer.to_string() inner_html=html></td> }.into_any(),
     };
     let cell = NodeRef::<Td>::new();
-    let buttons = buttons(peer, state, actions, unfolded, refocus_after_press(cell, state));
+    let buttons = buttons(peer, state, actions, expanded, refocus_after_press(cell, state));
     view! {
         <tr id=peer.to_string() data-testid="peer-row" data-state=text(move || state_label(state.get()))>
             <td>
@@ -67,7 +66,7 @@ pub fn PeerTableRow(
             <td class="actions" node_ref=cell>{buttons}</td>
         </tr>
         {part(move || {
-            unfolded.get().then(|| view! { <tr class="panel"><td colspan="3"><Commands lines=lines /></td></tr> })
+            expanded.get().then(|| view! { <tr class="panel"><td colspan="3"><Commands lines=lines /></td></tr> })
         })}
     }
 }
@@ -91,10 +90,10 @@ fn buttons(
     peer: PeerId,
     state: Memo<PeerState>,
     actions: PeerActions,
-    unfolded: RwSignal<bool>,
+    expanded: RwSignal<bool>,
     pressed: StoredValue<bool>,
 ) -> impl IntoView {
-    let button = move |what: &'static str, testid: &'static str, action: Callback<PeerId>| {
+    let button = move |label: &'static str, testid: &'static str, action: Callback<PeerId>| {
         let press = move |_| {
             pressed.set_value(true);
             action.run(peer);
@@ -107,7 +106,7 @@ fn buttons(
                 aria-disabled=text(move || actions.off.get().to_string())
                 on:click=click(press)
             >
-                {what}
+                {label}
             </button>
         }
     };
@@ -116,8 +115,8 @@ fn buttons(
             <button
                 type="button"
                 class="quiet"
-                aria-expanded=text(move || unfolded.get().to_string())
-                on:click=click(move |_| unfolded.update(|unfolded| *unfolded = !*unfolded))
+                aria-expanded=text(move || expanded.get().to_string())
+                on:click=click(move |_| expanded.update(|expanded| *expanded = !*expanded))
             >
                 "curl"
             </button>

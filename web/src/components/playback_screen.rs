@@ -98,18 +98,18 @@ fn histogram(content: Content) -> AnyView {
 #[component]
 fn Transport(controls: Controls, clock: Text, strip: Option<Content>, more: Option<AnyView>) -> impl IntoView {
     let Controls { now, end, plays, speed, goal, is_live, at_end, .. } = controls;
-    let is_going = memo(move || is_live.get() || plays.get() || goal.get().is_some_and(|goal| goal != now.get()));
+    let is_playing = memo(move || is_live.get() || plays.get() || goal.get().is_some_and(|goal| goal != now.get()));
     let toggle = move |_| {
-        let goes = is_going.get_untracked();
-        let is_over = !goes && now.get_untracked() >= end.get_untracked();
-        let again = match at_end.get_untracked() {
+        let was_playing = is_playing.get_untracked();
+        let is_over = !was_playing && now.get_untracked() >= end.get_untracked();
+        let restart_at = match at_end.get_untracked() {
             AtEnd::Now if is_over => return is_live.set(true),
             AtEnd::Again(length) if is_over => Some(end.get_untracked().saturating_sub(length)),
             _ => None,
         };
         is_live.set(false);
-        goal.set(again);
-        plays.set(!goes);
+        goal.set(restart_at);
+        plays.set(!was_playing);
     };
     let step = move |_| {
         is_live.set(false);
@@ -121,12 +121,12 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Content>, more: Opti
         is_live.set(false);
         goal.set(event_target_value(&event).parse().ok().map(Duration::from_millis));
     };
-    let hurry = move |event| speed.set(event_target_value(&event).parse().unwrap_or(1000));
+    let set_speed = move |event| speed.set(event_target_value(&event).parse().unwrap_or(1000));
     view! {
         <div class="transport" role="group" aria-label="Time">
             <button type="button" class="primary" on:click=click(toggle)>
                 {text(move || match at_end.get() {
-                    _ if is_going.get() => "Pause",
+                    _ if is_playing.get() => "Pause",
                     AtEnd::Again(_) if now.get() >= end.get() => "Play again",
                     AtEnd::Again(_) | AtEnd::Now => "Play",
                 })}
@@ -134,7 +134,7 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Content>, more: Opti
             <button type="button" on:click=click(step)>"Step"</button>
             <label>
                 <span class="hidden">"Speed"</span>
-                <select prop:value=move || speed.get().to_string() on:change=hurry>
+                <select prop:value=move || speed.get().to_string() on:change=set_speed>
                     {SPEEDS.map(|(speed, name)| view! { <option value=speed.to_string()>{name}</option> }).collect_view()}
                 </select>
             </label>

@@ -46,7 +46,7 @@ pub enum AtEnd {
     Now,
 }
 
-/// Plays a recording or simulation. Copies share state.
+/// Drives a [`Playback`] source. Copies share state.
 #[derive(Debug)]
 pub struct Player<F: 'static> {
     pub controls: Controls,
@@ -110,19 +110,18 @@ impl<F: Playback> Player<F> {
         self.controls.goal.set(Some(self.controls.now.get_untracked()));
     }
 
-    /// Modifies the playback source and jumps to its end. See [`Playback::tell`] for `watched`.
-    pub fn show_all(self, watched: bool, change: impl FnOnce(&mut F)) {
+    /// Modifies the playback source and jumps to its end, animating hops only if `is_visible` is set.
+    pub fn show_all(self, is_visible: bool, change: impl FnOnce(&mut F)) {
         let Controls { model, now, end, .. } = self.controls;
         self.source.update_value(|source| {
             change(source);
             source.advance(source.end(), &|| true);
-            model.update(|model| _ = source.tell(model, watched));
+            model.update(|model| _ = source.tell(model, is_visible));
             now.set(source.now());
             end.set(source.end());
         });
     }
 
-    /// Calls `read` with the playback source.
     pub fn read<T>(self, read: impl FnOnce(&F) -> T) -> T {
         self.source.with_value(read)
     }
@@ -174,9 +173,9 @@ impl<F: Playback> Player<F> {
                 model.notify();
             }
             if is_over {
-                let was_watched = plays.get_untracked() && seek_target.is_none();
+                let was_playing = plays.get_untracked() && seek_target.is_none();
                 plays.set(false);
-                if was_watched && at_end.get_untracked() == AtEnd::Now {
+                if was_playing && at_end.get_untracked() == AtEnd::Now {
                     is_live.set(true);
                 }
             }

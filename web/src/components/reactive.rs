@@ -12,9 +12,7 @@ use leptos::prelude::*;
 
 use crate::session::Session;
 
-/// A reactive string.
 pub type Text = Box<dyn Fn() -> String + Send>;
-/// A reactive boolean.
 pub type Flag = Box<dyn Fn() -> bool + Send>;
 /// A reactive, optional view.
 pub type Part = Box<dyn Fn() -> Option<AnyView> + Send>;
@@ -49,7 +47,6 @@ impl std::fmt::Debug for Content {
     }
 }
 
-/// A mouse event handler.
 pub type Click = Box<dyn FnMut(MouseEvent)>;
 
 pub fn click(handler: impl FnMut(MouseEvent) + 'static) -> Click {
@@ -63,8 +60,8 @@ pub fn memo<T: PartialEq + Send + Sync + 'static>(compute: impl Fn() -> T + Send
 }
 
 /// Returns a counter of stream frames that stays at 0 while the given view is hidden, so hidden views do not redraw.
-pub fn frames_while_visible(session: Session, place: Tab) -> Memo<u64> {
-    memo(move || if session.view().place == place { session.model.with(Model::frames) } else { 0 })
+pub fn frames_while_visible(session: Session, tab: Tab) -> Memo<u64> {
+    memo(move || if session.view().place == tab { session.model.with(Model::frames) } else { 0 })
 }
 
 /// Runs a closure once, and again whenever a signal it read changes.
@@ -73,7 +70,6 @@ pub fn effect(handler: impl FnMut() + 'static) {
     Effect::new(move |_| handler());
 }
 
-/// A list row's key and view constructor.
 struct Row {
     key: String,
     make: Box<dyn FnOnce() -> AnyView + Send>,

@@ -13,7 +13,6 @@ use web_sys::{DataTransfer, File, FileList};
 
 use crate::components::reactive::{click, dynamic, flag, part, rows, text};
 
-/// An entry in the upload list.
 #[derive(Debug, Clone)]
 pub struct UploadItem {
     /// Unique within this browser tab.
@@ -33,7 +32,6 @@ pub struct UploadItem {
 #[derive(Debug, Clone, Copy)]
 pub struct UploadActions {
     pub cancel: Callback<u32>,
-    /// Retries a failed or cancelled upload.
     pub retry: Callback<u32>,
     /// Resolves a version conflict by uploading as a new file.
     pub keep_both: Callback<u32>,
@@ -114,7 +112,7 @@ pub fn UploadList(uploads: Signal<Vec<UploadItem>>, actions: UploadActions) -> i
 #[component]
 fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
     let UploadItem { id, title, size, replaces, phase, way } = item;
-    let (shown, button, again) = (phase.clone(), phase.clone(), phase.clone());
+    let (body_phase, button, retry_phase) = (phase.clone(), phase.clone(), phase.clone());
     let percent = move || match phase.get() {
         UploadPhase::Waiting => Some(0),
         UploadPhase::Sending { sent, total, .. } => Some(format::percent(sent, total)),
@@ -139,7 +137,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
         })
     });
     let body = part(move || {
-        Some(match shown.get() {
+        Some(match body_phase.get() {
             UploadPhase::Stored(_) => {
                 let way = way.clone();
                 let steps = dynamic(move || way.with(|(trace, timeline)| propagation(trace, timeline.clone())));
@@ -154,8 +152,8 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
         move |_| if over() { actions.dismiss.run(id) } else { actions.cancel.run(id) }
     };
     let retry = part(move || {
-        let words = again.with(UploadPhase::retry_words)?;
-        let both = again.with(UploadPhase::is_conflict).then(|| {
+        let label = retry_phase.with(UploadPhase::retry_words)?;
+        let both = retry_phase.with(UploadPhase::is_conflict).then(|| {
             let keep = click(move |_| actions.keep_both.run(id));
             let theirs = replaces.as_ref().map(|file| format!("{}/{file}", Tab::Files.address()));
             view! {
@@ -172,7 +170,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
                 aria-disabled=text(move || actions.off.get().to_string())
                 on:click=click(move |_| actions.retry.run(id))
             >
-                {words}
+                {label}
             </button>
         })
     });
@@ -204,7 +202,7 @@ fn propagation(trace: &Trace, timeline: String) -> AnyView {
 
 fn phase_status(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {
     let failed = matches!(phase, UploadPhase::Failed { .. });
-    let words = match phase {
+    let label = match phase {
         UploadPhase::Waiting => "Queued".to_owned(),
         UploadPhase::Sending { sent, total, speed } => {
             let left = speed.and_then(|speed| remaining_secs(*sent, *total, speed));
@@ -220,7 +218,7 @@ fn phase_status(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {
         UploadPhase::Cancelled { has_begun: true } => "Cancelled".to_owned(),
     };
     let role = failed.then_some("alert");
-    view! { <span class="muted" class:error=failed role=role>{words}</span> }
+    view! { <span class="muted" class:error=failed role=role>{label}</span> }
 }
 
 pub fn collect(list: &FileList) -> Vec<File> {

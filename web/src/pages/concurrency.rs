@@ -15,32 +15,31 @@ use crate::pages::requests::RequestScope;
 use crate::session::Session;
 use crate::{address, rest};
 
-/// The Lab view.
 #[component]
 pub fn Concurrency(session: Session) -> impl IntoView {
     let lab = memo(move || session.model.with(|model| model.lab().clone()));
-    let (calls, config) = (RequestScope::new(), RwSignal::new(LabConfig::default()));
+    let (requests, config) = (RequestScope::new(), RwSignal::new(LabConfig::default()));
     let running = memo(move || lab.with(|lab| lab.run.is_some() && !lab.finished));
     let off = memo(move || running.get() || session.stale.get());
     let run = move |_| {
         if running.get_untracked() || !session.may_act() {
             return;
         }
-        calls.run(async move {
+        requests.run(async move {
             let result = rest::start_lab(&session.user.get_untracked(), &config.get_untracked()).await;
             session.report(result, "Lab run started.".to_owned());
         });
     };
     let cancel = move |_| {
         if let Some(run) = lab.with_untracked(|lab| lab.run.clone()).filter(|_| session.may_act()) {
-            calls.run(async move {
+            requests.run(async move {
                 let ended = rest::cancel_lab(&session.user.get_untracked(), &run).await;
                 session.report(ended, "Stopping the lab run.".to_owned());
             });
         }
     };
-    let result = fetch_report(session, lab, calls);
-    let words = text(move || if running.get() { "Running…" } else { "Run" });
+    let result = fetch_report(session, lab, requests);
+    let label = text(move || if running.get() { "Running…" } else { "Run" });
     let command = Signal::derive(move || {
         let (api, config) = (address::api(), serde_json::to_string(&config.get()).unwrap_or_default());
         let run = lab.with(|lab| lab.run.clone()).filter(|_| running.get());
@@ -59,7 +58,7 @@ pub fn Concurrency(session: Session) -> impl IntoView {
                     aria-disabled=text(move || off.get().to_string())
                     on:click=click(run)
                 >
-                    {words}
+                    {label}
                 </button>
                 <button type="button" data-testid="lab-stop" hidden=flag(move || !running.get()) on:click=click(cancel)>
                     "Stop"
@@ -77,7 +76,6 @@ pub fn Concurrency(session: Session) -> impl IntoView {
     }
 }
 
-/// The input fields for a run's parameters.
 #[component]
 fn Parameters(config: RwSignal<LabConfig>) -> impl IntoView {
     type Number = fn(&mut LabConfig) -> &mut u32;
@@ -92,10 +90,10 @@ fn Parameters(config: RwSignal<LabConfig>) -> impl IntoView {
         ("Race (ms)", LabConfig::RACE_MS, |config| &mut config.race_ms),
     ];
     let field = |(name, range, number): (&'static str, RangeInclusive<u32>, Number)| {
-        let (least, most) = (*range.start(), *range.end());
+        let (min, max) = (*range.start(), *range.end());
         let change = move |event| {
             if let Ok(wanted) = event_target_value(&event).parse::<u32>() {
-                config.update(|config| *number(config) = wanted.clamp(least, most));
+                config.update(|config| *number(config) = wanted.clamp(min, max));
             }
         };
         view! {
@@ -103,8 +101,8 @@ fn Parameters(config: RwSignal<LabConfig>) -> impl IntoView {
                 {name}
                 <input
                     type="number"
-                    min=least.to_string()
-                    max=most.to_string()
+                    min=min.to_string()
+                    max=max.to_string()
                     prop:value=move || number(&mut config.get()).to_string()
                     on:change=change
                 />
@@ -170,13 +168,13 @@ fn Interleavings() -> impl IntoView {
 }
 
 /// Returns a signal that receives the run's report when the run finishes.
-fn fetch_report(session: Session, lab: Memo<LabView>, calls: RequestScope) -> RwSignal<Option<LabRunOut>> {
+fn fetch_report(session: Session, lab: Memo<LabView>, requests: RequestScope) -> RwSignal<Option<LabRunOut>> {
     let result = RwSignal::new(None);
     let finished = memo(move || lab.with(|lab| lab.run.clone().filter(|_| lab.finished)));
     effect(move || {
         result.set(None);
         let Some(id) = finished.get() else { return };
-        calls.run(async move {
+        requests.run(async move {
             let found = rest::lab_run(&session.user.get_untracked(), &id).await;
             if finished.get_untracked().as_ref() == Some(&id) {
                 result.set(found.ok()); // the server may have discarded the run

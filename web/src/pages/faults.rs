@@ -51,20 +51,20 @@ fn selected_peers(session: Session, filter: fn(PeerState) -> bool) -> BTreeSet<P
 /// Lists the injected faults, with controls to add and heal them.
 #[component]
 pub fn Faults(session: Session) -> impl IntoView {
-    let calls = RequestScope::new();
+    let requests = RequestScope::new();
     let heal = move |number| {
         if session.may_act() {
-            calls.run(async move {
+            requests.run(async move {
                 let healed = rest::heal(&session.user.get_untracked(), number).await;
                 session.report(healed, "Healed. Peers reconnect automatically.".to_owned());
             });
         }
     };
-    let made = memo(move || session.model.with(active_faults));
-    let row = move |(number, words): (u32, String)| {
+    let active = memo(move || session.model.with(active_faults));
+    let row = move |(number, description): (u32, String)| {
         view! {
             <li>
-                <span>{words}</span>
+                <span>{description}</span>
                 <button type="button" class="quiet" on:click=click(move |_| heal(Some(number)))>"Heal"</button>
             </li>
         }
@@ -73,21 +73,21 @@ pub fn Faults(session: Session) -> impl IntoView {
         <section
             aria-labelledby="faults-title"
             data-testid="faults"
-            hidden=flag(move || made.with(Vec::is_empty) && session.chosen.with(BTreeSet::is_empty))
+            hidden=flag(move || active.with(Vec::is_empty) && session.chosen.with(BTreeSet::is_empty))
         >
             <div class="title">
                 <h2 id="faults-title">"Fault injection"</h2>
                 <button
                     type="button"
                     class="quiet"
-                    hidden=flag(move || made.with(Vec::is_empty))
+                    hidden=flag(move || active.with(Vec::is_empty))
                     on:click=click(move |_| heal(None))
                 >
                     "Heal all"
                 </button>
             </div>
-            <ul class="made">{rows(move || made.get(), |(number, _)| number.to_string(), row)}</ul>
-            <FaultForm session=session calls=calls />
+            <ul class="made">{rows(move || active.get(), |(number, _)| number.to_string(), row)}</ul>
+            <FaultForm session=session requests=requests />
         </section>
     }
 }
@@ -98,44 +98,44 @@ fn active_faults(model: &Model) -> Vec<(u32, String)> {
     faults.map(|(number, fault)| (*number, fault.words(&|peer| model.peer_label(peer)))).collect()
 }
 
-/// The form that injects faults into the selected peers.
 #[component]
-fn FaultForm(session: Session, calls: RequestScope) -> impl IntoView {
-    let wish = FaultSettings {
+fn FaultForm(session: Session, requests: RequestScope) -> impl IntoView {
+    let settings = FaultSettings {
         is_between: RwSignal::new(false),
         latency_ms: RwSignal::new(DEFAULT_LATENCY_MS),
         lost_percent: RwSignal::new(0),
     };
     // Selecting a link limits the fault to that link.
     let is_link = memo(move || session.pointed.get() == SelectionKind::Link);
-    effect(move || wish.is_between.set(is_link.get()));
+    effect(move || settings.is_between.set(is_link.get()));
     let button = move |name: &'static str, kind: FaultKind| {
-        let make = move |_| {
+        let inject = move |_| {
             if !session.may_act() {
                 return;
             }
-            let fault = wish.fault(session, kind);
+            let fault = settings.fault(session, kind);
             let done =
                 format!("Injected: {}.", session.model.with(|model| fault.words(&|peer| model.peer_label(peer))));
-            calls.run(async move {
+            requests.run(async move {
                 session.report(rest::inject_fault(&session.user.get_untracked(), &fault).await, done);
             });
         };
-        let is_off = flag(move || selected_peers(session, PeerState::runs).is_empty());
-        view! { <button type="button" hidden=is_off on:click=click(make)>{name}</button> }
+        let is_hidden = flag(move || selected_peers(session, PeerState::runs).is_empty());
+        view! { <button type="button" hidden=is_hidden on:click=click(inject)>{name}</button> }
     };
-    let number = |name: &'static str, most: u32, value: RwSignal<u32>| {
-        let change = move |event| value.set(event_target_value(&event).parse().unwrap_or(0).min(most));
+    let number = |name: &'static str, max: u32, value: RwSignal<u32>| {
+        let change = move |event| value.set(event_target_value(&event).parse().unwrap_or(0).min(max));
         view! {
             <label>
                 {name}
-                <input type="number" min="0" max=most.to_string() prop:value=move || value.get().to_string() on:change=change />
+                <input type="number" min="0" max=max.to_string() prop:value=move || value.get().to_string() on:change=change />
             </label>
         }
     };
     let lines = Signal::derive(move || {
-        let mut lines =
-            [FaultKind::Cut, FaultKind::Slow, FaultKind::Freeze].map(|kind| curl(&wish.fault(session, kind))).to_vec();
+        let mut lines = [FaultKind::Cut, FaultKind::Slow, FaultKind::Freeze]
+            .map(|kind| curl(&settings.fault(session, kind)))
+            .to_vec();
         lines.push(format!("curl -X DELETE {}/faults", address::api()));
         lines
     });
@@ -148,8 +148,8 @@ fn FaultForm(session: Session, calls: RequestScope) -> impl IntoView {
             <label>
                 "Links to"
                 <select
-                    prop:value=move || if wish.is_between.get() { "each other" } else { "all others" }
-                    on:change=move |event| wish.is_between.set(event_target_value(&event) == "each other")
+                    prop:value=move || if settings.is_between.get() { "each other" } else { "all others" }
+                    on:change=move |event| settings.is_between.set(event_target_value(&event) == "each other")
                 >
                     <option>"all others"</option>
                     <option>"each other"</option>
@@ -166,15 +166,15 @@ fn FaultForm(session: Session, calls: RequestScope) -> impl IntoView {
             </div>
             <div class="fields">
                 {part(move || are_several.get().then(links))}
-                {number("Latency (ms)", MAX_LATENCY_MS, wish.latency_ms)}
-                {number("Loss (%)", MAX_LOST_PERCENT, wish.lost_percent)}
+                {number("Latency (ms)", MAX_LATENCY_MS, settings.latency_ms)}
+                {number("Loss (%)", MAX_LOST_PERCENT, settings.lost_percent)}
             </div>
             <div class="deeds">
                 {button("Isolate", FaultKind::Cut)}
                 {button("Slow down", FaultKind::Slow)}
                 {button("Freeze", FaultKind::Freeze)}
-                {action_button(session, calls, "Kill", PeerAction::Kill, PeerState::takes_part)}
-                {action_button(session, calls, "Rejoin", PeerAction::Rejoin, |state| {
+                {action_button(session, requests, "Kill", PeerAction::Kill, PeerState::takes_part)}
+                {action_button(session, requests, "Rejoin", PeerAction::Rejoin, |state| {
                     matches!(state, PeerState::Killed | PeerState::Left)
                 })}
             </div>
@@ -186,7 +186,7 @@ fn FaultForm(session: Session, calls: RequestScope) -> impl IntoView {
 /// Renders a button that applies `action` to the selected peers whose state satisfies `filter`.
 fn action_button(
     session: Session,
-    calls: RequestScope,
+    requests: RequestScope,
     name: &'static str,
     action: PeerAction,
     filter: fn(PeerState) -> bool,
@@ -194,21 +194,21 @@ fn action_button(
     let act = move |_| {
         let peers = selected_peers(session, filter);
         if session.may_act() {
-            calls.run(async move {
-                let mut acted = Ok(());
+            requests.run(async move {
+                let mut result = Ok(());
                 for peer in &peers {
-                    acted = acted.and(rest::act_on_peer(&session.user.get_untracked(), *peer, action).await);
+                    result = result.and(rest::act_on_peer(&session.user.get_untracked(), *peer, action).await);
                 }
-                let who = match peers.first() {
+                let target = match peers.first() {
                     Some(peer) if peers.len() == 1 => session.model.with_untracked(|model| model.peer_label(peer)),
                     _ => format!("{} peers", peers.len()),
                 };
-                session.report(acted, format!("{name}: {who}."));
+                session.report(result, format!("{name}: {target}."));
             });
         }
     };
-    let is_off = flag(move || selected_peers(session, filter).is_empty());
-    view! { <button type="button" hidden=is_off on:click=click(act)>{name}</button> }
+    let is_hidden = flag(move || selected_peers(session, filter).is_empty());
+    view! { <button type="button" hidden=is_hidden on:click=click(act)>{name}</button> }
 }
 
 fn curl(fault: &Fault) -> String {

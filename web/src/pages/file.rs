@@ -28,7 +28,7 @@ const EVENTS: usize = 500;
 #[derive(Debug, Clone, Copy)]
 struct FileDetails {
     session: Session,
-    calls: RequestScope,
+    requests: RequestScope,
     id: StoredValue<String>,
     versions: RwSignal<Vec<FileOut>>,
     /// `None` until the peers have responded.
@@ -48,7 +48,7 @@ impl FileDetails {
             self.holders.set(None);
             return;
         }
-        self.calls.run(async move {
+        self.requests.run(async move {
             let holders = rest::holders(&self.session.user.get_untracked(), &self.id.get_value()).await;
             if is_current() {
                 self.holders.set(Some(holders.map_err(|error| error.to_string())));
@@ -59,7 +59,7 @@ impl FileDetails {
     /// Fetches the file's recent events, versions and shares.
     fn fetch_metadata(self) {
         let is_current = begin_request(self.metadata_request);
-        self.calls.run(async move {
+        self.requests.run(async move {
             let (id, user) = (self.id.get_value(), self.session.user.get_untracked());
             let events = rest::events(&user, &format!("limit={EVENTS}&file={id}")).await;
             let lacks_details = self.lacks_details();
@@ -119,7 +119,7 @@ impl FileDetails {
 
     fn unshare(self, target: String) {
         if self.session.may_act() {
-            self.calls.run(async move {
+            self.requests.run(async move {
                 let ended = rest::unshare(&self.session.user.get_untracked(), &self.id.get_value(), &target).await;
                 self.session.report(ended, format!("Revoked access for {target}."));
                 self.fetch_metadata();
@@ -135,12 +135,11 @@ fn begin_request(asked: StoredValue<u32>) -> impl Fn() -> bool {
     move || asked.try_get_value() == Some(number)
 }
 
-/// The file detail view.
 #[component]
 pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl IntoView {
-    let known = FileDetails {
+    let details = FileDetails {
         session,
-        calls: RequestScope::new(),
+        requests: RequestScope::new(),
         id: StoredValue::new(file.to_string()),
         versions: RwSignal::new(Vec::new()),
         holders: RwSignal::new(None),
@@ -149,9 +148,9 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         holders_request: StoredValue::new(0),
         metadata_request: StoredValue::new(0),
     };
-    let in_the_picture = format!("{}/{}", Tab::Live.address(), js_sys::encode_uri_component(file.as_str()));
+    let graph_href = format!("{}/{}", Tab::Live.address(), js_sys::encode_uri_component(file.as_str()));
     let traced = file.clone();
-    let trace = part(move || session.model.with(|model| views::trace::summary(model, &traced, &known.name(), true)));
+    let trace = part(move || session.model.with(|model| views::trace::summary(model, &traced, &details.name(), true)));
     let touched = file.clone();
     // Refresh the replicas when the version, the number of holders or the number of running peers changes.
     let milestone = memo(move || {
@@ -162,46 +161,48 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         session.model.with(|model| of(model.overview()?))
     });
     let events = dynamic(move || {
-        let name = |_: &FileId| known.name();
+        let name = |_: &FileId| details.name();
         let log = |model: &Model| {
-            known.events.with(|events| views::events::log(model, events.iter(), &name, session::utc_offset_min(), true))
+            details
+                .events
+                .with(|events| views::events::log(model, events.iter(), &name, session::utc_offset_min(), true))
         };
         session.model.with_untracked(log) // for the peers' names
     });
-    let (pace, asking) = (Throttle::new(REFRESH_INTERVAL), Throttle::new(REFRESH_INTERVAL));
+    let (metadata_throttle, holders_throttle) = (Throttle::new(REFRESH_INTERVAL), Throttle::new(REFRESH_INTERVAL));
     let touched = memo(move || session.model.with(|model| Some(model.overview()?.files.get(&touched)?.touched_seq)));
     effect(move || {
         touched.get();
         session.user.get();
         // Also refreshes after a reconnect.
         if !session.stale.get() {
-            pace.run(move || known.fetch_metadata());
+            metadata_throttle.run(move || details.fetch_metadata());
         }
     });
     effect(move || {
         milestone.get();
         session.user.get();
         if !session.stale.get() {
-            asking.run(move || known.fetch_holders());
+            holders_throttle.run(move || details.fetch_holders());
         }
     });
     view! {
         <section aria-labelledby="file-title" data-testid="file-page">
             <div class="title">
-                <h2 id="file-title">{text(move || known.name())}</h2>
-                <a class="button quiet" href=in_the_picture>"Show in graph"</a>
+                <h2 id="file-title">{text(move || details.name())}</h2>
+                <a class="button quiet" href=graph_href>"Show in graph"</a>
                 <a class="button quiet" href=Tab::Files.address()>"All files"</a>
             </div>
-            <ActionBar known=known actions=actions />
+            <ActionBar details=details actions=actions />
             <div class="way-of-file">{trace}</div>
             <div class="facts">
-                <Versions known=known />
-                <Holders known=known />
-                <Shares known=known />
+                <Versions details=details />
+                <Holders details=details />
+                <Shares details=details />
             </div>
             <h3>"File events"</h3>
             <ol class="events" aria-label="File events" data-testid="file-events">{events}</ol>
-            <p class="muted" hidden=flag(move || known.events.with(|events| events.len() < EVENTS))>
+            <p class="muted" hidden=flag(move || details.events.with(|events| events.len() < EVENTS))>
                 {format!("Showing the last {EVENTS} events. Use GET /events?file=ID for older ones.")}
             </p>
         </section>
@@ -210,30 +211,30 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
 
 /// The action buttons for the file's latest version.
 #[component]
-fn ActionBar(known: FileDetails, actions: FileActions) -> impl IntoView {
-    let is_there = memo(move || known.versions.with(|versions| !versions.is_empty()));
-    let deeds = move || {
-        let latest = last_found(move || known.versions.with(|versions| versions.first().cloned()))?;
-        let (buttons, unfolded) =
-            action_controls(latest, known.session.user.into(), address::api(), actions, NodeRef::new());
+fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
+    let exists = memo(move || details.versions.with(|versions| !versions.is_empty()));
+    let controls = move || {
+        let latest = last_found(move || details.versions.with(|versions| versions.first().cloned()))?;
+        let (buttons, panel) =
+            action_controls(latest, details.session.user.into(), address::api(), actions, NodeRef::new());
         Some(view! {
             <div data-testid="deeds">{buttons}</div>
-            {part(unfolded)}
+            {part(panel)}
         })
     };
-    part(move || is_there.get().then(deeds))
+    part(move || exists.get().then(controls))
 }
 
 #[component]
-fn Versions(known: FileDetails) -> impl IntoView {
+fn Versions(details: FileDetails) -> impl IntoView {
     let row = move |file: FileOut| {
-        let facts =
+        let label =
             format!("v{} · {} · {}", file.version, format::bytes(file.size_bytes), format_timestamp(&file.updated_at));
         let path = format!("{}?version={}", rest::file_path(&file.id), file.version);
         view! {
             <li>
-                <span>{facts}</span>
-                <button type="button" class="quiet" on:click=click(move |_| known.save(path.clone()))>"Download"</button>
+                <span>{label}</span>
+                <button type="button" class="quiet" on:click=click(move |_| details.save(path.clone()))>"Download"</button>
             </li>
         }
     };
@@ -241,37 +242,37 @@ fn Versions(known: FileDetails) -> impl IntoView {
         <section aria-labelledby="versions-title">
             <h3 id="versions-title">"Versions"</h3>
             <ul class="made" data-testid="versions">
-                {rows(move || known.versions.get(), |file| file.version.to_string(), row)}
+                {rows(move || details.versions.get(), |file| file.version.to_string(), row)}
             </ul>
         </section>
     }
 }
 
 #[component]
-fn Holders(known: FileDetails) -> impl IntoView {
-    let found = move || known.holders_response().map(|found| found.holders).unwrap_or_default();
+fn Holders(details: FileDetails) -> impl IntoView {
+    let found = move || details.holders_response().map(|found| found.holders).unwrap_or_default();
     let row = move |holder: HolderOut| {
-        let size_bytes = known.holders_response().map_or(0, |found| found.size_bytes);
+        let size_bytes = details.holders_response().map_or(0, |found| found.size_bytes);
         let peer = holder.peer_id.parse::<PeerId>().ok();
-        let peer = peer.map(|peer| known.session.model.with(|model| model.peer_label(&peer)));
+        let peer = peer.map(|peer| details.session.model.with(|model| model.peer_label(&peer)));
         let is_whole = holder.held_bytes >= size_bytes;
         let percent = format::percent(holder.held_bytes, size_bytes);
         let share = if is_whole { "a full copy".to_owned() } else { format!("{percent} %") };
-        let path = format!("/peers/{}{}", holder.peer_id, rest::file_path(&known.id.get_value()));
+        let path = format!("/peers/{}{}", holder.peer_id, rest::file_path(&details.id.get_value()));
         view! {
             <li>
                 <span>{format!("{} has {share}", peer.unwrap_or_else(|| holder.addr.to_string()))}</span>
-                <button type="button" class="quiet" hidden=!is_whole on:click=click(move |_| known.save(path.clone()))>
+                <button type="button" class="quiet" hidden=!is_whole on:click=click(move |_| details.save(path.clone()))>
                     "Download from peer"
                 </button>
             </li>
         }
     };
     let peers = |asked| format::counted(u64::try_from(asked).unwrap_or(u64::MAX), "peer");
-    let words = text(move || match known.holders.get() {
-        None if known.is_deleted() => "This file was deleted.".to_owned(),
+    let status = text(move || match details.holders.get() {
+        None if details.is_deleted() => "This file was deleted.".to_owned(),
         None => "Querying peers…".to_owned(),
-        Some(Err(why)) => why,
+        Some(Err(error)) => error,
         Some(Ok(HoldersOut { silent: 0, asked, .. })) => format!("{} queried; all responded.", peers(asked)),
         Some(Ok(HoldersOut { silent, asked, .. })) => format!("{} queried; {silent} did not respond.", peers(asked)),
     });
@@ -281,27 +282,27 @@ fn Holders(known: FileDetails) -> impl IntoView {
             <ul class="made" data-testid="holders">
                 {rows(found, |holder| format!("{} {}", holder.peer_id, holder.held_bytes), row)}
             </ul>
-            <p class="muted">{words}</p>
+            <p class="muted">{status}</p>
         </section>
     }
 }
 
 #[component]
-fn Shares(known: FileDetails) -> impl IntoView {
+fn Shares(details: FileDetails) -> impl IntoView {
     let row = move |share: ShareOut| {
         let target = share.target_user_id.clone();
         view! {
             <li>
                 <span>{share.target_user_id}</span>
-                <button type="button" class="quiet" on:click=click(move |_| known.unshare(target.clone()))>"Revoke"</button>
+                <button type="button" class="quiet" on:click=click(move |_| details.unshare(target.clone()))>"Revoke"</button>
             </li>
         }
     };
     view! {
-        <section aria-labelledby="shares-title" hidden=flag(move || known.shares.with(Vec::is_empty))>
+        <section aria-labelledby="shares-title" hidden=flag(move || details.shares.with(Vec::is_empty))>
             <h3 id="shares-title">"Shared with"</h3>
             <ul class="made" data-testid="shares">
-                {rows(move || known.shares.get(), |share| share.target_user_id.clone(), row)}
+                {rows(move || details.shares.get(), |share| share.target_user_id.clone(), row)}
             </ul>
         </section>
     }

@@ -32,7 +32,6 @@ const LARGEST_PAGE: usize = 500;
 /// Minimum interval between refreshes, so that a burst of changes costs only a few requests.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The list's title on a standalone peer's dashboard.
 const PEER_TITLE: &str = "Files known to this peer";
 /// Sort orders as (API value, label) pairs.
 const ORDERS: [(&str, &str); 3] = [("newest", "newest first"), ("name", "by name"), ("largest", "largest first")];
@@ -44,7 +43,6 @@ pub struct Listing {
     next: RwSignal<Option<String>>,
     problem: RwSignal<Option<String>>,
     loaded: RwSignal<bool>,
-    /// The file name search text.
     search: RwSignal<String>,
     /// The API's `sort` parameter.
     order: RwSignal<String>,
@@ -56,7 +54,7 @@ pub struct Listing {
     is_due: StoredValue<bool>,
     /// Whether the next response may remove the focused button.
     restore_focus: StoredValue<bool>,
-    calls: RequestScope,
+    requests: RequestScope,
     session: Session,
 }
 
@@ -72,8 +70,8 @@ pub fn Files(session: Session) -> impl IntoView {
         <section aria-labelledby="files-title" hidden=flag(move || shown.get().is_some())>
             <div class="title">
                 <h2 id="files-title" tabindex="-1">{text(move || {
-                    let of = session.user.get();
-                    if session.model.with(Model::is_a_peers) { PEER_TITLE.to_owned() } else { format!("Files of {of}") }
+                    let user = session.user.get();
+                    if session.model.with(Model::is_a_peers) { PEER_TITLE.to_owned() } else { format!("Files of {user}") }
                 })}</h2>
                 <Search listing=listing />
             </div>
@@ -82,7 +80,6 @@ pub fn Files(session: Session) -> impl IntoView {
     })
 }
 
-/// The search and sort controls.
 #[component]
 fn Search(listing: Listing) -> impl IntoView {
     let find = move |event| {
@@ -113,20 +110,20 @@ fn Search(listing: Listing) -> impl IntoView {
 
 #[component]
 fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
-    let news = frames_while_visible(listing.session, Tab::Files);
+    let frames = frames_while_visible(listing.session, Tab::Files);
     let ids = memo(move || listing.files.with(|files| files.iter().map(|f| f.id.clone()).collect::<Vec<_>>()));
     let empty = part(move || {
         let user = listing.session.user.get();
         // While disconnected, the list may be the result of an earlier search.
         (ids.get().is_empty() && listing.loaded.get() && !listing.session.stale.get()).then(|| {
             let wanted = listing.search.get();
-            let words = if wanted.trim().is_empty() {
-                let is_a_peers = listing.session.model.with_untracked(Model::is_a_peers);
-                if is_a_peers { "None yet.".to_owned() } else { format!("{user} has no files yet. Upload one.") }
+            let message = if wanted.trim().is_empty() {
+                let is_standalone = listing.session.model.with_untracked(Model::is_a_peers);
+                if is_standalone { "None yet.".to_owned() } else { format!("{user} has no files yet. Upload one.") }
             } else {
                 format!("No file names contain “{}”.", wanted.trim())
             };
-            view! { <p class="muted">{words}</p> }
+            view! { <p class="muted">{message}</p> }
         })
     });
     // Memoised so that loading a page does not recreate the focused button.
@@ -149,7 +146,7 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
                 </tr>
             </thead>
             <tbody>
-                {rows(move || ids.get(), Clone::clone, move |id| row(&listing, id, news, actions))}
+                {rows(move || ids.get(), Clone::clone, move |id| row(&listing, id, frames, actions))}
             </tbody>
         </table>
         {empty}
@@ -161,12 +158,12 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
 fn row(listing: &Listing, id: String, frames: Memo<u64>, actions: FileActions) -> Option<impl IntoView + use<>> {
     let Listing { files, session, .. } = *listing;
     let file = last_found(move || files.with(|files| files.iter().find(|file| file.id == id).cloned()))?;
-    let spread = dynamic(move || {
+    let replication = dynamic(move || {
         frames.get();
         file.with(|file| session.model.with_untracked(|model| views::replication::status(model, file)))
     });
     let (api, user) = (address::api(), session.user.into());
-    Some(view! { <FileTableRow file=file user=user spread=Content::View(spread) api=api actions=actions /> })
+    Some(view! { <FileTableRow file=file user=user spread=Content::View(replication) api=api actions=actions /> })
 }
 
 fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
@@ -178,7 +175,7 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
             if !session.may_act() {
                 return;
             }
-            listing.calls.run(async move {
+            listing.requests.run(async move {
                 let user = session.user.get_untracked();
                 let result = rest::download(&user, &rest::file_path(&file.id), &file.filename).await;
                 session.report(result, format!("Downloaded {}.", file.filename));
@@ -199,7 +196,7 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
             if !session.may_act() {
                 return;
             }
-            listing.calls.run(async move {
+            listing.requests.run(async move {
                 let user = session.user.get_untracked();
                 let result = rest::share_file(&user, &file.id, &target).await;
                 session.report(result, format!("{target} can now see {}.", file.filename));
@@ -209,7 +206,7 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
             if !session.may_act() {
                 return;
             }
-            listing.calls.run(async move {
+            listing.requests.run(async move {
                 let user = session.user.get_untracked();
                 let result = rest::delete_file(&user, &file.id, Version(file.version)).await;
                 session.report(result, format!("Deleted {}.", file.filename));
@@ -235,7 +232,7 @@ impl Listing {
             is_due: StoredValue::new(false),
             throttle: Throttle::new(REFRESH_INTERVAL),
             restore_focus: StoredValue::new(false),
-            calls: RequestScope::new(),
+            requests: RequestScope::new(),
             session,
         };
         effect(move || {
@@ -307,7 +304,7 @@ impl Listing {
         let generation = self.generation.get_value() + 1;
         self.generation.set_value(generation);
         self.in_flight.set_value(true);
-        self.calls.run(async move {
+        self.requests.run(async move {
             let user = self.session.user.get_untracked();
             let response = rest::list_files(&user, &path).await;
             if self.generation.get_value() != generation {

@@ -26,14 +26,14 @@ pub fn Header(session: Session) -> impl IntoView {
         Some(Headline { is_alarm: true, .. }) => "alarm",
         Some(_) | None => "calm",
     });
-    let words = text(move || {
-        let place = match session.view().place {
+    let message = text(move || {
+        let prefix = match session.view().place {
             Tab::Simulator => "Live network: ",
             Tab::Time => "Now: ",
             Tab::Live | Tab::Files | Tab::Lab => "",
         };
         let age = if session.stale.get() { "Last known: " } else { "" };
-        headline().map_or_else(|| "Grapevine".to_owned(), |line| format!("{place}{age}{}", line.words))
+        headline().map_or_else(|| "Grapevine".to_owned(), |line| format!("{prefix}{age}{}", line.words))
     });
     let conditions =
         dynamic(move || session.model.with(|model| views::status::conditions(model, session::utc_offset_min())));
@@ -55,7 +55,7 @@ pub fn Header(session: Session) -> impl IntoView {
         <header data-tone=tone>
             <div class="top">
                 <div class="says">
-                    <h1 data-testid="headline">{words}</h1>
+                    <h1 data-testid="headline">{message}</h1>
                     <ConnectionBadge connection=session.connection.into() />
                     <small class="muted" data-testid="age">{text(move || age().unwrap_or_default())}</small>
                     <small class="muted" data-testid="ledger">{ledger}</small>
@@ -87,38 +87,38 @@ pub fn Header(session: Session) -> impl IntoView {
 /// A banner that reports a lost connection and the age of the displayed data.
 #[component]
 fn Stale(session: Session) -> impl IntoView {
-    let waits = memo(move || matches!(session.connection.get(), Connection::Waiting { .. }));
-    let words = move || match (session.heard_ms(), session.age_s.get()) {
-        (Some(heard_ms), Some(age_s)) => {
-            let (clock, ago) = (format::clock(heard_ms, session::utc_offset_min()), format::seconds(age_s));
+    let is_waiting = memo(move || matches!(session.connection.get(), Connection::Waiting { .. }));
+    let message = move || match (session.heard_ms(), session.age_s.get()) {
+        (Some(last_frame_ms), Some(age_s)) => {
+            let (clock, ago) = (format::clock(last_frame_ms, session::utc_offset_min()), format::seconds(age_s));
             format!("Connection lost. Showing data from {}, {ago} ago.", format::whole_seconds(&clock))
         }
         _ => "Cannot reach the server.".to_owned(),
     };
-    let hurried = StoredValue::new(false);
+    let retried = StoredValue::new(false);
     // Reconnecting removes the focused button.
     effect(move || {
-        if !session.stale.get() && hurried.get_value() {
-            hurried.set_value(false);
+        if !session.stale.get() && retried.get_value() {
+            retried.set_value(false);
             focus::when_lost(|| focus::by_id("content"));
         }
     });
-    let hurry = move |_| {
-        if waits.get_untracked() {
+    let retry = move |_| {
+        if is_waiting.get_untracked() {
             session.hurry();
-            hurried.set_value(true);
+            retried.set_value(true);
         }
     };
     part(move || {
         session.stale.get().then(|| {
             view! {
                 <div class="stale" role="region" aria-label="Not connected" data-testid="stale">
-                    <p>{text(words)}</p>
+                    <p>{text(message)}</p>
                     <button
                         type="button"
                         id="try-now"
-                        aria-disabled=text(move || (!waits.get()).to_string())
-                        on:click=click(hurry)
+                        aria-disabled=text(move || (!is_waiting.get()).to_string())
+                        on:click=click(retry)
                     >
                         "Retry now"
                     </button>
@@ -130,12 +130,12 @@ fn Stale(session: Session) -> impl IntoView {
 
 /// Renders a button for each active condition that the server can repair on request.
 fn remedies(session: Session) -> impl IntoView {
-    let calls = RequestScope::new();
+    let requests = RequestScope::new();
     let remedy = move |is_needed: fn(&Model) -> bool, path: &'static str, name: &'static str, done: &'static str| {
         let is_needed = memo(move || session.model.with(is_needed));
-        let mend = move |_| {
+        let repair = move |_| {
             if session.may_act() {
-                calls.run(async move {
+                requests.run(async move {
                     session.report(rest::repair(path, &session.user.get_untracked()).await, done.to_owned());
                 });
             }
@@ -143,7 +143,7 @@ fn remedies(session: Session) -> impl IntoView {
         part(move || {
             let curl = format!("curl -X POST {}{path}", address::api());
             let button =
-                || view! { <button type="button" title=curl data-testid=path on:click=click(mend)>{name}</button> };
+                || view! { <button type="button" title=curl data-testid=path on:click=click(repair)>{name}</button> };
             is_needed.get().then(button)
         })
     };

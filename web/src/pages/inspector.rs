@@ -25,7 +25,7 @@ const EVENTS: usize = 20;
 #[derive(Debug, Clone, Copy)]
 struct PeerDetails {
     session: Session,
-    calls: RequestScope,
+    requests: RequestScope,
     /// The only selected peer, or one end of the selected link.
     peer: Memo<Option<PeerId>>,
     /// The other end of the selected link.
@@ -39,7 +39,7 @@ impl PeerDetails {
     fn refresh(self) {
         let Some(peer) = self.peer.get_untracked() else { return };
         let user = self.session.user.get_untracked();
-        self.calls.run(async move {
+        self.requests.run(async move {
             let response = rest::peer_report(&user, peer).await;
             let events = rest::events(&user, &format!("limit={EVENTS}&peer={peer}")).await;
             if self.peer.get_untracked() == Some(peer) {
@@ -101,41 +101,41 @@ pub fn Inspector(session: Session) -> impl IntoView {
     let peer = memo(move || {
         session.chosen.with(|chosen| chosen.first().copied().filter(|_| chosen.len() == 1 || other.get().is_some()))
     });
-    let (says, log) = (RwSignal::new(None), RwSignal::new(Vec::new()));
-    let known = PeerDetails { session, calls: RequestScope::new(), peer, other, report: says, log };
-    let (pace, news) = (Throttle::new(REFRESH_INTERVAL), frames_while_visible(session, Tab::Live));
+    let (report, log) = (RwSignal::new(None), RwSignal::new(Vec::new()));
+    let details = PeerDetails { session, requests: RequestScope::new(), peer, other, report, log };
+    let (throttle, frames) = (Throttle::new(REFRESH_INTERVAL), frames_while_visible(session, Tab::Live));
     effect(move || {
         peer.get();
-        says.set(None);
+        report.set(None);
         log.set(Vec::new());
-        known.refresh();
+        details.refresh();
     });
     effect(move || {
-        news.get();
-        pace.run(move || known.refresh());
+        frames.get();
+        throttle.run(move || details.refresh());
     });
     view! {
         <section aria-labelledby="peer-title" data-testid="inspector" hidden=flag(move || peer.get().is_none())>
-            <h2 id="peer-title">{text(move || known.name())}</h2>
-            <DetailTables known=known />
+            <h2 id="peer-title">{text(move || details.name())}</h2>
+            <DetailTables details=details />
         </section>
     }
 }
 
 #[component]
-fn DetailTables(known: PeerDetails) -> impl IntoView {
-    let is_silent = move || known.report.with(Option::is_none);
+fn DetailTables(details: PeerDetails) -> impl IntoView {
+    let is_silent = move || details.report.with(Option::is_none);
     let addresses = text(move || {
-        let count = known.report.with(|says| says.as_ref().map(|says| says.known_addresses));
+        let count = details.report.with(|report| report.as_ref().map(|report| report.known_addresses));
         count.map(|count| format!("Known addresses: {count}")).unwrap_or_default()
     });
     let links = part(move || {
-        let (other, says) = (known.other.get(), known.report.get()?);
-        Some(known.session.model.with_untracked(|model| inspector::links(model, &says, other.as_ref())))
+        let (other, report) = (details.other.get(), details.report.get()?);
+        Some(details.session.model.with_untracked(|model| inspector::links(model, &report, other.as_ref())))
     });
-    let counters = part(move || known.report.with(|says| says.as_ref().map(inspector::counters)));
+    let counters = part(move || details.report.with(|report| report.as_ref().map(inspector::counters)));
     // Hide the peer's other details when a link is selected.
-    let is_link = move || flag(move || known.other.get().is_some());
+    let is_link = move || flag(move || details.other.get().is_some());
     view! {
         <p class="muted" hidden=flag(move || !is_silent())>"No details available"</p>
         <table class="figures" hidden=flag(is_silent)>
@@ -147,7 +147,7 @@ fn DetailTables(known: PeerDetails) -> impl IntoView {
         <p class="muted" hidden=is_link()>{addresses}</p>
         <details hidden=is_link()>
             <summary>"Files"</summary>
-            <ul data-testid="peer-files">{part(move || known.files())}</ul>
+            <ul data-testid="peer-files">{part(move || details.files())}</ul>
         </details>
         <details hidden=is_link()>
             <summary>"Counters"</summary>
@@ -157,7 +157,7 @@ fn DetailTables(known: PeerDetails) -> impl IntoView {
         </details>
         <details hidden=is_link()>
             <summary>"Recent events"</summary>
-            <ol class="events" data-testid="peer-log">{dynamic(move || known.events())}</ol>
+            <ol class="events" data-testid="peer-log">{dynamic(move || details.events())}</ol>
         </details>
     }
 }

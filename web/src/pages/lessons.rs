@@ -11,14 +11,14 @@ use crate::session::Session;
 
 #[component]
 pub fn Lessons(session: Session) -> impl IntoView {
-    let (chosen, progress) = (RwSignal::new(0_usize), RwSignal::new(Progress::default()));
+    let (selected, progress) = (RwSignal::new(0_usize), RwSignal::new(Progress::default()));
     effect(move || {
-        let lesson = LESSONS.get(chosen.get());
+        let lesson = LESSONS.get(selected.get());
         let has_rings = session.view().has_rings;
-        let go_on = |lesson| {
+        let advance = |lesson| {
             session.model.with(|model| progress.get_untracked().go_on(lesson, &LessonContext { model, has_rings }))
         };
-        let now = lesson.map(go_on);
+        let now = lesson.map(advance);
         if let Some(now) = now.filter(|now| *now != progress.get_untracked()) {
             progress.set(now);
         }
@@ -26,22 +26,22 @@ pub fn Lessons(session: Session) -> impl IntoView {
     let choice = |(number, lesson): (usize, &Lesson)| {
         let begin = move |_| {
             progress.set(Progress::default());
-            chosen.set(number);
+            selected.set(number);
             // An earlier selection must not carry over into the new lesson.
             session.point_at_nothing();
         };
-        let pressed = text(move || (chosen.get() == number).to_string());
+        let pressed = text(move || (selected.get() == number).to_string());
         view! { <li><button type="button" class="quiet" aria-pressed=pressed on:click=click(begin)>{lesson.name}</button></li> }
     };
     let steps = part(move || {
-        let (lesson, done) = (LESSONS.get(chosen.get())?, progress.get().done);
+        let (lesson, done) = (LESSONS.get(selected.get())?, progress.get().done);
         let end = (done == lesson.steps.len())
             .then(|| view! { <p data-testid="lesson-done">"Lesson complete. Choose another."</p> });
         let steps = lesson.steps.iter().enumerate().map(|(number, step)| item(step, number, done)).collect_view();
         Some(view! { <ol class="steps" data-testid="lesson" data-done=done.to_string()>{steps}</ol>{end} })
     });
-    let lacking = text(move || {
-        let lesson = LESSONS.get(chosen.get());
+    let hint = text(move || {
+        let lesson = LESSONS.get(selected.get());
         lesson
             .and_then(|lesson| session.model.with(|model| restart_hint(progress.get(), lesson, model)))
             .unwrap_or_default()
@@ -57,7 +57,7 @@ pub fn Lessons(session: Session) -> impl IntoView {
         </div>
         <ul class="choices">{LESSONS.iter().enumerate().map(choice).collect_view()}</ul>
         {steps}
-        <p data-tone="wait">{lacking}</p>
+        <p data-tone="wait">{hint}</p>
     }
 }
 
@@ -67,7 +67,7 @@ fn item(step: &Step, number: usize, done: usize) -> impl IntoView {
         Ordering::Equal => "now",
         Ordering::Greater => "later",
     };
-    let (words, place) = (step.words, step.place);
+    let (instruction, tab) = (step.words, step.place);
     // The panel is visible in every view, so each step links to the view it needs.
-    view! { <li data-state=state>{words}" "<a href=place.address()>{place.name()}</a></li> }
+    view! { <li data-state=state>{instruction}" "<a href=tab.address()>{tab.name()}</a></li> }
 }

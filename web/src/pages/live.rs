@@ -36,21 +36,22 @@ pub fn Live(
         has_rings.then(|| traced_file(session).map(|file| Ripple { file, is_by_hops })).flatten()
     });
     // Open the tray when something is selected or a fault is active.
-    let has_faults = memo(move || {
-        let is_made = session.model.with(|model| model.overview().is_some_and(|known| !known.faults.is_empty()));
+    let shows_tray = memo(move || {
+        let has_fault =
+            session.model.with(|model| model.overview().is_some_and(|overview| !overview.faults.is_empty()));
         let may_act = !session.model.with(Model::is_a_peers);
-        let is_part = matches!(session.pointed.get(), SelectionKind::Part(_));
-        may_act && (is_made || is_part || session.chosen.with(|chosen| !chosen.is_empty()))
+        let is_component = matches!(session.pointed.get(), SelectionKind::Part(_));
+        may_act && (has_fault || is_component || session.chosen.with(|chosen| !chosen.is_empty()))
     });
     // Changing the selection in the peer table deselects a link or server component.
     effect(move || {
         let count = session.chosen.with(BTreeSet::len);
-        let is_meant = match session.pointed.get_untracked() {
+        let is_valid = match session.pointed.get_untracked() {
             SelectionKind::Peers => true,
             SelectionKind::Link => count == 2,
             SelectionKind::Part(_) => count == 0,
         };
-        if !is_meant {
+        if !is_valid {
             session.pointed.set(SelectionKind::Peers);
         }
     });
@@ -80,11 +81,11 @@ pub fn Live(
         <div class="side">
             <Uploading session=session uploads=uploads />
             <Peers session=session />
-            <div class="tray" hidden=flag(move || !has_faults.get())>
+            <div class="tray" hidden=flag(move || !shows_tray.get())>
                 <button type="button" class="quiet fold" on:click=click(move |_| session.point_at_nothing())>
                     "Close"
                 </button>
-                <Later session=session is_shown=flag(move || has_faults.get()) fetch=faults />
+                <Later session=session is_shown=flag(move || shows_tray.get()) fetch=faults />
             </div>
         </div>
     }
@@ -94,15 +95,15 @@ pub fn Live(
 #[component]
 fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
     // Keep tracing the selected file, if any. Otherwise follow the latest change.
-    let leads_to = move |newest: &'static str, chosen: &'static str| {
+    let href_for = move |newest: &'static str, chosen: &'static str| {
         text(move || match session.view().file {
             Some(file) => format!("{chosen}/{}", String::from(js_sys::encode_uri_component(file.as_str()))),
             None => newest.to_owned(),
         })
     };
-    let untold = text(move || {
-        let why = |ripple: &Ripple| session.model.with(|model| views::trace::unavailable_notice(model, ripple));
-        ripple.with(|ripple| ripple.as_ref().map(why).unwrap_or_default())
+    let notice = text(move || {
+        let reason = |ripple: &Ripple| session.model.with(|model| views::trace::unavailable_notice(model, ripple));
+        ripple.with(|ripple| ripple.as_ref().map(reason).unwrap_or_default())
     });
     let has_none = move || flag(move || traced_file(session).is_none());
     let is_current = move |rings: Option<bool>| {
@@ -115,17 +116,17 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
         <div class="modes" role="group" aria-label="Graph mode">
             <a href=Tab::Live.address() aria-current=is_current(None)>"Map"</a>
             <a
-                href=leads_to(RIPPLE, Tab::Live.address())
+                href=href_for(RIPPLE, Tab::Live.address())
                 aria-current=is_current(Some(false))
                 hidden=has_none()
                 data-testid="ripple"
             >
                 "Ripple"
             </a>
-            <a href=leads_to(HOPS, HOPS) aria-current=is_current(Some(true)) hidden=has_none() data-testid="hops">
+            <a href=href_for(HOPS, HOPS) aria-current=is_current(Some(true)) hidden=has_none() data-testid="hops">
                 "Hops"
             </a>
-            <small class="muted">{untold}</small>
+            <small class="muted">{notice}</small>
         </div>
     }
 }

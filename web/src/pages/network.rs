@@ -24,7 +24,7 @@ const PAGE: usize = 50;
 
 #[component]
 pub fn Peers(session: Session) -> impl IntoView {
-    let calls = RequestScope::new();
+    let requests = RequestScope::new();
     let limit = RwSignal::new(PAGE);
     let changes = memo(move || session.model.with(Model::peer_changes));
     let peers = memo(move || {
@@ -39,21 +39,21 @@ pub fn Peers(session: Session) -> impl IntoView {
             session.chosen.update(|chosen| chosen.retain(exists));
         }
     });
-    let (news, actions) = (frames_while_visible(session, Tab::Live), actions(session, calls));
+    let (frames, actions) = (frames_while_visible(session, Tab::Live), actions(session, requests));
     let start = move |_| {
         if !session.may_act() {
             return;
         }
-        calls.run(async move {
+        requests.run(async move {
             let result = rest::start_peer(&session.user.get_untracked()).await;
             let peer = result.as_ref().map(|peer| peer.addr.to_string()).unwrap_or_default();
             session.report(result, format!("Started temporary peer {peer}."));
         });
     };
     let command = Signal::derive(|| vec![format!("curl -X POST {}/peers", address::api())]);
-    let none_runs = memo(move || session.model.with(Model::is_without_peers));
+    let is_empty = memo(move || session.model.with(Model::is_without_peers));
     let empty =
-        part(move || none_runs.get().then(|| view! { <p class="muted">"This server runs no peers. Start one."</p> }));
+        part(move || is_empty.get().then(|| view! { <p class="muted">"This server runs no peers. Start one."</p> }));
     let more = memo(move || session.model.with(|model| model.peers_by_address().len() > limit.get()));
     view! {
         <section
@@ -84,7 +84,7 @@ pub fn Peers(session: Session) -> impl IntoView {
                     </tr>
                 </thead>
                 <tbody>
-                    {rows(move || peers.get(), PeerId::to_string, move |peer| row(session, peer, news, actions))}
+                    {rows(move || peers.get(), PeerId::to_string, move |peer| row(session, peer, frames, actions))}
                 </tbody>
             </table>
             {part(move || more.get().then(|| {
@@ -97,17 +97,17 @@ pub fn Peers(session: Session) -> impl IntoView {
 
 /// Stops the section above the table from shrinking during a hover, which could move another peer's "Kill" button under
 /// the pointer.
-fn pin_layout(event: &PointerEvent, holds: bool) {
+fn pin_layout(event: &PointerEvent, pinned: bool) {
     let list = event.current_target().and_then(|list| list.dyn_into::<Element>().ok());
     if let Some(above) = list.and_then(|list| list.previous_element_sibling()) {
-        let style = if holds { format!("min-height:{}px", above.client_height()) } else { String::new() };
+        let style = if pinned { format!("min-height:{}px", above.client_height()) } else { String::new() };
         // A failure only affects layout.
         drop(above.set_attribute("style", &style));
     }
 }
 
 fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) -> impl IntoView {
-    let facts = part(move || {
+    let summary = part(move || {
         frames.get();
         session.model.with_untracked(|model| views::status::peer(model, &peer))
     });
@@ -122,7 +122,7 @@ fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) 
             peer=peer
             state=state
             choose_it=format!("Select {name}")
-            facts=Content::View(facts)
+            facts=Content::View(summary)
             chosen=session.chosen
             api=address::api()
             actions=actions
@@ -130,7 +130,7 @@ fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) 
     }
 }
 
-fn actions(session: Session, calls: RequestScope) -> PeerActions {
+fn actions(session: Session, requests: RequestScope) -> PeerActions {
     let name = move |peer: PeerId| session.model.with(|model| model.peer_label(&peer));
     let act = move |action: PeerAction, done: &'static str| {
         Callback::new(move |peer: PeerId| {
@@ -138,7 +138,7 @@ fn actions(session: Session, calls: RequestScope) -> PeerActions {
                 return;
             }
             let done = format!("Peer {} {done}", name(peer));
-            calls.run(async move {
+            requests.run(async move {
                 session.report(rest::act_on_peer(&session.user.get_untracked(), peer, action).await, done);
             });
         })
@@ -150,7 +150,7 @@ fn actions(session: Session, calls: RequestScope) -> PeerActions {
                 return;
             }
             let done = format!("Peer {} left.", name(peer));
-            calls.run(async move {
+            requests.run(async move {
                 session.report(rest::leave_peer(&session.user.get_untracked(), peer).await, done);
             });
         }),

@@ -25,9 +25,9 @@ impl RequestScope {
         Self { running }
     }
 
-    /// Runs `call` until it completes or the component is unmounted.
-    pub fn run(self, call: impl Future<Output = ()> + 'static) {
-        let (call, abort) = abortable(call);
+    /// Runs `request` until it completes or the component is unmounted.
+    pub fn run(self, request: impl Future<Output = ()> + 'static) {
+        let (request, abort) = abortable(request);
         let number = self.running.try_update_value(|(last, running)| {
             *last += 1;
             running.insert(*last, abort);
@@ -35,7 +35,7 @@ impl RequestScope {
         });
         let Some(number) = number else { return }; // already unmounted
         tasks::spawn(async move {
-            if call.await.is_ok() {
+            if request.await.is_ok() {
                 self.running.try_update_value(|(_, running)| running.remove(&number));
             }
         });
@@ -62,24 +62,24 @@ impl Throttle {
         Self { interval, state: StoredValue::new(ThrottleState::Idle) }
     }
 
-    /// Runs `act` now, or when the current interval ends.
-    pub fn run(self, act: impl Fn() + Copy + 'static) {
+    /// Runs `action` now, or when the current interval ends.
+    pub fn run(self, action: impl Fn() + Copy + 'static) {
         match self.state.try_get_value() {
             Some(ThrottleState::Idle) => {
                 self.state.set_value(ThrottleState::CoolingDown);
-                act();
-                set_timeout(move || self.end_interval(act), self.interval);
+                action();
+                set_timeout(move || self.end_interval(action), self.interval);
             }
             Some(ThrottleState::CoolingDown | ThrottleState::Pending) => self.state.set_value(ThrottleState::Pending),
             None => {} // already unmounted
         }
     }
 
-    fn end_interval(self, act: impl Fn() + Copy + 'static) {
+    fn end_interval(self, action: impl Fn() + Copy + 'static) {
         let state = self.state.try_get_value();
         self.state.try_set_value(ThrottleState::Idle);
         if state == Some(ThrottleState::Pending) {
-            self.run(act);
+            self.run(action);
         }
     }
 }

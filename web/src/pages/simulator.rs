@@ -22,14 +22,14 @@ use crate::session::Session;
 /// The Simulator view. The URL fragment holds its settings.
 #[component]
 pub fn Simulator(session: Session) -> impl IntoView {
-    let is_seen = memo(move || session.view().place == Tab::Simulator);
+    let is_visible = memo(move || session.view().place == Tab::Simulator);
     // Keep the run when the user navigates away and back.
-    let setting = RwSignal::new(session.address.with(|address| SimulationParams::at(address)));
-    let player = Player::new(Simulation::new(setting.get_untracked()), is_seen.into(), AtEnd::Again(Duration::MAX));
+    let params = RwSignal::new(session.address.with(|address| SimulationParams::at(address)));
+    let player = Player::new(Simulation::new(params.get_untracked()), is_visible.into(), AtEnd::Again(Duration::MAX));
     effect(move || {
         let wanted = session.address.with(|address| address.contains('/').then(|| SimulationParams::at(address)));
-        if let Some(wanted) = wanted.filter(|wanted| is_seen.get() && *wanted != setting.get_untracked()) {
-            setting.set(wanted);
+        if let Some(wanted) = wanted.filter(|wanted| is_visible.get() && *wanted != params.get_untracked()) {
+            params.set(wanted);
             player.begin(Simulation::new(wanted));
         }
     });
@@ -56,8 +56,8 @@ pub fn Simulator(session: Session) -> impl IntoView {
             chosen=chosen
         />
         <div class="side">
-            <SettingsForm setting=setting.into() />
-            <ActionPanel player=player chosen=chosen setting=setting.into() />
+            <SettingsForm params=params.into() />
+            <ActionPanel player=player chosen=chosen params=params.into() />
             <Outcome player=player />
         </div>
     }
@@ -65,28 +65,28 @@ pub fn Simulator(session: Session) -> impl IntoView {
 
 /// The form for the scenario, peer count and seed.
 #[component]
-fn SettingsForm(setting: Signal<SimulationParams>) -> impl IntoView {
-    let go = move |change: &dyn Fn(&mut SimulationParams)| {
-        let mut setting = setting.get_untracked();
-        change(&mut setting);
-        let moved = web_sys::window().map(|window| window.location().set_hash(&setting.address()));
+fn SettingsForm(params: Signal<SimulationParams>) -> impl IntoView {
+    let navigate = move |change: &dyn Fn(&mut SimulationParams)| {
+        let mut params = params.get_untracked();
+        change(&mut params);
+        let moved = web_sys::window().map(|window| window.location().set_hash(&params.address()));
         if let Some(Err(error)) = moved {
             leptos::logging::warn!("failed to set the URL fragment: {error:?}");
         }
     };
     let scenario = move |event| {
         if let Ok(name) = event_target_value(&event).parse() {
-            go(&|setting| setting.scenario = name);
+            navigate(&|params| params.scenario = name);
         }
     };
     let peers = move |event| {
         if let Ok(peers) = event_target_value(&event).parse::<usize>() {
-            go(&|setting| setting.peers = peers.clamp(*PEERS.start(), *PEERS.end()));
+            navigate(&|params| params.peers = peers.clamp(*PEERS.start(), *PEERS.end()));
         }
     };
     let seed = move |event| {
         if let Ok(seed) = event_target_value(&event).parse() {
-            go(&|setting| setting.seed = seed);
+            navigate(&|params| params.seed = seed);
         }
     };
     view! {
@@ -96,7 +96,7 @@ fn SettingsForm(setting: Signal<SimulationParams>) -> impl IntoView {
             <div class="fields">
                 <label>
                     "Scenario"
-                    <select data-testid="scenario" prop:value=move || setting.get().scenario.to_string() on:change=scenario>
+                    <select data-testid="scenario" prop:value=move || params.get().scenario.to_string() on:change=scenario>
                         {ScenarioName::ALL.map(|name| view! { <option value=name.to_string()>{name.to_string()}</option> }).collect_view()}
                     </select>
                 </label>
@@ -107,53 +107,54 @@ fn SettingsForm(setting: Signal<SimulationParams>) -> impl IntoView {
                         data-testid="peers"
                         min=PEERS.start().to_string()
                         max=PEERS.end().to_string()
-                        prop:value=move || setting.get().peers.to_string()
+                        prop:value=move || params.get().peers.to_string()
                         on:change=peers
                     />
                 </label>
                 <label>
                     "Seed"
-                    <input type="number" min="0" prop:value=move || setting.get().seed.to_string() on:change=seed />
+                    <input type="number" min="0" prop:value=move || params.get().seed.to_string() on:change=seed />
                 </label>
             </div>
-            <Commands lines=Signal::derive(move || vec![setting.get().command()]) />
+            <Commands lines=Signal::derive(move || vec![params.get().command()]) />
         </section>
     }
 }
 
 /// The controls for publishing files and injecting faults.
 #[component]
-fn ActionPanel(player: Player<Simulation>, chosen: SelectedPeers, setting: Signal<SimulationParams>) -> impl IntoView {
+fn ActionPanel(player: Player<Simulation>, chosen: SelectedPeers, params: Signal<SimulationParams>) -> impl IntoView {
     let controls = player.controls;
     let is_over = move || controls.now.get() >= controls.end.get();
-    let button = move |name: &'static str, deed: ManualAction| {
-        let act = move |_| player.update(|run| run.act(deed));
+    let button = move |name: &'static str, action: ManualAction| {
+        let act = move |_| player.update(|run| run.act(action));
         view! {
             <button type="button" aria-disabled=text(move || is_over().to_string()) on:click=click(act)>{name}</button>
         }
     };
-    let share = RwSignal::new(30_u32);
-    let of_share = move |name: fn(u32) -> String, deed: fn(u32) -> ManualAction| {
-        let act = move |_| player.update(|run| run.act(deed(share.get_untracked())));
-        let name = text(move || name(share.get()));
+    let percent = RwSignal::new(30_u32);
+    let percent_button = move |name: fn(u32) -> String, action: fn(u32) -> ManualAction| {
+        let act = move |_| player.update(|run| run.act(action(percent.get_untracked())));
+        let name = text(move || name(percent.get()));
         view! {
             <button type="button" aria-disabled=text(move || is_over().to_string()) on:click=click(act)>{name}</button>
         }
     };
-    let change = move |event| share.set(event_target_value(&event).parse().unwrap_or(0).min(100));
+    let change = move |event| percent.set(event_target_value(&event).parse().unwrap_or(0).min(100));
     // Frozen and killed peers cannot publish.
     let is_any_up = memo(move || {
         let is_up =
             |model: &Model, peer: &PeerId| model.overview()?.peers.get(peer).map(|view| view.state == PeerState::Up);
         chosen.with(|chosen| controls.model.with(|model| chosen.iter().any(|peer| is_up(model, peer) == Some(true))))
     });
-    let for_each = move |name: &'static str, deed: fn(PeerId) -> ManualAction| {
-        let act = move |_| player.update(|run| chosen.get_untracked().into_iter().for_each(|peer| run.act(deed(peer))));
-        let publishes = matches!(deed(PeerId([0; 32])), ManualAction::Publish(_));
+    let for_each = move |name: &'static str, action: fn(PeerId) -> ManualAction| {
+        let act =
+            move |_| player.update(|run| chosen.get_untracked().into_iter().for_each(|peer| run.act(action(peer))));
+        let publishes = matches!(action(PeerId([0; 32])), ManualAction::Publish(_));
         let is_off = text(move || (is_over() || publishes && !is_any_up.get()).to_string());
         view! { <button type="button" aria-disabled=is_off on:click=click(act)>{name}</button> }
     };
-    let to_the_chosen = part(move || {
+    let peer_actions = part(move || {
         let names: Vec<String> =
             controls.model.with(|model| chosen.get().iter().map(|peer| model.peer_label(peer)).collect());
         (!names.is_empty()).then(|| {
@@ -169,13 +170,13 @@ fn ActionPanel(player: Player<Simulation>, chosen: SelectedPeers, setting: Signa
             }
         })
     });
-    let is_disturbed = memo(move || {
+    let has_manual_actions = memo(move || {
         controls.now.get();
         player.read(Simulation::is_disturbed)
     });
-    let anew = part(move || {
-        let begin = move |_| player.begin(Simulation::new(setting.get_untracked()));
-        is_disturbed.get().then(|| {
+    let reset = part(move || {
+        let begin = move |_| player.begin(Simulation::new(params.get_untracked()));
+        has_manual_actions.get().then(|| {
             view! {
                 <p class="muted">
                     "The command above excludes manual actions. "
@@ -192,24 +193,24 @@ fn ActionPanel(player: Player<Simulation>, chosen: SelectedPeers, setting: Signa
         <section aria-labelledby="deeds-title">
             <div class="title">
                 <h2 id="deeds-title">"Actions"</h2>
-                <span class="muted" data-testid="peers-up">{text(move || controls.model.with(|model| peers_up(model, setting.get().peers)))}</span>
+                <span class="muted" data-testid="peers-up">{text(move || controls.model.with(|model| peers_up(model, params.get().peers)))}</span>
             </div>
             <p data-tone="wait" data-testid="sim-faults">{faults}</p>
             <div class="deeds">
                 {button("Publish a file", ManualAction::Publish(None))}
                 <label>
                     "Percentage "
-                    <input type="number" min="0" max="100" prop:value=move || share.get().to_string() on:change=change />
+                    <input type="number" min="0" max="100" prop:value=move || percent.get().to_string() on:change=change />
                 </label>
-                {of_share(|share| format!("Kill {share} %"), ManualAction::KillSome)}
+                {percent_button(|percent| format!("Kill {percent} %"), ManualAction::KillSome)}
                 {button("Restart killed peers", ManualAction::StartAll)}
                 {button("Partition into halves", ManualAction::Part)}
                 {button("Heal the partition", ManualAction::Heal)}
-                {of_share(|share| format!("Drop {share} % of messages"), |share| ManualAction::Lose(u64::from(share) * 10))}
+                {percent_button(|percent| format!("Drop {percent} % of messages"), |percent| ManualAction::Lose(u64::from(percent) * 10))}
                 {button("Stop dropping messages", ManualAction::Lose(0))}
             </div>
-            {to_the_chosen}
-            {anew}
+            {peer_actions}
+            {reset}
             <p class="muted" hidden=flag(move || !chosen.get().is_empty())>
                 "Select a peer in the graph by clicking it or with the arrow keys. Hold Shift to select several."
             </p>
@@ -227,7 +228,6 @@ fn peers_up(model: &Model, all: usize) -> String {
     }
 }
 
-/// The results of the run.
 #[component]
 fn Outcome(player: Player<Simulation>) -> impl IntoView {
     let controls = player.controls;
@@ -242,8 +242,8 @@ fn Outcome(player: Player<Simulation>) -> impl IntoView {
     });
     part(move || {
         if let Some(violation) = broken.get() {
-            let words = format!("Invariant violated: {violation}");
-            return Some(view! { <p role="alert" class="error">{words}</p> }.into_any());
+            let message = format!("Invariant violated: {violation}");
+            return Some(view! { <p role="alert" class="error">{message}</p> }.into_any());
         }
         digest.track();
         Some(match player.read(views::simulation::outcome) {

@@ -37,42 +37,42 @@ const MAX_FILES: usize = 50;
 
 #[component]
 pub fn Time(session: Session) -> impl IntoView {
-    let is_seen = memo(move || session.view().place == Tab::Time);
-    let past = History::new(session, is_seen.into());
-    let controls = past.player.controls;
-    let led_to = StoredValue::new(None);
+    let is_visible = memo(move || session.view().place == Tab::Time);
+    let history = History::new(session, is_visible.into());
+    let controls = history.player.controls;
+    let last_view = StoredValue::new(None);
     effect(move || {
         let view = session.view();
         // Keep the playback position when the user navigates away and back.
-        if view.place == Tab::Time && led_to.get_value().as_ref() != Some(&view) {
-            led_to.set_value(Some(view.clone()));
-            past.navigate(view);
+        if view.place == Tab::Time && last_view.get_value().as_ref() != Some(&view) {
+            last_view.set_value(Some(view.clone()));
+            history.navigate(view);
         }
     });
     let was_live = StoredValue::new(false);
     effect(move || {
-        let is_live = is_seen.get() && controls.is_live.get() && session.model.with(|model| model.place().is_some());
+        let is_live = is_visible.get() && controls.is_live.get() && session.model.with(|model| model.place().is_some());
         if is_live {
-            past.catch_up(was_live.get_value());
+            history.catch_up(was_live.get_value());
         }
         was_live.set_value(is_live);
     });
-    let (changes, pace) = (memo(move || session.model.with(Model::file_changes)), Throttle::new(REFRESH_INTERVAL));
+    let (changes, throttle) = (memo(move || session.model.with(Model::file_changes)), Throttle::new(REFRESH_INTERVAL));
     effect(move || {
-        if is_seen.get() && changes.get() > 0 {
-            pace.run(move || past.fetch_names());
+        if is_visible.get() && changes.get() > 0 {
+            throttle.run(move || history.fetch_names());
         }
     });
     let name = Callback::new(move |file: FileId| session.called(&file));
     // The histogram depends on the recording's length, not on the playback position.
-    let length = memo(move || (controls.end.get(), controls.model.with(|_| past.player.read(Replay::seq))));
+    let length = memo(move || (controls.end.get(), controls.model.with(|_| history.player.read(Replay::seq))));
     let strip = dynamic(move || {
         length.get();
-        past.player.read(histogram)
+        history.player.read(histogram)
     });
     let clock = text(move || {
         controls.now.get();
-        match past.player.read(Replay::clock_ms) {
+        match history.player.read(Replay::clock_ms) {
             0 => String::new(), // no recording loaded yet
             at_ms => format::clock(at_ms, session::utc_offset_min()),
         }
@@ -83,25 +83,25 @@ pub fn Time(session: Session) -> impl IntoView {
                 controls=controls
                 name=name
                 has_bytes=true
-                file=Signal::derive(move || past.file.get().parse().ok())
+                file=Signal::derive(move || history.file.get().parse().ok())
                 clock=clock
                 strip=Content::View(strip)
-                more=past.recording_controls().into_any()
-                chosen=past.peers
+                more=history.recording_controls().into_any()
+                chosen=history.peers
             />
             <section class="side" aria-labelledby="events-title">
                 <div class="title">
                     <h2 id="events-title">"Events"</h2>
-                    {past.filters()}
+                    {history.filters()}
                 </div>
                 // Not a live region: events arrive too fast for a screen reader.
                 <ol
                     class="events"
                     aria-label="Events"
                     data-testid="past-events"
-                    on:click=click(move |event| past.handle_link_click(&event))
+                    on:click=click(move |event| history.handle_link_click(&event))
                 >
-                    {dynamic(move || past.event_rows())}
+                    {dynamic(move || history.event_rows())}
                 </ol>
             </section>
         </div>
@@ -130,7 +130,7 @@ impl History {
     /// Renders the controls to go live and to link to, save or open a recording.
     fn recording_controls(self) -> impl IntoView {
         let Controls { is_live, now, .. } = self.player.controls;
-        let words = text(move || {
+        let label = text(move || {
             let new = self.session.model.with(Model::told).saturating_sub(self.seen.get());
             if is_live.get() || new == 0 { "Now".to_owned() } else { format!("Now, +{} new", format::grouped(new)) }
         });
@@ -163,7 +163,7 @@ impl History {
                 data-testid="live"
                 on:click=click(move |_| self.go_live())
             >
-                {words}
+                {label}
             </a>
             <a class="button quiet" href=address data-testid="moment-link" hidden=flag(move || !self.is_from_server.get())>
                 "Link to this moment"
@@ -207,14 +207,14 @@ impl History {
             0 | 1 => "all peers".to_owned(),
             count => format!("{count} peers"),
         });
-        let the_peer = Signal::derive(move || {
+        let selected_peer = Signal::derive(move || {
             peers.with(|peers| peers.first().filter(|_| peers.len() == 1).map(PeerId::to_string).unwrap_or_default())
         });
         let choose_peer = Callback::new(move |peer: String| peers.set(peer.parse().into_iter().collect()));
         let choose = |chosen: RwSignal<String>| Callback::new(move |value| chosen.set(value));
         view! {
             <Choice what="Topic" all=text(|| "all topics") chosen=topic.into() choose=choose(topic) options=topics />
-            <Choice what="Peer" all=all_peers chosen=the_peer choose=choose_peer options=known_peers />
+            <Choice what="Peer" all=all_peers chosen=selected_peer choose=choose_peer options=known_peers />
             <Choice what="File" all=text(|| "all files") chosen=file.into() choose=choose(file) options=files />
         }
     }

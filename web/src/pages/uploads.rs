@@ -75,8 +75,8 @@ pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
         }
     });
     let command = Signal::derive(move || {
-        let who = curl_auth(&session.user.get());
-        vec![format!("curl {who} -F uploaded=@FILE {}/files", address::api())]
+        let auth = curl_auth(&session.user.get());
+        vec![format!("curl {auth} -F uploaded=@FILE {}/files", address::api())]
     });
     view! {
         <section aria-labelledby="upload-title">
@@ -187,7 +187,6 @@ impl Uploads {
         self.start_next();
     }
 
-    /// Retries a failed or cancelled upload.
     pub fn retry(self, id: u32) {
         if let Some(job) = self.job(id) {
             job.phase.set(UploadPhase::Waiting);
@@ -230,7 +229,6 @@ impl Uploads {
         self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
     }
 
-    /// Removes an upload from the list.
     pub fn dismiss(self, id: u32) {
         self.jobs.update_value(|jobs| drop(jobs.remove(&id)));
         self.list.update(|list| list.retain(|item| item.id != id));
@@ -282,8 +280,8 @@ impl Uploads {
             }
             Progress::AllSent => phase.set(UploadPhase::Storing),
             Progress::Ended(result) => {
-                let is_cut_off = matches!(result, Err(RestError::Unreachable));
-                let pause = if is_cut_off { ERROR_BACKOFF } else { Duration::ZERO };
+                let is_network_error = matches!(result, Err(RestError::Unreachable));
+                let pause = if is_network_error { ERROR_BACKOFF } else { Duration::ZERO };
                 match result {
                     Ok(file) => {
                         self.jobs.update_value(|jobs| drop(jobs.remove(&id)));
@@ -292,7 +290,7 @@ impl Uploads {
                     }
                     Err(error) => self.fail(id, &error),
                 }
-                if is_cut_off {
+                if is_network_error {
                     tasks::spawn(check_file_readable(file.clone(), phase.clone()));
                 }
                 // Defer the drop, because the upload owns this closure.
@@ -335,9 +333,9 @@ fn track_propagation(session: Session, phase: ArcRwSignal<UploadPhase>) -> ArcMe
         let Some((file, version)) = phase.with(UploadPhase::stored) else { return Default::default() };
         session.model.with(|model| {
             let way = model.overview().map(|overview| Trace::of(overview, &file, version)).unwrap_or_default();
-            let lane =
-                views::trace::timeline_of(model, &file, version).or_else(|| before.and_then(|(_, lane)| lane.clone()));
-            (way.after(before.map(|(way, _)| way)), lane)
+            let timeline = views::trace::timeline_of(model, &file, version)
+                .or_else(|| before.and_then(|(_, timeline)| timeline.clone()));
+            (way.after(before.map(|(way, _)| way)), timeline)
         })
     });
     // A second memo renders the timeline only after a change, instead of on every stream frame.

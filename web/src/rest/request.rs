@@ -18,7 +18,6 @@ use crate::rest::browser_error;
 const MAX_RETRIES: u8 = 4;
 const RETRY_DELAY_MS: u32 = 1000;
 
-/// A request builder.
 #[derive(Debug)]
 pub(super) struct ApiRequest {
     path: String,
@@ -91,7 +90,6 @@ pub(super) async fn decode<T: DeserializeOwned>(response: &Response) -> Result<T
     json::read(&text).map_err(|error| RestError::Answer(error.to_string()))
 }
 
-/// Reads a response body as text.
 pub(super) async fn text(response: &Response) -> Result<String, RestError> {
     let text = response.text().map_err(unreachable_server)?;
     Ok(JsFuture::from(text).await.map_err(unreachable_server)?.as_string().unwrap_or_default())

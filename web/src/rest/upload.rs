@@ -12,7 +12,6 @@ use crate::rest::{browser_error, file_path};
 
 use crate::address;
 
-/// Whether an upload creates or replaces a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// Creates a file. Retries with the same key create no duplicates.
@@ -21,14 +20,9 @@ pub enum Target {
         key: String,
     },
     /// Adds a version to a file, provided `version` is still the latest.
-    Replace {
-        id: String,
-        /// The version to replace.
-        version: Version,
-    },
+    Replace { id: String, version: Version },
 }
 
-/// A progress report from a running upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
     Sent {

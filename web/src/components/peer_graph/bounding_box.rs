@@ -2,7 +2,6 @@
 
 use dashboard::layout::Point;
 
-/// The bounding box of a node or label.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BoundingBox {
     pub(super) centre: Point,

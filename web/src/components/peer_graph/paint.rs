@@ -32,7 +32,6 @@ const LABEL_SPACING: f64 = 3.0;
 /// Estimated factor by which peers are closer together on trace rings than on the map.
 const RING_CROWDING: f64 = 1.6;
 
-/// The parameters for drawing one frame.
 #[derive(Debug, Clone, Copy)]
 pub struct FrameParams<'a> {
     /// The browser's monotonic clock.
@@ -69,7 +68,7 @@ pub fn background(context: &CanvasRenderingContext2d, scene: &Scene, palette: &P
         None => painter.free_slots(),
     }
     painter.links();
-    painter.parts();
+    painter.components();
     painter.chosen(frame.chosen, frame.pointed);
     // Drawing fails only for a negative radius, which cannot occur.
     let taken = painter.nodes(frame.chosen).unwrap_or_default();
@@ -137,14 +136,14 @@ impl Painter<'_> {
     }
 
     /// Draws the server components and the path that changes take through them.
-    fn parts(&self) {
-        let (palette, stations) = (self.palette, &self.scene.stations);
+    fn components(&self) {
+        let (palette, components) = (self.palette, &self.scene.stations);
         let entry = self.scene.entry.and_then(|entry| self.scene.nodes.get(&entry)).map(|entry| entry.at);
         self.stroke(&palette.edge, 1.2, || {
-            let next = stations.iter().skip(1).map(|station| station.at).chain(entry);
-            stations.iter().zip(next).for_each(|(station, next)| self.link_path(station.at, next));
+            let next = components.iter().skip(1).map(|component| component.at).chain(entry);
+            components.iter().zip(next).for_each(|(component, next)| self.link_path(component.at, next));
         });
-        for ComponentNode { part, at, .. } in stations {
+        for ComponentNode { part, at, .. } in components {
             let has_acted = part.after_ms.is_some();
             let colour = match part.tone {
                 "wait" => &palette.wait,
@@ -189,19 +188,17 @@ impl Painter<'_> {
                 self.circle(node.at.from(self.scene.middle()), self.radius() + 6.0);
             }
             if let SelectionKind::Part(part) = pointed
-                && let Some(station) = self.scene.stations.get(part)
+                && let Some(component) = self.scene.stations.get(part)
             {
-                self.circle(station.at.from(self.scene.middle()), 1.7 * COMPONENT_RADIUS);
+                self.circle(component.at.from(self.scene.middle()), 1.7 * COMPONENT_RADIUS);
             }
         });
     }
 
-    /// Returns the node radius.
     fn radius(&self) -> f64 {
         (self.spacing() / 4.0).clamp(2.0, RADIUS)
     }
 
-    /// Returns the spacing between peers.
     fn spacing(&self) -> f64 {
         let distance = self.scene.slots.distance();
         if self.scene.axis.is_some() { distance / RING_CROWDING } else { distance }
@@ -309,7 +306,8 @@ impl Painter<'_> {
             PeerState::Up => {
                 context.arc(x, y, radius, 0.0, TAU)?;
                 context.fill();
-                let held = if shows_trace { node.told.map_or(0, |told: PeerProgress| told.held_percent) } else { 100 };
+                let held =
+                    if shows_trace { node.told.map_or(0, |progress: PeerProgress| progress.held_percent) } else { 100 };
                 self.fill_sector(at, radius, held, colour)?;
                 context.begin_path();
                 context.arc(x, y, radius, 0.0, TAU)?;

@@ -18,31 +18,31 @@ const LASSO_POINTS: usize = 6;
 /// Updates the selection after a click or a completed lasso.
 pub(super) fn handle_click(
     slot: RendererSlot,
-    chosen: SelectedPeers,
-    pointed: RwSignal<SelectionKind>,
+    selected: SelectedPeers,
+    selection_kind: RwSignal<SelectionKind>,
     event: &MouseEvent,
 ) {
     let (peer, extend) = (peer_at(slot, event), event.shift_key() || event.ctrl_key() || event.meta_key());
-    let choose_all = |peers: &[PeerId]| {
-        chosen.update(|chosen| {
+    let select_all = |peers: &[PeerId]| {
+        selected.update(|selected| {
             if !extend {
-                chosen.clear();
+                selected.clear();
             }
-            chosen.extend(peers);
+            selected.extend(peers);
         });
     };
-    if let Some(caught) = finish_lasso(slot) {
-        choose_all(&caught);
-        pointed.set(SelectionKind::Peers);
+    if let Some(enclosed) = finish_lasso(slot) {
+        select_all(&enclosed);
+        selection_kind.set(SelectionKind::Peers);
         return;
     }
-    if let Some((what, peers)) = link_or_component_at(slot, event).filter(|_| peer.is_none()) {
-        choose_all(&peers);
-        pointed.set(what);
+    if let Some((kind, peers)) = link_or_component_at(slot, event).filter(|_| peer.is_none()) {
+        select_all(&peers);
+        selection_kind.set(kind);
         return;
     }
-    chosen.update(|chosen| choose(chosen, peer, extend));
-    pointed.set(SelectionKind::Peers);
+    selected.update(|selected| choose(selected, peer, extend));
+    selection_kind.set(SelectionKind::Peers);
     focus_row(peer);
 }
 
@@ -66,29 +66,29 @@ fn focus_row(peer: Option<PeerId>) {
 pub(super) fn handle_key(
     slot: RendererSlot,
     model: RwSignal<Model>,
-    chosen: SelectedPeers,
-    pointed: RwSignal<SelectionKind>,
+    selected: SelectedPeers,
+    selection_kind: RwSignal<SelectionKind>,
     event: &KeyboardEvent,
 ) {
     let is_forward = match event.key().as_str() {
         "ArrowRight" | "ArrowDown" => true,
         "ArrowLeft" | "ArrowUp" => false,
-        "Enter" => return focus_row(chosen.with_untracked(|chosen| chosen.first().copied())),
+        "Enter" => return focus_row(selected.with_untracked(|selected| selected.first().copied())),
         "Escape" => {
-            pointed.set(SelectionKind::Peers);
-            return chosen.update(BTreeSet::clear);
+            selection_kind.set(SelectionKind::Peers);
+            return selected.update(BTreeSet::clear);
         }
         _ => return,
     };
     event.prevent_default();
-    let parts = slot.with_value(|slot| slot.as_ref().map_or(0, |picture| picture.scene.stations.len()));
+    let parts = slot.with_value(|slot| slot.as_ref().map_or(0, |renderer| renderer.scene.stations.len()));
     let (peer, part) = model.with_untracked(|model| {
         let peers = model.peers_by_address();
-        let mut are_chosen = peers.iter().map(|peer| chosen.with_untracked(|chosen| chosen.contains(peer)));
-        let now = match pointed.get_untracked() {
+        let mut flags = peers.iter().map(|peer| selected.with_untracked(|selected| selected.contains(peer)));
+        let now = match selection_kind.get_untracked() {
             SelectionKind::Part(part) => Some(peers.len() + part),
-            _ if is_forward => are_chosen.rposition(|is_chosen| is_chosen),
-            _ => are_chosen.position(|is_chosen| is_chosen),
+            _ if is_forward => flags.rposition(|is_selected| is_selected),
+            _ => flags.position(|is_selected| is_selected),
         };
         let next = match now {
             Some(now) if is_forward => now + 1,
@@ -98,25 +98,24 @@ pub(super) fn handle_key(
         (peers.get(next).copied(), next.checked_sub(peers.len()).filter(|part| *part < parts))
     });
     if peer.is_some() {
-        pointed.set(SelectionKind::Peers);
-        chosen.update(|chosen| choose(chosen, peer, event.shift_key()));
+        selection_kind.set(SelectionKind::Peers);
+        selected.update(|selected| choose(selected, peer, event.shift_key()));
     } else if let Some(part) = part {
-        chosen.update(BTreeSet::clear);
-        pointed.set(SelectionKind::Part(part));
+        selected.update(BTreeSet::clear);
+        selection_kind.set(SelectionKind::Part(part));
     }
 }
 
 /// Selects only `peer`, or toggles it in the existing selection if `extend` is set.
-pub fn choose(chosen: &mut BTreeSet<PeerId>, peer: Option<PeerId>, extend: bool) {
+pub fn choose(selected: &mut BTreeSet<PeerId>, peer: Option<PeerId>, extend: bool) {
     if !extend {
-        chosen.clear();
+        selected.clear();
     }
-    if let Some(peer) = peer.filter(|peer| !chosen.remove(peer)) {
-        chosen.insert(peer);
+    if let Some(peer) = peer.filter(|peer| !selected.remove(peer)) {
+        selected.insert(peer);
     }
 }
 
-/// Returns the peer under the pointer.
 pub(super) fn peer_at(slot: RendererSlot, event: &MouseEvent) -> Option<PeerId> {
     slot.try_with_value(|slot| slot.as_ref()?.scene.peer_at(pointer_position(event)))?
 }
@@ -129,14 +128,14 @@ fn pointer_position(event: &MouseEvent) -> Point {
 pub(super) fn draw_lasso(slot: RendererSlot, event: &MouseEvent) -> bool {
     let is_down = event.buttons() == 1;
     let drawn = slot.try_update_value(|slot| {
-        let picture = slot.as_mut()?;
-        let (at, begins) = (pointer_position(event), picture.lasso.is_empty());
+        let renderer = slot.as_mut()?;
+        let (at, begins) = (pointer_position(event), renderer.lasso.is_empty());
         if !is_down {
-            picture.lasso.clear();
-        } else if !begins || picture.scene.peer_at(at).is_none() {
-            picture.lasso.push(at);
+            renderer.lasso.clear();
+        } else if !begins || renderer.scene.peer_at(at).is_none() {
+            renderer.lasso.push(at);
         }
-        Some(!(begins && picture.lasso.is_empty()))
+        Some(!(begins && renderer.lasso.is_empty()))
     });
     drawn.flatten().unwrap_or(false)
 }
@@ -144,8 +143,8 @@ pub(super) fn draw_lasso(slot: RendererSlot, event: &MouseEvent) -> bool {
 /// Ends the lasso and returns the peers inside it, or `None` if there was no lasso.
 fn finish_lasso(slot: RendererSlot) -> Option<Vec<PeerId>> {
     slot.try_update_value(|slot| {
-        let picture = slot.as_mut()?;
-        let line = std::mem::take(&mut picture.lasso);
-        (line.len() >= LASSO_POINTS).then(|| picture.scene.peers_within(&line))
+        let renderer = slot.as_mut()?;
+        let line = std::mem::take(&mut renderer.lasso);
+        (line.len() >= LASSO_POINTS).then(|| renderer.scene.peers_within(&line))
     })?
 }

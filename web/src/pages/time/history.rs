@@ -46,13 +46,13 @@ pub(super) struct History {
     generation: StoredValue<u32>,
     in_flight: StoredValue<bool>,
     throttle: Throttle,
-    calls: RequestScope,
+    requests: RequestScope,
 }
 
 impl History {
     /// Creates an empty, paused player that advances only while `is_visible` is true.
     pub(super) fn new(session: Session, is_visible: Signal<bool>) -> Self {
-        let past = Self {
+        let history = Self {
             session,
             player: Player::new(Replay::default(), is_visible, AtEnd::Now),
             topic: RwSignal::default(),
@@ -63,10 +63,10 @@ impl History {
             generation: StoredValue::new(0),
             in_flight: StoredValue::new(false),
             throttle: Throttle::new(REFRESH_INTERVAL),
-            calls: RequestScope::new(),
+            requests: RequestScope::new(),
         };
-        past.player.controls.plays.set(false);
-        past
+        history.player.controls.plays.set(false);
+        history
     }
 
     /// Shows the file and time given in the URL.
@@ -88,14 +88,13 @@ impl History {
 
     /// Handles a click on a link to the current URL, for which the browser fires no `hashchange`.
     pub(super) fn handle_link_click(self, event: &MouseEvent) {
-        let pointed = event.target().and_then(|target| target.dyn_into::<Element>().ok());
-        let link = pointed.and_then(|pointed| pointed.closest("a").ok().flatten());
+        let target = event.target().and_then(|target| target.dyn_into::<Element>().ok());
+        let link = target.and_then(|target| target.closest("a").ok().flatten());
         if link.and_then(|link| link.get_attribute("href")) == Some(self.session.address.get_untracked()) {
             self.navigate(self.session.view());
         }
     }
 
-    /// Switches to following live events.
     pub(super) fn go_live(self) {
         self.next_generation();
         let Controls { is_live, plays, goal, .. } = self.player.controls;
@@ -107,13 +106,13 @@ impl History {
     /// Invalidates any request in flight and returns the next request number.
     fn next_generation(self) -> u32 {
         self.in_flight.set_value(false);
-        self.generation.update_value(|turns| *turns += 1);
+        self.generation.update_value(|generation| *generation += 1);
         self.generation.get_value()
     }
 
     /// Appends newly received frames, or fetches the recording again if any are missing. Animates them only if
-    /// `watched` is set.
-    pub(super) fn catch_up(self, watched: bool) {
+    /// `is_visible` is set.
+    pub(super) fn catch_up(self, is_visible: bool) {
         if self.in_flight.get_value() {
             return;
         }
@@ -121,7 +120,7 @@ impl History {
         let (is_at_end, latest) = (now.get_untracked() == end.get_untracked(), self.session.take_latest());
         let mut is_complete = latest.is_some() && self.is_from_server.get_untracked();
         if let Some(latest) = latest.filter(|latest| is_complete && (!latest.is_empty() || !is_at_end)) {
-            self.player.show_all(is_at_end && watched, |replay| is_complete = replay.hear(&latest).is_ok());
+            self.player.show_all(is_at_end && is_visible, |replay| is_complete = replay.hear(&latest).is_ok());
         }
         // The recording may be ahead of the stream, but must not fall behind it.
         let known = self.session.model.with_untracked(|model| model.place().map(|place| place.seq));
@@ -144,7 +143,7 @@ impl History {
         let generation = self.next_generation();
         self.in_flight.set_value(true);
         drop(self.session.take_latest());
-        self.calls.run(async move {
+        self.requests.run(async move {
             let text = rest::recording(&self.session.user.get_untracked()).await;
             if self.generation.get_value() != generation {
                 return;
@@ -185,7 +184,7 @@ impl History {
 
     /// Fetches the names of the newest files, since events carry only IDs.
     pub(super) fn fetch_names(self) {
-        self.calls.run(async move {
+        self.requests.run(async move {
             let path = rest::first_page(MAX_NAMES, "", "newest");
             if let Ok(page) = rest::list_files(&self.session.user.get_untracked(), &path).await {
                 self.session.learn_names(&page.files);
@@ -211,7 +210,7 @@ impl History {
     /// Plays a saved recording.
     pub(super) fn open(self, file: File) {
         let generation = self.next_generation();
-        self.calls.run(async move {
+        self.requests.run(async move {
             let read = |text: String| Replay::read(&text).map_err(|error| RestError::File(error.to_string()));
             let opened = self.ok_or_report(text_of(&file).await.and_then(read));
             if let Some(replay) = opened.filter(|_| self.generation.get_value() == generation) {
@@ -227,7 +226,6 @@ impl History {
         });
     }
 
-    /// Returns the recording, or shows the error to the user.
     fn ok_or_report(self, read: Result<Replay, RestError>) -> Option<Replay> {
         match read {
             Ok(replay) => Some(replay),
