@@ -27,9 +27,7 @@ pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
         // Mark peers whose delivery time is unknown: they share the outer edge with peers that lack the update.
         let progress = wave.as_ref().and_then(|wave| wave.told.get(peer));
         let is_unknown = progress.is_some_and(|progress| progress.after.is_none());
-        let is_off = |fault: &Fault| fault.kind == FaultKind::Cut && fault.others.is_none();
-        let is_cut = overview.faults.values().any(|fault| is_off(fault) && fault.peers.contains(peer));
-        let suffix = if is_cut {
+        let suffix = if is_isolated(overview, peer) {
             " isolated"
         } else if is_unknown {
             " ?"
@@ -40,6 +38,12 @@ pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
     });
     let peers = peers.collect();
     Topology { peers, links: links(overview), parts: server_components(model, timed), wave }
+}
+
+/// Returns whether an injected fault partitions `peer` from all peers outside that fault.
+pub(crate) fn is_isolated(overview: &Overview, peer: &PeerId) -> bool {
+    let isolates = |fault: &Fault| fault.kind == FaultKind::Cut && fault.others.is_none();
+    overview.faults.values().any(|fault| isolates(fault) && fault.peers.contains(peer))
 }
 
 /// Returns the server components in pipeline order, each with its status and the time at which it handled `file`. Empty

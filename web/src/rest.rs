@@ -4,6 +4,7 @@ mod request;
 pub mod upload;
 
 use dashboard::api::{RestError, next_page};
+use serde::de::DeserializeOwned;
 use shared::ids::{PeerId, UserId, Version};
 use shared::wire::event::Entry;
 use shared::wire::fault::Fault;
@@ -35,7 +36,7 @@ pub fn first_page(limit: usize, name: &str, order: &str) -> String {
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn events(user: &UserId, query: &str) -> Result<Vec<Entry>, RestError> {
-    decode(&ApiRequest::new("GET", &format!("/events?{query}"), user).send().await?).await
+    get_json(&format!("/events?{query}"), user).await
 }
 
 /// Returns a file's API path, with the ID percent-encoded.
@@ -81,7 +82,7 @@ pub async fn share_file(user: &UserId, id: &str, target: &UserId) -> Result<(), 
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn history(user: &UserId, id: &str) -> Result<Vec<FileOut>, RestError> {
-    decode(&ApiRequest::new("GET", &format!("{}/history", file_path(id)), user).send().await?).await
+    get_json(&format!("{}/history", file_path(id)), user).await
 }
 
 /// Queries how much of a file's content each peer holds.
@@ -90,7 +91,7 @@ pub async fn history(user: &UserId, id: &str) -> Result<Vec<FileOut>, RestError>
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
-    decode(&ApiRequest::new("GET", &format!("{}/holders", file_path(id)), user).send().await?).await
+    get_json(&format!("{}/holders", file_path(id)), user).await
 }
 
 /// Lists the shares of a file that `user` owns.
@@ -99,7 +100,7 @@ pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn shares(user: &UserId, id: &str) -> Result<Vec<ShareOut>, RestError> {
-    decode(&ApiRequest::new("GET", &format!("/shares/{}", js_sys::encode_uri_component(id)), user).send().await?).await
+    get_json(&format!("/shares/{}", js_sys::encode_uri_component(id)), user).await
 }
 
 /// Revokes `target`'s access to a file.
@@ -196,7 +197,7 @@ pub async fn start_lab(user: &UserId, config: &LabConfig) -> Result<LabRunOut, R
 /// Fails if the server is unreachable or rejects the request.
 pub async fn lab_run(user: &UserId, id: &str) -> Result<LabRunOut, RestError> {
     let path = format!("/lab/runs/{}", js_sys::encode_uri_component(id));
-    decode(&ApiRequest::new("GET", &path, user).send().await?).await
+    get_json(&path, user).await
 }
 
 /// Cancels a concurrency lab run.
@@ -215,7 +216,7 @@ pub async fn cancel_lab(user: &UserId, id: &str) -> Result<(), RestError> {
 ///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn peer_report(user: &UserId, peer: PeerId) -> Result<Option<PeerSaysOut>, RestError> {
-    let detail: PeerDetailOut = decode(&ApiRequest::new("GET", &format!("/peers/{peer}"), user).send().await?).await?;
+    let detail: PeerDetailOut = get_json(&format!("/peers/{peer}"), user).await?;
     Ok(detail.says)
 }
 
@@ -233,6 +234,10 @@ pub async fn is_authenticated(user: &UserId) -> bool {
 /// Fails if the server is unreachable or rejects the request.
 pub async fn repair(path: &str, user: &UserId) -> Result<(), RestError> {
     ApiRequest::new("POST", path, user).send().await.map(drop)
+}
+
+async fn get_json<T: DeserializeOwned>(path: &str, user: &UserId) -> Result<T, RestError> {
+    decode(&ApiRequest::new("GET", path, user).send().await?).await
 }
 
 fn browser_error(error: &wasm_bindgen::JsValue) -> RestError {

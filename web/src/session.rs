@@ -22,7 +22,7 @@ use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::rest::FileOut;
 use shared::wire::stream::{StreamFrame, StreamPosition};
 use wasm_bindgen::JsCast;
-use web_sys::Window;
+use web_sys::window;
 
 use crate::recent_frames::{RecentFrames, now_ms};
 use crate::socket::{self, Listener};
@@ -362,10 +362,6 @@ fn is_tab_visible() -> bool {
 fn is_typing() -> bool {
     let focused = window().and_then(|window| window.document()).and_then(|document| document.active_element());
     focused.is_some_and(|element| matches!(element.tag_name().as_str(), "INPUT" | "SELECT" | "TEXTAREA"))
-}
-
-fn window() -> Option<Window> {
-    web_sys::window()
 }
 
 // Names from release 0.1.0.

@@ -2,12 +2,12 @@
 
 use shared::ids::PeerId;
 use shared::wire::event::{PartState, PeerState};
-use shared::wire::fault::FaultKind;
 use shared::wire::overview::Overview;
 use shared::wire::peer_view::PeerView;
 
 use crate::format::{self, counted};
 use crate::model::Model;
+use crate::topology::is_isolated;
 
 /// The status line at the top of the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,16 +49,10 @@ impl Headline {
 
 /// Describes killed, frozen and isolated peers: by name if there is one, otherwise as counts.
 fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
-    let is_cut = |peer: &PeerId| {
-        overview
-            .faults
-            .values()
-            .any(|fault| fault.kind == FaultKind::Cut && fault.others.is_none() && fault.peers.contains(peer))
-    };
     let status = |(peer, view): (&PeerId, &PeerView)| match view.state {
         PeerState::Killed => Some((*peer, "down")),
         PeerState::Frozen => Some((*peer, "frozen")),
-        _ if is_cut(peer) => Some((*peer, "isolated")),
+        _ if is_isolated(overview, peer) => Some((*peer, "isolated")),
         _ => None,
     };
     let out: Vec<(PeerId, &str)> = overview.peers.iter().filter_map(status).collect();
@@ -116,7 +110,7 @@ fn capitalised(words: &str) -> String {
 mod tests {
     use shared::wire::condition::Condition;
     use shared::wire::event::{Entry, Event};
-    use shared::wire::fault::Fault;
+    use shared::wire::fault::{Fault, FaultKind};
     use shared::wire::stream::{OutboxView, StreamFrame};
 
     use super::*;
