@@ -5,7 +5,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
 
-scripts/wasm-setup.sh --target
+WASM_NO_OPT=1 scripts/wasm-setup.sh
 have shellcheck || { have apt-get && apt_install shellcheck; } || die "shellcheck not found in PATH; install it"
 
 # The scripts of release 0.1.0 are exempt. Every other script is checked.
@@ -26,4 +26,6 @@ check_format() {
 stage "rustfmt" check_format
 stage "shellcheck" shellcheck --external-sources "${scripts[@]}"
 stage "clippy" cargo clippy --workspace --exclude web --all-targets -- -D warnings
-stage "clippy (WASM)" cargo clippy -p web --target wasm32-unknown-unknown --lib --bins --test released_paths -- -D warnings
+# The release profile shares compiled macros with the dashboard build.
+stage "clippy (WASM)" cargo clippy -p web --target wasm32-unknown-unknown --profile wasm-release \
+    --lib --bins --test released_paths -- -D warnings
