@@ -37,8 +37,8 @@ pub fn response_error(status: u16, body: &str) -> RestError {
 /// Derives the API's base URL, without a trailing slash, from the page URL: the parent of the `ui/` directory.
 pub fn base_url(page: &str) -> Option<String> {
     let page = page.split(['?', '#']).next()?;
-    let (folder, _page) = page.rsplit_once('/')?;
-    let (api, _ui) = folder.rsplit_once('/')?;
+    let (directory, _page) = page.rsplit_once('/')?;
+    let (api, _ui) = directory.rsplit_once('/')?;
     Some(api.to_owned())
 }
 

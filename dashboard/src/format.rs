@@ -27,8 +27,8 @@ pub fn seconds(count: u64) -> String {
 }
 
 /// Formats Unix milliseconds as `HH:MM:SS.mmm` in a time zone `utc_offset_min` minutes ahead of UTC.
-pub fn clock(at_ms: u64, ahead_min: i32) -> String {
-    let shifted = i64::try_from(at_ms).unwrap_or(0) + i64::from(ahead_min) * 60_000;
+pub fn clock(at_ms: u64, utc_offset_min: i32) -> String {
+    let shifted = i64::try_from(at_ms).unwrap_or(0) + i64::from(utc_offset_min) * 60_000;
     let of_day = shifted.rem_euclid(86_400_000);
     let (seconds, ms) = (of_day / 1000, of_day % 1000);
     format!("{:02}:{:02}:{:02}.{ms:03}", seconds / 3600, seconds / 60 % 60, seconds % 60)

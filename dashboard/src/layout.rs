@@ -57,23 +57,23 @@ pub struct Polar {
 
 impl Polar {
     /// Converts to canvas coordinates, given the graph's centre.
-    pub fn from(self, middle: Point) -> Point {
-        Point { x: middle.x + self.reach * sine(self.turn), y: middle.y - self.reach * cosine(self.turn) }
+    pub fn from(self, centre: Point) -> Point {
+        Point { x: centre.x + self.reach * sine(self.turn), y: centre.y - self.reach * cosine(self.turn) }
     }
 
     /// Approximates the spiral to `other` with cubic Bézier segments, each given as two control points and an end
     /// point.
-    pub fn curves_to(self, other: Self, middle: Point) -> [[Point; 3]; SEGMENT_STARTS.len()] {
+    pub fn curves_to(self, other: Self, centre: Point) -> [[Point; 3]; SEGMENT_STARTS.len()] {
         let (out, along) =
             ((other.reach - self.reach) * SEGMENT_LENGTH / 3.0, self.angle_to(other) * SEGMENT_LENGTH * TAU / 3.0);
         // A control point is offset by a third of the velocity, radially and tangentially.
         let control_point = |at: Self, sign: f64| {
-            let outwards = Self { reach: out * sign, ..at }.from(at.from(middle));
+            let outwards = Self { reach: out * sign, ..at }.from(at.from(centre));
             Self { turn: (at.turn + 0.25).fract(), reach: at.reach * along * sign }.from(outwards)
         };
         SEGMENT_STARTS.map(|start| {
             let end = self.towards(other, start + SEGMENT_LENGTH);
-            [control_point(self.towards(other, start), 1.0), control_point(end, -1.0), end.from(middle)]
+            [control_point(self.towards(other, start), 1.0), control_point(end, -1.0), end.from(centre)]
         })
     }
 
@@ -85,9 +85,9 @@ impl Polar {
     /// Interpolates angle and radius towards `other` by `fraction`. The resulting spiral takes the shorter
     /// direction and never crosses the centre.
     #[must_use]
-    pub fn towards(self, other: Self, share: f64) -> Self {
-        let turn = (self.turn + self.angle_to(other) * share + 1.0).fract();
-        Self { turn, reach: self.reach + (other.reach - self.reach) * share }
+    pub fn towards(self, other: Self, fraction: f64) -> Self {
+        let turn = (self.turn + self.angle_to(other) * fraction + 1.0).fract();
+        Self { turn, reach: self.reach + (other.reach - self.reach) * fraction }
     }
 }
 
@@ -204,14 +204,14 @@ mod tests {
 
     #[test]
     fn paths_avoid_the_centre() {
-        let middle = SIZE.middle();
+        let centre = SIZE.middle();
         let places = [0.0, 0.1, 0.45, 0.5, 0.9].map(|turn| Polar { turn, reach: 50.0 + 100.0 * turn });
         for (one, other) in places.iter().flat_map(|one| places.iter().map(move |other| (*one, *other))) {
             let nearest = one.reach.min(other.reach);
-            for share in [0.0, 0.3, 0.7, 1.0] {
-                assert!(one.towards(other, share).from(middle).distance(middle) > nearest * 0.99);
+            for fraction in [0.0, 0.3, 0.7, 1.0] {
+                assert!(one.towards(other, fraction).from(centre).distance(centre) > nearest * 0.99);
             }
-            assert!(one.towards(other, 1.0).from(middle).distance(other.from(middle)) < 0.5);
+            assert!(one.towards(other, 1.0).from(centre).distance(other.from(centre)) < 0.5);
         }
     }
 }

@@ -76,13 +76,13 @@ impl Model {
     /// # Errors
     ///
     /// Fails if the frame is out of sequence or has another format version. Reconnect to get a new snapshot.
-    pub fn apply(&mut self, frame: StreamFrame, watched: bool) -> Result<(), ApplyError> {
+    pub fn apply(&mut self, frame: StreamFrame, is_visible: bool) -> Result<(), ApplyError> {
         let applied = self.apply_frame(frame);
         self.frames += 1;
         if applied.is_err() {
             self.began_ms = None;
         }
-        if !watched {
+        if !is_visible {
             self.hops.clear();
         }
         applied
@@ -186,14 +186,14 @@ impl Model {
     }
 
     /// Returns up to `limit` peers in display order, preferring those in `selected` and then unhealthy ones.
-    pub fn foremost(&self, limit: usize, chosen: &BTreeSet<PeerId>) -> Vec<PeerId> {
+    pub fn foremost(&self, limit: usize, selected: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let peers = &self.by_address;
         if peers.len() <= limit {
             return peers.clone();
         }
         let state = |peer| self.overview.as_ref()?.peers.get(peer).map(|view| view.state);
         let rank = |peer| match state(peer) {
-            _ if chosen.contains(peer) => 0,
+            _ if selected.contains(peer) => 0,
             Some(PeerState::Killed | PeerState::Frozen | PeerState::StandsBy) => 1,
             _ => 2,
         };

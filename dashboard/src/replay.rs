@@ -99,7 +99,7 @@ impl Replay {
             match frame {
                 StreamFrame::Batch { entries } => self.extend(entries)?,
                 StreamFrame::Snapshot { began_ms, ref overview, .. } => {
-                    let is_snapshot = |moment: &&TimedFrame| matches!(moment.frame, StreamFrame::Snapshot { .. });
+                    let is_snapshot = |timed: &&TimedFrame| matches!(timed.frame, StreamFrame::Snapshot { .. });
                     let is_full = self.frames.iter().filter(is_snapshot).count() > MAX_SNAPSHOTS;
                     let first = overview.log.front().filter(|_| overview.log.len() == LOG_LIMIT);
                     let known = self.seq;
@@ -159,12 +159,12 @@ impl Replay {
     fn compact(&mut self) {
         let oldest = self.frames.len() - RETAINED_FRAMES;
         let mut before = Model::default();
-        for moment in self.frames.drain(..oldest) {
+        for timed in self.frames.drain(..oldest) {
             // Cannot fail: `read` and `extend` reject gaps.
-            before.apply(moment.frame, false).unwrap_or_default();
+            before.apply(timed.frame, false).unwrap_or_default();
         }
         let (first, at_ms) = self.frames.first().map_or((Duration::ZERO, 0), |first| (first.shown_at, first.at_ms));
-        self.frames.iter_mut().for_each(|moment| moment.shown_at -= first);
+        self.frames.iter_mut().for_each(|timed| timed.shown_at -= first);
         if let Some(overview) = before.overview() {
             let frame = StreamFrame::snapshot(overview.clone());
             self.frames.insert(0, TimedFrame { shown_at: Duration::ZERO, at_ms, frame });
@@ -187,8 +187,8 @@ impl Replay {
 
     /// Converts Unix milliseconds to a playback position. Returns `None` for a time before the recording.
     pub fn moment(&self, at_ms: u64) -> Option<Duration> {
-        let entries = self.frames.iter().filter(|moment| moment.entry().is_some());
-        entries.take_while(|moment| moment.at_ms <= at_ms).last().map(|moment| moment.shown_at)
+        let entries = self.frames.iter().filter(|timed| timed.entry().is_some());
+        entries.take_while(|timed| timed.at_ms <= at_ms).last().map(|timed| timed.shown_at)
     }
 
     /// Returns the time of the last frame, in Unix milliseconds.
@@ -197,12 +197,12 @@ impl Replay {
     }
 
     /// Returns a histogram of matching events over playback time.
-    pub fn counts(&self, parts: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
-        let mut counts = vec![0_usize; parts];
-        let wanted = self.frames.iter().filter(|moment| moment.entry().is_some_and(|entry| is_wanted(&entry.event)));
-        for moment in wanted {
-            let part = moment.shown_at.as_millis() * parts as u128 / (self.end().as_millis() + 1);
-            if let Some(count) = usize::try_from(part).ok().and_then(|part| counts.get_mut(part)) {
+    pub fn counts(&self, buckets: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
+        let mut counts = vec![0_usize; buckets];
+        let wanted = self.frames.iter().filter(|timed| timed.entry().is_some_and(|entry| is_wanted(&entry.event)));
+        for timed in wanted {
+            let bucket = timed.shown_at.as_millis() * buckets as u128 / (self.end().as_millis() + 1);
+            if let Some(count) = usize::try_from(bucket).ok().and_then(|bucket| counts.get_mut(bucket)) {
                 *count += 1;
             }
         }
@@ -250,12 +250,12 @@ impl Playback for Replay {
         self.now = until.min(self.end());
     }
 
-    fn tell(&mut self, model: &mut Model, watched: bool) -> bool {
+    fn tell(&mut self, model: &mut Model, is_visible: bool) -> bool {
         let before = self.applied;
-        for moment in self.frames.iter().skip(self.applied).take_while(|moment| moment.shown_at <= self.now) {
+        for timed in self.frames.iter().skip(self.applied).take_while(|timed| timed.shown_at <= self.now) {
             self.applied += 1;
             // Cannot fail: `read` rejects gaps.
-            model.apply(moment.frame.clone(), watched).unwrap_or_default();
+            model.apply(timed.frame.clone(), is_visible).unwrap_or_default();
         }
         self.applied > before
     }

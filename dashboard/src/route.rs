@@ -78,16 +78,16 @@ pub const HOPS: &str = "#hops";
 
 impl View {
     /// Parses a URL fragment. Unknown fragments open the Live tab.
-    pub fn at(address: &str) -> Self {
-        let (place, file) = address.split_once('/').unwrap_or((address, ""));
-        let (is_by_hops, is_of_newest) = (place == HOPS, place == RIPPLE || place == HOPS);
+    pub fn at(fragment: &str) -> Self {
+        let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
+        let (is_by_hops, traces_newest) = (place == HOPS, place == RIPPLE || place == HOPS);
         let place = Tab::ALL.into_iter().find(|known| known.address() == place).unwrap_or(Tab::Live);
         let (at_ms, file) = match place {
             Tab::Time => file.split_once('/').unwrap_or((file, "")),
             _ => ("", file),
         };
         let file = file.parse().ok().filter(|_| matches!(place, Tab::Live | Tab::Files | Tab::Time));
-        let has_rings = is_of_newest || (place == Tab::Live && file.is_some());
+        let has_rings = traces_newest || (place == Tab::Live && file.is_some());
         Self { place, has_rings, file, at_ms: at_ms.parse().ok(), is_by_hops }
     }
 }
@@ -106,25 +106,25 @@ mod tests {
             let view = View { place, file: None, at_ms: None, has_rings: false, is_by_hops: false };
             assert_eq!(View::at(place.address()), view);
         }
-        for (address, place, is_by_hops) in
+        for (fragment, place, is_by_hops) in
             [("#live/a b", Tab::Live, false), ("#hops/a b", Tab::Live, true), ("#files/a b", Tab::Files, false)]
         {
             let (file, has_rings) = (Some("a b".parse().unwrap()), place == Tab::Live);
-            assert_eq!(View::at(address), View { place, file, at_ms: None, has_rings, is_by_hops });
+            assert_eq!(View::at(fragment), View { place, file, at_ms: None, has_rings, is_by_hops });
         }
         let file: FileId = "a b".parse().unwrap();
-        for (address, at_ms, file) in [
+        for (fragment, at_ms, file) in [
             (Tab::moment(12, None), Some(12), None),
             (Tab::moment(12, Some(&file)), Some(12), Some(&file)),
             ("#time/now/a b".to_owned(), None, Some(&file)),
         ] {
             let view = View { place: Tab::Time, file: file.cloned(), at_ms, has_rings: false, is_by_hops: false };
-            assert_eq!(View::at(&address), view);
+            assert_eq!(View::at(&fragment), view);
         }
-        for address in [RIPPLE, HOPS] {
-            let (place, is_by_hops) = (Tab::Live, address == HOPS);
+        for fragment in [RIPPLE, HOPS] {
+            let (place, is_by_hops) = (Tab::Live, fragment == HOPS);
             let of_newest = View { place, file: None, at_ms: None, has_rings: true, is_by_hops };
-            assert_eq!(View::at(address), of_newest);
+            assert_eq!(View::at(fragment), of_newest);
         }
         for invalid in ["", "#", "#nowhere", "#content", "#live/"] {
             let map = View { place: Tab::Live, file: None, at_ms: None, has_rings: false, is_by_hops: false };

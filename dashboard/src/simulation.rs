@@ -102,7 +102,7 @@ pub enum ManualAction {
 /// A simulation run that can be rewound and replayed, including the user's actions.
 #[derive(Debug)]
 pub struct Simulation {
-    setting: SimulationParams,
+    params: SimulationParams,
     /// Maximum number of peers in the scenario.
     hosts: usize,
     /// Minimum link latency.
@@ -122,11 +122,11 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    pub fn new(setting: SimulationParams) -> Self {
-        let scenario = Scenario::named(setting.scenario, setting.peers, setting.seed);
+    pub fn new(params: SimulationParams) -> Self {
+        let scenario = Scenario::named(params.scenario, params.peers, params.seed);
         let (end, hosts, min_latency) = (scenario.faults_end, scenario.hosts, scenario.network.latency.0);
         Self {
-            setting,
+            params,
             hosts,
             min_latency,
             world: World::new(scenario).with_story(0..hosts),
@@ -149,7 +149,7 @@ impl Simulation {
     /// Returns lower bounds on the hops and time an update needs to reach every peer. `None` if the run has faults or
     /// manual actions.
     pub fn least(&self) -> Option<(u32, Duration)> {
-        let is_fault_free = matches!(self.setting.scenario, ScenarioName::OneSender | ScenarioName::RandomSenders)
+        let is_fault_free = matches!(self.params.scenario, ScenarioName::OneSender | ScenarioName::RandomSenders)
             && self.manual_actions.is_empty();
         let hops = min_hops(self.hosts);
         is_fault_free.then_some((hops, self.min_latency * hops))
@@ -205,7 +205,7 @@ impl Simulation {
     fn step(&mut self, until: Duration) -> Result<(), Violation> {
         if self.is_healed {
             let converged = self.world.agree(CONVERGE_LIMIT)?;
-            let SimulationParams { scenario, seed, .. } = self.setting;
+            let SimulationParams { scenario, seed, .. } = self.params;
             self.outcome = converged.map(|converged| Outcome::of(&self.world, converged, scenario, seed));
             return Ok(());
         }
@@ -239,7 +239,7 @@ impl Simulation {
         let (hosts, alive) = (0..self.hosts, self.world.nodes().map(|(host, _)| host).collect::<Vec<_>>());
         let awake: Vec<usize> = alive.iter().copied().filter(|host| !self.world.is_paused(*host)).collect();
         let number = u32::try_from(self.manual_actions.len()).unwrap_or(u32::MAX - FIRST_MANUAL_FILE);
-        let mut rng = Rng::from_seed(self.setting.seed ^ u64::from(FIRST_MANUAL_FILE + number));
+        let mut rng = Rng::from_seed(self.params.seed ^ u64::from(FIRST_MANUAL_FILE + number));
         let host_of = |peer: PeerId| hosts.clone().find(|host| peer_id(*host) == peer);
         match manual_action {
             ManualAction::Publish(at) => {
@@ -286,7 +286,7 @@ impl Playback for Simulation {
     /// Restarts the run. Manual actions are replayed at their original times.
     fn rewind(&mut self) {
         let manual = std::mem::take(&mut self.manual_actions);
-        *self = Self { manual_actions: manual, ..Self::new(self.setting) };
+        *self = Self { manual_actions: manual, ..Self::new(self.params) };
     }
 
     fn advance(&mut self, until: Duration, should_continue: &dyn Fn() -> bool) {
@@ -300,12 +300,12 @@ impl Playback for Simulation {
         }
     }
 
-    fn tell(&mut self, model: &mut Model, watched: bool) -> bool {
+    fn tell(&mut self, model: &mut Model, is_visible: bool) -> bool {
         let is_first = !std::mem::replace(&mut self.snapshot_sent, true);
         if is_first {
             // There is no server.
             let overview = Overview { broker: None, ..Overview::new(FILES, false) };
-            apply_frame(model, StreamFrame::snapshot(overview), watched);
+            apply_frame(model, StreamFrame::snapshot(overview), is_visible);
         }
         let events = self.world.take_story();
         let has_events = !events.is_empty();
@@ -314,15 +314,15 @@ impl Playback for Simulation {
                 SimEvent::Happened(entry) => StreamFrame::Batch { entries: vec![entry] },
                 SimEvent::Kept(kept) => StreamFrame::Kept(kept),
             };
-            apply_frame(model, frame, watched);
+            apply_frame(model, frame, is_visible);
         }
         is_first || has_events
     }
 }
 
 /// Applies a simulator frame. Cannot fail, because the stream starts with a snapshot and has no gaps.
-fn apply_frame(model: &mut Model, frame: StreamFrame, watched: bool) {
-    let taken = model.apply(frame, watched);
+fn apply_frame(model: &mut Model, frame: StreamFrame, is_visible: bool) {
+    let taken = model.apply(frame, is_visible);
     debug_assert_eq!(taken, Ok(()));
 }
 
@@ -364,9 +364,9 @@ mod tests {
 
     #[test]
     fn fragment_round_trips_and_falls_back_to_defaults() {
-        let setting = SimulationParams { scenario: ScenarioName::Kill(80), peers: 64, seed: 7 };
-        assert_eq!(setting.address(), "#simulator/kill-80/64/7");
-        assert_eq!(SimulationParams::at(&setting.address()), setting);
+        let params = SimulationParams { scenario: ScenarioName::Kill(80), peers: 64, seed: 7 };
+        assert_eq!(params.address(), "#simulator/kill-80/64/7");
+        assert_eq!(SimulationParams::at(&params.address()), params);
         for invalid in ["#simulator", "#simulator/", "#simulator/nothing/1/-1", "#simulator//2001"] {
             assert_eq!(SimulationParams::at(invalid), SimulationParams::default(), "{invalid}");
         }
@@ -374,8 +374,8 @@ mod tests {
 
     #[test]
     fn stepped_run_matches_batch_run() {
-        let setting = SimulationParams { scenario: ScenarioName::Churn, peers: 8, seed: 3 };
-        let mut run = Simulation::new(setting);
+        let params = SimulationParams { scenario: ScenarioName::Churn, peers: 8, seed: 3 };
+        let mut run = Simulation::new(params);
         while run.outcome().is_none() {
             run.advance(run.now() + Duration::from_micros(333_333), &|| true);
         }

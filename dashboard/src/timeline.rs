@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use shared::ids::PeerId;
-use shared::wire::copy_view::CopyState;
 use shared::wire::file_view::FileView;
 use shared::wire::peer_view::PeerView;
+use shared::wire::replica_view::CopyState;
 
 use crate::format;
 use crate::layout::axis::Axis;
@@ -80,10 +80,10 @@ impl Timeline {
         }
         let mut end = 0;
         for ms in axis.marks() {
-            let (place, mark) = (LABEL_WIDTH + column(axis, ms), format::millis(ms));
-            if let Some(gap) = place.checked_sub(end) {
+            let (position, mark) = (LABEL_WIDTH + column(axis, ms), format::millis(ms));
+            if let Some(gap) = position.checked_sub(end) {
                 write!(text, "{:<gap$}{mark}", "").unwrap_or_default();
-                end = place + mark.len();
+                end = position + mark.len();
             }
         }
         text + "\n"
@@ -102,8 +102,8 @@ fn column(axis: Axis, ms: u64) -> usize {
 
 pub(crate) fn x_position(axis: Axis, ms: u64) -> u32 {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the value is between 0 and 1000")]
-    let place = (axis.share(ms) * f64::from(WIDTH)) as u32;
-    place
+    let position = (axis.share(ms) * f64::from(WIDTH)) as u32;
+    position
 }
 
 // Names from release 0.1.0.
@@ -143,8 +143,8 @@ mod tests {
         for (seq, (at_ms, event)) in (1..).zip(events) {
             overview.apply(Entry { seq, at_ms, event });
         }
-        let lane = Timeline::of(&overview.files[&file], &overview.peers).unwrap();
-        assert_eq!(lane, Timeline { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 });
+        let timeline = Timeline::of(&overview.files[&file], &overview.peers).unwrap();
+        assert_eq!(timeline, Timeline { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 });
         let (none, half, all) = (" ".repeat(8), "▄".repeat(19), "█".repeat(27));
         let lines = [
             format!("{:19}■ 0 ms", "stored"),
@@ -152,6 +152,6 @@ mod tests {
             format!("{:71}▄▄", "content"),
             format!("{:27}1 ms{:15}10 ms{:21}100 ms", "", "", ""),
         ];
-        assert_eq!(lane.text().lines().collect::<Vec<_>>(), lines);
+        assert_eq!(timeline.text().lines().collect::<Vec<_>>(), lines);
     }
 }

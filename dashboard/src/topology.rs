@@ -1,11 +1,11 @@
 //! Builds the topology graph from the model: server components, peers, links and the propagation of a file version.
 
 use shared::ids::PeerId;
-use shared::wire::copy_view::{CopyState, CopyView};
 use shared::wire::event::{PartState, PeerState};
 use shared::wire::fault::{Fault, FaultKind};
 use shared::wire::file_view::FileView;
 use shared::wire::overview::Overview;
+use shared::wire::replica_view::{CopyState, CopyView};
 
 use crate::format;
 use crate::layout::scene::{PeerProgress, Propagation, ServerComponent, Topology};

@@ -317,17 +317,17 @@ async fn listen(address: SocketAddr) -> Result<TcpListener, BadInput> {
 }
 
 /// Configures the RabbitMQ client. Invalid settings fail here, before any component starts.
-fn amqp(url: &str, queue: &str, authorities: &CaFlags) -> Result<Amqp, BadInput> {
+fn amqp(url: &str, queue: &str, ca_flags: &CaFlags) -> Result<Amqp, BadInput> {
     let broker = Amqp::new(url, queue)?;
-    Ok(match load_trust_roots(broker.is_encrypted(), authorities)? {
+    Ok(match load_trust_roots(broker.is_encrypted(), ca_flags)? {
         Some(trust) => broker.with_trust(trust),
         None => broker,
     })
 }
 
 /// Loads the TLS trust roots if `needed`. An explicit `--ca-file` is always loaded, to validate it.
-fn load_trust_roots(needed: bool, authorities: &CaFlags) -> Result<Option<Trust>, BadInput> {
-    let ca_file = authorities.ca_file.as_deref();
+fn load_trust_roots(needed: bool, ca_flags: &CaFlags) -> Result<Option<Trust>, BadInput> {
+    let ca_file = ca_flags.ca_file.as_deref();
     Ok(if needed || ca_file.is_some() { Some(Trust::new(ca_file)?) } else { None })
 }
 
@@ -348,7 +348,7 @@ async fn start_exporter(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) ->
     Ok(Some(exporter))
 }
 
-fn content_rules(flags: &ContentFlags) -> TransferPolicy {
+fn transfer_policy(flags: &ContentFlags) -> TransferPolicy {
     TransferPolicy {
         follow: match &flags.content {
             ContentSelection::All => Follow::All,

@@ -130,7 +130,7 @@ pub mod db {
         pub use grapevine_storage::sqlite::inode_guard::InodeGuard as Anchor;
     }
     pub mod aside {
-        pub use grapevine_base::paths::free_name;
+        pub use grapevine_base::paths::quarantine_path as free_name;
         pub use grapevine_storage::sqlite::quarantine::{is_usable, quarantine as set_aside};
     }
 }
@@ -155,14 +155,15 @@ pub mod follow {
 }
 pub mod http {
     pub use grapevine_api::extract::path;
-    pub use grapevine_api::headers::{disposition, etag, forwarded, single_value as single};
+    pub use grapevine_api::headers::{disposition, forwarded, single_value as single};
     pub use grapevine_api::middleware::{audit, base_path as base, cache, origin_check as guard};
     pub use grapevine_api::routes::{
         accounts, download, events, faults, files, health, history, holders, lab, peers, recover, republish, shares,
         signin, stream,
     };
     pub use grapevine_api::{
-        AppState, HttpConfig, MonitorState as Shown, conflicting_route as path_like, error, limits, listener as door,
+        AppState, HttpConfig, MonitorState as Shown, conflicting_route as path_like, error, etag, limits,
+        listener as door,
     };
     pub mod auth {
         pub use grapevine_api::middleware::auth::{Authenticator as Entrance, Caller};
@@ -250,7 +251,7 @@ pub mod peer {
     }
 }
 pub mod private_file {
-    pub use grapevine_base::private_file::{FileStamp as Mark, is_exposed, lock, make_folder, write};
+    pub use grapevine_base::private_file::{FileStamp as Mark, create_dir as make_folder, is_exposed, lock, write};
 }
 pub mod simulate {
     pub use grapevine_lab::simulate::{SimulateError, SimulateOptions as Order, run};

@@ -121,12 +121,12 @@ impl<W: Write> Check<'_, W> {
     /// Checks for files at paths that must be directories.
     fn check_directories(&mut self) -> Result<(), FsckError> {
         let contents = self.dir.join("contents");
-        for folder in
+        for path in
             [contents.join(TEMP_DIR), contents.join(LOST_DIR), contents.join(DAMAGED_DIR), self.dir.join("peers")]
         {
-            if fs::metadata(&folder).is_ok_and(|found| !found.is_dir()) {
-                let message = format!("{}: not a directory", folder.display());
-                self.repairable(&message, "renamed to free the path", || move_non_directory(&folder).is_ok())?;
+            if fs::metadata(&path).is_ok_and(|found| !found.is_dir()) {
+                let message = format!("{}: not a directory", path.display());
+                self.repairable(&message, "renamed to free the path", || move_non_directory(&path).is_ok())?;
             }
         }
         Ok(())
@@ -219,14 +219,14 @@ impl<W: Write> Check<'_, W> {
 
     /// Finds blobs that no file version references.
     fn check_unreferenced_blobs(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
-        let forgotten = deleted_blobs(catalogue)?;
+        let deleted = deleted_blobs(catalogue)?;
         for hash in hashes_in(&self.dir.join("contents"))? {
             let hash = hash?;
             if metadata::is_used(catalogue, hash)? {
                 continue;
             }
             let path = self.contents.path(hash);
-            if let Some((_, at_ms)) = forgotten.iter().find(|(content, _)| *content == hash) {
+            if let Some((_, at_ms)) = deleted.iter().find(|(content, _)| *content == hash) {
                 let is_older = predates_deletion(&self.contents, hash, *at_ms);
                 let next = if is_older {
                     "remove the blob"

@@ -35,10 +35,10 @@
 
 pub mod address_scope;
 pub mod anti_entropy;
-pub mod branch;
 pub mod broadcast_cache;
 pub mod catalogue;
 pub mod census;
+pub mod close_reason;
 pub mod config;
 pub mod deadlines;
 pub mod event_mapping;
@@ -54,19 +54,19 @@ pub mod liveness;
 pub mod membership;
 pub mod node;
 pub mod plumtree;
-pub mod reason;
 pub mod reconcile;
 pub mod reconcile_schedule;
 pub mod root_election;
 pub mod runtime;
 pub mod sequence_tracker;
 pub mod stats;
+pub mod tree_link;
 pub mod updates;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::{
-    address_scope as whereabouts, broadcast_cache as recent, event_mapping as story, fingerprint_tree as ledger,
-    latency as estimate, legacy_peers as originals, plumtree as tree, reconcile_schedule as comparison,
-    root_election as root, sequence_tracker as streams,
+    address_scope as whereabouts, broadcast_cache as recent, close_reason as reason, event_mapping as story,
+    fingerprint_tree as ledger, latency as estimate, legacy_peers as originals, plumtree as tree,
+    reconcile_schedule as comparison, root_election as root, sequence_tracker as streams, tree_link as branch,
 };

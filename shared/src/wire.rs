@@ -8,7 +8,6 @@ pub mod broadcast;
 pub mod census;
 pub mod condition;
 pub mod content;
-pub mod copy_view;
 pub mod enrolment;
 pub mod event;
 pub mod fault;
@@ -22,6 +21,7 @@ pub mod peer;
 pub mod peer_view;
 pub mod queue;
 pub mod receipts;
+pub mod replica_view;
 pub mod rest;
 pub mod revocations;
 pub mod stream;
@@ -29,4 +29,4 @@ pub mod update;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{enrolment as joining, json_lines as lines};
+pub use self::{enrolment as joining, json_lines as lines, replica_view as copy_view};

@@ -6,7 +6,7 @@ use crate::format;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Axis {
     end: u32,
-    is_of_hops: bool,
+    is_by_hops: bool,
 }
 
 impl Axis {
@@ -16,7 +16,7 @@ impl Axis {
         loop {
             for end in [1, 2, 5].map(|factor| decade.saturating_mul(factor)) {
                 if u64::from(end) >= last_ms || end == u32::MAX {
-                    return Self { end, is_of_hops: false };
+                    return Self { end, is_by_hops: false };
                 }
             }
             decade = decade.saturating_mul(10);
@@ -24,14 +24,14 @@ impl Axis {
     }
 
     /// Returns an axis from 0 to `max_hops`.
-    pub fn of_hops(most: u64) -> Self {
-        Self { end: u32::try_from(most).unwrap_or(u32::MAX).max(1), is_of_hops: true }
+    pub fn of_hops(max_hops: u64) -> Self {
+        Self { end: u32::try_from(max_hops).unwrap_or(u32::MAX).max(1), is_by_hops: true }
     }
 
     /// Maps a time or hop count to a position from 0 to 1, clamping at the end of the axis.
     pub fn share(self, at: u64) -> f64 {
         let at = u32::try_from(at).unwrap_or(u32::MAX).min(self.end);
-        if self.is_of_hops {
+        if self.is_by_hops {
             return f64::from(at) / f64::from(self.end);
         }
         log2(at.saturating_add(1)) / log2(self.end.saturating_add(1))
@@ -39,7 +39,7 @@ impl Axis {
 
     /// Returns the tick values: every hop, or for a time axis the powers of ten and the end value.
     pub fn marks(self) -> Vec<u64> {
-        if self.is_of_hops {
+        if self.is_by_hops {
             return (1..=self.end.into()).collect();
         }
         let mut marks: Vec<u64> = (0..10).map(|power| 10_u64.pow(power)).collect();
@@ -51,7 +51,7 @@ impl Axis {
 
     /// Returns the label for a tick.
     pub fn name(self, mark: u64) -> String {
-        match self.is_of_hops {
+        match self.is_by_hops {
             true if mark == u64::from(self.end) => format::counted(mark, "hop"),
             true => mark.to_string(),
             false => format::millis(mark),

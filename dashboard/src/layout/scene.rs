@@ -47,7 +47,7 @@ pub struct Node {
     pub told: Option<PeerProgress>,
     /// Current animated position.
     pub at: Polar,
-    goal: Polar,
+    target: Polar,
 }
 
 /// A peer's progress in receiving a file version.
@@ -91,7 +91,7 @@ pub struct ComponentNode {
     pub part: ServerComponent,
     /// Current animated position.
     pub at: Polar,
-    goal: Polar,
+    target: Polar,
 }
 
 /// The kind of graph element that the user last selected.
@@ -119,8 +119,8 @@ pub struct Particle {
 impl Particle {
     /// Returns the animation's progress from 0 to 1, or `None` before it starts.
     pub fn progress(&self, now_ms: f64) -> Option<f64> {
-        let share = (now_ms - self.starts_ms) / HOP_MS;
-        (share >= 0.0).then_some(share.min(1.0))
+        let fraction = (now_ms - self.starts_ms) / HOP_MS;
+        (fraction >= 0.0).then_some(fraction.min(1.0))
     }
 }
 
@@ -168,28 +168,33 @@ impl Scene {
         (self.radius, self.is_tall) = fit_radius(size, !topology.parts.is_empty());
         let last = topology.peers.iter().map(|(_, slot, ..)| slot).max();
         self.slots = Slots::fit(last.map_or(0, |last| last + 1), self.radius);
-        let wave = topology.wave.as_ref();
-        self.axis = wave.map(|wave| {
-            let last = wave.told.entries().iter().filter_map(|(_, progress)| progress.after).max().unwrap_or(0);
-            if wave.is_by_hops { Axis::of_hops(last) } else { Axis::until(last) }
+        let propagation = topology.wave.as_ref();
+        self.axis = propagation.map(|propagation| {
+            let last = propagation.told.entries().iter().filter_map(|(_, progress)| progress.after).max().unwrap_or(0);
+            if propagation.is_by_hops { Axis::of_hops(last) } else { Axis::until(last) }
         });
-        self.entry = wave.and_then(|wave| wave.entry);
+        self.entry = propagation.and_then(|propagation| propagation.entry);
         let mut nodes = SmallMap::new();
         for (peer, slot, state, label) in &topology.peers {
-            let progress = wave.and_then(|wave| wave.told.get(peer).copied());
+            let progress = propagation.and_then(|propagation| propagation.told.get(peer).copied());
             let place = self.slots.place(*slot);
             let reach =
                 self.axis.map_or(place.reach, |axis| self.ring(axis, progress.and_then(|progress| progress.after)));
-            let goal = Polar { reach, ..place };
-            let at = self.nodes.get(peer).map_or(Polar { reach: 0.0, ..goal }, |node| node.at);
-            let at = if still { goal } else { at };
-            nodes.put(*peer, Node { state: *state, label: label.clone(), slot: *slot, told: progress, at, goal });
+            let target = Polar { reach, ..place };
+            let at = self.nodes.get(peer).map_or(Polar { reach: 0.0, ..target }, |node| node.at);
+            let at = if still { target } else { at };
+            nodes.put(*peer, Node { state: *state, label: label.clone(), slot: *slot, told: progress, at, target });
         }
         self.nodes = nodes;
         self.place_components(&topology.parts, still);
         self.names_at = self.widest_gap();
         let shown = |(a, b): &&(PeerId, PeerId)| self.nodes.has(a) && self.nodes.has(b);
-        self.links = wave.map_or(&topology.links, |wave| &wave.links).iter().filter(shown).copied().collect();
+        self.links = propagation
+            .map_or(&topology.links, |propagation| &propagation.links)
+            .iter()
+            .filter(shown)
+            .copied()
+            .collect();
     }
 
     /// Positions the server components in a column beside the peers or a row below them. A component that handled the
@@ -198,25 +203,29 @@ impl Scene {
         let reach = self.radius + COMPONENT_OFFSET;
         let middle = if self.is_tall { 0.5 } else { 0.75 };
         let mut before_middle = f64::from(u32::try_from(parts.len()).unwrap_or(0).saturating_sub(1)) / 2.0;
-        let mut stations = Vec::with_capacity(parts.len());
+        let mut nodes = Vec::with_capacity(parts.len());
         for part in parts {
             let ring = self.axis.zip(part.after_ms).map(|(axis, ms)| self.ring(axis, Some(ms)));
             let (spacing, reach) = ring.map_or((COMPONENT_SPACING, reach), |ring| (UNLABELLED_SPACING, ring));
-            let goal = Polar { turn: middle + before_middle * spacing / (TAU * reach), reach };
-            let before = self.stations.get(stations.len()).filter(|_| !still);
-            stations.push(ComponentNode { part: part.clone(), at: before.map_or(goal, |station| station.at), goal });
+            let target = Polar { turn: middle + before_middle * spacing / (TAU * reach), reach };
+            let before = self.stations.get(nodes.len()).filter(|_| !still);
+            nodes.push(ComponentNode {
+                part: part.clone(),
+                at: before.map_or(target, |component| component.at),
+                target,
+            });
             before_middle -= 1.0;
         }
-        self.stations = stations;
+        self.stations = nodes;
     }
 
     /// Returns the angle furthest from any peer or server component.
     fn widest_gap(&self) -> f64 {
-        let nodes = self.nodes.entries().iter().map(|(_, node)| node.goal);
-        let taken: Vec<Polar> = nodes.chain(self.stations.iter().map(|station| station.goal)).collect();
+        let nodes = self.nodes.entries().iter().map(|(_, node)| node.target);
+        let taken: Vec<Polar> = nodes.chain(self.stations.iter().map(|component| component.target)).collect();
         let gap = |turn: f64| {
             let names = Polar { turn, reach: 0.0 };
-            taken.iter().map(|goal| names.angle_to(*goal).abs()).fold(1.0, f64::min)
+            taken.iter().map(|target| names.angle_to(*target).abs()).fold(1.0, f64::min)
         };
         let (mut widest, mut found) = (0.0, 0.0);
         for turn in (0..LABEL_ANGLES).map(|step| f64::from(step) / f64::from(LABEL_ANGLES)) {
@@ -243,7 +252,7 @@ impl Scene {
 
     /// Returns the index of the server component at `at`.
     pub fn part_at(&self, at: Point) -> Option<usize> {
-        self.stations.iter().position(|station| station.at.from(self.middle()).distance(at) <= HIT_RADIUS)
+        self.stations.iter().position(|component| component.at.from(self.middle()).distance(at) <= HIT_RADIUS)
     }
 
     /// Returns the endpoints of the link nearest to `at`, if it is within half the hit-test radius.
@@ -288,8 +297,8 @@ impl Scene {
 
     /// Returns whether any node is still moving to its target position.
     pub fn glides(&self) -> bool {
-        self.nodes.entries().iter().any(|(_, node)| node.at != node.goal)
-            || self.stations.iter().any(|station| station.at != station.goal)
+        self.nodes.entries().iter().any(|(_, node)| node.at != node.target)
+            || self.stations.iter().any(|component| component.at != component.target)
     }
 
     /// Advances the animations to `now_ms` and returns whether any is still running.
@@ -297,15 +306,16 @@ impl Scene {
         let elapsed_ms = (now_ms - self.last_ms).clamp(0.0, 50.0);
         self.last_ms = now_ms;
         // Always below 1, so a long frame cannot overshoot the target.
-        let share = EASING_RATE * elapsed_ms / (1.0 + EASING_RATE * elapsed_ms);
+        let fraction = EASING_RATE * elapsed_ms / (1.0 + EASING_RATE * elapsed_ms);
         let mut moving = false;
-        let nodes = self.nodes.values_mut().map(|node| (&mut node.at, node.goal));
-        for (at, goal) in nodes.chain(self.stations.iter_mut().map(|station| (&mut station.at, station.goal))) {
-            if (at.reach - goal.reach).abs() > SNAP_DISTANCE {
-                *at = at.towards(goal, share);
+        let nodes = self.nodes.values_mut().map(|node| (&mut node.at, node.target));
+        for (at, target) in nodes.chain(self.stations.iter_mut().map(|component| (&mut component.at, component.target)))
+        {
+            if (at.reach - target.reach).abs() > SNAP_DISTANCE {
+                *at = at.towards(target, fraction);
                 moving = true;
             } else {
-                *at = goal;
+                *at = target;
             }
         }
         let nodes = &self.nodes;
@@ -382,11 +392,11 @@ mod tests {
         let mut shown = topology(4, &[(a, b), (b, c)]);
         scene.arrange(&shown, SIZE, true);
         let before = scene.nodes.clone();
-        let mut wave = Propagation { links: vec![(a, b)], ..Propagation::default() };
+        let mut propagation = Propagation { links: vec![(a, b)], ..Propagation::default() };
         for (peer, after) in [(a, Some(0)), (b, Some(40)), (c, None)] {
-            wave.told.put(peer, PeerProgress { after, held_percent: 0 });
+            propagation.told.put(peer, PeerProgress { after, held_percent: 0 });
         }
-        shown.wave = Some(wave);
+        shown.wave = Some(propagation);
         scene.arrange(&shown, SIZE, true);
         let at = |peer| scene.nodes.get(&peer).unwrap().at;
         assert!(at(a).reach < at(b).reach && at(b).reach < at(c).reach && at(c).reach <= at(d).reach);
@@ -407,16 +417,16 @@ mod tests {
             let mut shown = Topology { parts: vec![part(None); 4], ..topology(12, &[]) };
             scene.arrange(&shown, size, true);
             let outermost = scene.nodes.entries().iter().map(|(_, node)| node.at.reach).fold(0.0, f64::max);
-            for station in &scene.stations {
-                let at = station.at.from(scene.middle());
+            for component in &scene.stations {
+                let at = component.at.from(scene.middle());
                 let is_inside = at.x > 0.0 && at.y > 0.0 && at.x < size.width && at.y < size.height;
-                assert!(station.at.reach > outermost && is_inside, "{size:?} {at:?}");
+                assert!(component.at.reach > outermost && is_inside, "{size:?} {at:?}");
             }
             let before = scene.stations.clone();
             shown.parts = vec![part(Some(0)), part(Some(40)), part(Some(99)), part(None)];
             shown.wave = Some(Propagation::default());
             scene.arrange(&shown, size, true);
-            let reaches: Vec<f64> = scene.stations.iter().map(|station| station.at.reach).collect();
+            let reaches: Vec<f64> = scene.stations.iter().map(|component| component.at.reach).collect();
             assert!(reaches.is_sorted() && reaches.last() == Some(&before[3].at.reach), "{reaches:?}");
         }
     }

@@ -39,7 +39,7 @@ impl Headline {
             }
             (None, Some(condition)) => alarm(capitalised(&condition.to_string())),
             (None, None) => match unavailable_peers(model, overview) {
-                Some(out) => alarm(format!("{out} · {}", peers(overview).words)),
+                Some(unavailable) => alarm(format!("{unavailable} · {}", peers(overview).words)),
                 None if injected.is_some() => alarm(peers(overview).words),
                 None => peers(overview),
             },
@@ -55,13 +55,13 @@ fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
         _ if is_isolated(overview, peer) => Some((*peer, "isolated")),
         _ => None,
     };
-    let out: Vec<(PeerId, &str)> = overview.peers.iter().filter_map(status).collect();
-    if let [(only, status)] = out.as_slice() {
+    let unavailable: Vec<(PeerId, &str)> = overview.peers.iter().filter_map(status).collect();
+    if let [(only, status)] = unavailable.as_slice() {
         return Some(format!("{} is {status}", model.peer_label(only)));
     }
     let mut words = String::new();
     for status in ["down", "frozen", "isolated"] {
-        match out.iter().filter(|(_, other)| *other == status).count() {
+        match unavailable.iter().filter(|(_, other)| *other == status).count() {
             0 => {}
             count if !words.is_empty() => words = format!("{words}, {count} {status}"),
             1 => words = format!("1 peer is {status}"),

@@ -3,10 +3,10 @@
 //! A stage without events is unknown. A completed stage keeps its original result.
 
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::copy_view::{CopyState, CopyView};
 use shared::wire::file_view::{FileView, Reach, Reached};
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
+use shared::wire::replica_view::{CopyState, CopyView};
 
 use crate::format;
 

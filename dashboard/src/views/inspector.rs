@@ -2,10 +2,10 @@
 
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
-use shared::wire::copy_view::CopyState;
 use shared::wire::event::PartState;
 use shared::wire::file_view::FileView;
 use shared::wire::queue::ChangeKind;
+use shared::wire::replica_view::CopyState;
 use shared::wire::rest::{LinkOut, PeerSaysOut};
 
 use super::{list, table};

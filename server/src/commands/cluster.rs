@@ -253,14 +253,14 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
 }
 
 fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
-    let checker = ReceiptVerifier::of(&directory.data_dir).map_err(BadInput::from)?;
+    let verifier = ReceiptVerifier::of(&directory.data_dir).map_err(BadInput::from)?;
     let text = fs::read(receipts).map_err(|error| BadInput::Unreadable(receipts.clone(), error))?;
     let response = serde_json::from_slice(&text).map_err(|error| BadInput::NoReceipts(receipts.clone(), error));
     let hash = |file: &PathBuf| hash_of(file).map_err(|error| BadInput::Unreadable(file.clone(), error));
     let (response, expected): (ReceiptsOut, _) = (response?, file.as_ref().map(hash).transpose()?);
     let (mut out, mut valid) = (Output::default(), 0);
     for encoded in &response.receipts {
-        match checker.check(encoded) {
+        match verifier.check(encoded) {
             Ok(proof) if expected.is_some_and(|expected| expected != proof.receipt.content) => {
                 writeln!(out, "{}, which does not match --file", format_proof(&proof))?;
             }

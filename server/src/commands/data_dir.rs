@@ -25,19 +25,19 @@ pub(super) fn check_ownership(dir: &Path) -> Result<(), BadInput> {
     // The lock file belongs to the user who runs the server.
     let owner_metadata = fs::symlink_metadata(dir.join(LOCK_FILE)).or_else(|_none| fs::metadata(&dir)).ok();
     match links.chain(owner_metadata).find(|found| geteuid().is_root() && found.uid() != 0) {
-        Some(theirs) => Err(BadInput::Others(dir.display().to_string(), theirs.uid())),
+        Some(metadata) => Err(BadInput::Others(dir.display().to_string(), metadata.uid())),
         None => Ok(()),
     }
 }
 
 /// Creates the data directory if needed and locks it, since concurrent processes would corrupt it.
 pub(super) fn lock(dir: &Path) -> anyhow::Result<DataDirLock> {
-    private_file::make_folder(dir).with_context(|| format!("failed to create the data directory {}", dir.display()))?;
+    private_file::create_dir(dir).with_context(|| format!("failed to create the data directory {}", dir.display()))?;
     let path = dir.join(LOCK_FILE);
     // Do not truncate: the path may be a symlink to another file.
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
     let file = file.with_context(|| format!("failed to open {} for writing", path.display()))?;
-    let folder = File::open(dir).with_context(|| format!("failed to open {}", dir.display()))?;
+    let dir_handle = File::open(dir).with_context(|| format!("failed to open {}", dir.display()))?;
     let in_use = || BadInput::InUse(dir.display().to_string());
     match file.try_lock() {
         Ok(()) => {}
@@ -46,10 +46,10 @@ pub(super) fn lock(dir: &Path) -> anyhow::Result<DataDirLock> {
             return Err(error).with_context(|| format!("failed to lock {}", path.display()));
         }
     }
-    match folder.try_lock() {
+    match dir_handle.try_lock() {
         Err(TryLockError::WouldBlock) => Err(in_use().into()),
         // Some file systems cannot lock directories; rely on the lock file there.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(DataDirLock { _file: file, _folder: folder }),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(DataDirLock { _file: file, _dir: dir_handle }),
     }
 }
 
@@ -59,5 +59,5 @@ pub(super) struct DataDirLock {
     /// The lock file, which also excludes older releases.
     _file: File,
     /// A lock on the directory itself, which holds even if the lock file is deleted and recreated.
-    _folder: File,
+    _dir: File,
 }

@@ -29,8 +29,8 @@ use crate::assets::DASHBOARD;
 use crate::cli::peer::Peer;
 use crate::commands::data_dir::lock;
 use crate::commands::{
-    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, content_rules, gossip_config, listen, membership,
-    start_exporter,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, gossip_config, listen, membership, start_exporter,
+    transfer_policy,
 };
 
 /// Runs the peer until a shutdown signal arrives.
@@ -56,7 +56,7 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     let transfer = flags.data_dir.as_ref().map(|dir| TransferConfig {
         dir: dir.join("contents"),
         depot: SharedBlobs::default(),
-        rules: content_rules(&flags.contents),
+        rules: transfer_policy(&flags.contents),
         runtime,
     });
     // Disable dashboard downloads in a cluster, where only servers know each file's permissions.
@@ -96,9 +96,9 @@ fn start_dashboard(
 ) -> anyhow::Result<Observers> {
     let address = listener.local_addr().context("failed to get the listen address")?;
     let (hub, known) = (Hub::of_a_peer(MAX_OVERVIEW_FILES), Arc::new(KnownFiles::default()));
-    let window = PeerUi { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
+    let state = PeerUi { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
     let config = HttpConfig::new(0, address.ip(), Vec::new());
-    let routes = peer_ui::router(window, config, DASHBOARD);
+    let routes = peer_ui::router(state, config, DASHBOARD);
     tasks.spawn(listener::serve(listener, routes, Limits::default(), None, tasks.clone()));
     info!("{}", Line::Ready(Some(("http", address))));
     Ok(observers.and(Arc::new(EventPublisher::new(hub))).and(known))

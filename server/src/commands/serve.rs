@@ -41,8 +41,8 @@ use crate::cli::limits::LimitFlags;
 use crate::cli::serve::Serve;
 use crate::commands::data_dir::lock;
 use crate::commands::{
-    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, content_rules, gossip_config, listen,
-    membership, start_exporter,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, listen, membership,
+    start_exporter, transfer_policy,
 };
 
 /// Shutdown timeout for the bridge, which only has pending waits to cancel.
@@ -77,19 +77,20 @@ pub(super) async fn run(
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
     let exporter = start_exporter(&flags.contents, &flags.data_dir, &tasks).await?;
-    let swarm = Supervisor::new(swarm_config(&flags, cluster, &store, transfers), exporter, hub.clone(), &tasks);
-    let started = unless_stopped(&mut signals, swarm.begin(flags.peers, &hub, &tasks)).await.transpose();
+    let supervisor =
+        Supervisor::new(supervisor_config(&flags, cluster, &store, transfers), exporter, hub.clone(), &tasks);
+    let started = unless_stopped(&mut signals, supervisor.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
-        ShutdownSequence { bridge: None, swarm, tasks, store }.run().await;
+        ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
-    reconcile_with_peers(&store, &swarm).await?;
+    reconcile_with_peers(&store, &supervisor).await?;
     let bridge_tasks = tasks.child();
     let alone_from = watch::Sender::new(None);
     let parts = PipelineParts {
         store: &store,
         hub: &hub,
-        swarm: &swarm,
+        supervisor: &supervisor,
         tasks: &tasks,
         bridge_tasks: &bridge_tasks,
         alone_from,
@@ -114,7 +115,7 @@ pub(super) async fn run(
             .encrypting(certificate.is_some()),
         store: store.clone(),
         hub: hub.clone(),
-        swarm: swarm.clone(),
+        swarm: supervisor.clone(),
         tasks: tasks.clone(),
     };
     let bound = listener.local_addr().context("failed to get the listen address")?;
@@ -126,7 +127,7 @@ pub(super) async fn run(
     bridge_tasks.cancel();
     // Joins the lab's threads, which stop within milliseconds.
     drop(tokio::task::spawn_blocking(move || lab.stop()).await);
-    ShutdownSequence { bridge, swarm, tasks, store }.run().await;
+    ShutdownSequence { bridge, supervisor, tasks, store }.run().await;
     Ok(())
 }
 
@@ -143,9 +144,9 @@ fn check_listeners(flags: &Serve, cluster: &Cluster, requires_auth: bool) -> any
 
 /// Republishes updates that peers have lost and reports versions missing from the catalogue. Runs before the API
 /// starts, so that clients cannot modify a file for which peers have a newer version.
-async fn reconcile_with_peers(store: &Store, swarm: &Supervisor) -> anyhow::Result<()> {
+async fn reconcile_with_peers(store: &Store, supervisor: &Supervisor) -> anyhow::Result<()> {
     store.tell_forgetful_peers().await;
-    if let Some(known) = swarm.known().await? {
+    if let Some(known) = supervisor.known().await? {
         store.compare(&known).await;
     }
     Ok(())
@@ -184,7 +185,7 @@ async fn unless_stopped<T>(signals: &mut StopSignals, work: impl Future<Output =
 struct ShutdownSequence {
     /// The bridge task, which must already be cancelled.
     bridge: Option<JoinHandle<()>>,
-    swarm: Supervisor,
+    supervisor: Supervisor,
     tasks: Tasks,
     store: Store,
 }
@@ -196,7 +197,7 @@ impl ShutdownSequence {
             // any panic.
             drop(timeout(BRIDGE_STOP_TIMEOUT, bridge).await);
         }
-        self.swarm.close().await;
+        self.supervisor.close().await;
         self.tasks.shut_down(SHUTDOWN_TIMEOUT).await;
         self.store.close(STORE_CLOSE_TIMEOUT).await;
     }
@@ -238,11 +239,11 @@ fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
     Limits { connections, ..limits }
 }
 
-fn swarm_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SupervisorConfig {
+fn supervisor_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SupervisorConfig {
     let contents = LocalBlobConfig {
         store: store.clone(),
         own_copies: flags.own_copies,
-        rules: content_rules(&flags.contents),
+        rules: transfer_policy(&flags.contents),
         runtime,
     };
     SupervisorConfig {
@@ -262,7 +263,7 @@ fn swarm_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle)
 struct PipelineParts<'a> {
     store: &'a Store,
     hub: &'a Hub,
-    swarm: &'a Supervisor,
+    supervisor: &'a Supervisor,
     tasks: &'a Tasks,
     /// A separate task group, so that the bridge can stop first.
     bridge_tasks: &'a Tasks,
@@ -273,21 +274,21 @@ struct PipelineParts<'a> {
 impl PipelineParts<'_> {
     /// Starts the RabbitMQ queue monitor and returns a receiver for the queue depths.
     fn start_queue_monitor(&self, broker: Amqp) -> watch::Receiver<Option<Depths>> {
-        let (found, depths) = watch::channel(None);
+        let (sender, depths) = watch::channel(None);
         let (store, hub, alone_from) = (self.store.clone(), self.hub.clone(), self.alone_from.subscribe());
-        let parts = queue_monitor::QueueMonitorDeps { broker, store, hub, depths: found, alone_from };
+        let parts = queue_monitor::QueueMonitorDeps { broker, store, hub, depths: sender, alone_from };
         self.tasks.spawn(queue_monitor::run(parts, QueueMonitorConfig::default(), self.tasks.token().clone()));
         depths
     }
 
     /// Starts the relay, outbox depth monitor, blob repair and bridge. Returns the bridge task unless it is disabled.
     fn start<B: Broker>(&self, flags: &Serve, broker: B) -> anyhow::Result<Option<JoinHandle<()>>> {
-        let (token, cluster) = (self.tasks.token(), self.swarm.cluster().clone());
+        let (token, cluster) = (self.tasks.token(), self.supervisor.cluster().clone());
         let bridge = if flags.no_bridge {
             None
         } else {
             let config = BridgeConfig::new(&cluster, self.alone_from.clone())?;
-            let (broker, entries, hub) = (broker.clone(), self.swarm.entries(), self.hub.clone());
+            let (broker, entries, hub) = (broker.clone(), self.supervisor.entries(), self.hub.clone());
             Some(self.bridge_tasks.spawn(bridge::run(
                 broker,
                 entries,
@@ -296,7 +297,7 @@ impl PipelineParts<'_> {
                 self.bridge_tasks.token().clone(),
             )))
         };
-        let content_at = self.swarm.content_at();
+        let content_at = self.supervisor.content_at();
         self.tasks.spawn(relay::run(self.store.clone(), broker, self.hub.clone(), content_at, token.clone()));
         self.tasks.spawn(outbox_depth::run(self.store.clone(), self.hub.clone(), token.clone()));
         self.tasks.spawn(repair::run(self.store.clone(), self.hub.clone(), cluster, token.clone()));

@@ -73,8 +73,8 @@ impl<W: Write> Check<'_, W> {
         for hash in hashes_in(dir)? {
             let hash = hash?;
             let path = dir.join(hash.to_string());
-            let uploads = self.contents.path(hash);
-            if path != uploads && is_same_file(&path, &uploads) {
+            let server_blob = self.contents.path(hash);
+            if path != server_blob && is_same_file(&path, &server_blob) {
                 continue;
             }
             self.checked += 1;

@@ -2,7 +2,7 @@
 
 use crate::wire::content::Run;
 
-const WORD: u32 = u64::BITS;
+const WORD_BITS: u32 = u64::BITS;
 
 /// A growable bitset with a cached element count.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl BitSet {
     }
 
     pub fn contains(&self, number: u32) -> bool {
-        self.word(number / WORD) & bit(number) != 0
+        self.word(number / WORD_BITS) & bit(number) != 0
     }
 
     /// Returns the 64-bit word at index `word_index`, or 0 if out of range.
@@ -34,7 +34,7 @@ impl BitSet {
 
     /// Inserts `number` and returns whether it was absent.
     pub fn insert(&mut self, number: u32) -> bool {
-        let word_index = index(number / WORD);
+        let word_index = index(number / WORD_BITS);
         if word_index >= self.words.len() {
             self.words.resize(word_index + 1, 0);
         }
@@ -46,7 +46,7 @@ impl BitSet {
 
     /// Removes `number` and returns whether it was present.
     pub fn remove(&mut self, number: u32) -> bool {
-        let word = self.words.get_mut(index(number / WORD)).filter(|word| **word & bit(number) != 0);
+        let word = self.words.get_mut(index(number / WORD_BITS)).filter(|word| **word & bit(number) != 0);
         let Some(word) = word else { return false };
         *word &= !bit(number);
         self.count -= 1;
@@ -56,7 +56,7 @@ impl BitSet {
     /// Inserts every index in `run` and returns how many were absent.
     pub fn insert_run(&mut self, run: Run) -> u32 {
         let before = self.count;
-        let words = index(run.end().div_ceil(WORD));
+        let words = index(run.end().div_ceil(WORD_BITS));
         if run.count > 0 && words > self.words.len() {
             self.words.resize(words, 0);
         }
@@ -71,8 +71,8 @@ impl BitSet {
 
     /// Removes all indices greater than or equal to `end`.
     pub fn truncate(&mut self, end: u32) {
-        self.words.truncate(index(end.div_ceil(WORD)));
-        if let Some(last) = self.words.get_mut(index(end / WORD)) {
+        self.words.truncate(index(end.div_ceil(WORD_BITS)));
+        if let Some(last) = self.words.get_mut(index(end / WORD_BITS)) {
             *last &= bit(end) - 1;
         }
         self.count = self.words.iter().map(|word| word.count_ones()).sum();
@@ -84,7 +84,7 @@ impl BitSet {
         let mut from = 0;
         std::iter::from_fn(move || {
             let first = next(words, from, |word_index| self.word(word_index))?;
-            let end = next(words, first, |word_index| !self.word(word_index)).unwrap_or(words * WORD);
+            let end = next(words, first, |word_index| !self.word(word_index)).unwrap_or(words * WORD_BITS);
             from = end;
             Some(Run { first, count: end - first })
         })
@@ -94,29 +94,29 @@ impl BitSet {
 /// Returns the `(word index, bit mask)` pairs that cover `run`.
 pub fn word_masks(run: Run) -> impl Iterator<Item = (u32, u64)> {
     let (first, end) = (run.first, run.end());
-    (first / WORD..end.div_ceil(WORD)).map(move |word_index| {
-        let from = u64::MAX << first.saturating_sub(word_index * WORD).min(WORD - 1);
-        let until = u64::MAX >> (word_index * WORD + WORD).saturating_sub(end).min(WORD - 1);
+    (first / WORD_BITS..end.div_ceil(WORD_BITS)).map(move |word_index| {
+        let from = u64::MAX << first.saturating_sub(word_index * WORD_BITS).min(WORD_BITS - 1);
+        let until = u64::MAX >> (word_index * WORD_BITS + WORD_BITS).saturating_sub(end).min(WORD_BITS - 1);
         (word_index, from & until)
     })
 }
 
 /// Finds the first set bit at or after `start`, wrapping around, in the bitset `word(0)..word(words)`.
 pub fn next_set_wrapping(words: u32, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
-    next(words, start, &word).or_else(|| next(words.min(start.div_ceil(WORD)), 0, &word))
+    next(words, start, &word).or_else(|| next(words.min(start.div_ceil(WORD_BITS)), 0, &word))
 }
 
 fn next(words: u32, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
-    let first = start / WORD;
+    let first = start / WORD_BITS;
     (first..words).find_map(|word_index| {
-        let from = if word_index == first { u64::MAX << (start % WORD) } else { u64::MAX };
+        let from = if word_index == first { u64::MAX << (start % WORD_BITS) } else { u64::MAX };
         let bits = word(word_index) & from;
-        (bits != 0).then(|| word_index * WORD + bits.trailing_zeros())
+        (bits != 0).then(|| word_index * WORD_BITS + bits.trailing_zeros())
     })
 }
 
 fn bit(number: u32) -> u64 {
-    1 << (number % WORD)
+    1 << (number % WORD_BITS)
 }
 
 fn index(word_index: u32) -> usize {

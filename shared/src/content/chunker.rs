@@ -25,7 +25,7 @@ const NORMALIZATION: u32 = 2;
 #[derive(Debug)]
 pub struct Chunker {
     tables: Box<GearTables>,
-    rule: ChunkParams,
+    params: ChunkParams,
     /// Start offset of the current chunk.
     offset: u64,
     /// Bytes consumed in the current chunk.
@@ -45,9 +45,9 @@ pub struct ChunkSpan {
 /// Size limits and boundary masks for one chunk.
 #[derive(Debug, Clone, Copy)]
 struct ChunkParams {
-    shortest: u32,
-    average: u32,
-    longest: u32,
+    min_bytes: u32,
+    average_bytes: u32,
+    max_bytes: u32,
     /// Boundary mask used below the average size.
     strict: u64,
     /// Boundary mask used above the average size.
@@ -70,14 +70,14 @@ impl Default for Chunker {
 impl Chunker {
     /// Resumes chunking at `offset`, which must be a chunk boundary.
     pub fn at(offset: u64) -> Self {
-        Self { tables: Box::new(GearTables::new()), rule: ChunkParams::at(offset), offset, len_bytes: 0, hash: 0 }
+        Self { tables: Box::new(GearTables::new()), params: ChunkParams::at(offset), offset, len_bytes: 0, hash: 0 }
     }
 
     /// Consumes bytes up to the next boundary. Returns the number consumed and the completed chunk, if any. The caller
     /// must push unconsumed bytes again.
     pub fn push(&mut self, bytes: &[u8]) -> (usize, Option<ChunkSpan>) {
         let mut rest = bytes;
-        while let Some((mask, limit)) = self.rule.mask_at(self.len_bytes) {
+        while let Some((mask, limit)) = self.params.mask_at(self.len_bytes) {
             let (head, tail) = rest.split_at_checked(limit).unwrap_or((rest, &[]));
             let found = mask.and_then(|mask| self.tables.find(&mut self.hash, head, mask));
             let taken = found.unwrap_or(head.len());
@@ -101,7 +101,7 @@ impl Chunker {
     fn cut(&mut self) -> ChunkSpan {
         let cut = ChunkSpan { offset: self.offset, len_bytes: self.len_bytes };
         self.offset += u64::from(self.len_bytes);
-        (self.len_bytes, self.hash, self.rule) = (0, 0, ChunkParams::at(self.offset));
+        (self.len_bytes, self.hash, self.params) = (0, 0, ChunkParams::at(self.offset));
         cut
     }
 }
@@ -118,16 +118,16 @@ impl ChunkParams {
         let bits = average.ilog2();
         let mask = |bits: u32| usize::try_from(bits).ok().and_then(|bits| MASKS.get(bits)).copied().unwrap_or_default();
         let (strict, loose) = (mask(bits + NORMALIZATION), mask(bits - NORMALIZATION));
-        Self { shortest: average / 4, average, longest: average * 4, strict, loose }
+        Self { min_bytes: average / 4, average_bytes: average, max_bytes: average * 4, strict, loose }
     }
 
     /// Returns the mask, if any, that applies after `len_bytes` bytes of a chunk, and for how many more bytes it
     /// applies. Returns `None` at the maximum size.
     fn mask_at(&self, len_bytes: u32) -> Option<(Option<u64>, usize)> {
         let (mask, end) = match len_bytes {
-            len if len < self.shortest => (None, self.shortest),
-            len if len < self.average => (Some(self.strict), self.average),
-            len if len < self.longest => (Some(self.loose), self.longest),
+            len if len < self.min_bytes => (None, self.min_bytes),
+            len if len < self.average_bytes => (Some(self.strict), self.average_bytes),
+            len if len < self.max_bytes => (Some(self.loose), self.max_bytes),
             _ => return None,
         };
         Some((mask, usize::try_from(end - len_bytes).unwrap_or(usize::MAX)))
@@ -192,13 +192,13 @@ mod tests {
 
     /// Feeds `bytes` in slices whose sizes cycle through `pieces`, and returns the chunk lengths.
     fn chunk_lengths(mut chunker: Chunker, mut bytes: &[u8], pieces: &[usize]) -> Vec<u32> {
-        let (mut cuts, mut offset) = (Vec::new(), chunker.offset);
+        let (mut spans, mut offset) = (Vec::new(), chunker.offset);
         for piece in pieces.iter().cycle() {
             let (mut head, rest) = bytes.split_at((*piece).min(bytes.len()));
             loop {
                 let (taken, cut) = chunker.push(head);
                 head = &head[taken..];
-                cuts.extend(cut);
+                spans.extend(cut);
                 if cut.is_none() {
                     assert!(head.is_empty());
                     break;
@@ -209,12 +209,12 @@ mod tests {
                 break;
             }
         }
-        cuts.extend(chunker.finish());
-        for cut in &cuts {
+        spans.extend(chunker.finish());
+        for cut in &spans {
             assert_eq!(cut.offset, offset);
             offset += u64::from(cut.len_bytes);
         }
-        cuts.iter().map(|cut| cut.len_bytes).collect()
+        spans.iter().map(|cut| cut.len_bytes).collect()
     }
 
     fn cut(bytes: &[u8]) -> Vec<u32> {
@@ -232,8 +232,8 @@ mod tests {
             prop_assert_eq!(lens.iter().map(|len| *len as usize).sum::<usize>(), len);
             let rule = ChunkParams::at(0);
             if let Some((last, others)) = lens.split_last() {
-                prop_assert!((1..=rule.longest).contains(last));
-                prop_assert!(others.iter().all(|len| (rule.shortest..=rule.longest).contains(len)));
+                prop_assert!((1..=rule.max_bytes).contains(last));
+                prop_assert!(others.iter().all(|len| (rule.min_bytes..=rule.max_bytes).contains(len)));
             }
         }
     }

@@ -136,10 +136,10 @@ impl Fetcher {
         let seeks = active.flat_map(|transfer| {
             [transfer.seek.map(|(at, _)| at), transfer.wait_deadline().filter(|_| transfer.open == 0)]
         });
-        let resting = self.waiting.next_retry();
+        let next_retry = self.waiting.next_retry();
         sources
             .chain(seeks)
-            .chain([self.reschedule_at, resting, self.next_ban_expiry()])
+            .chain([self.reschedule_at, next_retry, self.next_ban_expiry()])
             .flatten()
             .filter(|at| *at > self.now)
             .min()

@@ -221,9 +221,9 @@ mod tests {
     fn build(count: u32) -> (ManifestHash, Vec<u8>, Vec<Vec<u8>>) {
         let mut builder = ManifestBuilder::default();
         let mut pages: Vec<_> = (0..count).filter_map(|number| builder.push(chunk(number)).unwrap()).collect();
-        let made = builder.finish(ContentHash([9; 32])).unwrap();
-        pages.extend(made.last_page);
-        (made.name, made.root, pages)
+        let built = builder.finish(ContentHash([9; 32])).unwrap();
+        pages.extend(built.last_page);
+        (built.name, built.root, pages)
     }
 
     #[test]

@@ -44,8 +44,8 @@ impl AntiEntropy {
 
     /// Starts catalogue reconciliation on `link`, or schedules it if the previous one was too recent.
     pub fn compare_with(&self, link: LinkId, catalogue: &Catalogue, rt: &mut Runtime) {
-        let Some(comparison) = rt.links.get_mut(link).map(|link| &mut link.comparison) else { return };
-        if let Some(later) = comparison.begin(rt.now, self.min_interval) {
+        let Some(schedule) = rt.links.get_mut(link).map(|link| &mut link.comparison) else { return };
+        if let Some(later) = schedule.begin(rt.now, self.min_interval) {
             return rt.deadlines.hasten(Deadline::Links, later);
         }
         let opening = reconcile::initial_claim(catalogue);

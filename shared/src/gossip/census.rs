@@ -114,7 +114,7 @@ impl Census {
 
     /// Returns the record of `peer`.
     pub fn of(&self, peer: PeerId) -> Option<&Arc<Record>> {
-        self.records.get(key_of(&peer.0)).map(|known| &known.record)
+        self.records.get(key_of(&peer.0)).map(|entry| &entry.record)
     }
 
     /// Schedules publication of this peer's record after an active view change.
@@ -156,15 +156,15 @@ impl Census {
 
     /// Returns the peers reachable from `from` through the neighbour lists in the records.
     pub fn overlay_of(&self, from: PeerId) -> BTreeSet<PeerId> {
-        let present = self.records.iter().map(|known| &known.record).filter(|record| !record.left);
-        let by_name: BTreeMap<u64, &Arc<Record>> = present.map(|record| (short_id(record.peer), record)).collect();
+        let present = self.records.iter().map(|entry| &entry.record).filter(|record| !record.left);
+        let by_short_id: BTreeMap<u64, &Arc<Record>> = present.map(|record| (short_id(record.peer), record)).collect();
         let mut reached: BTreeSet<u64> = [short_id(from)].into();
         let mut todo = vec![short_id(from)];
-        while let Some(name) = todo.pop() {
-            let neighbours = by_name.get(&name).map(|record| &*record.active).unwrap_or_default();
+        while let Some(id) = todo.pop() {
+            let neighbours = by_short_id.get(&id).map(|record| &*record.active).unwrap_or_default();
             todo.extend(neighbours.iter().filter(|other| reached.insert(**other)));
         }
-        reached.iter().filter_map(|name| by_name.get(name).map(|record| record.peer)).collect()
+        reached.iter().filter_map(|id| by_short_id.get(id).map(|record| record.peer)).collect()
     }
 
     /// Removes the stale records of peers that are unreachable from `me`, and returns those peers. Records are kept for
@@ -172,7 +172,7 @@ impl Census {
     pub fn expire(&mut self, me: PeerId, now: Instant) -> Vec<PeerId> {
         let keep = self.config.keep.max(self.publish_interval() * 2);
         let mut old: Vec<PeerId> =
-            self.records.iter().filter(|known| now - known.received_at > keep).map(|known| known.record.peer).collect();
+            self.records.iter().filter(|entry| now - entry.received_at > keep).map(|entry| entry.record.peer).collect();
         if !old.is_empty() {
             let reached = self.overlay_of(me);
             old.retain(|peer| !reached.contains(peer));

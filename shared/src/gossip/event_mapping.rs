@@ -144,7 +144,7 @@ impl EventMapper {
             return None;
         }
         other.record_order = Some(record_order(record));
-        let neighbours = record.active.iter().filter_map(|name| self.short_ids.get(name).copied()).collect();
+        let neighbours = record.active.iter().filter_map(|id| self.short_ids.get(id).copied()).collect();
         Some(Event::PeerTold { peer, addr: record.addr, files: record.files, neighbours })
     }
 
@@ -265,10 +265,10 @@ mod tests {
     #[test]
     fn remote_peer_is_removed_when_it_leaves_or_becomes_unknown() {
         let mut mapper = two_peers();
-        let forgets = NodeEvent::Unrecorded { peer: peer(9) };
+        let expired = NodeEvent::Unrecorded { peer: peer(9) };
         mapper.heard(peer(1), &record(9, 1, false));
         mapper.heard(peer(2), &record(9, 1, false));
-        assert_eq!([mapper.heard(peer(1), &forgets), mapper.heard(peer(2), &forgets)], [None, Some(forgotten(9))]);
+        assert_eq!([mapper.heard(peer(1), &expired), mapper.heard(peer(2), &expired)], [None, Some(forgotten(9))]);
         mapper.heard(peer(1), &record(9, 1, false));
         assert_eq!(mapper.heard(peer(2), &record(9, 2, true)), Some(forgotten(9)));
         assert_eq!(mapper.heard(peer(1), &record(9, 2, true)), None);
@@ -282,15 +282,15 @@ mod tests {
     #[test]
     fn standby_start_and_end_are_reported_once() {
         let mut mapper = two_peers();
-        let meets = |stays_out| NodeEvent::Twin { addr: addr(7), stays_out };
+        let duplicate = |stays_out| NodeEvent::Twin { addr: addr(7), stays_out };
         let same = |stands_by| Event::SameIdentity { peer: peer(1), addr: addr(7), stands_by };
         for _ in 0..2 {
-            assert_eq!(mapper.heard(peer(1), &meets(true)), Some(same(true)));
-            assert_eq!(mapper.heard(peer(1), &meets(true)), None);
+            assert_eq!(mapper.heard(peer(1), &duplicate(true)), Some(same(true)));
+            assert_eq!(mapper.heard(peer(1), &duplicate(true)), None);
             assert_eq!(mapper.heard(peer(1), &NodeEvent::NoTwin), Some(Event::PeerBack { peer: peer(1) }));
             assert_eq!(mapper.heard(peer(1), &NodeEvent::NoTwin), None);
-            assert_eq!(mapper.heard(peer(1), &meets(false)), Some(same(false)), "the older peer stays active");
-            assert_eq!(mapper.heard(peer(1), &meets(false)), None);
+            assert_eq!(mapper.heard(peer(1), &duplicate(false)), Some(same(false)), "the older peer stays active");
+            assert_eq!(mapper.heard(peer(1), &duplicate(false)), None);
             assert_eq!(mapper.heard(peer(1), &NodeEvent::NoTwin), None);
         }
     }

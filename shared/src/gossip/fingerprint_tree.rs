@@ -142,11 +142,11 @@ impl<T: Entry> FingerprintTree<T> {
                 None
             }
         };
-        self.update_fingerprints(key, |sum| {
+        self.update_fingerprints(key, |fingerprint| {
             if let Some(previous) = previous {
-                sum.remove(previous);
+                fingerprint.remove(previous);
             }
-            sum.add(hash);
+            fingerprint.add(hash);
         });
         self.split_if_full();
     }
@@ -155,7 +155,7 @@ impl<T: Entry> FingerprintTree<T> {
         let range = self.ranges.get_mut(range_index(key, self.depth))?;
         let found = range.binary_search_by_key(&key, |slot| slot.key).ok()?;
         let slot = range.remove(found);
-        self.update_fingerprints(key, |sum| sum.remove(slot.hash));
+        self.update_fingerprints(key, |fingerprint| fingerprint.remove(slot.hash));
         Some(slot.entry)
     }
 
@@ -214,8 +214,8 @@ impl<T: Entry> FingerprintTree<T> {
     fn update_fingerprints(&mut self, key: Key, change: impl Fn(&mut Fingerprint)) {
         change(&mut self.total);
         for (depth, level) in (1..).zip(&mut self.levels) {
-            if let Some(sum) = level.get_mut(range_index(key, depth)) {
-                change(sum);
+            if let Some(fingerprint) = level.get_mut(range_index(key, depth)) {
+                change(fingerprint);
             }
         }
     }
@@ -240,11 +240,11 @@ impl<T: Entry> FingerprintTree<T> {
 }
 
 fn fingerprint_of<T>(slots: &[Slot<T>]) -> Fingerprint {
-    let mut sum = Fingerprint::default();
+    let mut fingerprint = Fingerprint::default();
     for slot in slots {
-        sum.add(slot.hash);
+        fingerprint.add(slot.hash);
     }
-    sum
+    fingerprint
 }
 
 /// Returns the index of the range that contains `key` at `depth`.

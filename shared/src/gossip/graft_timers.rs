@@ -3,7 +3,7 @@
 //! Most announced broadcasts arrive by eager push moments later, and a premature graft duplicates them all. Hence:
 //!
 //! - A parent that was not grafted recently only announces broadcasts it will not push, so it is grafted after one
-//!   round trip (see [`super::branch::Branch::wait_for_announced`]).
+//!   round trip (see [`crate::gossip::tree_link::Branch::wait_for_announced`]).
 //! - Other announcers are grafted after the longest recent delay between announcement and push, plus twice this node's
 //!   scheduling lag ([`GraftTimers::graft_timeout`]). Jitter can double the timeout: all peers in a detached subtree
 //!   miss the same broadcasts, and the first graft repairs them all.
@@ -17,10 +17,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::gossip::branch::MAX_RTO;
 use crate::gossip::io::LinkId;
 use crate::gossip::latency::DecayingMax;
 use crate::gossip::liveness::local_health::LAG_TOLERANCE;
+use crate::gossip::tree_link::MAX_RTO;
 use crate::time::Instant;
 use crate::wire::broadcast::{IdRange, MessageId, Source};
 

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::gossip::address_scope::resolve_advertised;
+use crate::gossip::close_reason::Reason;
 use crate::gossip::handshake::duplicate_identity::SameId;
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::links::{Dialled, Links};
-use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
 use crate::ids::{ClusterName, PeerId};
 use crate::wire::peer::{
@@ -294,19 +294,22 @@ mod tests {
 
     #[test]
     fn duplicate_identity_is_reported_after_detection_time() {
-        let (mut rt, longest) = (runtime(), Duration::from_secs(2));
+        let (mut rt, detection_time) = (runtime(), Duration::from_secs(2));
         rt.links.get_mut(LinkId(1)).unwrap().life = Some(life(1));
         let sender = RemotePeer { peer: PeerId([1; 32]), addr: addr(9), life: Some(life(5)), purpose: Purpose::Join };
-        assert_eq!(find_duplicate_identity(RemotePeer { life: Some(life(1)), ..sender }, longest, &mut rt), None);
         assert_eq!(
-            find_duplicate_identity(RemotePeer { addr: addr(1), ..sender }, longest, &mut rt),
+            find_duplicate_identity(RemotePeer { life: Some(life(1)), ..sender }, detection_time, &mut rt),
+            None
+        );
+        assert_eq!(
+            find_duplicate_identity(RemotePeer { addr: addr(1), ..sender }, detection_time, &mut rt),
             None,
             "the same address implies a restart"
         );
-        assert_eq!(find_duplicate_identity(sender, longest, &mut rt), Some((LinkId(1), addr(1))));
+        assert_eq!(find_duplicate_identity(sender, detection_time, &mut rt), Some((LinkId(1), addr(1))));
         assert_eq!(rt.outputs(), []);
-        rt.pass(longest);
-        find_duplicate_identity(sender, longest, &mut rt);
+        rt.pass(detection_time);
+        find_duplicate_identity(sender, detection_time, &mut rt);
         assert!(matches!(rt.outputs().as_slice(), [crate::gossip::io::Output::Event(NodeEvent::Twins { .. })]));
     }
 

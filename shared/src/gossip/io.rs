@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::gossip::reason::{Reason, Refusal};
+use crate::gossip::close_reason::{Reason, Refusal};
 use crate::ids::{FileId, PeerId};
 use crate::wire::census::Record;
 use crate::wire::json_lines::Line;

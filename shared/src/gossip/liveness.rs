@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use crate::gossip::close_reason::Reason;
 use crate::gossip::config;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::failure_detector::{Verdict, suspicion_timeout};
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::links::{Link, Links, Role};
 use crate::gossip::liveness::local_health::{LAG_TOLERANCE, LocalHealth};
-use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
 use crate::ids::PeerId;
 use crate::time::Instant;
@@ -231,12 +231,12 @@ mod tests {
 
     const CATALOGUE: Fingerprint = Fingerprint { count: 0, sum: 0 };
 
-    fn watch(rt: &mut Runtime) -> Liveness {
+    fn new_liveness(rt: &mut Runtime) -> Liveness {
         Liveness::new(config::Liveness::default(), rt)
     }
 
     /// Advances time until a liveness check reports a suspect or a dead link.
-    fn find(liveness: &Liveness, rt: &mut Runtime) -> LivenessReport {
+    fn next_report(liveness: &Liveness, rt: &mut Runtime) -> LivenessReport {
         for _ in 0..100 {
             rt.now = rt.deadlines.next(false).unwrap();
             let report = liveness.check(CATALOGUE, rt);
@@ -250,33 +250,33 @@ mod tests {
     #[test]
     fn silent_neighbour_is_pinged_suspected_and_dropped() {
         let mut rt = Runtime::with_neighbours(1);
-        let (liveness, began) = (watch(&mut rt), rt.now);
-        assert_eq!(find(&liveness, &mut rt).suspects, [PeerId([1; 32])]);
-        let asked = rt.sent();
-        assert!(asked.iter().all(|(to, message)| *to == LinkId(1) && matches!(message, PeerMessage::Ping { .. })));
-        assert_eq!(asked.len(), 2);
+        let (liveness, start) = (new_liveness(&mut rt), rt.now);
+        assert_eq!(next_report(&liveness, &mut rt).suspects, [PeerId([1; 32])]);
+        let pings = rt.sent();
+        assert!(pings.iter().all(|(to, message)| *to == LinkId(1) && matches!(message, PeerMessage::Ping { .. })));
+        assert_eq!(pings.len(), 2);
         let suspected = rt.now;
-        assert_eq!(find(&liveness, &mut rt).dead, [(LinkId(1), Reason::Silent)]);
+        assert_eq!(next_report(&liveness, &mut rt).dead, [(LinkId(1), Reason::Silent)]);
         let config::Liveness { probe_timeout, .. } = config::Liveness::default();
         assert_eq!(rt.now - suspected + probe_timeout, liveness.longest_silence());
-        assert!(rt.now - began < Duration::from_secs(5));
+        assert!(rt.now - start < Duration::from_secs(5));
     }
 
     #[test]
     fn handshake_times_out_without_hello() {
         let mut rt = Runtime::with_neighbours(0);
-        let liveness = watch(&mut rt);
+        let liveness = new_liveness(&mut rt);
         rt.links.open(LinkId(1), SocketAddr::from(([10, 0, 0, 1], 1)), None, rt.now);
         liveness.opened(&mut rt);
-        let began = rt.now;
-        assert_eq!(find(&liveness, &mut rt).dead, [(LinkId(1), Reason::NoHello)]);
-        assert_eq!(rt.now - began, config::Liveness::default().hello);
+        let start = rt.now;
+        assert_eq!(next_report(&liveness, &mut rt).dead, [(LinkId(1), Reason::NoHello)]);
+        assert_eq!(rt.now - start, config::Liveness::default().hello);
     }
 
     #[test]
     fn round_trip_is_measured_once() {
         let mut rt = Runtime::with_neighbours(1);
-        let liveness = watch(&mut rt);
+        let liveness = new_liveness(&mut rt);
         measure(&mut rt);
         assert_eq!(liveness.check(CATALOGUE, &mut rt), LivenessReport::default());
         let Some((_, PeerMessage::Ping { nonce, .. })) = rt.sent().pop() else { panic!("expected a ping") };
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn local_stall_extends_timeouts() {
         let mut rt = Runtime::with_neighbours(1);
-        let mut liveness = watch(&mut rt);
+        let mut liveness = new_liveness(&mut rt);
         let planned = rt.now;
         rt.pass(Duration::from_secs(3));
         liveness.woken(planned, &mut rt);

@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::gossip::census::Census;
+use crate::gossip::close_reason::Reason;
 use crate::gossip::config::{Shuffle, Views};
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::io::{LinkId, NodeEvent};
@@ -26,7 +27,6 @@ use crate::gossip::membership::active_view::Reachability;
 use crate::gossip::membership::contacts::{CloseKind, Contacts};
 use crate::gossip::membership::shuffle_walks::{ReturnPath, ShuffleWalks};
 use crate::gossip::plumtree::Tree;
-use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
 use crate::ids::PeerId;
 use crate::time::Instant;
@@ -71,14 +71,14 @@ impl Membership {
     }
 
     /// Updates the address book after a link closes, and seeks a replacement if it led to a neighbour.
-    pub fn closed(&mut self, link: &Link, reason: Reason, ended: CloseKind, rt: &mut Runtime) {
+    pub fn closed(&mut self, link: &Link, reason: Reason, close_kind: CloseKind, rt: &mut Runtime) {
         let announced = link.role.peer().map(|(_, addr)| addr);
         let dialled = link.dialled_addr().filter(|dialled| Some(*dialled) != announced);
         if link.dialled.is_some() && !matches!(link.role, Role::Neighbour { .. }) {
             self.contacts.not_taken(dialled.or(announced), &reason, rt);
         }
         for addr in [announced, dialled].into_iter().flatten().chain(link.aliases.iter().copied()) {
-            self.contacts.unlinked(addr, ended, rt);
+            self.contacts.unlinked(addr, close_kind, rt);
         }
         if let Role::Neighbour { peer, addr } = link.role {
             rt.event(NodeEvent::NeighbourDown { peer, addr, reason });

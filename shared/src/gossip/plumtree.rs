@@ -18,13 +18,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::gossip::branch::Branch;
 use crate::gossip::broadcast_cache::{BroadcastCache, Pushed, Route};
 use crate::gossip::config::Broadcast;
 use crate::gossip::graft_timers::GraftTimers;
 use crate::gossip::io::LinkId;
 use crate::gossip::root_election::{Arrival, RootElection};
 use crate::gossip::sequence_tracker::SequenceTracker;
+use crate::gossip::tree_link::Branch;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::broadcast::{Announced, IdRange, MessageId, Source};
@@ -152,7 +152,7 @@ impl Tree {
         self.published += 1;
         let id = MessageId { source: self.own, seq: self.published };
         self.sequences.note(id, now);
-        self.spread(id, Pushed { hops: 0, payload }, None, now, rng);
+        self.forward(id, Pushed { hops: 0, payload }, None, now, rng);
     }
 
     /// Records a received broadcast. Returns false if it is a duplicate.
@@ -169,10 +169,10 @@ impl Tree {
         if let Some(gap) = self.sequences.gap_before(id) {
             self.schedule_graft(gap, link, now, rng);
         }
-        self.spread(id, pushed, Some(link), now, rng);
+        self.forward(id, pushed, Some(link), now, rng);
     }
 
-    fn spread(&mut self, id: MessageId, pushed: Pushed, from: Option<LinkId>, now: Instant, rng: &mut Rng) {
+    fn forward(&mut self, id: MessageId, pushed: Pushed, from: Option<LinkId>, now: Instant, rng: &mut Rng) {
         self.root.heard(Arrival { id, link: from, hops: pushed.hops }, &pushed.payload, now, rng);
         let mut to = Vec::new();
         for (link, branch) in self.branches.iter_mut().filter(|(link, _)| Some(**link) != from) {

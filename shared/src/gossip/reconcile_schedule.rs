@@ -87,31 +87,31 @@ mod tests {
 
     #[test]
     fn rapid_requests_are_coalesced() {
-        let (mut comparison, min_interval) = (ReconcileSchedule::default(), Duration::from_secs(1));
-        assert_eq!(comparison.begin(at(0), min_interval), None);
-        assert_eq!(comparison.begin(at(0), min_interval), Some(at(1)));
-        assert_eq!(comparison.begin(at(0), min_interval), Some(at(1)));
-        assert!(comparison.is_planned());
-        assert_eq!(comparison.begin(at(1), min_interval), None);
-        assert!(!comparison.is_planned());
+        let (mut schedule, min_interval) = (ReconcileSchedule::default(), Duration::from_secs(1));
+        assert_eq!(schedule.begin(at(0), min_interval), None);
+        assert_eq!(schedule.begin(at(0), min_interval), Some(at(1)));
+        assert_eq!(schedule.begin(at(0), min_interval), Some(at(1)));
+        assert!(schedule.is_planned());
+        assert_eq!(schedule.begin(at(1), min_interval), None);
+        assert!(!schedule.is_planned());
     }
 
     #[test]
     fn changing_mismatch_triggers_only_after_max_age() {
-        let mut comparison = ReconcileSchedule::default();
+        let mut schedule = ReconcileSchedule::default();
         for second in 0..30 {
-            assert!(!comparison.differs(sum(0), sum(second + 1), at(second), GRACE_PERIOD), "{second}");
+            assert!(!schedule.differs(sum(0), sum(second + 1), at(second), GRACE_PERIOD), "{second}");
         }
-        assert!(comparison.differs(sum(0), sum(99), at(30), GRACE_PERIOD));
+        assert!(schedule.differs(sum(0), sum(99), at(30), GRACE_PERIOD));
     }
 
     #[test]
     fn stable_mismatch_triggers_unless_resolved() {
-        let mut comparison = ReconcileSchedule::default();
-        assert!(!comparison.differs(sum(0), sum(1), at(0), GRACE_PERIOD));
-        assert!(!comparison.differs(sum(1), sum(1), at(1), GRACE_PERIOD));
-        assert!(!comparison.differs(sum(0), sum(1), at(2), GRACE_PERIOD));
-        assert!(comparison.differs(sum(0), sum(1), at(4), GRACE_PERIOD));
-        assert!(!comparison.differs(sum(0), sum(1), at(5), GRACE_PERIOD), "the grace period restarts");
+        let mut schedule = ReconcileSchedule::default();
+        assert!(!schedule.differs(sum(0), sum(1), at(0), GRACE_PERIOD));
+        assert!(!schedule.differs(sum(1), sum(1), at(1), GRACE_PERIOD));
+        assert!(!schedule.differs(sum(0), sum(1), at(2), GRACE_PERIOD));
+        assert!(schedule.differs(sum(0), sum(1), at(4), GRACE_PERIOD));
+        assert!(!schedule.differs(sum(0), sum(1), at(5), GRACE_PERIOD), "the grace period restarts");
     }
 }

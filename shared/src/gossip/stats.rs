@@ -9,7 +9,7 @@ pub struct Stats {
     pub applied: u64,
     /// Updates received from neighbours, as (new, already known).
     pub received: (u64, u64),
-    /// Rejected updates, by [`Refusal::name`](crate::gossip::reason::Refusal::name).
+    /// Rejected updates, by [`Refusal::name`](crate::gossip::close_reason::Refusal::name).
     pub rejected: BTreeMap<&'static str, u64>,
     /// Duplicate broadcasts received.
     pub duplicates: u64,
@@ -17,7 +17,7 @@ pub struct Stats {
     pub unknown: u64,
     /// Legacy JSON lines that failed to parse.
     pub not_understood: u64,
-    /// Closed links, by [`Reason::name`](crate::gossip::reason::Reason::name).
+    /// Closed links, by [`Reason::name`](crate::gossip::close_reason::Reason::name).
     pub closed: BTreeMap<&'static str, u64>,
     /// Protocol violations, by reason. Most are also counted in `closed`.
     pub offences: BTreeMap<&'static str, u64>,

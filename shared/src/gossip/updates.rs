@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::gossip::catalogue::Catalogue;
+use crate::gossip::close_reason::Refusal;
 use crate::gossip::config::Limits;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::fingerprint_tree::Entry as _;
 use crate::gossip::io::{JournalSeq, LinkId, NodeEvent, Output};
-use crate::gossip::reason::Refusal;
 use crate::gossip::runtime::{Runtime, millis};
 use crate::gossip::stats::count;
 use crate::gossip::updates::journal::Journal;

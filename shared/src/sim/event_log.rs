@@ -25,7 +25,7 @@ impl SimEvent {
     /// Applies this item to `overview`.
     pub fn fold_into(self, overview: &mut Overview) {
         match self {
-            Self::Kept(kept) => overview.load(kept),
+            Self::Kept(restored) => overview.load(restored),
             Self::Happened(entry) => overview.apply(entry),
         }
     }

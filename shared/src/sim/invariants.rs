@@ -42,14 +42,14 @@ pub fn applied(
     before: Option<Version>,
     published: &BTreeMap<(FileId, Version), Vec<FileUpdate>>,
 ) -> Result<Option<Arc<FileUpdate>>, Violation> {
-    let Some(now) = node.catalogue().of_file(file) else { return Ok(None) };
-    let version = now.version;
-    let known = published.get(&(file.clone(), version)).is_some_and(|updates| updates.contains(now));
+    let Some(current) = node.catalogue().of_file(file) else { return Ok(None) };
+    let version = current.version;
+    let known = published.get(&(file.clone(), version)).is_some_and(|updates| updates.contains(current));
     if !known {
         return Err(Violation::Invented { host, file: file.clone(), version });
     }
     match before.filter(|before| *before > version) {
         Some(from) => Err(Violation::WentBack { host, file: file.clone(), from, to: version }),
-        None => Ok(Some(now.clone())),
+        None => Ok(Some(current.clone())),
     }
 }

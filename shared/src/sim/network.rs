@@ -56,9 +56,9 @@ impl Connection {
         self.ends.into_iter().zip(self.open).any(|(end, open)| end == host && open)
     }
 
-    /// Returns the index of the end opposite `life`.
-    pub fn peer_end(&self, life: HostIncarnation) -> Option<usize> {
-        self.ends.iter().position(|end| *end != life)
+    /// Returns the index of the end opposite `incarnation`.
+    pub fn peer_end(&self, incarnation: HostIncarnation) -> Option<usize> {
+        self.ends.iter().position(|end| *end != incarnation)
     }
 
     /// Returns a message's arrival times at end `to`: none if lost, two if duplicated.
@@ -85,9 +85,9 @@ impl Connection {
             else {
                 return Vec::new();
             };
-            let carried = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000);
-            let carried = carried.checked_div(network.bandwidth).unwrap_or(0);
-            *free_at = (*free_at).max(now) + Duration::from_micros(carried);
+            let transmit_micros = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000);
+            let transmit_micros = transmit_micros.checked_div(network.bandwidth).unwrap_or(0);
+            *free_at = (*free_at).max(now) + Duration::from_micros(transmit_micros);
             let mut latency = self.latency + slow + rng.duration(Duration::ZERO, network.jitter);
             if rng.chance(network.delayed, 1000) {
                 latency *= 10;
@@ -112,8 +112,8 @@ impl Connection {
 pub struct Connections(Vec<Option<Connection>>);
 
 impl Connections {
-    pub fn open(&mut self, wire: Connection) -> LinkId {
-        self.0.push(Some(wire));
+    pub fn open(&mut self, conn: Connection) -> LinkId {
+        self.0.push(Some(conn));
         LinkId(u64::try_from(self.0.len()).unwrap_or(u64::MAX))
     }
 
@@ -127,8 +127,8 @@ impl Connections {
 
     /// Removes a connection that both ends have closed.
     pub fn close(&mut self, link: LinkId) {
-        if let Some(wire) = index_of(link).and_then(|index| self.0.get_mut(index)) {
-            *wire = None;
+        if let Some(conn) = index_of(link).and_then(|index| self.0.get_mut(index)) {
+            *conn = None;
         }
     }
 }

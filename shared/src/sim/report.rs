@@ -16,7 +16,7 @@ use crate::wire::update::FileUpdate;
 pub struct MetricsCollector {
     from: Instant,
     rounds: Vec<Round>,
-    by_name: BTreeMap<(FileId, Version), usize>,
+    round_index: BTreeMap<(FileId, Version), usize>,
     sent: BTreeMap<&'static str, Sent>,
     deliveries: u64,
 }
@@ -97,7 +97,7 @@ impl Distribution {
 impl MetricsCollector {
     /// Creates a collector that ignores activity before `from`.
     pub fn new(from: Instant) -> Self {
-        Self { from, rounds: Vec::new(), by_name: BTreeMap::new(), sent: BTreeMap::new(), deliveries: 0 }
+        Self { from, rounds: Vec::new(), round_index: BTreeMap::new(), sent: BTreeMap::new(), deliveries: 0 }
     }
 
     /// Starts tracking a published update.
@@ -106,12 +106,12 @@ impl MetricsCollector {
             return;
         }
         let (file, version) = (update.file.clone(), update.version);
-        self.by_name.insert((file.clone(), version), self.rounds.len());
+        self.round_index.insert((file.clone(), version), self.rounds.len());
         self.rounds.push(Round { file, version, publisher, at, applied: Vec::new(), copies: 0, last_hop: 0 });
     }
 
     pub fn applied(&mut self, host: usize, update: &FileUpdate, now: Instant) {
-        let round = self.by_name.get(&(update.file.clone(), update.version));
+        let round = self.round_index.get(&(update.file.clone(), update.version));
         if let Some(round) = round.and_then(|index| self.rounds.get_mut(*index))
             && round.publisher != host
         {
@@ -122,7 +122,9 @@ impl MetricsCollector {
 
     /// Records a received copy of an update. `hops` is `None` if it arrived through anti-entropy.
     pub fn received(&mut self, file: &FileId, version: Version, hops: Option<u16>, fresh: bool) {
-        if let Some(round) = self.by_name.get(&(file.clone(), version)).and_then(|index| self.rounds.get_mut(*index)) {
+        if let Some(round) =
+            self.round_index.get(&(file.clone(), version)).and_then(|index| self.rounds.get_mut(*index))
+        {
             round.copies += 1;
             if fresh {
                 round.last_hop = round.last_hop.max(hops.unwrap_or(0));

@@ -202,16 +202,16 @@ mod tests {
 
     #[test]
     fn faults_are_described() {
-        let words = |rest: &str| {
+        let describe = |rest: &str| {
             let fault = read(&format!(r#"{{{rest},"peers":{}}}"#, ids(&[1, 2]))).unwrap();
             fault.words(&|peer| format!(":900{}", peer.0[0]))
         };
-        assert_eq!(words(r#""kind":"freeze""#), ":9001, :9002 paused");
-        assert_eq!(words(r#""kind":"cut""#), ":9001, :9002 partitioned from all others");
+        assert_eq!(describe(r#""kind":"freeze""#), ":9001, :9002 paused");
+        assert_eq!(describe(r#""kind":"cut""#), ":9001, :9002 partitioned from all others");
         let slow = format!(r#""kind":"slow","latency_ms":50,"lost_percent":5,"others":{}"#, ids(&[3]));
         let apart = format!(r#""kind":"cut","others":{}"#, ids(&[1, 2]));
-        assert_eq!(words(&apart), ":9001, :9002 partitioned from each other");
-        assert_eq!(words(&slow), "50 ms latency, 5% loss between :9001, :9002 and :9003");
+        assert_eq!(describe(&apart), ":9001, :9002 partitioned from each other");
+        assert_eq!(describe(&slow), "50 ms latency, 5% loss between :9001, :9002 and :9003");
     }
 
     #[test]

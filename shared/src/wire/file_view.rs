@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{PeerId, Version};
-use crate::wire::copy_view::{CopyState, CopyView};
 use crate::wire::event::PeerState;
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
+use crate::wire::replica_view::{CopyState, CopyView};
 
 /// A file's latest version and its replication progress.
 ///

@@ -21,15 +21,15 @@ pub const MAX_CHUNK_BYTES: u32 = 4 << 20;
 /// Maximum number of chunks per blob: five times the average for a 64 GiB file. The list then takes 20 MiB of memory.
 pub const MAX_CHUNKS: u32 = 512 << 10;
 /// Maximum number of pages per manifest.
-pub const MAX_PAGES: usize = (MAX_LEVEL_BYTES - ROOT_BYTES) / PAGE_BYTES;
-pub const MAX_PAGE_CHUNKS: usize = (MAX_LEVEL_BYTES - LEVEL_BYTES) / CHUNK_BYTES;
+pub const MAX_PAGES: usize = (MAX_LEVEL_BYTES - ROOT_HEADER_BYTES) / PAGE_REF_BYTES;
+pub const MAX_PAGE_CHUNKS: usize = (MAX_LEVEL_BYTES - PAGE_HEADER_BYTES) / CHUNK_REF_BYTES;
 
-const LEVEL_BYTES: usize = 2;
-const ROOT_BYTES: usize = LEVEL_BYTES + 8 + 32;
-const PAGE_BYTES: usize = 32 + 4 + 8;
-const CHUNK_BYTES: usize = 32 + 4;
-const ROOT: u8 = 1;
-const PAGE: u8 = 0;
+const PAGE_HEADER_BYTES: usize = 2;
+const ROOT_HEADER_BYTES: usize = PAGE_HEADER_BYTES + 8 + 32;
+const PAGE_REF_BYTES: usize = 32 + 4 + 8;
+const CHUNK_REF_BYTES: usize = 32 + 4;
+const ROOT_LEVEL: u8 = 1;
+const PAGE_LEVEL: u8 = 0;
 
 /// The top level of a manifest, which describes the blob and lists the pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,8 +99,8 @@ impl Root {
     /// Fails if the root is inconsistent or exceeds a limit.
     pub fn encode(&self) -> Result<Vec<u8>, ManifestError> {
         self.check()?;
-        let mut bytes = Vec::with_capacity(ROOT_BYTES + self.pages.len() * PAGE_BYTES);
-        bytes.extend([FORMAT, ROOT]);
+        let mut bytes = Vec::with_capacity(ROOT_HEADER_BYTES + self.pages.len() * PAGE_REF_BYTES);
+        bytes.extend([FORMAT, ROOT_LEVEL]);
         bytes.extend(self.size_bytes.to_be_bytes());
         bytes.extend(self.content.0);
         for page in &self.pages {
@@ -120,11 +120,11 @@ impl Root {
     ///
     /// Fails if the hash does not match, or the root is malformed or exceeds a limit.
     pub fn verify(name: ManifestHash, bytes: &[u8]) -> Result<Self, ManifestError> {
-        let fields = verify_header(ROOT_LABEL, ROOT, name.0, bytes)?;
+        let fields = verify_header(ROOT_LABEL, ROOT_LEVEL, name.0, bytes)?;
         let wrong = || ManifestError::Length { what: ROOT_LABEL, len: bytes.len() };
         let (size, fields) = fields.split_first_chunk().ok_or_else(wrong)?;
         let (content, fields) = fields.split_first_chunk().ok_or_else(wrong)?;
-        let (pages, rest) = fields.as_chunks::<PAGE_BYTES>();
+        let (pages, rest) = fields.as_chunks::<PAGE_REF_BYTES>();
         if !rest.is_empty() {
             return Err(wrong());
         }
@@ -146,12 +146,12 @@ impl Root {
             return Err(ManifestError::Chunks { what: ROOT_LABEL, chunks, max: MAX_CHUNKS.into() });
         }
         // Each page's size is bounded by its chunk count, so the sum cannot overflow.
-        check_sum(ROOT_LABEL, self.size_bytes, self.pages.iter().map(|page| page.size_bytes).sum())
+        check_size(ROOT_LABEL, self.size_bytes, self.pages.iter().map(|page| page.size_bytes).sum())
     }
 }
 
 impl PageRef {
-    fn read(bytes: &[u8; PAGE_BYTES]) -> Option<Self> {
+    fn read(bytes: &[u8; PAGE_REF_BYTES]) -> Option<Self> {
         let (hash, numbers) = bytes.split_first_chunk()?;
         let (chunks, size) = numbers.split_first_chunk()?;
         let size_bytes = u64::from_be_bytes(size.try_into().ok()?);
@@ -160,7 +160,7 @@ impl PageRef {
 
     /// Returns the encoded size of the page.
     pub fn len_bytes(&self) -> usize {
-        LEVEL_BYTES + usize::try_from(self.chunks).unwrap_or(usize::MAX).saturating_mul(CHUNK_BYTES)
+        PAGE_HEADER_BYTES + usize::try_from(self.chunks).unwrap_or(usize::MAX).saturating_mul(CHUNK_REF_BYTES)
     }
 
     fn check(&self) -> Result<(), ManifestError> {
@@ -180,20 +180,20 @@ impl PageRef {
     ///
     /// Fails if the hash, chunk count or total size does not match, or a limit is exceeded.
     pub fn verify(&self, bytes: &[u8]) -> Result<Vec<Chunk>, ManifestError> {
-        let fields = verify_header(PAGE_LABEL, PAGE, self.hash, bytes)?;
-        let (entries, rest) = fields.as_chunks::<CHUNK_BYTES>();
+        let fields = verify_header(PAGE_LABEL, PAGE_LEVEL, self.hash, bytes)?;
+        let (entries, rest) = fields.as_chunks::<CHUNK_REF_BYTES>();
         if !rest.is_empty() || u32::try_from(entries.len()) != Ok(self.chunks) {
             return Err(ManifestError::Length { what: PAGE_LABEL, len: bytes.len() });
         }
         let chunks: Vec<_> = entries.iter().map(Chunk::read).collect();
         chunks.iter().try_for_each(Chunk::check)?;
-        check_sum(PAGE_LABEL, self.size_bytes, size(&chunks))?;
+        check_size(PAGE_LABEL, self.size_bytes, size(&chunks))?;
         Ok(chunks)
     }
 }
 
 impl Chunk {
-    fn read(bytes: &[u8; CHUNK_BYTES]) -> Self {
+    fn read(bytes: &[u8; CHUNK_REF_BYTES]) -> Self {
         let [hash @ .., a, b, c, d] = *bytes;
         Self { hash: ChunkHash(hash), len_bytes: u32::from_be_bytes([a, b, c, d]) }
     }
@@ -211,8 +211,8 @@ impl Chunk {
 /// Fails if the chunk count or a chunk's size is out of range.
 pub fn encode_page(chunks: &[Chunk]) -> Result<(Vec<u8>, PageRef), ManifestError> {
     chunks.iter().try_for_each(Chunk::check)?;
-    let mut bytes = Vec::with_capacity(LEVEL_BYTES + chunks.len() * CHUNK_BYTES);
-    bytes.extend([FORMAT, PAGE]);
+    let mut bytes = Vec::with_capacity(PAGE_HEADER_BYTES + chunks.len() * CHUNK_REF_BYTES);
+    bytes.extend([FORMAT, PAGE_LEVEL]);
     for chunk in chunks {
         bytes.extend(chunk.hash.0);
         bytes.extend(chunk.len_bytes.to_be_bytes());
@@ -227,7 +227,7 @@ fn size(chunks: &[Chunk]) -> u64 {
     chunks.iter().map(|chunk| u64::from(chunk.len_bytes)).sum()
 }
 
-fn check_sum(what: &'static str, said: u64, found: u64) -> Result<(), ManifestError> {
+fn check_size(what: &'static str, said: u64, found: u64) -> Result<(), ManifestError> {
     if said == found { Ok(()) } else { Err(ManifestError::Sum { what, said, found }) }
 }
 
@@ -349,7 +349,7 @@ mod tests {
             ManifestError::Length { what: "manifest root", len: root.len() + 1 }
         );
         assert_eq!(root_error(&[FORMAT]), ManifestError::Length { what: "manifest root", len: 1 });
-        assert_eq!(root_error(&[2, ROOT]), ManifestError::Format(2));
+        assert_eq!(root_error(&[2, ROOT_LEVEL]), ManifestError::Format(2));
         assert!(matches!(root_error(&vec![FORMAT; MAX_LEVEL_BYTES + 1]), ManifestError::TooLong { .. }));
         let more = PageRef { chunks: 2, size_bytes: 10, ..page_ref };
         assert_eq!(more.verify(&page), Err(ManifestError::Length { what: "manifest page", len: page.len() }));

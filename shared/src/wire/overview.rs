@@ -10,12 +10,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::ids::{FileId, PeerId, Version};
 use crate::wire::condition::{ActiveCondition, Condition};
-use crate::wire::copy_view::{CopyState, CopyView};
 use crate::wire::event::{Entry, Event, PartState, PeerState};
 use crate::wire::fault::Fault;
 use crate::wire::file_view::{FileView, Reach, Reached};
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
+use crate::wire::replica_view::{CopyState, CopyView};
 
 pub use crate::wire::overview::traces::PropagationTrace;
 
@@ -145,7 +145,7 @@ impl Overview {
         let mut part = self.clone_without_files();
         let files = self.files.iter().filter(|(file, _)| sees(file));
         part.files = files.map(|(file, view)| (file.clone(), view.clone())).collect();
-        part.trails.retain(|trail| sees(&trail.file));
+        part.trails.retain(|trace| sees(&trace.file));
         // The subscriber gets no events for hidden files, so count only pending changes to visible ones.
         let waiting = part.files.values().map(|view| u64::from(view.undelivered())).sum();
         part.ledger = DeliveryCounters { acknowledged: waiting, ..DeliveryCounters::default() };
@@ -170,11 +170,11 @@ impl Overview {
 
     pub fn load(&mut self, restored: RestoredFiles) {
         let RestoredFiles { peer, versions, contents } = restored;
-        let holds = versions.iter().map(|(file, version, _)| (file.clone(), *version));
+        let files = versions.iter().map(|(file, version, _)| (file.clone(), *version));
         if contents {
-            self.load_contents(peer, holds);
+            self.load_contents(peer, files);
         } else {
-            self.load_catalogue(peer, holds);
+            self.load_catalogue(peer, files);
         }
         for (file, version, deleted) in &versions {
             self.record_deletion(file, *version, *deleted);
@@ -182,16 +182,16 @@ impl Overview {
     }
 
     /// Loads the catalogue of a starting peer. This emits no event, so subscribers need a new snapshot afterwards.
-    pub fn load_catalogue(&mut self, peer: PeerId, holds: impl IntoIterator<Item = (FileId, Version)>) {
+    pub fn load_catalogue(&mut self, peer: PeerId, files: impl IntoIterator<Item = (FileId, Version)>) {
         // Keep the timestamps and progress from before the peer stopped. The peer reports lost content separately.
         let mut before = |file: &FileId, version| {
             let view = self.files.get_mut(file)?;
             let held = view.holders.get(&peer).filter(|held| held.version == version)?;
             Some((held.since_ms, view.copies.remove(&peer)))
         };
-        let holds: Vec<_> = holds.into_iter().map(|(file, version)| (before(&file, version), file, version)).collect();
+        let files: Vec<_> = files.into_iter().map(|(file, version)| (before(&file, version), file, version)).collect();
         self.forget_holdings(peer);
-        for (before, file, version) in holds {
+        for (before, file, version) in files {
             let (since_ms, copy) = before.unwrap_or_default();
             self.record_version(peer, file.clone(), version, since_ms);
             if let Some(copy) = copy {
@@ -202,8 +202,8 @@ impl Overview {
     }
 
     /// Marks the file versions whose complete content `peer` had at startup.
-    pub fn load_contents(&mut self, peer: PeerId, holds: impl IntoIterator<Item = (FileId, Version)>) {
-        for (file, version) in holds {
+    pub fn load_contents(&mut self, peer: PeerId, files: impl IntoIterator<Item = (FileId, Version)>) {
+        for (file, version) in files {
             self.record_progress(peer, &file, CopyView { version, state: CopyState::Whole, at_ms: None });
         }
     }
@@ -257,8 +257,8 @@ impl Overview {
 
     /// Returns the IDs and addresses of all running local peers and all remote peers.
     pub fn reachable(&self) -> impl Iterator<Item = (PeerId, SocketAddr)> {
-        let may_answer = |view: &PeerView| view.state.runs() || !view.state.is_ours();
-        self.peers.iter().filter(move |(_, view)| may_answer(view)).map(|(peer, view)| (*peer, view.addr))
+        let is_reachable = |view: &PeerView| view.state.runs() || !view.state.is_ours();
+        self.peers.iter().filter(move |(_, view)| is_reachable(view)).map(|(peer, view)| (*peer, view.addr))
     }
 
     /// Returns each link that either end has reported, with the smaller peer ID first.
@@ -297,9 +297,9 @@ impl Overview {
     fn record_delivery(&mut self, event: &Event) -> bool {
         let Event::FileForwarded { file, version, .. } = event else { return false };
         let Some(view) = self.files.get_mut(file) else {
-            let is_beyond = self.ledger.beyond > 0;
-            self.ledger.beyond -= u64::from(is_beyond);
-            return is_beyond;
+            let was_evicted = self.ledger.beyond > 0;
+            self.ledger.beyond -= u64::from(was_evicted);
+            return was_evicted;
         };
         view.record_delivery(*version)
     }

@@ -22,7 +22,7 @@ use shared::wire::rest::{Problem, USER_HEADER};
 use tokio::task::JoinError;
 use tracing::error;
 
-use crate::headers::etag;
+use crate::etag;
 
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
@@ -231,7 +231,7 @@ impl IntoResponse for ApiError {
 }
 
 /// Largest framework error message that is copied into a problem's `detail`.
-const MESSAGE_BYTES: usize = 1024;
+const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// Converts a non-JSON error response to problem details, keeping its message.
 pub(crate) async fn as_problem(response: Response<Body>) -> Response<Body> {
@@ -240,14 +240,14 @@ pub(crate) async fn as_problem(response: Response<Body>) -> Response<Body> {
         return response;
     }
     let (mut parts, body) = response.into_parts();
-    let message = to_bytes(body, MESSAGE_BYTES).await.unwrap_or_default();
+    let message = to_bytes(body, MAX_MESSAGE_BYTES).await.unwrap_or_default();
     let message = match std::str::from_utf8(message.trim_ascii()) {
         Ok(message) if !message.is_empty() && !message.starts_with('<') => message.to_owned(),
         _ => parts.status.canonical_reason().unwrap_or("refused").to_lowercase(),
     };
     let problem = ApiError::Rejected(parts.status, message).into_response();
-    for gone in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::ETAG, header::CACHE_CONTROL] {
-        parts.headers.remove(gone);
+    for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::ETAG, header::CACHE_CONTROL] {
+        parts.headers.remove(name);
     }
     parts.headers.extend(problem.headers().clone());
     Response::from_parts(parts, problem.into_body())

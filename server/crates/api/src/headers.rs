@@ -1,7 +1,6 @@
 //! Parsing and generation of HTTP headers.
 
 pub mod disposition;
-pub mod etag;
 pub mod forwarded;
 pub mod idempotency;
 pub mod pagination;

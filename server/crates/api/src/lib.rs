@@ -1,6 +1,7 @@
 //! The HTTP API: route table, middleware stack and shared handler state.
 
 pub mod error;
+pub mod etag;
 pub mod extract;
 pub mod headers;
 pub mod limits;

@@ -4,8 +4,8 @@
 //! a few more for health checks only.
 
 mod connections;
-mod refusal;
-mod serving;
+mod malformed_request;
+mod service;
 mod socket;
 
 use std::future::poll_fn;
@@ -30,7 +30,7 @@ use tracing::{debug, warn};
 
 use crate::limits::Limits;
 use crate::listener::connections::{ConnectionSlot, ConnectionTracker};
-use crate::listener::serving::ConnectionService;
+use crate::listener::service::ConnectionService;
 use crate::listener::socket::Socket;
 
 /// How long to drain a client's input before closing, so that it can read an early response.
@@ -186,9 +186,9 @@ async fn linger(mut socket: Socket) {
     if socket.shutdown().await.is_err() {
         return;
     }
-    let mut piece = vec![0; LINGER_BUFFER_BYTES];
+    let mut buffer = vec![0; LINGER_BUFFER_BYTES];
     let mut left = LINGER_BYTES;
-    while let Ok(bytes) = socket.read(&mut piece).await
+    while let Ok(bytes) = socket.read(&mut buffer).await
         && bytes > 0
         && bytes < left
     {

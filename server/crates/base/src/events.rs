@@ -132,18 +132,18 @@ impl Hub {
     }
 
     /// Updates the outbox counts. Subscribers receive changed counts immediately.
-    pub fn count_outbox(&self, counted: OutboxView) {
-        self.lock().outbox = Some(counted);
+    pub fn count_outbox(&self, counts: OutboxView) {
+        self.lock().outbox = Some(counts);
         self.inner.wakeup.send_replace(());
     }
 
     /// Loads the file versions that a peer restored from disk into the overview, without emitting an event for each.
-    pub fn load(&self, kept: RestoredFiles) {
-        let recorded = recording::newest_of(&kept);
+    pub fn load(&self, restored: RestoredFiles) {
+        let recorded = recording::newest_of(&restored);
         let mut state = self.lock();
         let last = state.overview.seq;
         state.recording.record_restored(recorded, last);
-        state.overview.load(kept);
+        state.overview.load(restored);
         state.loads += 1;
         state.loaded_after = last;
         drop(state);

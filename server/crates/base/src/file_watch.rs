@@ -21,19 +21,19 @@ pub async fn watch_file<E: Error + Send + 'static>(
     path: &Path,
     reload: impl Fn() -> Result<(), E> + Send + Sync + 'static,
 ) -> Infallible {
-    let (reload, mut seen, mut outage) = (Arc::new(reload), None, LogThrottle::default());
+    let (reload, mut seen, mut throttle) = (Arc::new(reload), None, LogThrottle::default());
     loop {
         sleep(POLL_INTERVAL).await;
-        let now = FileStamp::of(path).ok();
-        if now == seen {
+        let stamp = FileStamp::of(path).ok();
+        if stamp == seen {
             continue;
         }
         let reload = Arc::clone(&reload);
         match spawn_blocking(move || reload()).await {
-            Ok(Ok(())) => (seen, outage) = (now, LogThrottle::default()),
+            Ok(Ok(())) => (seen, throttle) = (stamp, LogThrottle::default()),
             Ok(Err(error)) => {
-                if let Some(news) = outage.failed(&error.to_string(), Instant::now()) {
-                    warn!(error = &error as &dyn Error, "failed to reload {}: {news}", path.display());
+                if let Some(report) = throttle.failed(&error.to_string(), Instant::now()) {
+                    warn!(error = &error as &dyn Error, "failed to reload {}: {report}", path.display());
                 }
             }
             // The runtime has already reported the panic.

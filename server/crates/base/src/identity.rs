@@ -10,7 +10,7 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use shared::ids::PeerId;
 use tracing::warn;
 
-use crate::paths::free_name;
+use crate::paths::quarantine_path;
 use crate::private_file;
 
 /// Name of the key file in a data directory.
@@ -74,7 +74,7 @@ impl Key {
             match Self::read(&path) {
                 Err(KeyError::File { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
                 Err(KeyError::Damaged(_)) => {
-                    let quarantined = free_name(&path);
+                    let quarantined = quarantine_path(&path);
                     fs::rename(&path, &quarantined).map_err(|source| KeyError::File { path: path.clone(), source })?;
                     warn!(
                         "{} was not a valid key and was moved to {}; generating a new peer ID",

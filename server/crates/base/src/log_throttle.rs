@@ -85,10 +85,10 @@ impl fmt::Display for FailureReport {
         match self {
             Self::Reason(reason) => f.write_str(reason),
             Self::Still { time, failures, reasons } => {
-                let lately: Vec<String> =
+                let recent: Vec<String> =
                     reasons.iter().map(|(count, reason)| format!("{count} times: {reason}")).collect();
-                let lately = lately.join("; ");
-                write!(f, "still failing after {} and {failures} failures; recently {lately}", seconds(*time))
+                let recent = recent.join("; ");
+                write!(f, "still failing after {} and {failures} failures; recently {recent}", seconds(*time))
             }
         }
     }
@@ -106,20 +106,23 @@ mod tests {
     fn repeated_failures_are_summarised_every_minute() {
         let begin = Instant::now();
         let at = |second| begin + Duration::from_secs(second);
-        let mut outage = LogThrottle::default();
-        assert_eq!(outage.over(at(0)), None);
-        assert_eq!(outage.failed("refused", at(0)), Some(FailureReport::Reason("refused".to_owned())));
-        assert_eq!(outage.failed("another cluster", at(1)), Some(FailureReport::Reason("another cluster".to_owned())));
+        let mut throttle = LogThrottle::default();
+        assert_eq!(throttle.over(at(0)), None);
+        assert_eq!(throttle.failed("refused", at(0)), Some(FailureReport::Reason("refused".to_owned())));
+        assert_eq!(
+            throttle.failed("another cluster", at(1)),
+            Some(FailureReport::Reason("another cluster".to_owned()))
+        );
         let logged: Vec<String> =
-            (2..120).filter_map(|second| Some(outage.failed("refused", at(second))?.to_string())).collect();
+            (2..120).filter_map(|second| Some(throttle.failed("refused", at(second))?.to_string())).collect();
         assert_eq!(
             logged,
             ["still failing after 60 s and 61 failures; recently 1 times: another cluster; 60 times: refused"]
         );
-        assert!(outage.lasts());
-        assert_eq!(outage.over(at(125)), Some("after 125 s and 120 failures".to_owned()));
+        assert!(throttle.lasts());
+        assert_eq!(throttle.over(at(125)), Some("after 125 s and 120 failures".to_owned()));
         assert_eq!(
-            outage.failed("refused", at(130)),
+            throttle.failed("refused", at(130)),
             Some(FailureReport::Reason("refused".to_owned())),
             "another outage"
         );
@@ -127,8 +130,8 @@ mod tests {
 
     #[test]
     fn tracked_reasons_are_bounded() {
-        let (now, mut outage) = (Instant::now(), LogThrottle::default());
-        let logged = (0..1000).filter_map(|number| outage.failed(&format!("reason {number}"), now)).count();
+        let (now, mut throttle) = (Instant::now(), LogThrottle::default());
+        let logged = (0..1000).filter_map(|number| throttle.failed(&format!("reason {number}"), now)).count();
         assert_eq!(logged, MAX_REASONS);
     }
 }

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 /// Returns the first unused path of the form `PATH.damaged-N`. Performs blocking I/O.
-pub fn free_name(path: &Path) -> PathBuf {
-    let mut names = (1..).map(|number: u32| beside(path, &format!(".damaged-{number}")));
-    names.find(|name| name.symlink_metadata().is_err()).unwrap_or_else(|| beside(path, ".damaged"))
+pub fn quarantine_path(path: &Path) -> PathBuf {
+    let mut names = (1..).map(|number: u32| with_suffix(path, &format!(".damaged-{number}")));
+    names.find(|name| name.symlink_metadata().is_err()).unwrap_or_else(|| with_suffix(path, ".damaged"))
 }
 
 /// Appends `suffix` to the file name.
-pub fn beside(path: &Path, suffix: &str) -> PathBuf {
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(format!("{}{suffix}", path.display()))
 }

@@ -31,7 +31,7 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// # Errors
 ///
 /// Fails if a directory cannot be created.
-pub fn make_folder(path: &Path) -> io::Result<()> {
+pub fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
 }
 
@@ -46,9 +46,9 @@ fn parent_dir(path: &Path) -> &Path {
 ///
 /// Fails if the file cannot be opened or locked.
 pub fn lock(path: &Path) -> io::Result<File> {
-    let held = OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
-    held.lock()?;
-    Ok(held)
+    let file = OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
+    file.lock()?;
+    Ok(file)
 }
 
 /// File metadata used to detect modification or replacement.
@@ -66,8 +66,8 @@ impl FileStamp {
     ///
     /// Fails if the file is missing or inaccessible.
     pub fn of(path: &Path) -> io::Result<Self> {
-        let found = fs::metadata(path)?;
-        Ok(Self { inode: found.ino(), changed: (found.mtime(), found.mtime_nsec()), len: found.len() })
+        let metadata = fs::metadata(path)?;
+        Ok(Self { inode: metadata.ino(), changed: (metadata.mtime(), metadata.mtime_nsec()), len: metadata.len() })
     }
 }
 

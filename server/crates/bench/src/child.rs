@@ -73,8 +73,8 @@ impl Child {
     async fn start(args: BenchChild, tasks: &Tasks) -> Result<(Self, Vec<SocketAddr>), BenchError> {
         let progress = Arc::new(Progress::open(&args.progress, args.nodes)?);
         let traffic = Arc::new(Traffic::default());
-        let pool = args.has_several().then(Interner::default);
-        let shared = Shared { traffic: traffic.clone(), pool, logs: PeerLoggers::default() };
+        let interner = args.has_several().then(Interner::default);
+        let shared = Shared { traffic: traffic.clone(), interner, logs: PeerLoggers::default() };
         let (mut nodes, mut arrivals, mut addrs) = (Vec::new(), Vec::new(), Vec::new());
         let mut ports = args.ports.iter().copied();
         for node in args.from..args.to {

@@ -37,7 +37,7 @@ const UPDATE_OVERHEAD_BYTES: usize = 56;
 pub(crate) struct Shared {
     pub(crate) traffic: Arc<Traffic>,
     /// Set if the process hosts more than one peer.
-    pub(crate) pool: Option<Interner>,
+    pub(crate) interner: Option<Interner>,
     pub(crate) logs: PeerLoggers,
 }
 
@@ -67,21 +67,21 @@ impl Observer for TimingObserver {
                 let Some(arrival) = file_names::arrival(&update.file, update.version) else { return };
                 self.arrivals.arrived(&arrival);
                 if arrival == Arrival::Preloaded {
-                    let mut seen = self.statistics();
-                    seen.files += 1;
-                    seen.files_at_ns = now_ns();
+                    let mut status = self.statistics();
+                    status.files += 1;
+                    status.files_at_ns = now_ns();
                 }
             }
             NodeEvent::NeighbourUp { .. } => self.statistics().neighbours += 1,
             NodeEvent::NeighbourDown { reason, .. } => {
-                let mut seen = self.statistics();
-                seen.neighbours -= 1;
-                *seen.lost.entry(reason.to_string()).or_default() += 1;
+                let mut status = self.statistics();
+                status.neighbours -= 1;
+                *status.lost.entry(reason.to_string()).or_default() += 1;
             }
             NodeEvent::Suspected { .. } => {
-                let mut seen = self.statistics();
-                seen.suspected += 1;
-                seen.suspected_at_ns = now_ns();
+                let mut status = self.statistics();
+                status.suspected += 1;
+                status.suspected_at_ns = now_ns();
             }
             NodeEvent::Received { .. }
             | NodeEvent::Learned { .. }
@@ -142,7 +142,7 @@ impl Node {
         let config = PeerConfig {
             contacts: contact.into_iter().map(Into::into).collect(),
             traffic: self.shared.traffic.clone(),
-            pool: self.shared.pool.clone(),
+            pool: self.shared.interner.clone(),
             ..PeerConfig::default()
         };
         let mut initial = state::load(None, Identity::Kept, &self.tasks).await?;

@@ -87,7 +87,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Result<StopReport, BenchError>
     };
     let until_resumed =
         (0..count).filter(|update| times.published_ns(*update).is_some_and(|at| at < resumed_at)).count();
-    let back = times.filter_nodes(|node| frozen.contains(&node)).truncate(until_resumed);
+    let resumed = times.filter_nodes(|node| frozen.contains(&node)).truncate(until_resumed);
     Ok(StopReport {
         seconds: stop.as_secs_f64(),
         per_second: rate,
@@ -95,7 +95,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Result<StopReport, BenchError>
         before_ms: during(warm_at, stopped_at),
         meanwhile_ms: during(stopped_at, resumed_at),
         private_growth_kib,
-        whole_after_ms: ns_to_ms(back.last_ns().saturating_sub(resumed_at)),
+        whole_after_ms: ns_to_ms(resumed.last_ns().saturating_sub(resumed_at)),
     })
 }
 

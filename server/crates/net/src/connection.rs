@@ -189,12 +189,12 @@ impl Connection {
         let reason = "this machine was revoked from the cluster".to_owned();
         let goodbye = PeerMessage::Goodbye { reason, leaving: false, others: Vec::new() };
         let Some(session) = self.session.as_ref().filter(|session| session.is_revoked()) else { return };
-        let list = session.revoked().map(PeerMessage::Revocations);
+        let list = session.revocation_list().map(PeerMessage::Revocations);
         let frames: Vec<u8> =
             list.iter().chain([&goodbye]).filter_map(|message| frame::encode(message).ok()).flatten().collect();
-        if let Ok(sealed) = session.encrypt(&frames) {
+        if let Ok(ciphertext) = session.encrypt(&frames) {
             // Best effort.
-            drop(write_all(&self.stream, &sealed).await);
+            drop(write_all(&self.stream, &ciphertext).await);
         }
     }
 
@@ -210,15 +210,15 @@ impl Connection {
             let count = self.stream.peek(&mut first).await.ok()?;
             return first.first().copied().filter(|_| count > 0);
         };
-        let mut sealed = [0; PEEK_BYTES];
+        let mut ciphertext = [0; PEEK_BYTES];
         loop {
             if let Some(first) = session.peek() {
                 return Some(first);
             }
             self.stream.readable().await.ok()?;
-            match self.stream.try_read(&mut sealed) {
+            match self.stream.try_read(&mut ciphertext) {
                 Ok(0) => return None,
-                Ok(count) => drop(session.decrypt(sealed.get(..count)?, &mut []).ok()?),
+                Ok(count) => drop(session.decrypt(ciphertext.get(..count)?, &mut []).ok()?),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_broken) => return None,
             }
@@ -314,9 +314,9 @@ async fn read_into_codec(
         }),
         Some(session) => loop {
             // Drain buffered plaintext first.
-            let mut read = |sealed: &[u8]| {
+            let mut read = |ciphertext: &[u8]| {
                 PLAINTEXT_BUFFER.with_borrow_mut(|plain| {
-                    let count = session.decrypt(sealed, plain)?;
+                    let count = session.decrypt(ciphertext, plain)?;
                     codec.push(plain.get(..count.unwrap_or_default()).unwrap_or_default());
                     Ok(count)
                 })
@@ -324,10 +324,10 @@ async fn read_into_codec(
             let mut received = read(&[])?;
             if received == Some(0) {
                 let stream = Pin::new(&mut *stream);
-                received = ready!(poll_read(stream, context, |sealed| if sealed.is_empty() {
+                received = ready!(poll_read(stream, context, |ciphertext| if ciphertext.is_empty() {
                     Ok(None)
                 } else {
-                    read(sealed)
+                    read(ciphertext)
                 }))?;
             }
             // A partial TLS record yields no plaintext.
@@ -339,16 +339,16 @@ async fn read_into_codec(
     .await
 }
 
-/// Reads into the thread's shared buffer and passes the bytes to `take`.
+/// Reads into the thread's shared buffer and passes the bytes to `consume`.
 fn poll_read<T>(
     stream: Pin<&mut impl AsyncRead>,
     context: &mut Context<'_>,
-    take: impl FnOnce(&[u8]) -> io::Result<T>,
+    consume: impl FnOnce(&[u8]) -> io::Result<T>,
 ) -> Poll<io::Result<T>> {
     READ_BUFFER.with_borrow_mut(|chunk| {
         let mut buffer = ReadBuf::new(chunk);
         ready!(stream.poll_read(context, &mut buffer))?;
-        Poll::Ready(take(buffer.filled()))
+        Poll::Ready(consume(buffer.filled()))
     })
 }
 
@@ -409,10 +409,10 @@ mod tests {
     /// Both ends of a connection over loopback.
     async fn pair() -> (Connection, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let place = listener.local_addr().unwrap().into();
+        let addr = listener.local_addr().unwrap().into();
         let credentials = Credentials::of_nobody(PeerId([1; 32]));
         let (dialled, accepted) =
-            tokio::join!(Connection::dial(&place, &Resolver::System, &credentials), Connection::accept(&listener));
+            tokio::join!(Connection::dial(&addr, &Resolver::System, &credentials), Connection::accept(&listener));
         (dialled.unwrap(), accepted.unwrap())
     }
 

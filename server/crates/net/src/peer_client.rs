@@ -54,7 +54,7 @@ pub struct Link {
     pub addr: SocketAddr,
     /// Whether the peer persists the changes it accepts.
     pub durable: bool,
-    me: Credentials,
+    credentials: Credentials,
     connection: Connection,
     codec: Codec,
     /// Decoded messages not yet returned to the caller.
@@ -69,13 +69,14 @@ impl Link {
     /// # Errors
     ///
     /// Fails if the address is unreachable or is not a compatible peer of `cluster`.
-    pub async fn open(entry: HostPort, me: &Credentials, cluster: &str) -> Result<Self, LinkError> {
-        let connection = Connection::dial(&entry, &Resolver::System, me).await.map_err(LinkError::Unreachable)?;
+    pub async fn open(entry: HostPort, credentials: &Credentials, cluster: &str) -> Result<Self, LinkError> {
+        let connection =
+            Connection::dial(&entry, &Resolver::System, credentials).await.map_err(LinkError::Unreachable)?;
         let mut link = Self {
             entry,
             addr: connection.remote(),
             durable: false,
-            me: me.clone(),
+            credentials: credentials.clone(),
             connection,
             codec: Codec::Unknown { original: true },
             pending: VecDeque::new(),
@@ -85,7 +86,7 @@ impl Link {
             major: MAJOR,
             minor: MINOR,
             cluster: cluster.to_owned(),
-            peer: me.peer(),
+            peer: credentials.peer(),
             listen: None,
             purpose: Purpose::Submit,
             presence: None,
@@ -117,8 +118,8 @@ impl Link {
     pub async fn receive(&mut self) -> Result<PeerMessage, LinkError> {
         loop {
             match self.pending.pop_front() {
-                Some(PeerMessage::Revocations(list)) if self.me.tls_context().is_some() => {
-                    if !self.me.take(list).await {
+                Some(PeerMessage::Revocations(list)) if self.credentials.tls_context().is_some() => {
+                    if !self.credentials.take(list).await {
                         return Err(LinkError::Unreadable(FORGED_REVOCATIONS.to_owned()));
                     }
                     continue;

@@ -191,8 +191,8 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the leaf certificate cannot be issued.
-    pub fn credentials(&self, key: &Key, speaker: LeafKind) -> Result<Credentials, CredentialsError> {
-        Credentials::new(key, speaker, self.member.as_ref().map(|member| Arc::clone(&member.machine)))
+    pub fn credentials(&self, key: &Key, kind: LeafKind) -> Result<Credentials, CredentialsError> {
+        Credentials::new(key, kind, self.member.as_ref().map(|member| Arc::clone(&member.machine)))
     }
 
     /// Issues credentials with an ephemeral key, for one connection or process.
@@ -200,8 +200,8 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the key or certificate cannot be generated.
-    pub fn passing(&self, speaker: LeafKind) -> Result<Credentials, CredentialsError> {
-        self.credentials(&Key::generate()?, speaker)
+    pub fn passing(&self, kind: LeafKind) -> Result<Credentials, CredentialsError> {
+        self.credentials(&Key::generate()?, kind)
     }
 }
 
@@ -218,22 +218,22 @@ fn peers_of(dir: &Path, admission: &Admission) -> Result<Vec<HostPort>, ClusterE
 /// Fails if `dir` already belongs to a cluster or is not writable.
 pub fn init(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
     ensure_not_enrolled(dir)?;
-    let folder = dir.join(DIR);
-    let made = private_file::make_folder(&folder).and_then(|()| clear_ca_records(&folder));
-    made.map_err(|error| ClusterError::File(folder.clone(), error))?;
-    Key::generate()?.write(&folder.join(key_chain::KEY))?;
+    let cluster_dir = dir.join(DIR);
+    let created = private_file::create_dir(&cluster_dir).and_then(|()| clear_ca_records(&cluster_dir));
+    created.map_err(|error| ClusterError::File(cluster_dir.clone(), error))?;
+    Key::generate()?.write(&cluster_dir.join(key_chain::KEY))?;
     enrol_self(dir, name, Role::Api, Vec::new())
 }
 
 /// Deletes the members and invitations left by a previous CA, so that a new cluster does not inherit them. Blocking.
-fn clear_ca_records(folder: &Path) -> io::Result<()> {
-    for subdir in [member_registry::FOLDER, open_invitations::FOLDER] {
-        match fs::remove_dir_all(folder.join(subdir)) {
+fn clear_ca_records(cluster_dir: &Path) -> io::Result<()> {
+    for subdir in [member_registry::DIR, open_invitations::DIR] {
+        match fs::remove_dir_all(cluster_dir.join(subdir)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    key_chain::clear_superseded(folder)
+    key_chain::clear_superseded(cluster_dir)
 }
 
 /// Returns the path of the marker file that exists once the CA key was rotated on another machine.
@@ -264,27 +264,30 @@ pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, Clus
 ///
 /// Fails if `dir` belongs to no cluster or holds the current CA key.
 pub fn leave(dir: &Path) -> Result<ClusterName, ClusterError> {
-    let (admission, folder) = (admission(dir)?, dir.join(DIR));
+    let (admission, cluster_dir) = (admission(dir)?, dir.join(DIR));
     let Admission { cluster, .. } = admission.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
     if authority_key(dir).exists() && !superseded_file(dir).exists() {
-        return Err(ClusterError::Leave { cluster, folder });
+        return Err(ClusterError::Leave { cluster, folder: cluster_dir });
     }
     let key = dir.join(IDENTITY_FILE);
     match fs::remove_file(&key) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ClusterError::File(key, error)),
         _ => {}
     }
-    fs::remove_dir_all(&folder).map_err(|error| ClusterError::File(folder, error))?;
+    fs::remove_dir_all(&cluster_dir).map_err(|error| ClusterError::File(cluster_dir, error))?;
     Ok(cluster)
 }
 
 /// Enrols this machine with its own CA key and returns the machine ID.
 fn enrol_self(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String>) -> Result<PeerId, ClusterError> {
-    let (folder, key) = (dir.join(DIR), Key::of(dir, false)?);
-    let authority = Authority::load(&folder, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
+    let (cluster_dir, key) = (dir.join(DIR), Key::of(dir, false)?);
+    let authority =
+        Authority::load(&cluster_dir, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
     let admission = authority.sign(role, key.public()).map_err(CredentialsError::from)?;
-    let host = open_invitations::host();
-    authority.register(key.peer(), role, &host, String::new()).map_err(|error| ClusterError::File(folder, error))?;
+    let host = open_invitations::host_name();
+    authority
+        .register(key.peer(), role, &host, String::new())
+        .map_err(|error| ClusterError::File(cluster_dir, error))?;
     save_admission(dir, &Admission { peers, ..admission })?;
     Ok(key.peer())
 }
@@ -329,9 +332,9 @@ pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
 /// Fails if `dir` belongs to no cluster.
 pub fn status(dir: &Path) -> Result<Status, ClusterError> {
     let (key, admission, authority) = load_membership(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;
-    let (machine, folder) = (key.peer(), dir.join(DIR));
-    let list = revocations::read(&folder, &admission.cluster, &credentials::ca_public_key(&admission)?);
-    let revoked = list.map_err(|error| ClusterError::File(folder, error))?.machines.contains(&machine);
+    let (machine, cluster_dir) = (key.peer(), dir.join(DIR));
+    let list = revocations::read(&cluster_dir, &admission.cluster, &credentials::ca_public_key(&admission)?);
+    let revoked = list.map_err(|error| ClusterError::File(cluster_dir, error))?.machines.contains(&machine);
     let Admission { cluster, role, .. } = admission;
     let invites = authority.is_some();
     let superseded = invites && superseded_file(dir).exists();
@@ -360,6 +363,6 @@ fn save_admission(dir: &Path, admission: &Admission) -> Result<(), ClusterError>
     let path = member_file(dir);
     let text =
         serde_json::to_vec_pretty(admission).map_err(|error| ClusterError::Damaged(path.clone(), error.to_string()))?;
-    let written = private_file::make_folder(&dir.join(DIR)).and_then(|()| private_file::write(&path, &text));
+    let written = private_file::create_dir(&dir.join(DIR)).and_then(|()| private_file::write(&path, &text));
     written.map_err(|error| ClusterError::File(path, error))
 }

@@ -113,13 +113,13 @@ impl Exporter {
 }
 
 impl Observer for Exporter {
-    fn started(&self, _at: PeerEndpoint, _kept: &Catalogue) {}
+    fn started(&self, _at: PeerEndpoint, _catalogue: &Catalogue) {}
 
     fn observe(&self, _at: PeerEndpoint, _event: &NodeEvent) {}
 
-    fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _counted: &Stats) {}
+    fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
 
-    fn state_was_damaged(&self, _aside: &Path, _why: &PeerError) {}
+    fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
 
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
         match event {
@@ -153,13 +153,13 @@ pub async fn start(
     exporter: Arc<Exporter>,
     token: CancellationToken,
 ) -> Result<impl Future<Output = ()> + Send, ExportError> {
-    let task = format!("{:?} {:?}", config.folder, config.program.as_ref().map(|program| &program.path));
-    let (folder, state) = (config.folder, config.state);
-    let opened = tokio::task::spawn_blocking(move || ExportDir::open(folder.as_deref(), &state, &task)).await;
-    let folder = opened.map_err(|panicked| ExportError::Write(io::Error::other(panicked)))??;
+    let task = format!("{:?} {:?}", config.folder, config.program.as_ref().map(|hook| &hook.path));
+    let (dir, state) = (config.folder, config.state);
+    let opened = tokio::task::spawn_blocking(move || ExportDir::open(dir.as_deref(), &state, &task)).await;
+    let dir = opened.map_err(|panicked| ExportError::Write(io::Error::other(panicked)))??;
     let seed = getrandom::u64().unwrap_or_default();
     let scheduler = Scheduler {
-        dir: folder,
+        dir,
         hook: config.program,
         hook_permits: Arc::new(Semaphore::new(MAX_HOOKS)),
         jobs: BTreeMap::new(),
@@ -246,9 +246,9 @@ impl Scheduler {
             let Some((_, file)) = self.due.pop_first() else { return };
             let Some(job) = self.jobs.get_mut(&file) else { continue };
             job.is_running = true;
-            let (item, folder) = (job.item.clone(), self.dir.clone());
-            let program = self.hook.clone().zip(Some(Arc::clone(&self.hook_permits)));
-            self.running.spawn(async move { (file, export(folder, program, item).await) });
+            let (item, dir) = (job.item.clone(), self.dir.clone());
+            let hook = self.hook.clone().zip(Some(Arc::clone(&self.hook_permits)));
+            self.running.spawn(async move { (file, export(dir, hook, item).await) });
         }
     }
 
@@ -268,28 +268,28 @@ impl Scheduler {
 }
 
 /// Exports or removes one file version and runs the hook, skipping work that is already done.
-async fn export(folder: ExportDir, program: Option<(Hook, Arc<Semaphore>)>, item: ExportItem) -> Result<(), String> {
+async fn export(dir: ExportDir, hook: Option<(Hook, Arc<Semaphore>)>, item: ExportItem) -> Result<(), String> {
     let ExportItem { update, blob_dir } = item;
     let describe = |error: ExportError| explain(&error);
-    let known = folder.exported(&update.file).await.map_err(describe)?;
+    let known = dir.exported(&update.file).await.map_err(describe)?;
     let known = known.filter(|known| known.covers(&update, blob_dir.is_some()));
     let (content, blob_dir) = match (known, update.content.zip(blob_dir)) {
         (Some(known), Some((_, blob_dir))) if known.version == update.version => {
-            return folder.restore(update, blob_dir).await.map_err(describe);
+            return dir.restore(update, blob_dir).await.map_err(describe);
         }
         (Some(_), _) => return Ok(()),
         (None, Some(held)) => held,
-        (None, None) => return folder.remove(&update).await.map_err(describe),
+        (None, None) => return dir.remove(&update).await.map_err(describe),
     };
-    let path = folder.put(Arc::clone(&update), blob_dir).await.map_err(describe)?;
-    if let Some((program, permits)) = &program {
+    let path = dir.put(Arc::clone(&update), blob_dir).await.map_err(describe)?;
+    if let Some((hook, permits)) = &hook {
         let _permit = permits.acquire().await;
         let args = HookArgs::new(&update, content, path);
-        program.run(&args).await.map_err(|reason| format!("{}: {reason}", program.path.display()))?;
+        hook.run(&args).await.map_err(|reason| format!("{}: {reason}", hook.path.display()))?;
     }
-    folder.mark_done(update.file.clone(), update.version).await.map_err(describe)?;
-    if let Some((program, _)) = program {
-        info!("[Export] ran hook {} for {} v{}", program.path.display(), update.file, update.version);
+    dir.mark_done(update.file.clone(), update.version).await.map_err(describe)?;
+    if let Some((hook, _)) = hook {
+        info!("[Export] ran hook {} for {} v{}", hook.path.display(), update.file, update.version);
     }
     Ok(())
 }

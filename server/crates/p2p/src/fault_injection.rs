@@ -89,11 +89,11 @@ impl FaultInjection {
     /// Removes a fault. Returns whether it existed.
     pub fn heal(&self, number: u32) -> bool {
         self.table.send_if_modified(|table| {
-            let was_there = table.faults.remove(&number).is_some();
-            if was_there {
+            let existed = table.faults.remove(&number).is_some();
+            if existed {
                 self.hub.emit(Event::FaultHealed { number });
             }
-            was_there
+            existed
         })
     }
 

@@ -88,15 +88,15 @@ impl Repairer {
 
     async fn fetch(&self, manifest: ManifestHash, peer: PeerId, addr: SocketAddr) -> Result<(), RepairError> {
         let query = async {
-            let mut direct = BlobClient::open(addr, peer, &blob_client::client_identity(&self.cluster)?).await?;
-            let manifest = direct.manifest(manifest).await?;
-            let is_whole = direct.held_bytes(&manifest).await? == manifest.size_bytes();
-            if is_whole { Ok((direct, manifest)) } else { Err(BlobClientError::Lacks) }
+            let mut client = BlobClient::open(addr, peer, &blob_client::client_identity(&self.cluster)?).await?;
+            let manifest = client.manifest(manifest).await?;
+            let is_complete = client.held_bytes(&manifest).await? == manifest.size_bytes();
+            if is_complete { Ok((client, manifest)) } else { Err(BlobClientError::Lacks) }
         };
         let timed_out = |_elapsed| BlobClientError::Unreachable("timed out waiting for a response".to_owned());
-        let (direct, manifest) = timeout(RESPONSE_TIMEOUT, query).await.map_err(timed_out)??;
+        let (client, manifest) = timeout(RESPONSE_TIMEOUT, query).await.map_err(timed_out)??;
         let mut incoming = self.store.receive(manifest.size_bytes()).await?;
-        let chunks = direct.read(manifest);
+        let chunks = client.read(manifest);
         pin_mut!(chunks);
         while let Some(chunk) = chunks.next().await {
             incoming.write(chunk?).await.map_err(StoreError::from)?;

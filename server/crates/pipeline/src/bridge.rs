@@ -36,12 +36,12 @@ use uuid::Uuid;
 
 use crate::bridge::links::{HEDGE_DELAY, LinkEvent, LinkId, Links};
 use crate::bridge::pending::{Forwarded, Pending};
-use crate::bridge::source::{Subscription, SubscriptionEvent};
+use crate::bridge::subscription::{Subscription, SubscriptionEvent};
 use crate::broker::{Broker, BrokerError, Delivery, PREFETCH};
 
 mod links;
 mod pending;
-mod source;
+mod subscription;
 
 /// How long deliveries are held with no entry peer before being requeued. Well below RabbitMQ's 30-minute consumer
 /// timeout and well above a peer restart, so an outage costs at most one redelivery.
@@ -138,10 +138,10 @@ impl<B: Broker> Bridge<B> {
     async fn supervise(mut self) {
         loop {
             self.submit_due().await;
-            let takes_more = self.links.is_open() && self.pending.len() < MAX_PENDING_WINDOWS * usize::from(PREFETCH);
+            let has_capacity = self.links.is_open() && self.pending.len() < MAX_PENDING_WINDOWS * usize::from(PREFETCH);
             let wake_at = self.wake_at();
             tokio::select! {
-                event = self.source.next(), if takes_more => self.on_source(event).await,
+                event = self.source.next(), if has_capacity => self.on_source(event).await,
                 event = self.links.next() => self.on_links(event).await,
                 () = at(wake_at) => self.on_timer().await,
             }

@@ -19,9 +19,9 @@ use tracing::{debug, info, warn};
 use crate::broker::BrokerError;
 use crate::broker::amqp::inspector::{Depth, Depths, Inspector};
 use crate::broker::amqp::{Amqp, LEGACY_UNROUTED};
-use crate::queue_monitor::missing::{LossDetector, LostChanges, can_observe_forwarding};
+use crate::queue_monitor::loss_detector::{LossDetector, LostChanges, can_observe_forwarding};
 
-mod missing;
+mod loss_detector;
 
 /// Maximum number of files published by earlier runs to check against the peers: half of the event bus's file limit.
 const MAX_INHERITED: u32 = 50_000;
@@ -134,7 +134,7 @@ impl QueueMonitor {
 
     async fn poll_queues(&mut self) -> Result<Infallible, BrokerError> {
         let mut inspector = self.broker.inspector().await?;
-        let mut left = self.previous_queues().await;
+        let mut abandoned = self.previous_queues().await;
         let mut search_at = Instant::now();
         loop {
             let depths = inspector.depths().await?;
@@ -147,7 +147,7 @@ impl QueueMonitor {
             }
             if is_due {
                 search_at = Instant::now() + self.config.search_every;
-                self.check_abandoned_queues(&mut inspector, &mut left).await?;
+                self.check_abandoned_queues(&mut inspector, &mut abandoned).await?;
             }
             sleep(self.config.look_every).await;
         }
@@ -245,32 +245,32 @@ impl QueueMonitor {
 
     /// Records the current queue and returns those that earlier runs or releases may have left behind.
     async fn previous_queues(&self) -> BTreeSet<String> {
-        let former = match self.store.use_queue(self.broker.queue().to_owned()).await {
-            Ok(former) => former,
+        let previous = match self.store.use_queue(self.broker.queue().to_owned()).await {
+            Ok(previous) => previous,
             Err(error) => {
                 warn!(error = &error as &dyn std::error::Error, "failed to load previously used queues");
                 Vec::new()
             }
         };
-        former.into_iter().chain([LEGACY_UNROUTED.to_owned()]).collect()
+        previous.into_iter().chain([LEGACY_UNROUTED.to_owned()]).collect()
     }
 
     async fn check_abandoned_queues(
         &self,
         inspector: &mut Inspector,
-        left: &mut BTreeSet<String>,
+        abandoned: &mut BTreeSet<String>,
     ) -> Result<(), BrokerError> {
-        let (mut former, mut unrouted) = (Vec::new(), None);
-        for queue in left.clone() {
+        let (mut previous, mut unrouted) = (Vec::new(), None);
+        for queue in abandoned.clone() {
             match inspector.depth(&queue).await? {
                 None => {
-                    left.remove(&queue);
+                    abandoned.remove(&queue);
                     self.forget(queue).await;
                 }
                 Some(depth) if queue == LEGACY_UNROUTED => unrouted = Some(depth.messages),
                 // Still in use, possibly by another server.
                 Some(depth) if depth.consumers > 0 => {}
-                Some(depth) => former.push(format!(
+                Some(depth) => previous.push(format!(
                     "{queue} ({} messages), remove with {}",
                     depth.messages,
                     self.broker.removal(&queue)
@@ -279,8 +279,11 @@ impl QueueMonitor {
         }
         self.set_condition(
             Condition::FormerQueue,
-            (!former.is_empty()).then(|| {
-                format!("queues from earlier --queue settings still exist and have no consumer: {}", former.join("; "))
+            (!previous.is_empty()).then(|| {
+                format!(
+                    "queues from earlier --queue settings still exist and have no consumer: {}",
+                    previous.join("; ")
+                )
             }),
         );
         self.set_condition(

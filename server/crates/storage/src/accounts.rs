@@ -102,7 +102,7 @@ impl AccountRegistry {
         let path = dir.join(FILE);
         let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let file = match FileStamp::of(&path) {
-            Ok(mark) => Some(mark),
+            Ok(stamp) => Some(stamp),
             // Once accounts have been loaded, deleting the file must not disable authentication.
             Err(error) if error.kind() == io::ErrorKind::NotFound && cache.accounts.is_none() => return Ok(None),
             Err(error) => return Err(AccountsError::File(path, error)),
@@ -281,14 +281,14 @@ pub fn create_token(
     dir: &Path,
     user: &UserId,
     reads_only: bool,
-    valid: Option<Duration>,
+    lifetime: Option<Duration>,
 ) -> Result<String, AccountsError> {
     let mut secret = [0; SECRET_BYTES];
     getrandom::fill(&mut secret)?;
     // Keep the public ID short enough to type.
     let (secret, id) = (BASE64_URL_SAFE_NO_PAD.encode(secret), format!("{:012x}", getrandom::u64()? >> 16));
     let created_ms = clock::now_ms();
-    let until = |valid: Duration| created_ms.saturating_add(u64::try_from(valid.as_millis()).unwrap_or(u64::MAX));
+    let until = |lifetime: Duration| created_ms.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX));
     change(dir, |accounts| {
         if !accounts.users.contains_key(user) {
             return Err(AccountsError::NoUser(user.clone()));
@@ -298,7 +298,7 @@ pub fn create_token(
             secret_hash: blake3::hash(secret.as_bytes()).to_string(),
             reads_only,
             created_ms,
-            expires_ms: valid.map(until),
+            expires_ms: lifetime.map(until),
             used_ms: None,
         };
         accounts.tokens.insert(id.clone(), token);
@@ -324,7 +324,7 @@ fn change<T>(dir: &Path, change: impl FnOnce(&mut Accounts) -> Result<T, Account
         let path = path.to_owned();
         move |error| AccountsError::File(path, error)
     };
-    private_file::make_folder(dir).map_err(failed(dir))?;
+    private_file::create_dir(dir).map_err(failed(dir))?;
     let _lock = private_file::lock(&lock).map_err(failed(&lock))?;
     let mut accounts = read(&path)?.unwrap_or_default();
     let changed = change(&mut accounts)?;
@@ -344,13 +344,13 @@ mod tests {
     #[tokio::test]
     async fn token_is_valid_until_revocation_expiry_or_user_removal() {
         let dir = tempfile::tempdir().unwrap();
-        let register = AccountRegistry::at(dir.path());
-        assert!(register.now().unwrap().is_none(), "a new data directory must have no accounts");
+        let registry = AccountRegistry::at(dir.path());
+        assert!(registry.now().unwrap().is_none(), "a new data directory must have no accounts");
         assert!(add_user(dir.path(), &user("ann"), UserRole::Admin).unwrap());
         assert!(!add_user(dir.path(), &user("bob"), UserRole::User).unwrap());
-        let create = |name, valid| create_token(dir.path(), &user(name), false, valid).unwrap();
+        let create = |name, lifetime| create_token(dir.path(), &user(name), false, lifetime).unwrap();
         let (anns, bobs) = (create("ann", None), create("bob", Some(Duration::from_hours(1))));
-        let name = |token: &str| register.signed_in(token).unwrap().map(|signed_in| signed_in.user.to_string());
+        let name = |token: &str| registry.signed_in(token).unwrap().map(|signed_in| signed_in.user.to_string());
         assert_eq!([name(&anns), name(&bobs)], [Some("ann".to_owned()), Some("bob".to_owned())]);
         let swapped = format!("{}{}", &anns[..17], &bobs[17..]);
         for wrong in
@@ -370,8 +370,8 @@ mod tests {
         add_user(dir.path(), &user("eve"), UserRole::Viewer).unwrap();
         change_role(dir.path(), &user("eve"), UserRole::Admin).unwrap();
         change_role(dir.path(), &user("ann"), UserRole::User).unwrap();
-        assert_eq!(register.vouched_for(user("ann")).unwrap().role, UserRole::User);
+        assert_eq!(registry.vouched_for(user("ann")).unwrap().role, UserRole::User);
         fs::remove_file(dir.path().join(FILE)).unwrap();
-        assert!(register.now().is_err(), "deleting the file must not disable authentication");
+        assert!(registry.now().is_err(), "deleting the file must not disable authentication");
     }
 }

@@ -37,7 +37,7 @@ pub const TEMP_DIR: &str = "tmp";
 #[derive(Debug, Clone)]
 pub struct BlobStore {
     dir: PathBuf,
-    temporary: PathBuf,
+    temp_dir: PathBuf,
 }
 
 /// Number and total size of the unreferenced blobs in `lost`.
@@ -53,15 +53,15 @@ impl BlobStore {
     /// # Errors
     /// Fails if the directory cannot be created.
     pub fn open(dir: PathBuf) -> Result<Self, BlobError> {
-        let contents = Self::at(dir);
-        contents.make()?;
-        Ok(contents)
+        let blobs = Self::at(dir);
+        blobs.make()?;
+        Ok(blobs)
     }
 
     /// Returns a handle to `dir` without creating it. Call [`BlobStore::make`] before adding blobs.
     pub fn at(dir: PathBuf) -> Self {
-        let temporary = dir.join(TEMP_DIR);
-        Self { dir, temporary }
+        let temp_dir = dir.join(TEMP_DIR);
+        Self { dir, temp_dir }
     }
 
     /// Creates the directories, renaming any file that is in the way. Performs blocking I/O.
@@ -69,11 +69,11 @@ impl BlobStore {
     /// # Errors
     /// Fails if a directory cannot be created.
     pub fn make(&self) -> Result<(), BlobError> {
-        fs::create_dir_all(&self.dir).map_err(BlobError::folder(&self.dir))?;
-        for folder in [&self.temporary, &self.dir.join(LOST_DIR)] {
-            move_non_directory(folder).map_err(BlobError::folder(folder))?;
+        fs::create_dir_all(&self.dir).map_err(BlobError::dir(&self.dir))?;
+        for dir in [&self.temp_dir, &self.dir.join(LOST_DIR)] {
+            move_non_directory(dir).map_err(BlobError::dir(dir))?;
         }
-        fs::create_dir_all(&self.temporary).map_err(BlobError::folder(&self.temporary))?;
+        fs::create_dir_all(&self.temp_dir).map_err(BlobError::dir(&self.temp_dir))?;
         sync_dir(&self.dir)
     }
 
@@ -91,15 +91,15 @@ impl BlobStore {
     /// # Errors
     /// Fails if the temporary file cannot be created.
     pub async fn receive(&self, bytes_max: u64, space: Arc<DiskSpace>) -> Result<BlobWriter, BlobError> {
-        BlobWriter::begin(self.temporary.clone(), bytes_max, space).await
+        BlobWriter::begin(self.temp_dir.clone(), bytes_max, space).await
     }
 
     /// Opens a byte range of a blob. Each chunk is verified before it is returned.
     ///
     /// # Errors
     /// Returns [`BlobError::Bad`] if the blob is missing or damaged, or an I/O error.
-    pub async fn read(&self, wanted: BlobRange) -> Result<BlobReader, BlobError> {
-        BlobReader::open(self.dir.clone(), wanted).await
+    pub async fn read(&self, range: BlobRange) -> Result<BlobReader, BlobError> {
+        BlobReader::open(self.dir.clone(), range).await
     }
 
     /// Renames a received blob into place and blocks until the rename is durable. Replaces any existing copy, because
@@ -107,21 +107,20 @@ impl BlobStore {
     ///
     /// # Errors
     /// Fails on an I/O error, discarding the received blob.
-    pub fn keep(&self, received: StagedBlob) -> Result<(), BlobError> {
-        let path = self.path(received.hash);
-        if let Some(fault) = self.fault(received.hash, received.size_bytes).filter(|fault| *fault != BlobFault::Missing)
-        {
-            warn!(content = %received.hash, "replacing a damaged blob with a fresh copy: {fault}");
+    pub fn keep(&self, staged: StagedBlob) -> Result<(), BlobError> {
+        let path = self.path(staged.hash);
+        if let Some(fault) = self.fault(staged.hash, staged.size_bytes).filter(|fault| *fault != BlobFault::Missing) {
+            warn!(content = %staged.hash, "replacing a damaged blob with a fresh copy: {fault}");
             if fault == BlobFault::NotAFile {
-                self.move_to(received.hash, LOST_DIR)
+                self.move_to(staged.hash, LOST_DIR)
                     .map_err(BlobError::io("quarantine the entry occupying a blob's path"))?;
             }
         }
         // Not fatal: the manifest can be rebuilt.
-        if let Err(error) = manifests::save(&self.dir, received.hash, received.size_bytes, &received.manifest) {
-            warn!(%error, content = %received.hash, "failed to save a blob's manifest");
+        if let Err(error) = manifests::save(&self.dir, staged.hash, staged.size_bytes, &staged.manifest) {
+            warn!(%error, content = %staged.hash, "failed to save a blob's manifest");
         }
-        received.temporary.persist(path).map_err(|error| BlobError::io("rename a blob into place")(error.error))?;
+        staged.temporary.persist(path).map_err(|error| BlobError::io("rename a blob into place")(error.error))?;
         sync_dir(&self.dir)
     }
 
@@ -183,7 +182,7 @@ impl BlobStore {
     /// # Errors
     /// Fails if a directory cannot be read or `is_used` fails.
     pub fn tidy<E: From<BlobError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
-        for entry in entries(&self.temporary)? {
+        for entry in entries(&self.temp_dir)? {
             let path = entry?.path();
             if let Err(error) = fs::remove_file(&path) {
                 warn!(%error, "failed to remove {} from the temporary directory", path.display());
@@ -233,10 +232,10 @@ impl BlobStore {
     }
 
     fn move_to(&self, hash: ContentHash, subdir: &str) -> io::Result<()> {
-        let folder = self.dir.join(subdir);
-        move_non_directory(&folder)?;
-        fs::create_dir_all(&folder)?;
-        fs::rename(self.path(hash), free_name(&folder.join(hash.to_string())))
+        let dir = self.dir.join(subdir);
+        move_non_directory(&dir)?;
+        fs::create_dir_all(&dir)?;
+        fs::rename(self.path(hash), free_name(&dir.join(hash.to_string())))
     }
 
     /// Counts the entries and bytes in `lost`. Performs blocking I/O.
@@ -257,7 +256,7 @@ impl BlobStore {
     /// # Errors
     /// Fails if a temporary file cannot be created.
     pub fn check(&self) -> Result<(), BlobError> {
-        tempfile::tempfile_in(&self.temporary).map(drop).map_err(BlobError::io("create a temporary file"))
+        tempfile::tempfile_in(&self.temp_dir).map(drop).map_err(BlobError::io("create a temporary file"))
     }
 }
 
@@ -277,15 +276,15 @@ pub fn open_file(path: &Path) -> Result<(File, Metadata), BlobError> {
     if found.is_file() { Ok((file, found)) } else { Err(BlobError::Bad(BlobFault::NotAFile)) }
 }
 
-/// Renames the entry at `folder` if it is not a directory, so that one can be created there. Performs blocking I/O.
+/// Renames the entry at `dir` if it is not a directory, so that one can be created there. Performs blocking I/O.
 ///
 /// # Errors
 /// Fails if the rename fails.
-pub fn move_non_directory(folder: &Path) -> io::Result<()> {
-    if fs::metadata(folder).is_ok_and(|found| !found.is_dir()) {
-        let aside = free_name(folder);
-        fs::rename(folder, &aside)?;
-        warn!("{} is not a directory; moved it to {}", folder.display(), aside.display());
+pub fn move_non_directory(dir: &Path) -> io::Result<()> {
+    if fs::metadata(dir).is_ok_and(|found| !found.is_dir()) {
+        let renamed = free_name(dir);
+        fs::rename(dir, &renamed)?;
+        warn!("{} is not a directory; moved it to {}", dir.display(), renamed.display());
     }
     Ok(())
 }
@@ -294,10 +293,10 @@ pub fn move_non_directory(folder: &Path) -> io::Result<()> {
 fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, BlobError>>, BlobError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => None,
-        read => Some(read.map_err(BlobError::folder(dir))?),
+        read => Some(read.map_err(BlobError::dir(dir))?),
     };
     let dir = dir.to_owned();
-    Ok(entries.into_iter().flatten().map(move |entry| entry.map_err(BlobError::folder(&dir))))
+    Ok(entries.into_iter().flatten().map(move |entry| entry.map_err(BlobError::dir(&dir))))
 }
 
 /// Lists the blobs in a directory, skipping names that are not hashes.
@@ -342,38 +341,38 @@ mod tests {
 
     use super::*;
 
-    async fn receive(contents: &BlobStore, bytes: &'static [u8]) -> StagedBlob {
-        let space = Arc::new(DiskSpace::open(&contents.dir, 0));
-        let mut incoming = contents.receive(1000, space).await.unwrap();
-        incoming.write(Bytes::from_static(bytes)).await.unwrap();
-        incoming.finish().await.unwrap()
+    async fn receive(blobs: &BlobStore, bytes: &'static [u8]) -> StagedBlob {
+        let space = Arc::new(DiskSpace::open(&blobs.dir, 0));
+        let mut writer = blobs.receive(1000, space).await.unwrap();
+        writer.write(Bytes::from_static(bytes)).await.unwrap();
+        writer.finish().await.unwrap()
     }
 
-    async fn read(contents: &BlobStore, hash: ContentHash) -> Result<Vec<u8>, BlobError> {
-        let outgoing = contents.read(BlobRange { hash, manifest: None, size_bytes: 3, part: 0..3 }).await?;
-        let blocks: Vec<_> = outgoing.into_blocks(|_error| ()).collect().await;
+    async fn read(blobs: &BlobStore, hash: ContentHash) -> Result<Vec<u8>, BlobError> {
+        let reader = blobs.read(BlobRange { hash, manifest: None, size_bytes: 3, part: 0..3 }).await?;
+        let blocks: Vec<_> = reader.into_blocks(|_error| ()).collect().await;
         Ok(blocks.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
     }
 
     #[tokio::test]
     async fn blob_lifecycle_needs_no_catalogue() {
         let dir = tempfile::tempdir().unwrap();
-        let contents = BlobStore::open(dir.path().join("contents")).unwrap();
-        let (kept, dropped) = (receive(&contents, b"one").await, receive(&contents, b"two").await);
+        let blobs = BlobStore::open(dir.path().join("contents")).unwrap();
+        let (kept, dropped) = (receive(&blobs, b"one").await, receive(&blobs, b"two").await);
         let (hash, other) = (kept.hash, dropped.hash);
-        contents.keep(kept).unwrap();
+        blobs.keep(kept).unwrap();
         drop(dropped);
-        assert_eq!(read(&contents, hash).await.unwrap(), b"one");
-        assert!(matches!(read(&contents, other).await, Err(BlobError::Bad(BlobFault::Missing))));
+        assert_eq!(read(&blobs, hash).await.unwrap(), b"one");
+        assert!(matches!(read(&blobs, other).await, Err(BlobError::Bad(BlobFault::Missing))));
         // An unreferenced blob can be restored; a deleted one cannot.
-        contents.tidy(|_| Ok::<_, BlobError>(false)).unwrap();
+        blobs.tidy(|_| Ok::<_, BlobError>(false)).unwrap();
         assert_eq!(
-            (contents.fault(hash, 3), contents.lost().unwrap()),
+            (blobs.fault(hash, 3), blobs.lost().unwrap()),
             (Some(BlobFault::Missing), LostBlobs { count: 1, bytes: 3 })
         );
-        contents.tidy(|_| Ok::<_, BlobError>(true)).unwrap();
-        assert_eq!((contents.fault(hash, 3), contents.lost().unwrap()), (None, LostBlobs::default()));
-        contents.forget(hash).unwrap();
-        assert!(!contents.has_any().unwrap());
+        blobs.tidy(|_| Ok::<_, BlobError>(true)).unwrap();
+        assert_eq!((blobs.fault(hash, 3), blobs.lost().unwrap()), (None, LostBlobs::default()));
+        blobs.forget(hash).unwrap();
+        assert!(!blobs.has_any().unwrap());
     }
 }

@@ -138,9 +138,9 @@ impl Db {
         let (access, connection) = connect_writer(path)?;
         // Waits for a previous writer that is still closing.
         connection.execute_batch("BEGIN IMMEDIATE").map_err(DbError::from)?;
-        let (changes, layout) = (connection.total_changes(), schema_versions(&connection).map_err(DbError::from)?);
+        let (changes, versions) = (connection.total_changes(), schema_versions(&connection).map_err(DbError::from)?);
         let prepared = in_savepoint(&connection, prepare)?;
-        if schema_versions(&connection).map_err(DbError::from)? == layout {
+        if schema_versions(&connection).map_err(DbError::from)? == versions {
             bump_commit_number_if_changed(&connection, changes).map_err(DbError::from)?;
         } else {
             wal_check::bump_commit_number(&connection).map_err(DbError::from)?;
@@ -511,15 +511,15 @@ mod tests {
             std::fs::copy(dir.path().join(name), copy.path().join(name)).unwrap();
         }
         let path = copy.path().join("db");
-        let log = std::fs::read(wal_path(&path)).unwrap();
+        let wal = std::fs::read(wal_path(&path)).unwrap();
         let refused = Db::open(&path, || (), |_c| Err::<(), _>(DbError::Closed));
         assert!(matches!(refused, Err(DbError::Closed)));
-        assert!(std::fs::read(wal_path(&path)).unwrap() == log);
+        assert!(std::fs::read(wal_path(&path)).unwrap() == wal);
         // SQLite would delete the WAL of an empty file.
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(&path, "").unwrap();
         assert!(Db::open(&path, || (), |_c| Ok::<_, DbError>(())).unwrap_err().is_damaged());
-        assert!(std::fs::read(wal_path(&path)).unwrap() == log);
+        assert!(std::fs::read(wal_path(&path)).unwrap() == wal);
         std::fs::write(&path, whole).unwrap();
         assert_eq!(sum(&open(&path, SCHEMA)).await, 1);
     }

@@ -112,7 +112,7 @@ pub struct Store {
 /// State shared by all store handles and their database jobs.
 #[derive(Debug)]
 struct StoreInner {
-    contents: BlobStore,
+    blobs: BlobStore,
     space: Arc<DiskSpace>,
     space_errors: Mutex<LogThrottle>,
     bad_blobs: BadBlobs,
@@ -139,10 +139,10 @@ impl Store {
     /// still exists.
     pub async fn open(dir: &Path, config: StoreConfig, hub: Hub) -> Result<Self, StoreError> {
         let dir = dir.to_owned();
-        let (store, forgotten) = task::spawn_blocking(move || Self::open_blocking(&dir, config, hub))
+        let (store, pending_deletions) = task::spawn_blocking(move || Self::open_blocking(&dir, config, hub))
             .await
             .map_err(|_panicked| StoreError::Interrupted)??;
-        store.clear_pending_deletions(forgotten).await;
+        store.clear_pending_deletions(pending_deletions).await;
         Ok(store)
     }
 
@@ -150,23 +150,23 @@ impl Store {
         // Must come first: on a full disk, the later steps need the reserve released.
         let space = Arc::new(DiskSpace::open(dir, config.reserve_bytes));
         // The directory is created only after the catalogue has been validated.
-        let contents = BlobStore::at(dir.join("contents"));
+        let blobs = BlobStore::at(dir.join("contents"));
         let options = OpenParams {
             dir,
-            contents: &contents,
+            blobs: &blobs,
             space: &space,
             new_catalogue: config.new_catalogue,
             new_identity: config.new_identity,
         };
-        let (db, Opened { key, last, forgotten }) = opening::open(options)?;
+        let (db, Opened { key, last_stamp, pending_deletions }) = opening::open(options)?;
         let inner = StoreInner {
-            contents,
+            blobs,
             space,
             space_errors: Mutex::default(),
             bad_blobs: BadBlobs::new(hub.clone()),
             hub,
             key,
-            clock: Mutex::new(Clock::after(last)),
+            clock: Mutex::new(Clock::after(last_stamp)),
             outbox: watch::Sender::new(0),
             republishing: Semaphore::new(1),
             keep_versions: config.keep_versions,
@@ -175,11 +175,11 @@ impl Store {
         };
         inner.check_free_space();
         inner.count_lost();
-        Ok((Self { db, inner: Arc::new(inner) }, forgotten))
+        Ok((Self { db, inner: Arc::new(inner) }, pending_deletions))
     }
 
     pub fn contents_dir(&self) -> &Path {
-        self.inner.contents.dir()
+        self.inner.blobs.dir()
     }
 
     /// Checkpoints and closes the database so that its file can be copied. Waits at most `limit`.
@@ -203,7 +203,7 @@ impl Store {
     /// Returns the database or I/O error if they are not.
     pub async fn check(&self) -> Result<(), StoreError> {
         let inner = Arc::clone(&self.inner);
-        self.db.write(move |_connection| Ok(inner.contents.check()?)).await
+        self.db.write(move |_connection| Ok(inner.blobs.check()?)).await
     }
 
     /// Checks that there is space for an upload with a declared size of `bytes`.
@@ -221,7 +221,7 @@ impl Store {
     /// # Errors
     /// Fails if the temporary file cannot be created.
     pub async fn receive(&self, bytes_max: u64) -> Result<BlobWriter, StoreError> {
-        Ok(self.inner.contents.receive(bytes_max, Arc::clone(&self.inner.space)).await?)
+        Ok(self.inner.blobs.receive(bytes_max, Arc::clone(&self.inner.space)).await?)
     }
 
     /// Opens a byte range of a version's blob. Each chunk is verified before it is returned. Fails immediately if the
@@ -235,8 +235,8 @@ impl Store {
         if let Some(fault) = self.inner.bad_blobs.of(hash) {
             return Err(BlobError::Bad(fault).into());
         }
-        let wanted = BlobRange { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
-        let opened = self.inner.contents.read(wanted).await;
+        let range = BlobRange { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
+        let opened = self.inner.blobs.read(range).await;
         if let Err(BlobError::Bad(fault)) = opened {
             if fault == BlobFault::Missing
                 && !self.db.read(move |connection| metadata::is_used(connection, hash)).await?
@@ -262,8 +262,8 @@ impl Store {
         let Some(content) = update.content else { return };
         let files = describe(&update.file, update.version, &update.name);
         let found = BadBlob { content, fault: BlobFault::Bytes { read }, files };
-        let contents = &self.inner.contents;
-        self.inner.bad_blobs.found(vec![found], |found| contents.still_has(found.fault, content, update.size_bytes));
+        let blobs = &self.inner.blobs;
+        self.inner.bad_blobs.found(vec![found], |found| blobs.still_has(found.fault, content, update.size_bytes));
     }
 
     /// Returns the blobs known to be missing or damaged.
@@ -336,15 +336,15 @@ impl Store {
                 inner.persist_blob(new.received)?;
                 return Ok((previous, None));
             }
-            let (file, older) = inner.replace(connection, previous, new)?;
+            let (file, pruned) = inner.replace(connection, previous, new)?;
             let shared_with = metadata::targets(connection, &file.id)?;
-            Ok((file, Some((older, shared_with))))
+            Ok((file, Some((pruned, shared_with))))
         };
         let result = self.db.write(replace).await;
         let (file, change) = self.clean_up_on_error(result, &[hash]).await?;
-        if let Some((older, shared_with)) = change {
+        if let Some((pruned, shared_with)) = change {
             self.notify_change(ChangeKind::Updated, &file, shared_with);
-            self.delete_unreferenced(older).await;
+            self.delete_unreferenced(pruned).await;
         }
         Ok(file)
     }
@@ -365,9 +365,9 @@ impl Store {
             let shared_with = metadata::targets(connection, &file)?;
             Ok::<_, StoreError>((inner.delete(connection, previous)?, shared_with))
         };
-        let ((tombstone, contents), shared_with) = self.db.write(delete).await?;
+        let ((tombstone, blobs), shared_with) = self.db.write(delete).await?;
         self.notify_change(ChangeKind::Deleted, &tombstone, shared_with);
-        self.delete_unreferenced(contents).await;
+        self.delete_unreferenced(blobs).await;
         Ok(tombstone)
     }
 
@@ -511,46 +511,46 @@ impl Store {
         self.inner.outbox.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// Passes a result through, first deleting the unreferenced blobs in `contents` if it is an error.
+    /// Passes a result through, first deleting the unreferenced blobs in `blobs` if it is an error.
     async fn clean_up_on_error<T>(
         &self,
         result: Result<T, StoreError>,
-        contents: &[ContentHash],
+        blobs: &[ContentHash],
     ) -> Result<T, StoreError> {
         if result.is_err() {
-            self.delete_unreferenced(contents.to_vec()).await;
+            self.delete_unreferenced(blobs.to_vec()).await;
         }
         result
     }
 
-    /// Deletes the blobs in `contents` that no version references. Failures are left for the next start.
-    async fn delete_unreferenced(&self, contents: Vec<ContentHash>) {
-        if contents.is_empty() {
+    /// Deletes the blobs in `blobs` that no version references. Failures are left for the next start.
+    async fn delete_unreferenced(&self, blobs: Vec<ContentHash>) {
+        if blobs.is_empty() {
             return;
         }
         let inner = Arc::clone(&self.inner);
-        let forget = move |connection: &Connection| -> Result<(), StoreError> {
-            for hash in contents {
+        let delete = move |connection: &Connection| -> Result<(), StoreError> {
+            for hash in blobs {
                 if !metadata::is_used(connection, hash)? {
-                    inner.contents.forget(hash)?;
+                    inner.blobs.forget(hash)?;
                     inner.bad_blobs.gone(hash);
                 }
                 metadata::remove_pending_deletion(connection, hash)?;
             }
             Ok(())
         };
-        if let Err(error) = self.db.write_alone(forget).await {
+        if let Err(error) = self.db.write_alone(delete).await {
             warn!(error = &error as &dyn std::error::Error, "failed to delete unreferenced blobs");
         }
     }
 
     /// Removes the pending-deletion records that were processed at startup.
-    async fn clear_pending_deletions(&self, contents: Vec<ContentHash>) {
-        if contents.is_empty() {
+    async fn clear_pending_deletions(&self, blobs: Vec<ContentHash>) {
+        if blobs.is_empty() {
             return;
         }
         let clear = move |connection: &Connection| {
-            contents.iter().try_for_each(|hash| metadata::remove_pending_deletion(connection, *hash))
+            blobs.iter().try_for_each(|hash| metadata::remove_pending_deletion(connection, *hash))
         };
         if let Err(error) = self.db.write(clear).await {
             warn!(
@@ -589,9 +589,9 @@ fn latest_if_owner(
 /// Drops a deleted file's shares and blob references, and schedules the blobs for deletion. Returns the blobs, which
 /// other files may still reference.
 fn release_blobs(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
-    let contents = metadata::release_blobs(connection, file)?;
-    metadata::insert_pending_deletions(connection, &contents, clock::now_ms())?;
-    Ok(contents)
+    let blobs = metadata::release_blobs(connection, file)?;
+    metadata::insert_pending_deletions(connection, &blobs, clock::now_ms())?;
+    Ok(blobs)
 }
 
 /// Methods that take a connection run on the database writer, inside a transaction.
@@ -600,7 +600,7 @@ impl StoreInner {
     fn mark_bad(&self, file: &FileRecord, hash: ContentHash, fault: BlobFault) {
         let found = BadBlob { content: hash, fault, files: describe(&file.id, file.version, &file.name) };
         // Check again: the blob may have been repaired since the reader opened it.
-        self.bad_blobs.found(vec![found], |found| self.contents.still_has(found.fault, hash, file.size_bytes));
+        self.bad_blobs.found(vec![found], |found| self.blobs.still_has(found.fault, hash, file.size_bytes));
     }
 
     fn create_idempotent(
@@ -653,8 +653,8 @@ impl StoreInner {
         };
         self.persist_blob(new.received)?;
         self.add_version(connection, &file, ChangeKind::Updated)?;
-        let older = self.prune_versions(connection, &file.id)?;
-        Ok((file, older))
+        let pruned = self.prune_versions(connection, &file.id)?;
+        Ok((file, pruned))
     }
 
     fn delete(
@@ -669,20 +669,20 @@ impl StoreInner {
             manifest: None,
             ..self.next_version(connection, previous, true)?
         };
-        let contents = release_blobs(connection, &file.id)?;
+        let blobs = release_blobs(connection, &file.id)?;
         self.add_version(connection, &file, ChangeKind::Deleted)?;
-        Ok((file, contents))
+        Ok((file, blobs))
     }
 
     /// Drops the blob references of versions beyond the retention limit. Returns the blobs, which other versions may
     /// still reference.
     fn prune_versions(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
-        let older = match self.keep_versions {
+        let pruned = match self.keep_versions {
             0 => Vec::new(),
             kept => metadata::prune_versions(connection, file, kept)?,
         };
-        metadata::insert_pending_deletions(connection, &older, clock::now_ms())?;
-        Ok(older)
+        metadata::insert_pending_deletions(connection, &pruned, clock::now_ms())?;
+        Ok(pruned)
     }
 
     /// Creates or finds a share. The file is returned only if the share is new.
@@ -707,7 +707,7 @@ impl StoreInner {
 
     fn persist_blob(&self, received: StagedBlob) -> Result<(), StoreError> {
         let hash = received.hash;
-        self.contents.keep(received)?;
+        self.blobs.keep(received)?;
         self.bad_blobs.gone(hash);
         Ok(())
     }

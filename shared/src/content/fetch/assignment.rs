@@ -9,7 +9,7 @@ use crate::wire::content::Run;
 
 /// Chunks per block: 512 KiB on average, the size of one request.
 const BLOCK_CHUNKS: u32 = 8;
-const WORD_BLOCKS: u32 = u64::BITS / BLOCK_CHUNKS;
+const BLOCKS_PER_WORD: u32 = u64::BITS / BLOCK_CHUNKS;
 
 /// Number of a peer's remaining blocks that are never stolen, because the peer has probably requested them already: the
 /// minimum request window plus one.
@@ -55,7 +55,7 @@ impl Assignment {
     /// by peer key, so that different peers steal different blocks.
     pub(super) fn steal(&self, open: impl Fn(u32) -> u64) -> Option<u32> {
         let in_block = |block: u32| {
-            let bits = open(block / WORD_BLOCKS) >> (block % WORD_BLOCKS * BLOCK_CHUNKS)
+            let bits = open(block / BLOCKS_PER_WORD) >> (block % BLOCKS_PER_WORD * BLOCK_CHUNKS)
                 & (u64::MAX >> (u64::BITS - BLOCK_CHUNKS));
             (bits != 0).then(|| block * BLOCK_CHUNKS + bits.trailing_zeros())
         };
@@ -68,12 +68,12 @@ impl Assignment {
                 *left += 1;
             }
         }
-        let is_helpful =
+        let is_stealable =
             |(owner, ..): &&(usize, usize, u32)| left.get(*owner).is_some_and(|left| *left > RESERVED_BLOCKS);
-        let helpful: Vec<_> = open.iter().filter(is_helpful).collect();
-        let mine = helpful.iter().rfind(|(_, next, _)| *next == self.others.len());
-        let anywhere = usize::try_from(self.key % u64::try_from(helpful.len()).ok()?.max(1)).ok()?;
-        mine.or_else(|| helpful.get(anywhere)).map(|(.., first)| *first)
+        let stealable: Vec<_> = open.iter().filter(is_stealable).collect();
+        let mine = stealable.iter().rfind(|(_, next, _)| *next == self.others.len());
+        let fallback = usize::try_from(self.key % u64::try_from(stealable.len()).ok()?.max(1)).ok()?;
+        mine.or_else(|| stealable.get(fallback)).map(|(.., first)| *first)
     }
 }
 
@@ -137,10 +137,10 @@ mod tests {
         let theirs: Vec<u32> = (0..100).filter(|block| !assignment.mine().contains(block * 8)).collect();
         let byte = |open: &[u32], block| if open.contains(&block) { 0xff << (block % 8 * 8) } else { 0 };
         let word = |open: &[u32], index: u32| (index * 8..index * 8 + 8).map(|block| byte(open, block)).sum();
-        let help = |open: &[u32]| assignment.steal(|index| word(open, index));
-        assert_eq!(help(&theirs), theirs.last().map(|block| block * 8));
-        assert_eq!(help(&theirs[..4]), Some(theirs[3] * 8));
-        assert_eq!(help(&theirs[..3]), None);
+        let steal = |open: &[u32]| assignment.steal(|index| word(open, index));
+        assert_eq!(steal(&theirs), theirs.last().map(|block| block * 8));
+        assert_eq!(steal(&theirs[..4]), Some(theirs[3] * 8));
+        assert_eq!(steal(&theirs[..3]), None);
     }
 
     #[test]

@@ -157,10 +157,10 @@ impl Fetcher {
         if self.waiting.smallest().is_none() {
             return false;
         }
-        let has_none = |name: &&ManifestHash| {
+        let has_no_source = |name: &&ManifestHash| {
             self.transfers.get(*name).is_some_and(|transfer| matches!(transfer.state, State::NoSource(_)))
         };
-        let Some(name) = self.active.iter().find(has_none).copied() else { return false };
+        let Some(name) = self.active.iter().find(has_no_source).copied() else { return false };
         self.withdraw(name);
         self.outputs.push_back(Output::Rest { manifest: name });
         if let Some(transfer) = self.transfers.get_mut(&name) {
@@ -179,8 +179,8 @@ impl Fetcher {
         if transfer.manifest.is_none() {
             transfer.manifest = Manifest::of_one_chunk(name, transfer.content, transfer.size_bytes);
         }
-        let is_known = transfer.manifest.as_ref().map(Manifest::is_whole);
-        transfer.phase = if is_known.is_none() { Phase::Root } else { Phase::Pages };
+        let is_manifest_complete = transfer.manifest.as_ref().map(Manifest::is_whole);
+        transfer.phase = if is_manifest_complete.is_none() { Phase::Root } else { Phase::Pages };
         for (source, connection) in &self.sources {
             if !transfer.availability.contains_key(source) {
                 transfer.interested(*source, connection.peer, self.now);
@@ -188,7 +188,7 @@ impl Fetcher {
             }
         }
         self.set_state(name, State::Fetching);
-        if is_known == Some(true) {
+        if is_manifest_complete == Some(true) {
             self.find_local_chunks(name);
         }
         self.fill_all();

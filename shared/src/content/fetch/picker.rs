@@ -41,7 +41,7 @@ pub(super) struct PickContext<'a> {
 impl Transfer {
     /// Returns whether swarm scheduling applies: the blob is large and another downloader is relaying it.
     pub(super) fn is_swarm(&self, now: Instant) -> bool {
-        self.size_bytes > SMALL_BYTES && self.availability.values().any(|holding| self.is_active_relay(holding, now))
+        self.size_bytes > SMALL_BYTES && self.availability.values().any(|offer| self.is_active_relay(offer, now))
     }
 
     /// Chooses the next request for `source`. Only a single-chunk request may exceed `max_bytes`.
@@ -49,26 +49,26 @@ impl Transfer {
         &mut self,
         source: SourceId,
         max_bytes: u64,
-        view: &PickContext<'_>,
+        context: &PickContext<'_>,
     ) -> Option<NextRequest> {
-        let holding = self.availability.get(&source)?;
+        let offer = self.availability.get(&source)?;
         match self.phase {
             Phase::Waiting | Phase::LocalLookup | Phase::Checking => None,
             Phase::Root | Phase::Pages => {
-                if self.open == 0 && holding.has_manifest() {
-                    self.manifest_step()
+                if self.open == 0 && offer.has_manifest() {
+                    self.manifest_request()
                 } else {
                     None
                 }
             }
             Phase::Chunks => {
-                let start = self.first_chunk(source, view)?;
+                let start = self.first_chunk(source, context)?;
                 Some(NextRequest::Chunks(self.run(source, start, max_bytes.min(MAX_RUN_BYTES))?))
             }
         }
     }
 
-    fn manifest_step(&self) -> Option<NextRequest> {
+    fn manifest_request(&self) -> Option<NextRequest> {
         let Some(manifest) = &self.manifest else { return Some(NextRequest::Root) };
         let first = manifest.missing_page(0)?;
         let is_missing = |number: &u32| manifest.missing_page(*number) == Some(*number);
@@ -77,47 +77,46 @@ impl Transfer {
     }
 
     /// Chooses the first chunk of the next request to `source`.
-    fn first_chunk(&mut self, source: SourceId, view: &PickContext<'_>) -> Option<u32> {
+    fn first_chunk(&mut self, source: SourceId, context: &PickContext<'_>) -> Option<u32> {
         let is_swarm_seed =
-            self.is_swarm(view.now) && self.availability.get(&source).is_some_and(|holding| !holding.relays);
+            self.is_swarm(context.now) && self.availability.get(&source).is_some_and(|offer| !offer.relays);
         if is_swarm_seed {
-            self.bypass_relays |= self.requested.count() == 0 && view.now - self.last_activity >= RELAY_WAIT;
-            self.update_assignment(view);
+            self.bypass_relays |= self.requested.count() == 0 && context.now - self.last_activity >= RELAY_WAIT;
+            self.update_assignment(context);
         }
-        let holding = self.availability.get(&source).filter(|holding| !holding.is_exhausted)?;
-        let open = |index| holding.has.word(index) & !self.have.word(index) & !self.requested.word(index);
+        let offer = self.availability.get(&source).filter(|offer| !offer.is_exhausted)?;
+        let open = |index| offer.has.word(index) & !self.have.word(index) & !self.requested.word(index);
         if !is_swarm_seed {
-            let first = self.next(holding.cursor, open);
-            if let Some(holding) = self.availability.get_mut(&source) {
-                holding.is_exhausted = first.is_none();
+            let first = self.next(offer.cursor, open);
+            if let Some(offer) = self.availability.get_mut(&source) {
+                offer.is_exhausted = first.is_none();
             }
             return first;
         }
         let rare = |index| open(index) & !self.relayed.word(index);
-        let assigned = || self.next(holding.cursor, |index| rare(index) & self.assignment.mine().word(index));
-        let relayed = || self.next(holding.cursor, |index| open(index) & self.relayed.word(index));
-        let all = || self.next(holding.cursor, open);
+        let assigned = || self.next(offer.cursor, |index| rare(index) & self.assignment.mine().word(index));
+        let relayed = || self.next(offer.cursor, |index| open(index) & self.relayed.word(index));
+        let all = || self.next(offer.cursor, open);
         let first = assigned().or_else(|| self.assignment.steal(rare));
-        let first = if self.relays_too_slow(view) { first.or_else(relayed) } else { first };
+        let first = if self.relays_too_slow(context) { first.or_else(relayed) } else { first };
         if self.bypass_relays { first.or_else(all) } else { first }
     }
 
     /// Returns whether to reconsider an underused source later, because it is a seed held in reserve or outstanding
     /// requests may become overdue.
     pub(super) fn waits_for_others(&self, source: SourceId, now: Instant) -> bool {
-        let relays = self.availability.get(&source).is_none_or(|holding| holding.relays);
+        let relays = self.availability.get(&source).is_none_or(|offer| offer.relays);
         let is_waiting = self.open > 0 || (!relays && self.is_swarm(now));
         self.phase == Phase::Chunks && is_waiting
     }
 
     /// Returns the longest run starting at `first` that fits in one request.
     fn run(&self, source: SourceId, first: u32, max_bytes: u64) -> Option<Run> {
-        let holding = self.availability.get(&source)?;
+        let offer = self.availability.get(&source)?;
         let mut bytes = 0;
         let fits = |chunk: &u32| {
             bytes += self.len_bytes(*chunk);
-            let is_open =
-                holding.has.contains(*chunk) && !self.have.contains(*chunk) && !self.requested.contains(*chunk);
+            let is_open = offer.has.contains(*chunk) && !self.have.contains(*chunk) && !self.requested.contains(*chunk);
             let is_like_first = self.relayed.contains(*chunk) == self.relayed.contains(first)
                 && self.assignment.mine().contains(*chunk) == self.assignment.mine().contains(first);
             *chunk == first || (is_open && is_like_first && bytes <= max_bytes)
@@ -126,27 +125,27 @@ impl Transfer {
         Some(Run { first, count: u32::try_from(count).ok().filter(|count| *count > 0)? })
     }
 
-    fn update_assignment(&mut self, view: &PickContext<'_>) {
-        let counted_on = |holding: &&Availability| !holding.is_whole && self.is_active_relay(holding, view.now);
-        let others = self.availability.values().filter(counted_on).map(|holding| holding.peer).collect();
+    fn update_assignment(&mut self, context: &PickContext<'_>) {
+        let is_downloading = |offer: &&Availability| !offer.is_whole && self.is_active_relay(offer, context.now);
+        let others = self.availability.values().filter(is_downloading).map(|offer| offer.peer).collect();
         let chunks = self.chunks();
-        self.assignment.update(view.me, others, chunks);
+        self.assignment.update(context.me, others, chunks);
     }
 
     /// Returns whether the relays are slow enough to request their chunks from a seed.
-    fn relays_too_slow(&self, view: &PickContext<'_>) -> bool {
+    fn relays_too_slow(&self, context: &PickContext<'_>) -> bool {
         if self.bypass_relays {
             return true;
         }
-        let best = self.availability.keys().map(|source| (view.rate)(*source)).max().unwrap_or(0);
+        let best = self.availability.keys().map(|source| (context.rate)(*source)).max().unwrap_or(0);
         // Assume that an unmeasured source is as fast as the best one.
-        let rate = |source: SourceId| match (view.rate)(source) {
+        let rate = |source: SourceId| match (context.rate)(source) {
             0 => best,
             rate => rate,
         };
-        let relays = self.availability.iter().filter(|(_, holding)| self.is_active_relay(holding, view.now));
+        let relays = self.availability.iter().filter(|(_, offer)| self.is_active_relay(offer, context.now));
         let rates: u64 = relays.map(|(source, _)| rate(*source)).fold(0, u64::saturating_add);
-        let soon = u64::try_from(MAX_RELAY_ETA.as_micros()).unwrap_or(u64::MAX);
-        best > 0 && self.missing_bytes.saturating_mul(1_000_000) / rates.max(1) > soon
+        let max_eta_us = u64::try_from(MAX_RELAY_ETA.as_micros()).unwrap_or(u64::MAX);
+        best > 0 && self.missing_bytes.saturating_mul(1_000_000) / rates.max(1) > max_eta_us
     }
 }

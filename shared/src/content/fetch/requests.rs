@@ -31,7 +31,7 @@ pub(super) struct Request {
     pub(super) source: SourceId,
     pub(super) manifest: ManifestHash,
     pub(super) at: Instant,
-    pub(super) asked: RequestKind,
+    pub(super) kind: RequestKind,
 }
 
 #[derive(Debug)]
@@ -79,8 +79,8 @@ impl Fetcher {
     /// Fills the request window of `source`, taking work from slow sources if it would be idle.
     pub(super) fn fill(&mut self, source: SourceId) {
         loop {
-            while let Some((name, step)) = self.next_step(source) {
-                self.send_request(source, name, step);
+            while let Some((name, next)) = self.next_request(source) {
+                self.send_request(source, name, next);
             }
             let Some((request, manifest)) = self.request_to_steal(source) else { return };
             self.cancel(request);
@@ -103,10 +103,10 @@ impl Fetcher {
         };
         let has_all = |request: &Request| {
             let transfer = self.transfers.get(&request.manifest);
-            transfer.is_some_and(|transfer| request.asked.chunks().all(|chunk| transfer.has(source, chunk)))
+            transfer.is_some_and(|transfer| request.kind.chunks().all(|chunk| transfer.has(source, chunk)))
         };
         let is_late = |(_, request): &(&RequestId, &Request)| {
-            matches!(request.asked, RequestKind::Chunks { .. })
+            matches!(request.kind, RequestKind::Chunks { .. })
                 && self.now - request.at >= OVERDUE_AFTER
                 && self.sources.get(&request.source).is_some_and(is_slower)
                 && has_all(request)
@@ -115,14 +115,14 @@ impl Fetcher {
     }
 
     /// Chooses the next request for `source` across all transfers.
-    fn next_step(&mut self, source: SourceId) -> Option<(ManifestHash, NextRequest)> {
+    fn next_request(&mut self, source: SourceId) -> Option<(ManifestHash, NextRequest)> {
         let in_order = self.by_priority(source);
         if in_order.is_empty() {
             return None;
         }
         let (sources, now) = (&self.sources, self.now);
         let asked = sources.get(&source)?;
-        let view = PickContext {
+        let context = PickContext {
             me: self.me,
             now,
             rate: &|source| sources.get(&source).map_or(0, |one| one.throughput.rate()),
@@ -131,21 +131,21 @@ impl Fetcher {
         for name in &in_order {
             let Some(transfer) = self.transfers.get_mut(name) else { continue };
             let capacity = asked.available_window(transfer.is_swarm(now), now);
-            let step = if capacity > 0 { transfer.next_request(source, capacity, &view) } else { None };
-            if let Some(step) = step {
-                return Some((*name, step));
+            let next = if capacity > 0 { transfer.next_request(source, capacity, &context) } else { None };
+            if let Some(next) = next {
+                return Some((*name, next));
             }
             is_stalled |= capacity > 0 && transfer.waits_for_others(source, now);
         }
         if !is_stalled {
             return None;
         }
-        let again =
+        let duplicate =
             in_order.iter().find_map(|name| Some((*name, NextRequest::Chunks(self.endgame_chunk(source, *name)?))));
-        if again.is_none() {
+        if duplicate.is_none() {
             self.reschedule_at.get_or_insert(now + RESCHEDULE_DELAY);
         }
-        again
+        duplicate
     }
 
     /// Orders the transfers for `source`: those furthest behind their guaranteed share first, then by fewest missing
@@ -175,33 +175,33 @@ impl Fetcher {
             request.manifest == name && request.source != source && self.now - request.at >= OVERDUE_AFTER
         });
         let is_free = |chunk: &u32| transfer.has(source, *chunk) && !transfer.requested_twice.contains(*chunk);
-        late.flat_map(|request| request.asked.chunks()).find(is_free).map(|first| Run { first, count: 1 })
+        late.flat_map(|request| request.kind.chunks()).find(is_free).map(|first| Run { first, count: 1 })
     }
 
-    fn send_request(&mut self, source: SourceId, manifest: ManifestHash, step: NextRequest) {
+    fn send_request(&mut self, source: SourceId, manifest: ManifestHash, next: NextRequest) {
         let Some(transfer) = self.transfers.get_mut(&manifest) else { return };
         let Some(connection) = self.sources.get_mut(&source) else { return };
         self.last_request = self.last_request.wrapping_add(1);
         let request = RequestId(self.last_request);
-        let (asked, bytes, output) = match step {
+        let (kind, bytes, output) = match next {
             NextRequest::Root => (RequestKind::Root, 0, Output::AskRoot { source, request, manifest }),
             NextRequest::Pages(pages) => {
-                let asked = RequestKind::Pages((pages.first..pages.end()).collect());
-                (asked, 0, Output::AskPages { source, request, manifest, pages })
+                let kind = RequestKind::Pages((pages.first..pages.end()).collect());
+                (kind, 0, Output::AskPages { source, request, manifest, pages })
             }
             NextRequest::Chunks(chunks) => {
                 transfer.mark_requested(source, chunks, self.now);
                 let left_bytes = (chunks.first..chunks.end()).map(|chunk| transfer.len_bytes(chunk)).sum();
                 let left = u64::MAX >> (u64::BITS - chunks.count.clamp(1, u64::BITS));
-                let asked = RequestKind::Chunks { first: chunks.first, count: chunks.count, left, left_bytes };
-                (asked, left_bytes, Output::AskChunks { source, request, manifest, chunks })
+                let kind = RequestKind::Chunks { first: chunks.first, count: chunks.count, left, left_bytes };
+                (kind, left_bytes, Output::AskChunks { source, request, manifest, chunks })
             }
         };
         transfer.open += 1;
         transfer.requested_bytes += bytes;
         self.requested_bytes += bytes;
         connection.on_request(request, bytes, self.now);
-        self.requests.insert(request, Request { source, manifest, at: self.now, asked });
+        self.requests.insert(request, Request { source, manifest, at: self.now, kind });
         self.outputs.push_back(output);
     }
 
@@ -221,12 +221,12 @@ impl Fetcher {
 
     /// Removes a request, releases its outstanding chunks for reassignment and returns its source.
     pub(super) fn end_request(&mut self, name: RequestId) -> Option<SourceId> {
-        let Request { source, manifest, asked, .. } = self.requests.remove(&name)?;
+        let Request { source, manifest, kind, .. } = self.requests.remove(&name)?;
         if let Some(transfer) = self.transfers.get_mut(&manifest) {
             transfer.open -= 1;
-            asked.chunks().for_each(|chunk| transfer.release(chunk));
+            kind.chunks().for_each(|chunk| transfer.release(chunk));
         }
-        let left_bytes = match asked {
+        let left_bytes = match kind {
             RequestKind::Root | RequestKind::Pages(_) => 0,
             RequestKind::Chunks { left_bytes, .. } => left_bytes,
         };

@@ -41,8 +41,8 @@ impl Fetcher {
 
     /// Verifies and stores a received manifest page.
     pub(super) fn on_page(&mut self, source: SourceId, request: RequestId, number: u32, bytes: &[u8]) {
-        let is_asked = |kind: &RequestKind| matches!(kind, RequestKind::Pages(pages) if pages.contains(&number));
-        let Some(name) = self.match_response(source, request, is_asked) else { return };
+        let is_expected = |kind: &RequestKind| matches!(kind, RequestKind::Pages(pages) if pages.contains(&number));
+        let Some(name) = self.match_response(source, request, is_expected) else { return };
         let Some(manifest) = self.transfers.get_mut(&name).and_then(|transfer| transfer.manifest.as_mut()) else {
             return;
         };
@@ -52,7 +52,7 @@ impl Fetcher {
             Err(error) => return self.fail(name, FetchFailure::BadManifest(error)),
         }
         let is_whole = manifest.is_whole();
-        if let Some(Request { asked: RequestKind::Pages(pages), .. }) = self.requests.get_mut(&request) {
+        if let Some(Request { kind: RequestKind::Pages(pages), .. }) = self.requests.get_mut(&request) {
             pages.remove(&number);
             if pages.is_empty() {
                 self.end_request(request);
@@ -67,7 +67,7 @@ impl Fetcher {
     /// Updates the source's throughput and request window for `count` received bytes.
     pub(super) fn on_bytes(&mut self, source: SourceId, request: RequestId, count: u32) {
         let asked = self.requests.get_mut(&request).filter(|request| request.source == source);
-        let Some(Request { asked: RequestKind::Chunks { left_bytes, .. }, .. }) = asked else { return };
+        let Some(Request { kind: RequestKind::Chunks { left_bytes, .. }, .. }) = asked else { return };
         let count = count.min(u32::try_from(*left_bytes).unwrap_or(u32::MAX));
         *left_bytes -= u64::from(count);
         let rate_updated = self.sources.get_mut(&source).is_some_and(|source| source.on_bytes(count, self.now));
@@ -83,7 +83,7 @@ impl Fetcher {
         if !is_valid {
             return self.disconnect(source, SourceFault::Lied);
         }
-        let is_open = |request: &Request| request.asked.chunks().any(|index| index == chunk);
+        let is_open = |request: &Request| request.kind.chunks().any(|index| index == chunk);
         if !self.requests.get(&request).is_some_and(is_open) {
             // Another source delivered the chunk first.
             return;
@@ -101,13 +101,13 @@ impl Fetcher {
     /// Marks one chunk of a request as received, ending the request after its last chunk.
     fn mark_received(&mut self, name: RequestId, chunk: u32) {
         let Some(request) = self.requests.get_mut(&name) else { return };
-        let RequestKind::Chunks { first, left, .. } = &mut request.asked else { return };
+        let RequestKind::Chunks { first, left, .. } = &mut request.kind else { return };
         *left &= !(1_u64.checked_shl(chunk - *first).unwrap_or(0));
-        let is_over = *left == 0;
+        let is_complete = *left == 0;
         if let Some(transfer) = self.transfers.get_mut(&request.manifest) {
-            transfer.answered(chunk);
+            transfer.clear_request(chunk);
         }
-        if is_over {
+        if is_complete {
             self.end_request(name);
         }
     }
@@ -117,8 +117,8 @@ impl Fetcher {
         let other = self
             .requests
             .iter()
-            .find(|(_, request)| request.manifest == manifest && request.asked.chunks().any(|index| index == chunk));
-        let Some((name, count)) = other.map(|(name, request)| (*name, request.asked.chunks().count())) else { return };
+            .find(|(_, request)| request.manifest == manifest && request.kind.chunks().any(|index| index == chunk));
+        let Some((name, count)) = other.map(|(name, request)| (*name, request.kind.chunks().count())) else { return };
         if count == 1 {
             self.cancel(name);
         } else {
@@ -130,7 +130,7 @@ impl Fetcher {
     pub(super) fn on_refused(&mut self, source: SourceId, name: RequestId, reason: Refusal) {
         let Some(request) = self.requests.get(&name).filter(|request| request.source == source) else { return };
         let manifest = request.manifest;
-        let chunks: Vec<u32> = request.asked.chunks().collect();
+        let chunks: Vec<u32> = request.kind.chunks().collect();
         self.end_request(name);
         let Some(connection) = self.sources.get_mut(&source) else { return };
         connection.touch(self.now);
@@ -153,10 +153,10 @@ impl Fetcher {
         &mut self,
         source: SourceId,
         name: RequestId,
-        is_asked: impl Fn(&RequestKind) -> bool,
+        is_expected: impl Fn(&RequestKind) -> bool,
     ) -> Option<ManifestHash> {
         let request = self.requests.get(&name)?;
-        if request.source != source || !is_asked(&request.asked) {
+        if request.source != source || !is_expected(&request.kind) {
             self.disconnect(source, SourceFault::Unasked);
             return None;
         }

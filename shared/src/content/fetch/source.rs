@@ -113,12 +113,12 @@ impl Source {
 
     /// Starts a backoff and returns its duration.
     pub(super) fn back_off(&mut self, reason: BackoffReason, now: Instant, rng: &mut Rng) -> Duration {
-        let (backoff, times) = match reason {
+        let (backoff, attempts) = match reason {
             BackoffReason::Slow => (SLOW_BACKOFF, &mut self.slow),
             BackoffReason::Busy => (BUSY_BACKOFF, &mut self.busy),
         };
-        let time = backoff.delay(*times, rng);
-        *times += 1;
+        let time = backoff.delay(*attempts, rng);
+        *attempts += 1;
         self.backoff = Some((reason, now + time));
         if reason == BackoffReason::Slow {
             self.throughput = Throughput::default();

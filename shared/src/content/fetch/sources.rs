@@ -25,7 +25,7 @@ const DISCOVERY_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), long
 #[derive(Debug)]
 pub(super) struct Ban {
     until: Instant,
-    times: u32,
+    offences: u32,
 }
 
 impl Fetcher {
@@ -65,7 +65,7 @@ impl Fetcher {
         }
         if let Some(transfer) = self.transfers.get_mut(&manifest) {
             transfer.remove_source(source);
-            transfer.is_given_up = true;
+            transfer.is_discarded = true;
         }
         self.fill_all();
     }
@@ -103,10 +103,10 @@ impl Fetcher {
     fn ban(&mut self, peer: PeerId) {
         let now = self.now;
         self.bans.retain(|_, ban| ban.until + BAN_BACKOFF.longest > now);
-        let times = self.bans.get(&peer).map_or(0, |ban| ban.times);
+        let times = self.bans.get(&peer).map_or(0, |ban| ban.offences);
         if times > 0 || self.bans.len() < MAX_BANS {
             let until = now + BAN_BACKOFF.delay(times, &mut self.rng);
-            self.bans.insert(peer, Ban { until, times: times + 1 });
+            self.bans.insert(peer, Ban { until, offences: times + 1 });
         }
     }
 
@@ -146,7 +146,7 @@ impl Fetcher {
         open.filter_map(|name| self.requests.get(name)).all(|request| {
             let Some(transfer) = self.transfers.get(&request.manifest) else { return true };
             let others = || transfer.availability.keys().filter(|other| ready(other));
-            request.asked.chunks().all(|chunk| others().any(|other| transfer.has(*other, chunk)))
+            request.kind.chunks().all(|chunk| others().any(|other| transfer.has(*other, chunk)))
         })
     }
 
@@ -220,7 +220,7 @@ impl Fetcher {
 
     fn seek(&mut self, name: ManifestHash) {
         let Some(transfer) = self.transfers.get_mut(&name) else { return };
-        let lack = match (transfer.is_given_up, transfer.availability.is_empty()) {
+        let reason = match (transfer.is_discarded, transfer.availability.is_empty()) {
             (true, _) => NoSourceReason::GivenUp,
             (false, true) => NoSourceReason::Nobody,
             (false, false) => NoSourceReason::Incomplete,
@@ -240,6 +240,6 @@ impl Fetcher {
             }
             self.outputs.push_back(Output::Seek { manifest: name });
         }
-        self.set_state(name, State::NoSource(lack));
+        self.set_state(name, State::NoSource(reason));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::time::Instant;
 
 /// Minimum sample duration, chosen to exceed scheduling delays on a busy machine. Not tuned.
-const WINDOW: Duration = Duration::from_millis(250);
+const SAMPLE_TIME: Duration = Duration::from_millis(250);
 /// Samples required before a source can be classed as slow.
 const MIN_SAMPLES: u32 = 4;
 
@@ -16,7 +16,7 @@ pub(super) struct Throughput {
     since: Option<Instant>,
     bytes: u64,
     rate: u64,
-    windows: u32,
+    samples: u32,
 }
 
 impl Throughput {
@@ -30,12 +30,12 @@ impl Throughput {
         let Some(since) = self.since else { return false };
         self.bytes += u64::from(bytes);
         let time = now - since;
-        if time < WINDOW {
+        if time < SAMPLE_TIME {
             return false;
         }
         let rate = per_second(self.bytes, time);
-        self.rate = if self.windows == 0 { rate } else { u64::midpoint(self.rate, rate) };
-        self.windows += 1;
+        self.rate = if self.samples == 0 { rate } else { u64::midpoint(self.rate, rate) };
+        self.samples += 1;
         (self.since, self.bytes) = (Some(now), 0);
         true
     }
@@ -43,7 +43,7 @@ impl Throughput {
     /// Stops measuring. The partial sample is used only if there is no complete one yet.
     pub(super) fn idle(&mut self, now: Instant) {
         if let Some(since) = self.since.take()
-            && self.windows == 0
+            && self.samples == 0
             && self.bytes > 0
         {
             self.rate = per_second(self.bytes, now - since);
@@ -58,7 +58,7 @@ impl Throughput {
 
     /// Returns bytes per second once there are enough samples to trust the estimate.
     pub(super) fn stable_rate(&self) -> Option<u64> {
-        (self.windows >= MIN_SAMPLES).then_some(self.rate)
+        (self.samples >= MIN_SAMPLES).then_some(self.rate)
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) struct Transfer {
     /// Time of the next source discovery, and the number of attempts so far.
     pub(super) seek: Option<(Instant, u32)>,
     /// Whether a source reported that it discarded the blob.
-    pub(super) is_given_up: bool,
+    pub(super) is_discarded: bool,
     /// The fetcher's total requested bytes when this transfer started, used to compute its fair share.
     pub(super) requested_at_start: u64,
     pub(super) requested_bytes: u64,
@@ -127,7 +127,7 @@ impl Transfer {
             last_activity: now,
             bypass_relays: false,
             seek: None,
-            is_given_up: false,
+            is_discarded: false,
             requested_at_start: 0,
             requested_bytes: 0,
             ticket: Ticket::default(),
@@ -150,7 +150,7 @@ impl Transfer {
 
     /// Records that `Interest` was sent to `source`.
     pub(super) fn interested(&mut self, source: SourceId, peer: PeerId, now: Instant) {
-        let holding = Availability {
+        let offer = Availability {
             peer,
             has: BitSet::default(),
             is_whole: false,
@@ -164,7 +164,7 @@ impl Transfer {
             cursor: 0,
             refusals: 0,
         };
-        self.availability.insert(source, holding);
+        self.availability.insert(source, offer);
     }
 
     /// Clears all availability data and returns the sources it came from.
@@ -176,31 +176,31 @@ impl Transfer {
     /// Records the chunks a source advertises. Ignores unsolicited advertisements.
     pub(super) fn on_have(&mut self, source: SourceId, held: &Held, now: Instant) {
         let end = self.end();
-        let Some(holding) = self.availability.get_mut(&source) else { return };
-        self.is_given_up &= matches!(held, Held::Runs(runs) if runs.is_empty());
-        if holding.since.take().is_some() {
-            (holding.last_progress, holding.chunks_at_start) = (now, self.have.count());
+        let Some(offer) = self.availability.get_mut(&source) else { return };
+        self.is_discarded &= matches!(held, Held::Runs(runs) if runs.is_empty());
+        if offer.since.take().is_some() {
+            (offer.last_progress, offer.chunks_at_start) = (now, self.have.count());
         }
-        (holding.lacks_manifest, holding.is_exhausted) = (false, false);
+        (offer.lacks_manifest, offer.is_exhausted) = (false, false);
         let runs = match held {
             Held::All => {
-                holding.is_whole = true;
+                offer.is_whole = true;
                 vec![Run { first: 0, count: end }]
             }
             Held::Runs(runs) => {
-                holding.relays |= !holding.is_whole;
+                offer.relays |= !offer.is_whole;
                 runs.iter().map(|run| Run { count: run.end().min(end).saturating_sub(run.first), ..*run }).collect()
             }
         };
         for run in runs {
-            let is_new = |(index, bits)| bits & !self.have.word(index) & !holding.has.word(index) != 0;
+            let is_new = |(index, bits)| bits & !self.have.word(index) & !offer.has.word(index) != 0;
             let is_useful = word_masks(run).any(is_new);
-            if is_useful && holding.relays {
-                (holding.last_progress, holding.has_progressed) = (now, true);
+            if is_useful && offer.relays {
+                (offer.last_progress, offer.has_progressed) = (now, true);
                 self.bypass_relays = false;
             }
-            holding.has.insert_run(run);
-            if holding.relays {
+            offer.has.insert_run(run);
+            if offer.relays {
                 self.relayed.insert_run(run);
             }
         }
@@ -209,21 +209,21 @@ impl Transfer {
     /// Clamps advertised chunks to the manifest's chunk count.
     pub(super) fn clamp_availability(&mut self) {
         let end = self.chunks();
-        for holding in self.availability.values_mut() {
-            if holding.is_whole {
-                holding.has = BitSet::below(end);
+        for offer in self.availability.values_mut() {
+            if offer.is_whole {
+                offer.has = BitSet::below(end);
             }
-            holding.has.truncate(end);
+            offer.has.truncate(end);
         }
         self.relayed.truncate(end);
     }
 
     /// Discards a source's availability data.
     pub(super) fn remove_source(&mut self, source: SourceId) {
-        if self.availability.remove(&source).is_some_and(|holding| holding.relays) {
+        if self.availability.remove(&source).is_some_and(|offer| offer.relays) {
             self.relayed = BitSet::default();
-            for holding in self.availability.values().filter(|holding| holding.relays) {
-                holding.has.runs().for_each(|run| {
+            for offer in self.availability.values().filter(|offer| offer.relays) {
+                offer.has.runs().for_each(|run| {
                     self.relayed.insert_run(run);
                 });
             }
@@ -232,12 +232,12 @@ impl Transfer {
 
     /// Records that a source refused advertised `chunks`, or the manifest if `chunks` is empty.
     pub(super) fn on_refused(&mut self, source: SourceId, chunks: &[u32]) {
-        let Some(holding) = self.availability.get_mut(&source) else { return };
-        holding.lacks_manifest |= chunks.is_empty();
-        holding.is_whole &= chunks.is_empty();
-        holding.refusals += 1;
+        let Some(offer) = self.availability.get_mut(&source) else { return };
+        offer.lacks_manifest |= chunks.is_empty();
+        offer.is_whole &= chunks.is_empty();
+        offer.refusals += 1;
         for chunk in chunks {
-            holding.has.remove(*chunk);
+            offer.has.remove(*chunk);
         }
     }
 
@@ -257,8 +257,8 @@ impl Transfer {
                 self.missing_bytes += self.len_bytes(chunk);
             }
         }
-        for holding in self.availability.values_mut() {
-            holding.is_exhausted = false;
+        for offer in self.availability.values_mut() {
+            offer.is_exhausted = false;
         }
     }
 
@@ -270,13 +270,13 @@ impl Transfer {
                 self.requested_twice.insert(chunk);
             }
         }
-        if let Some(holding) = self.availability.get_mut(&source) {
-            holding.cursor = run.end();
+        if let Some(offer) = self.availability.get_mut(&source) {
+            offer.cursor = run.end();
         }
     }
 
     /// Clears one outstanding request for `chunk`.
-    pub(super) fn answered(&mut self, chunk: u32) {
+    pub(super) fn clear_request(&mut self, chunk: u32) {
         if !self.requested_twice.remove(chunk) {
             self.requested.remove(chunk);
         }
@@ -284,9 +284,9 @@ impl Transfer {
 
     /// Makes an undelivered chunk available to request from any source.
     pub(super) fn release(&mut self, chunk: u32) {
-        self.answered(chunk);
-        for holding in self.availability.values_mut() {
-            holding.is_exhausted = false;
+        self.clear_request(chunk);
+        for offer in self.availability.values_mut() {
+            offer.is_exhausted = false;
         }
     }
 
@@ -300,33 +300,33 @@ impl Transfer {
     }
 
     pub(super) fn has(&self, source: SourceId, chunk: u32) -> bool {
-        self.availability.get(&source).is_some_and(|holding| holding.has.contains(chunk))
+        self.availability.get(&source).is_some_and(|offer| offer.has.contains(chunk))
     }
 
     /// Returns whether `source` has data needed in the current phase.
     pub(super) fn can_fetch_from(&self, source: SourceId) -> bool {
-        let Some(holding) = self.availability.get(&source) else { return false };
+        let Some(offer) = self.availability.get(&source) else { return false };
         match self.phase {
-            Phase::Root | Phase::Pages => holding.has_manifest(),
-            Phase::Chunks => self.next(0, |index| holding.has.word(index) & !self.have.word(index)).is_some(),
+            Phase::Root | Phase::Pages => offer.has_manifest(),
+            Phase::Chunks => self.next(0, |index| offer.has.word(index) & !self.have.word(index)).is_some(),
             Phase::Waiting | Phase::LocalLookup | Phase::Checking => false,
         }
     }
 
     /// Returns when to stop waiting for sources that have yet to respond or are still downloading.
     pub(super) fn wait_deadline(&self) -> Option<Instant> {
-        let pending = self.availability.values().filter(|holding| holding.since.is_some() || holding.relays);
-        pending.map(|holding| holding.since.unwrap_or(holding.last_progress) + RELAY_TIMEOUT).max()
+        let pending = self.availability.values().filter(|offer| offer.since.is_some() || offer.relays);
+        pending.map(|offer| offer.since.unwrap_or(offer.last_progress) + RELAY_TIMEOUT).max()
     }
 
     /// Returns whether a source is a reliable relay that is making progress or has only just started.
-    pub(super) fn is_active_relay(&self, holding: &Availability, now: Instant) -> bool {
-        let is_tried = self.have.count().saturating_sub(holding.chunks_at_start) > TRIAL_CHUNKS;
-        let is_reliable = holding.refusals <= MAX_REFUSALS;
-        holding.relays
+    pub(super) fn is_active_relay(&self, offer: &Availability, now: Instant) -> bool {
+        let is_past_trial = self.have.count().saturating_sub(offer.chunks_at_start) > TRIAL_CHUNKS;
+        let is_reliable = offer.refusals <= MAX_REFUSALS;
+        offer.relays
             && is_reliable
-            && holding.last_progress + RELAY_TIMEOUT > now
-            && (holding.has_progressed || !is_tried)
+            && offer.last_progress + RELAY_TIMEOUT > now
+            && (offer.has_progressed || !is_past_trial)
     }
 
     /// Finds the first chunk at or after `start`, wrapping around, in the bitset given by `word`.

@@ -179,6 +179,6 @@ mod tests {
         assert_eq!(fetch.until(), Some((ONE, at(33))));
         fetch.request(OTHER, Set::Catalogue, all(), at(28));
         assert_eq!(fetch.until(), Some((ONE, at(30))));
-        assert!(fetch.gone(ONE).is_some_and(|over| over.waiting.len() == 1));
+        assert!(fetch.gone(ONE).is_some_and(|outcome| outcome.waiting.len() == 1));
     }
 }

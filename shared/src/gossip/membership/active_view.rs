@@ -17,14 +17,14 @@ pub enum Reachability {
     Unknown,
 }
 
-/// Whether to admit a peer that dialled with `purpose` to an active view of size `active`. `overlay` is evaluated only
+/// Whether to admit a peer that dialled with `purpose` to an active view of size `active`. `reachability` is evaluated only
 /// for probes.
-pub fn admits(purpose: Purpose, active: usize, config: &Views, overlay: impl Fn() -> Reachability) -> bool {
+pub fn admits(purpose: Purpose, active: usize, config: &Views, reachability: impl Fn() -> Reachability) -> bool {
     let has_capacity = active < config.active_max;
     match purpose {
         Purpose::Join => true,
         Purpose::Probe if active < config.active => true,
-        Purpose::Probe => match overlay() {
+        Purpose::Probe => match reachability() {
             Reachability::Unknown => has_capacity,
             Reachability::Another => true,
             Reachability::Mine => false,
@@ -95,7 +95,7 @@ mod tests {
         links
     }
 
-    fn dropped(purpose: Purpose, count: u8, tree: &[u64]) -> Option<u64> {
+    fn evicted(purpose: Purpose, count: u8, tree: &[u64]) -> Option<u64> {
         let newcomer = LinkId(u64::from(count) - 1);
         let is_in_tree = |id: LinkId| tree.contains(&id.0);
         let mut rng = Rng::from_seed(1);
@@ -104,36 +104,39 @@ mod tests {
 
     #[test]
     fn no_eviction_within_capacity() {
-        assert_eq!(dropped(Purpose::Join, 3, &[]), None);
+        assert_eq!(evicted(Purpose::Join, 3, &[]), None);
     }
 
     #[test]
     fn join_evicts_newest_lazy_link() {
-        assert_eq!(dropped(Purpose::Join, 4, &[2]), Some(1));
-        assert_eq!(dropped(Purpose::Join, 4, &[0, 1, 2]), Some(2));
+        assert_eq!(evicted(Purpose::Join, 4, &[2]), Some(1));
+        assert_eq!(evicted(Purpose::Join, 4, &[0, 1, 2]), Some(2));
     }
 
     #[test]
     fn tree_link_is_evicted_last() {
-        assert_eq!(dropped(Purpose::Neighbour, 4, &[0, 2]), Some(1));
-        assert!(dropped(Purpose::Neighbour, 4, &[0, 1, 2]).is_some_and(|gone| gone < 3));
+        assert_eq!(evicted(Purpose::Neighbour, 4, &[0, 2]), Some(1));
+        assert!(evicted(Purpose::Neighbour, 4, &[0, 1, 2]).is_some_and(|link| link < 3));
     }
 
     #[test]
     fn probe_never_evicts_tree_link() {
-        assert_eq!(dropped(Purpose::Probe, 4, &[0, 1, 2]), Some(3));
-        assert_eq!(dropped(Purpose::Probe, 4, &[0, 1]), Some(2));
+        assert_eq!(evicted(Purpose::Probe, 4, &[0, 1, 2]), Some(3));
+        assert_eq!(evicted(Purpose::Probe, 4, &[0, 1]), Some(2));
     }
 
     #[test]
     fn admission_depends_on_purpose_and_reachability() {
-        let takes = |purpose, active, overlay| admits(purpose, active, &config(), || overlay);
-        assert!(takes(Purpose::Join, 3, Reachability::Mine));
+        let admitted = |purpose, active, reachability| admits(purpose, active, &config(), || reachability);
+        assert!(admitted(Purpose::Join, 3, Reachability::Mine));
         assert!(
-            takes(Purpose::Neighbour, 2, Reachability::Mine) && !takes(Purpose::Neighbour, 3, Reachability::Another)
+            admitted(Purpose::Neighbour, 2, Reachability::Mine)
+                && !admitted(Purpose::Neighbour, 3, Reachability::Another)
         );
-        assert!(takes(Purpose::Probe, 3, Reachability::Another));
-        assert!(takes(Purpose::Probe, 1, Reachability::Mine) && !takes(Purpose::Probe, 2, Reachability::Mine));
-        assert!(takes(Purpose::Probe, 2, Reachability::Unknown) && !takes(Purpose::Probe, 3, Reachability::Unknown));
+        assert!(admitted(Purpose::Probe, 3, Reachability::Another));
+        assert!(admitted(Purpose::Probe, 1, Reachability::Mine) && !admitted(Purpose::Probe, 2, Reachability::Mine));
+        assert!(
+            admitted(Purpose::Probe, 2, Reachability::Unknown) && !admitted(Purpose::Probe, 3, Reachability::Unknown)
+        );
     }
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::gossip::census::Census;
+use crate::gossip::close_reason::Reason;
 use crate::gossip::config::{IntervalBounds, Views};
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::io::{HostName, LinkId, NodeEvent, Output};
@@ -10,7 +11,6 @@ use crate::gossip::legacy_peers::LegacyPeers;
 use crate::gossip::links::Role;
 use crate::gossip::membership::address_book::{AddressBook, AddressPool};
 use crate::gossip::membership::seed_hosts::SeedHosts;
-use crate::gossip::reason::Reason;
 use crate::gossip::runtime::Runtime;
 use crate::time::Instant;
 use crate::wire::peer::Purpose;
@@ -23,7 +23,7 @@ const MAX_ALIASES: usize = 8;
 pub struct Contacts {
     config: Views,
     book: AddressBook,
-    names: SeedHosts,
+    seed_hosts: SeedHosts,
     /// Consecutive failed attempts to find a neighbour.
     failed: u32,
 }
@@ -44,7 +44,7 @@ impl Contacts {
         rt.deadlines.set(Deadline::Seek, now);
         rt.deadlines.set(Deadline::Probe, now + rt.rng.duration(shortest, longest));
         let book = AddressBook::new(rt.me.listen, config.clone());
-        Self { config, book, names: SeedHosts::default(), failed: 0 }
+        Self { config, book, seed_hosts: SeedHosts::default(), failed: 0 }
     }
 
     pub fn book(&self) -> &AddressBook {
@@ -52,7 +52,7 @@ impl Contacts {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.book.is_empty() && self.names.is_empty()
+        self.book.is_empty() && self.seed_hosts.is_empty()
     }
 
     /// Adds addresses to the passive view, skipping those of legacy peers.
@@ -88,7 +88,7 @@ impl Contacts {
 
     /// Adds a seed host name and starts looking for neighbours.
     pub fn host_named(&mut self, name: HostName, rt: &mut Runtime) {
-        self.names.add(name);
+        self.seed_hosts.add(name);
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
@@ -120,7 +120,7 @@ impl Contacts {
         while active_or_pending < wanted && !rt.leaving {
             if let Some(addr) = self.book.pick(AddressPool::Passive, now, &mut rt.rng) {
                 self.dial(addr, purpose, legacy_peers, rt);
-            } else if let Some(name) = self.names.pick(now, |addr| self.is_in_use(addr, legacy_peers)) {
+            } else if let Some(name) = self.seed_hosts.pick(now, |addr| self.is_in_use(addr, legacy_peers)) {
                 self.dial_name(name, purpose, rt);
             } else if let Some(addr) = self.book.pick(AddressPool::Reserve, now, &mut rt.rng) {
                 self.dial(addr, purpose, legacy_peers, rt);
@@ -130,7 +130,7 @@ impl Contacts {
             active_or_pending += 1;
         }
         let due = [AddressPool::Passive, AddressPool::Reserve].into_iter().filter_map(|pool| self.book.next_due(pool));
-        let due = due.chain(self.names.next_due(|addr| self.is_in_use(addr, legacy_peers)));
+        let due = due.chain(self.seed_hosts.next_due(|addr| self.is_in_use(addr, legacy_peers)));
         let delay = self.config.seek.delay(self.failed, &mut rt.rng);
         let again_at = match due.min() {
             Some(due) if rt.links.active() < self.config.active => due.max(now + delay),
@@ -146,9 +146,10 @@ impl Contacts {
 
     /// Counts the pending dials and handshakes that could add a neighbour.
     fn pending_requests(&self, rt: &Runtime) -> usize {
-        let asked = rt.links.iter().filter(|(_, link)| matches!(link.role, Role::Stranger | Role::Asked { .. }));
-        let awaited = asked.filter(|(_, link)| link.purpose().is_some_and(|purpose| purpose != Purpose::Probe)).count();
-        awaited.max(self.book.seeking()) + self.names.seeking()
+        let handshaking = rt.links.iter().filter(|(_, link)| matches!(link.role, Role::Stranger | Role::Asked { .. }));
+        let awaited =
+            handshaking.filter(|(_, link)| link.purpose().is_some_and(|purpose| purpose != Purpose::Probe)).count();
+        awaited.max(self.book.seeking()) + self.seed_hosts.seeking()
     }
 
     fn seek_soon(&self, rt: &mut Runtime) {
@@ -200,7 +201,7 @@ impl Contacts {
     }
 
     fn dial_name(&mut self, name: HostName, purpose: Purpose, rt: &mut Runtime) {
-        self.names.dialling(&name, purpose, rt.now, (self.config.redial_name, &mut rt.rng));
+        self.seed_hosts.dialling(&name, purpose, rt.now, (self.config.redial_name, &mut rt.rng));
         rt.push(Output::DialName { name });
     }
 
@@ -229,7 +230,7 @@ impl Contacts {
         legacy_peers: &LegacyPeers,
         rt: &mut Runtime,
     ) -> bool {
-        let purpose = self.names.reached(name, addr).unwrap_or(Purpose::Neighbour);
+        let purpose = self.seed_hosts.reached(name, addr).unwrap_or(Purpose::Neighbour);
         let is_wanted = !self.is_in_use(&addr, legacy_peers) && self.book.is_dialable(&addr);
         if is_wanted {
             self.book.learn(addr, rt.now, &mut rt.rng);
@@ -241,7 +242,7 @@ impl Contacts {
     /// Reports a failed dial of a seed host name and schedules another attempt.
     pub fn name_failed(&mut self, name: &HostName, reason: String, rt: &mut Runtime) {
         rt.event(NodeEvent::Unreached { place: name.0.to_string(), reason, is_named: true });
-        self.names.failed(name);
+        self.seed_hosts.failed(name);
         self.seek_soon(rt);
     }
 
@@ -253,7 +254,7 @@ impl Contacts {
     /// Routine rejections (full view, duplicate link) are not reported.
     pub fn not_taken(&self, addr: Option<SocketAddr>, reason: &Reason, rt: &mut Runtime) {
         let Some(addr) = addr.filter(|_| !reason.is_no_fault() && !rt.leaving) else { return };
-        let name = self.names.that_led_to(&addr);
+        let name = self.seed_hosts.that_led_to(&addr);
         let is_named = name.is_some() || self.book.is_named(&addr);
         if !is_named && rt.links.active() > 0 {
             return;
@@ -271,8 +272,8 @@ impl Contacts {
             rt.event(NodeEvent::Learned { addr });
         }
         self.book.linked(addr, rt.now);
-        self.names.settled(addr);
-        self.names.settled(dialled.unwrap_or(addr));
+        self.seed_hosts.settled(addr);
+        self.seed_hosts.settled(dialled.unwrap_or(addr));
         self.failed = 0;
     }
 
@@ -296,8 +297,8 @@ impl Contacts {
     }
 
     /// Updates the address book after the link to `addr` closes.
-    pub fn unlinked(&mut self, addr: SocketAddr, ended: CloseKind, rt: &mut Runtime) {
-        match ended {
+    pub fn unlinked(&mut self, addr: SocketAddr, close_kind: CloseKind, rt: &mut Runtime) {
+        match close_kind {
             CloseKind::Peacefully => self.book.released(addr, rt.now, &mut rt.rng),
             CloseKind::Broken => self.book.lost(addr, rt.now, &mut rt.rng),
             CloseKind::Left => self.book.left(addr, rt.now, &mut rt.rng),
@@ -322,7 +323,7 @@ impl Contacts {
         }
         if let Some(addr) = self.book.pick(AddressPool::Reserve, now, &mut rt.rng) {
             self.dial(addr, Purpose::Probe, legacy_peers, rt);
-        } else if let Some(name) = self.names.pick(now, |addr| self.is_in_use(addr, legacy_peers)) {
+        } else if let Some(name) = self.seed_hosts.pick(now, |addr| self.is_in_use(addr, legacy_peers)) {
             self.dial_name(name, Purpose::Probe, rt);
         } else if let Some(addr) = self.book.pick(AddressPool::Passive, now, &mut rt.rng) {
             self.dial(addr, Purpose::Probe, legacy_peers, rt);
@@ -425,9 +426,9 @@ mod tests {
     #[test]
     fn passive_view_excludes_legacy_peers() {
         let mut rt = Runtime::with_neighbours(0);
-        let (mut contacts, mut originals) = (contacts(&[], &mut rt), legacy_peers());
-        originals.learn(addr(50), false, rt.now);
-        contacts.learn(vec![addr(50), addr(51)], &originals, &mut rt);
+        let (mut contacts, mut legacy) = (contacts(&[], &mut rt), legacy_peers());
+        legacy.learn(addr(50), false, rt.now);
+        contacts.learn(vec![addr(50), addr(51)], &legacy, &mut rt);
         assert!(!contacts.book().knows(&addr(50)) && contacts.book().knows(&addr(51)));
     }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use crate::gossip::address_scope::resolve_advertised;
+use crate::gossip::close_reason::Reason;
 use crate::gossip::io::{LinkId, NodeEvent, Output};
 use crate::gossip::links::{Admission, Dialled, Role};
 use crate::gossip::node::Node;
-use crate::gossip::reason::Reason;
 use crate::ids::{FileId, PeerId, Version};
 use crate::stamp::Stamp;
 use crate::wire::json_lines::{Line, LineMessage};

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use crate::gossip::close_reason::Reason;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::handshake::duplicate_identity::SameId;
 use crate::gossip::handshake::{HelloSender, LinkChoice, RemotePeer, Turn, best_link, find_duplicate_identity, turn};
@@ -10,7 +11,6 @@ use crate::gossip::links::{Dialled, Link, Role};
 use crate::gossip::membership::contacts::CloseKind;
 use crate::gossip::node::Node;
 use crate::gossip::node::link_teardown::DUPLICATE_EXPIRY;
-use crate::gossip::reason::Reason;
 use crate::gossip::{anti_entropy, liveness};
 use crate::ids::PeerId;
 use crate::wire::peer::{Hello, PeerMessage, Purpose};

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::gossip::anti_entropy::Sets;
+use crate::gossip::close_reason::Reason;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::io::{LinkId, NodeEvent, Output};
 use crate::gossip::links::Role;
 use crate::gossip::membership::contacts::CloseKind;
 use crate::gossip::node::Node;
-use crate::gossip::reason::Reason;
 use crate::gossip::stats::count;
 use crate::wire::peer::{MAX_REASON_BYTES, PeerMessage};
 
@@ -24,13 +24,19 @@ pub(super) const DUPLICATE_EXPIRY: Duration = Duration::from_mins(3);
 
 impl Node {
     /// Sends `Goodbye` with a sample of the passive view and closes the link.
-    pub(super) fn disconnect(&mut self, id: LinkId, reason: Reason, ended: CloseKind) {
+    pub(super) fn disconnect(&mut self, id: LinkId, reason: Reason, close_kind: CloseKind) {
         let others = self.membership.others_for_stranger(&mut self.rt);
-        self.disconnect_with(id, reason, ended, others);
+        self.disconnect_with(id, reason, close_kind, others);
     }
 
     /// Sends `Goodbye` with `others` as alternative contacts and closes the link.
-    pub(super) fn disconnect_with(&mut self, id: LinkId, reason: Reason, ended: CloseKind, others: Vec<SocketAddr>) {
+    pub(super) fn disconnect_with(
+        &mut self,
+        id: LinkId,
+        reason: Reason,
+        close_kind: CloseKind,
+        others: Vec<SocketAddr>,
+    ) {
         if let Some(Role::Expected { .. } | Role::Original { .. }) = self.rt.links.get(id).map(|link| link.role) {
             return self.close(id, reason);
         }
@@ -39,7 +45,7 @@ impl Node {
         let leaving = self.rt.leaving;
         self.rt.send(vec![id], PeerMessage::Goodbye { reason: text, leaving, others });
         self.rt.push(Output::Close { link: id });
-        self.drop_link(id, reason, ended);
+        self.drop_link(id, reason, close_kind);
     }
 
     /// Closes a link without sending `Goodbye`, which legacy peers cannot parse.
@@ -73,20 +79,20 @@ impl Node {
     }
 
     /// Removes a closed link from every component.
-    pub(super) fn drop_link(&mut self, id: LinkId, reason: Reason, ended: CloseKind) {
+    pub(super) fn drop_link(&mut self, id: LinkId, reason: Reason, close_kind: CloseKind) {
         let Some(link) = self.rt.links.close(id) else { return };
         count(&mut self.stats.closed, reason.name());
         self.updates.gone(id);
         if let Role::Expected { .. } | Role::Original { .. } = link.role {
             return self.on_legacy_link_closed(id, link.role);
         }
-        self.membership.closed(&link, reason, ended, &mut self.rt);
+        self.membership.closed(&link, reason, close_kind, &mut self.rt);
         if let Role::Neighbour { .. } = link.role {
             self.neighbour_down(id);
         } else if link.dialled.is_some() {
             self.membership.contacts.seek_later(&mut self.rt);
         }
-        if ended == CloseKind::Broken {
+        if close_kind == CloseKind::Broken {
             self.membership.contacts.hasten_probe(&mut self.rt);
         }
     }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::gossip::branch::{Branch, INITIAL_RTO};
 use crate::gossip::graft_timers::GraftDeadline;
 use crate::gossip::io::LinkId;
 use crate::gossip::plumtree::Tree;
+use crate::gossip::tree_link::{Branch, INITIAL_RTO};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::broadcast::IdRange;

@@ -91,7 +91,7 @@ impl World {
         let mut todo = vec![start];
         while let Some(index) = todo.pop() {
             let Some(host) = self.hosts.get(index) else { continue };
-            for end in host.links.iter().filter_map(|link| self.connections.get(*link)).flat_map(|wire| wire.ends) {
+            for end in host.links.iter().filter_map(|link| self.connections.get(*link)).flat_map(|conn| conn.ends) {
                 if self.incarnation(end.host) == Some(end) && reached.insert(end.host) {
                     todo.push(end.host);
                 }

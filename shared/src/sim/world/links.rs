@@ -64,33 +64,34 @@ impl World {
         ordered: bool,
     ) {
         for link in to {
-            let Some(wire) = self.connections.get(*link) else { continue };
-            let Some(end) = wire.peer_end(from) else { continue };
-            let Some(life) = wire.ends.get(end).copied() else { continue };
+            let Some(conn) = self.connections.get(*link) else { continue };
+            let Some(end) = conn.peer_end(from) else { continue };
+            let Some(receiver) = conn.ends.get(end).copied() else { continue };
             self.metrics.sent(kind, frame.len(), self.now);
-            if self.are_partitioned(from.host, life.host) {
+            if self.are_partitioned(from.host, receiver.host) {
                 continue;
             }
-            let slow = [from.host, life.host].into_iter().filter_map(|host| self.hosts.get(host)).map(|host| host.slow);
+            let slow =
+                [from.host, receiver.host].into_iter().filter_map(|host| self.hosts.get(host)).map(|host| host.slow);
             let message = (frame.len(), ordered, slow.sum());
-            let Some(wire) = self.connections.get_mut(*link) else { continue };
-            for at in wire.arrivals(end, message, &self.scenario.network, &mut self.rng, self.now) {
-                self.queue.push(at, Scheduled::Arrives { link: *link, to: life, frame: frame.clone() });
+            let Some(conn) = self.connections.get_mut(*link) else { continue };
+            for at in conn.arrivals(end, message, &self.scenario.network, &mut self.rng, self.now) {
+                self.queue.push(at, Scheduled::Arrives { link: *link, to: receiver, frame: frame.clone() });
             }
         }
     }
 
     /// Decodes delivered bytes and passes them to the receiving node.
     pub(super) fn deliver(&mut self, link: LinkId, to: HostIncarnation, bytes: &[u8]) -> Result<(), Violation> {
-        let Some(wire) = self.connections.get(link) else { return Ok(()) };
-        let Some(peer_end) = wire.peer_end(to) else { return Ok(()) };
-        let Some(from) = wire.ends.get(peer_end).copied() else { return Ok(()) };
+        let Some(conn) = self.connections.get(link) else { return Ok(()) };
+        let Some(peer_end) = conn.peer_end(to) else { return Ok(()) };
+        let Some(from) = conn.ends.get(peer_end).copied() else { return Ok(()) };
         if self.are_partitioned(from.host, to.host) {
             return Ok(());
         }
-        if !wire.is_open_at(to) {
+        if !conn.is_open_at(to) {
             // A closed socket responds with a reset, which arrives after any data it sent earlier.
-            let at = wire.end_arrives(peer_end, self.now);
+            let at = conn.end_arrives(peer_end, self.now);
             self.queue.push(at, Scheduled::Closed { link, to: from });
             return Ok(());
         }
@@ -115,23 +116,23 @@ impl World {
         if let Some(host) = self.hosts.get_mut(by.host) {
             host.links.remove(&link);
         }
-        let Some(wire) = self.connections.get_mut(link) else { return };
-        for (end, open) in wire.ends.into_iter().zip(&mut wire.open) {
+        let Some(conn) = self.connections.get_mut(link) else { return };
+        for (end, open) in conn.ends.into_iter().zip(&mut conn.open) {
             *open &= end != by;
         }
-        if wire.open == [false; 2] {
+        if conn.open == [false; 2] {
             self.connections.close(link);
             return;
         }
-        let Some(end) = wire.peer_end(by) else { return };
-        let (Some(to), at) = (wire.ends.get(end).copied(), wire.end_arrives(end, self.now)) else { return };
+        let Some(end) = conn.peer_end(by) else { return };
+        let (Some(to), at) = (conn.ends.get(end).copied(), conn.end_arrives(end, self.now)) else { return };
         if !self.are_partitioned(by.host, to.host) {
             self.queue.push(at, Scheduled::Closed { link, to });
         }
     }
 
     pub(super) fn on_remote_close(&mut self, link: LinkId, to: HostIncarnation) -> Result<(), Violation> {
-        if !self.connections.get(link).is_some_and(|wire| wire.is_open_at(to)) {
+        if !self.connections.get(link).is_some_and(|conn| conn.is_open_at(to)) {
             return Ok(());
         }
         self.close(link, to);

@@ -168,8 +168,8 @@ fn check_near(chunks: Run, near: &[Near]) -> Result<(), ContentError> {
     limit("delta base list", near.len(), MAX_NEAR)?;
     near.iter().try_for_each(|near| limit("leaf checksum list", near.sums.0.len(), MAX_SUMS_BYTES))?;
     let is_ordered = near.is_sorted_by(|one, next| one.chunk < next.chunk);
-    let is_asked = near.iter().all(|near| (chunks.first..chunks.end()).contains(&near.chunk));
-    if is_ordered && is_asked { Ok(()) } else { Err(ContentError::Order) }
+    let is_requested = near.iter().all(|near| (chunks.first..chunks.end()).contains(&near.chunk));
+    if is_ordered && is_requested { Ok(()) } else { Err(ContentError::Order) }
 }
 
 fn check_chunks(run: Run) -> Result<(), ContentError> {
@@ -276,8 +276,8 @@ mod tests {
     #[test]
     fn payload_is_limited_to_max_chunk_size() {
         let chunks = Run { first: 0, count: 1 };
-        let brings = |len_bytes| encode(&ContentMessage::Chunks { len_bytes, request: 1, chunks });
-        assert!(brings(MAX_BULK_BYTES).is_ok() && brings(MAX_BULK_BYTES + 1).is_err());
+        let encode_chunks = |len_bytes| encode(&ContentMessage::Chunks { len_bytes, request: 1, chunks });
+        assert!(encode_chunks(MAX_BULK_BYTES).is_ok() && encode_chunks(MAX_BULK_BYTES + 1).is_err());
         let later = ContentMessage::Unknown { kind: 200, len_bytes: 9 };
         let frame = encode(&later).unwrap();
         assert_eq!(read(&frame).unwrap().unwrap().0.follow_bytes(), 9);

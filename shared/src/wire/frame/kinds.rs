@@ -37,7 +37,7 @@ pub struct Kind {
 pub const FIRST_BROADCAST: u8 = 128;
 
 /// Marks a message kind that can safely be lost.
-const SPARE: bool = true;
+const LOSSY: bool = true;
 /// Marks a message kind whose loss must be detected.
 const NEEDED: bool = false;
 
@@ -109,13 +109,13 @@ kinds! {
       2 "goodbye"       NEEDED Goodbye { reason, leaving, others } = Plain (reason, leaving, others), [others],
                                check_reason(reason).and(check_addrs(others));
       3 "forward_join"  NEEDED ForwardJoin { addr, ttl } = Plain (addr, ttl), [addr], Ok(());
-      4 "shuffle"       SPARE  Shuffle { walk, ttl, addrs } = Plain (walk, ttl, addrs), [addrs], check_addrs(addrs);
-      5 "shuffle_reply" SPARE  ShuffleReply { walk, addrs } = Plain (walk, addrs), [addrs], check_addrs(addrs);
+      4 "shuffle"       LOSSY  Shuffle { walk, ttl, addrs } = Plain (walk, ttl, addrs), [addrs], check_addrs(addrs);
+      5 "shuffle_reply" LOSSY  ShuffleReply { walk, addrs } = Plain (walk, addrs), [addrs], check_addrs(addrs);
       6 "ping"          NEEDED Ping { nonce, catalogue, partner } = Plain (nonce, catalogue, partner), [], Ok(());
       7 "pong"          NEEDED Pong { nonce, catalogue, partner } = Plain (nonce, catalogue, partner), [], Ok(());
-      8 "ihave"         SPARE  IHave(announced) = Plain announced, [], limit("announcement", announced.len(), MAX_RANGES);
+      8 "ihave"         LOSSY  IHave(announced) = Plain announced, [], limit("announcement", announced.len(), MAX_RANGES);
       9 "graft"         NEEDED Graft(ranges) = Plain ranges, [], limit("graft", ranges.len(), MAX_RANGES);
-     10 "prune"         SPARE  Prune {} = Plain (), [], Ok(());
+     10 "prune"         LOSSY  Prune {} = Plain (), [], Ok(());
      11 "reconcile"     NEEDED Reconcile(set, claims) = Plain (set, claims), [], check_claims(claims);
      12 "request"       NEEDED Request(set, wanted) = Plain (set, wanted), [], check_wanted(wanted);
      13 "state"         NEEDED State { entries, rest } = Plain (entries, rest), [], check_files(entries);
@@ -128,7 +128,7 @@ kinds! {
      19 "revocations"   NEEDED Revocations(list) = Plain list, [], check_revocations(list);
     128 "update"        NEEDED Broadcast { id, hops, payload: Payload::Update(update) } = Envelope (id, hops, update), [],
                                check_update(update);
-    129 "record"        SPARE  Broadcast { id, hops, payload: Payload::Record(record) } = Envelope (id, hops, record),
+    129 "record"        LOSSY  Broadcast { id, hops, payload: Payload::Record(record) } = Envelope (id, hops, record),
                                [record], check_record(record);
     130 "suspect"       NEEDED Broadcast { id, hops, payload: Payload::Suspect(peer) } = Envelope (id, hops, peer), [],
                                Ok(());

@@ -42,39 +42,39 @@ impl PropagationTrace {
 impl Overview {
     /// Returns the propagation trace of a file version, if still retained.
     pub fn trail(&self, file: &FileId, version: Version) -> Option<&PropagationTrace> {
-        self.trails.iter().find(|trail| trail.file == *file && trail.version == version)
+        self.trails.iter().find(|trace| trace.file == *file && trace.version == version)
     }
 
     /// Records that `peer` first received a version from `from`, or from the bridge if `None`. Only each file's latest
     /// version is traced.
     pub(super) fn record_hop(&mut self, file: &FileId, version: Version, peer: PeerId, from: Option<PeerId>) {
-        let known = self.trails.iter().position(|trail| trail.file == *file);
+        let known = self.trails.iter().position(|trace| trace.file == *file);
         let known = known.and_then(|known| self.trails.get_mut(known));
-        let trail = match known {
-            Some(trail) if trail.version > version => return,
-            Some(trail) => trail,
+        let trace = match known {
+            Some(trace) if trace.version > version => return,
+            Some(trace) => trace,
             None => {
                 if self.trails.len() == MAX_TRACES {
                     self.trails.remove(0);
                 }
                 self.trails.push(PropagationTrace { file: file.clone(), version, links: Vec::new(), entry: None });
-                let Some(trail) = self.trails.last_mut() else { return };
-                trail
+                let Some(trace) = self.trails.last_mut() else { return };
+                trace
             }
         };
-        if trail.version < version {
-            (trail.version, trail.entry) = (version, None);
-            trail.links.clear();
+        if trace.version < version {
+            (trace.version, trace.entry) = (version, None);
+            trace.links.clear();
         }
         match from {
             Some(from) => {
-                if let Err(index) = trail.links.binary_search_by_key(&peer, |(_, receiver)| *receiver) {
-                    trail.links.insert(index, (from, peer));
+                if let Err(index) = trace.links.binary_search_by_key(&peer, |(_, receiver)| *receiver) {
+                    trace.links.insert(index, (from, peer));
                 }
             }
-            None => trail.entry = trail.entry.or(Some(peer)),
+            None => trace.entry = trace.entry.or(Some(peer)),
         }
-        let links: usize = self.trails.iter().map(|trail| trail.links.len()).sum();
+        let links: usize = self.trails.iter().map(|trace| trace.links.len()).sum();
         if links > MAX_TRACE_LINKS && self.trails.len() > 1 {
             self.trails.remove(0);
         }
@@ -104,10 +104,10 @@ mod tests {
     fn hops_are_counted_from_the_entry_peer() {
         let [a, b, c] = [1, 2, 3].map(|n| PeerId([n; 32]));
         let (file, links) = ("f".parse().unwrap(), vec![(a, b), (b, c)]);
-        let trail = PropagationTrace { file, version: Version(1), links, entry: None };
-        assert_eq!([a, b, c].map(|peer| trail.hops(peer)), [Some(0), Some(1), Some(2)]);
-        let trail = PropagationTrace { entry: Some(c), ..trail };
-        assert_eq!(trail.hops(a), None, "a peer with no recorded sender should have no hop count");
+        let trace = PropagationTrace { file, version: Version(1), links, entry: None };
+        assert_eq!([a, b, c].map(|peer| trace.hops(peer)), [Some(0), Some(1), Some(2)]);
+        let trace = PropagationTrace { entry: Some(c), ..trace };
+        assert_eq!(trace.hops(a), None, "a peer with no recorded sender should have no hop count");
     }
 
     #[test]

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shared::gossip::close_reason::Refusal;
 use shared::gossip::config::{Broadcast, Config, Limits, Retention};
 use shared::gossip::io::{Input, NodeEvent, Output};
-use shared::gossip::reason::Refusal;
 use shared::ids::Version;
 use shared::stamp::Stamp;
 use shared::wire::broadcast::{Announced, IdRange, Source};

@@ -12,7 +12,7 @@ use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::multipart::refuse_encoded;
 
-const BYTES_MAX: usize = 64 * 1024;
+const MAX_BODY_BYTES: usize = 64 * 1024;
 
 /// The body of a request that takes no input: empty or `{}`.
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -69,17 +69,17 @@ fn is_json(headers: &HeaderMap) -> bool {
 }
 
 async fn read(state: &AppState, body: Body) -> Result<Vec<u8>, ApiError> {
-    let mut pieces = body.into_data_stream();
-    let gather = async {
+    let mut chunks = body.into_data_stream();
+    let collect = async {
         let mut bytes = Vec::new();
-        while let Some(piece) = pieces.next().await {
-            let piece = piece.map_err(|error| ApiError::BrokenBody(error.to_string()))?;
-            if bytes.len().saturating_add(piece.len()) > BYTES_MAX {
-                return Err(ApiError::TooLarge(u64::try_from(BYTES_MAX).unwrap_or(u64::MAX)));
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|error| ApiError::BrokenBody(error.to_string()))?;
+            if bytes.len().saturating_add(chunk.len()) > MAX_BODY_BYTES {
+                return Err(ApiError::TooLarge(u64::try_from(MAX_BODY_BYTES).unwrap_or(u64::MAX)));
             }
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&chunk);
         }
         Ok(bytes)
     };
-    timeout(state.config.limits.body_time, gather).await.map_err(|_elapsed| ApiError::TooSlow)?
+    timeout(state.config.limits.body_time, collect).await.map_err(|_elapsed| ApiError::TooSlow)?
 }

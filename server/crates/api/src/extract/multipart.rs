@@ -87,8 +87,8 @@ impl Form {
             body: body.into_data_stream(),
             epilogue: Epilogue::new(&boundary),
         })));
-        let pieces = BoundedBody { body: body.clone(), allowance: Arc::clone(&allowance), should_yield: false };
-        Ok(Self { multipart: Multipart::new(pieces, boundary), body, allowance, min_rate: state.config.limits.pace() })
+        let chunks = BoundedBody { body: body.clone(), allowance: Arc::clone(&allowance), should_yield: false };
+        Ok(Self { multipart: Multipart::new(chunks, boundary), body, allowance, min_rate: state.config.limits.pace() })
     }
 
     async fn receive(mut self, state: &AppState) -> Result<NewContent, ApiError> {

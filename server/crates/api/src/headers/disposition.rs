@@ -19,8 +19,8 @@ const SCRIPTABLE_TYPES: [&str; 8] = [
 /// Returns the media type for a download, replacing scriptable types with `application/octet-stream`.
 pub fn safe_type(content_type: &str) -> &str {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let active = SCRIPTABLE_TYPES.contains(&essence.as_str()) || essence.ends_with("+xml");
-    if active { "application/octet-stream" } else { content_type }
+    let scriptable = SCRIPTABLE_TYPES.contains(&essence.as_str()) || essence.ends_with("+xml");
+    if scriptable { "application/octet-stream" } else { content_type }
 }
 
 /// Formats `Content-Disposition` for a download (RFC 6266), with the exact name in `filename*` and an ASCII fallback.
@@ -206,8 +206,8 @@ mod tests {
 
     #[test]
     fn scriptable_types_become_octet_stream() {
-        for active in ["text/html; charset=utf-8", "image/svg+xml", "TEXT/HTML", "application/xhtml+xml"] {
-            assert_eq!(safe_type(active), "application/octet-stream");
+        for scriptable in ["text/html; charset=utf-8", "image/svg+xml", "TEXT/HTML", "application/xhtml+xml"] {
+            assert_eq!(safe_type(scriptable), "application/octet-stream");
         }
         assert_eq!(safe_type("text/plain; charset=utf-8"), "text/plain; charset=utf-8");
     }

@@ -13,7 +13,7 @@ use crate::error::ApiError;
 pub const HEADER: &str = "idempotency-key";
 pub const REPLAYED_HEADER: &str = "idempotency-replayed";
 /// A UUID needs 36 bytes.
-const KEY_BYTES: usize = 255;
+const MAX_KEY_BYTES: usize = 255;
 
 /// Idempotency keys of uploads in progress, at most one per connection. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -37,7 +37,7 @@ impl InFlightKeys {
         let Some(value) = lines.next() else { return Ok(None) };
         let key = value.to_str().ok().and_then(parse).filter(|_| lines.next().is_none());
         let key = key.ok_or_else(|| {
-            ApiError::BadRequest(format!("Idempotency-Key must be one string of 1 to {KEY_BYTES} characters"))
+            ApiError::BadRequest(format!("Idempotency-Key must be one string of 1 to {MAX_KEY_BYTES} characters"))
         })?;
         let entry = (user.clone(), key);
         if !self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(entry.clone()) {
@@ -67,7 +67,7 @@ fn parse(value: &str) -> Option<String> {
         None if value.contains(|c: char| c.is_whitespace() || "\",;".contains(c)) => return None,
         None => value.to_owned(),
     };
-    (1..=KEY_BYTES).contains(&key.len()).then_some(key)
+    (1..=MAX_KEY_BYTES).contains(&key.len()).then_some(key)
 }
 
 fn unquoted(quoted: &str) -> Option<String> {

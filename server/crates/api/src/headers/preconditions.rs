@@ -10,7 +10,7 @@ use grapevine_storage::store::precondition::{Precondition, Versions};
 use shared::ids::Version;
 
 use crate::error::ApiError;
-use crate::headers::etag::{Tag, Tags};
+use crate::etag::{Tag, Tags};
 
 /// Returns whether the client's cached copy is current, so that the response is 304.
 ///

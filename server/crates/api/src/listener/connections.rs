@@ -22,7 +22,7 @@ pub(super) struct ConnectionTracker {
     limits: Limits,
     table: Arc<Mutex<Table>>,
     /// Notified when an evicted connection closes.
-    gone: Arc<Notify>,
+    closed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -80,12 +80,12 @@ pub(super) struct ConnectionSlot {
 struct State {
     phase: Phase,
     /// The timestamp of this connection's key in the `waiting` map.
-    waits_since: Instant,
+    waiting_since: Instant,
 }
 
 impl ConnectionTracker {
     pub(super) fn new(limits: Limits) -> Self {
-        Self { limits, table: Arc::default(), gone: Arc::default() }
+        Self { limits, table: Arc::default(), closed: Arc::default() }
     }
 
     /// Registers a connection from `address`. Returns `None` if even the health check reserve is full.
@@ -98,10 +98,10 @@ impl ConnectionTracker {
         }
         let id = table.next;
         table.next += 1;
-        table.count_in(address, health_only);
+        table.increment(address, health_only);
         table.pool(health_only).waiting.insert((now, id), address);
         table.entries.insert(id, Entry { address, health_only, is_evicted: false, cancel: cancel.clone() });
-        let state = Mutex::new(State { phase: Phase::Head(now), waits_since: now });
+        let state = Mutex::new(State { phase: Phase::Head(now), waiting_since: now });
         Some(Arc::new(ConnectionSlot { id, health_only, cancel, state, tracker: self.clone() }))
     }
 
@@ -113,7 +113,7 @@ impl ConnectionTracker {
     /// Waits until at most [`MAX_PENDING_EVICTIONS`] evicted connections are still open.
     pub(super) async fn wait_for_evictions(&self) {
         while self.lock().evicted > MAX_PENDING_EVICTIONS {
-            self.gone.notified().await;
+            self.closed.notified().await;
         }
     }
 
@@ -150,7 +150,7 @@ impl Table {
         entry.is_evicted = true;
         entry.cancel.cancel();
         let (address, health_only) = (entry.address, entry.health_only);
-        self.count_out(address, health_only);
+        self.decrement(address, health_only);
         self.evicted += 1;
     }
 
@@ -160,7 +160,7 @@ impl Table {
         entry.is_evicted = false;
         let (address, health_only) = (entry.address, entry.health_only);
         self.evicted -= 1;
-        self.count_in(address, health_only);
+        self.increment(address, health_only);
     }
 
     /// Removes a closed connection and returns whether it had been evicted.
@@ -169,19 +169,19 @@ impl Table {
         if is_evicted {
             self.evicted -= 1;
         } else {
-            self.count_out(address, health_only);
+            self.decrement(address, health_only);
         }
         is_evicted
     }
 
-    fn count_in(&mut self, address: IpAddr, health_only: bool) {
+    fn increment(&mut self, address: IpAddr, health_only: bool) {
         self.pool(health_only).count += 1;
         if !health_only {
             *self.addresses.entry(address).or_default() += 1;
         }
     }
 
-    fn count_out(&mut self, address: IpAddr, health_only: bool) {
+    fn decrement(&mut self, address: IpAddr, health_only: bool) {
         let pool = self.pool(health_only);
         pool.count = pool.count.saturating_sub(1);
         if !health_only && let Some(count) = self.addresses.get_mut(&address) {
@@ -226,9 +226,9 @@ impl ConnectionSlot {
 
     /// Marks the connection as busy once the request headers are complete.
     pub(super) fn on_request(&self) {
-        let former = std::mem::replace(&mut self.lock().phase, Phase::Serving);
-        if let Phase::Idle(_) | Phase::Head(_) = former {
-            let key = (self.lock().waits_since, self.id);
+        let previous = std::mem::replace(&mut self.lock().phase, Phase::Serving);
+        if let Phase::Idle(_) | Phase::Head(_) = previous {
+            let key = (self.lock().waiting_since, self.id);
             let mut table = self.tracker.lock();
             table.pool(self.health_only).waiting.remove(&key);
             table.reinstate(self.id);
@@ -247,7 +247,7 @@ impl ConnectionSlot {
         if state.phase != Phase::Flushing {
             return;
         }
-        *state = State { phase: Phase::Idle(now), waits_since: now };
+        *state = State { phase: Phase::Idle(now), waiting_since: now };
         drop(state);
         let mut table = self.tracker.lock();
         if let Some(Entry { address, .. }) = table.entries.get(&self.id) {
@@ -263,11 +263,11 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let key = (self.lock().waits_since, self.id);
+        let key = (self.lock().waiting_since, self.id);
         let mut table = self.tracker.lock();
         table.pool(self.health_only).waiting.remove(&key);
         if table.remove(self.id) {
-            self.tracker.gone.notify_one();
+            self.tracker.closed.notify_one();
         }
     }
 }
@@ -316,8 +316,8 @@ mod tests {
     #[tokio::test]
     async fn busy_server_admits_limited_health_connections() {
         let visitors = tracker(2, 2);
-        let inside = [admit(&visitors, "10.0.0.1"), admit(&visitors, "10.0.0.2")];
-        for slot in &inside {
+        let busy = [admit(&visitors, "10.0.0.1"), admit(&visitors, "10.0.0.2")];
+        for slot in &busy {
             slot.on_request();
         }
         let reserve: Vec<_> = (0..HEALTH_RESERVE).map(|_| admit(&visitors, "10.0.0.3")).collect();
@@ -332,7 +332,7 @@ mod tests {
         }
         newest.on_request();
         assert!(visitors.admit("10.0.0.4".parse().unwrap(), CancellationToken::new()).is_none());
-        drop(inside);
+        drop(busy);
         assert!(!admit(&visitors, "10.0.0.4").is_health_only(), "closed connections must free capacity");
     }
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::listener::connections::ConnectionSlot;
-use crate::listener::refusal;
+use crate::listener::malformed_request;
 use crate::min_rate::MinRate;
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Socket {
     slot: Arc<ConnectionSlot>,
     /// Enforces the minimum rate at which the client must read.
     min_rate: MinRate,
-    stuck_since: Option<Instant>,
+    stalled_since: Option<Instant>,
     /// Write timeout, allocated on the first stall.
     timer: Option<Pin<Box<Sleep>>>,
     /// Unsent part of the problem response that replaces hyper's own error.
@@ -29,7 +29,7 @@ pub(super) struct Socket {
 
 impl Socket {
     pub(super) fn new(tcp: Stream, slot: Arc<ConnectionSlot>, min_rate: MinRate) -> Self {
-        Self { tcp, slot, min_rate, stuck_since: None, timer: None, refusal: Bytes::new() }
+        Self { tcp, slot, min_rate, stalled_since: None, timer: None, refusal: Bytes::new() }
     }
 
     /// Tracks how long a write has stalled and fails it with `TimedOut` if the client reads too slowly.
@@ -41,7 +41,7 @@ impl Socket {
         let Poll::Ready(written) = written else {
             return self.poll_timer(context).map(|()| Err(ErrorKind::TimedOut.into()));
         };
-        if let Some(since) = self.stuck_since.take() {
+        if let Some(since) = self.stalled_since.take() {
             self.min_rate.count(since.elapsed());
         }
         self.min_rate.pay_back(written.as_ref().copied().unwrap_or_default());
@@ -51,7 +51,7 @@ impl Socket {
     /// Queues a problem response and returns `true` if `bytes` is hyper's response to a malformed request. Unlike API
     /// errors, that response has no body and is written in one call while no request is active.
     fn intercept_error(&mut self, bytes: &[u8]) -> bool {
-        let refusal = if self.slot.is_waiting() { refusal::replacement_for(bytes) } else { None };
+        let refusal = if self.slot.is_waiting() { malformed_request::replacement_for(bytes) } else { None };
         refusal.is_some_and(|refusal| {
             self.refusal = refusal;
             true
@@ -68,7 +68,7 @@ impl Socket {
     }
 
     fn poll_timer(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let deadline = *self.stuck_since.get_or_insert_with(Instant::now) + self.min_rate.left();
+        let deadline = *self.stalled_since.get_or_insert_with(Instant::now) + self.min_rate.left();
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         if timer.deadline() != deadline {
             timer.as_mut().reset(deadline);
@@ -104,14 +104,14 @@ impl AsyncWrite for Socket {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let [only] = pieces
+        if let [only] = slices
             && self.intercept_error(only)
         {
             return Poll::Ready(Ok(only.len()));
         }
-        let written = Pin::new(&mut self.tcp).poll_write_vectored(context, pieces);
+        let written = Pin::new(&mut self.tcp).poll_write_vectored(context, slices);
         self.with_stall_timeout(written, context)
     }
 

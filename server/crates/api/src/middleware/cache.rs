@@ -12,7 +12,7 @@ use shared::wire::rest::USER_HEADER;
 
 use crate::MIN_COMPRESS_BYTES;
 use crate::error::{self, ApiError};
-use crate::headers::etag::Tags;
+use crate::etag::Tags;
 
 /// Largest JSON body that gets an `ETag`. Estimated from a full page of files with long names.
 const MAX_ETAG_BODY_BYTES: usize = 2 << 20;

@@ -136,8 +136,8 @@ pub(crate) async fn revoke(State(state): State<AppState>, Path(id): Path<String>
 
 /// Returns the data directory and the current accounts, or 409 if the server has none.
 fn accounts(state: &AppState) -> Result<(PathBuf, Arc<Accounts>), ApiError> {
-    let there = state.accounts.dir().map(Directory::to_owned).zip(state.accounts.now()?);
-    there.ok_or_else(|| ApiError::Conflict(NO_ACCOUNTS.to_owned()))
+    let configured = state.accounts.dir().map(Directory::to_owned).zip(state.accounts.now()?);
+    configured.ok_or_else(|| ApiError::Conflict(NO_ACCOUNTS.to_owned()))
 }
 
 async fn change<T: Send + 'static>(

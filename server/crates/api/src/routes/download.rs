@@ -20,10 +20,10 @@ use utoipa::IntoParams;
 
 use crate::error::ApiError;
 use crate::extract::path::Path;
-use crate::headers::{disposition, etag, preconditions, range};
+use crate::headers::{disposition, preconditions, range};
 use crate::middleware::auth::Caller;
 use crate::routes::files::insert_header;
-use crate::{AppState, file_id};
+use crate::{AppState, etag, file_id};
 
 /// Query parameters for a download.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -104,16 +104,16 @@ pub(crate) async fn respond(
 }
 
 pub(crate) fn content_headers(file: &FileRecord) -> HeaderMap {
-    let mut head = HeaderMap::new();
-    insert_header(&mut head, header::ETAG, etag::of(file.version));
-    insert_header(&mut head, header::LAST_MODIFIED, clock::http_date(file.stored_ms));
-    insert_header(&mut head, header::CONTENT_TYPE, disposition::safe_type(&file.content_type).to_owned());
-    insert_header(&mut head, header::CONTENT_DISPOSITION, disposition::attachment(&file.name));
-    insert_header(&mut head, header::ACCEPT_RANGES, "bytes".to_owned());
-    insert_header(&mut head, header::CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'".to_owned());
+    let mut headers = HeaderMap::new();
+    insert_header(&mut headers, header::ETAG, etag::of(file.version));
+    insert_header(&mut headers, header::LAST_MODIFIED, clock::http_date(file.stored_ms));
+    insert_header(&mut headers, header::CONTENT_TYPE, disposition::safe_type(&file.content_type).to_owned());
+    insert_header(&mut headers, header::CONTENT_DISPOSITION, disposition::attachment(&file.name));
+    insert_header(&mut headers, header::ACCEPT_RANGES, "bytes".to_owned());
+    insert_header(&mut headers, header::CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'".to_owned());
     if let Some(sha256) = file.sha256 {
         let digest = format!("sha-256=:{}:", STANDARD.encode(sha256));
-        insert_header(&mut head, HeaderName::from_static("repr-digest"), digest);
+        insert_header(&mut headers, HeaderName::from_static("repr-digest"), digest);
     }
-    head
+    headers
 }

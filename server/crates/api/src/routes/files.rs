@@ -21,9 +21,9 @@ use crate::error::ApiError;
 use crate::extract::multipart;
 use crate::extract::path::Path;
 use crate::headers::idempotency::{self, KeyGuard};
-use crate::headers::{etag, pagination, preconditions};
+use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::Caller;
-use crate::{AppState, file_id};
+use crate::{AppState, etag, file_id};
 
 /// The multipart body of an upload.
 #[derive(Debug, ToSchema)]
@@ -170,8 +170,8 @@ pub(crate) async fn replace(
     let file = owned_file(&state, &id, &user).await?;
     let precondition = preconditions::for_write(&headers, &file).or_else(|refused| {
         // This may be a retry of the latest write, which only the body can confirm.
-        let may_be_done = multipart::may_contain(&headers, file.size_bytes);
-        preconditions::for_retried_write(&headers, &file).filter(|_| may_be_done).ok_or(refused)
+        let may_be_retry = multipart::may_contain(&headers, file.size_bytes);
+        preconditions::for_retried_write(&headers, &file).filter(|_| may_be_retry).ok_or(refused)
     })?;
     let new = multipart::receive(&state, &headers, body).await?;
     let store = state.store.clone();

@@ -49,7 +49,7 @@ pub(crate) async fn holders(
     let manifest = manifest(&state, &file).await?;
     let manifest = &manifest;
     let PeerResponses { responses: answers, asked, silent } =
-        query_all(&state, |mut direct| async move { direct.held_bytes(manifest).await }).await?;
+        query_all(&state, |mut client| async move { client.held_bytes(manifest).await }).await?;
     let holder = |(peer, addr, held_bytes): (PeerId, _, Option<u64>)| {
         let held_bytes = held_bytes.unwrap_or(0);
         HolderOut { peer_id: peer.to_string(), addr, held_bytes }
@@ -84,7 +84,7 @@ pub(crate) async fn receipts(
     }
     let name = manifest(&state, &file).await?.name();
     let PeerResponses { responses: answers, asked, silent } =
-        query_all(&state, |mut direct| async move { direct.receipt(name).await }).await?;
+        query_all(&state, |mut client| async move { client.receipt(name).await }).await?;
     let receipts = answers.iter().filter_map(|(_, _, receipt)| receipts::encode(receipt.as_ref()?)).collect();
     Ok(Json(ReceiptsOut { version: file.version.0, receipts, asked, silent }))
 }
@@ -101,16 +101,16 @@ struct PeerResponses<T> {
 /// Queries all reachable peers concurrently.
 async fn query_all<T, Answer>(
     state: &AppState,
-    ask: impl Fn(BlobClient) -> Answer,
+    query: impl Fn(BlobClient) -> Answer,
 ) -> Result<PeerResponses<T>, ApiError>
 where
     Answer: Future<Output = Result<T, BlobClientError>>,
 {
     let peers: Vec<_> = state.hub.read(|overview| overview.reachable().collect());
     let deadline = Instant::now() + QUERY_TIMEOUT;
-    let (asked, asking) = (peers.len(), blob_client::client_identity(state.swarm.cluster())?);
+    let (asked, identity) = (peers.len(), blob_client::client_identity(state.swarm.cluster())?);
     let responses = stream::iter(peers).map(async |(peer, addr)| {
-        let response = async { ask(BlobClient::open(addr, peer, &asking).await?).await };
+        let response = async { query(BlobClient::open(addr, peer, &identity).await?).await };
         match timeout_at(deadline, response).await.ok()? {
             Err(BlobClientError::Lacks) => Some((peer, addr, None)),
             response => Some((peer, addr, Some(response.ok()?))),
@@ -145,19 +145,19 @@ pub(crate) async fn from_peer(
     let file = state.store.file(file_id(&file)?, user, None).await?;
     let manifest = manifest(&state, &file).await?;
     let addr = state.hub.read(|overview| overview.peers.get(&peer).map(|view| view.addr)).ok_or(ApiError::NotFound)?;
-    let asking = blob_client::client_identity(state.swarm.cluster())?;
+    let identity = blob_client::client_identity(state.swarm.cluster())?;
     let asked = async {
-        let mut direct = BlobClient::open(addr, peer, &asking).await?;
-        let held_bytes = direct.held_bytes(&manifest).await?;
-        Ok::<_, ApiError>((direct, held_bytes))
+        let mut client = BlobClient::open(addr, peer, &identity).await?;
+        let held_bytes = client.held_bytes(&manifest).await?;
+        Ok::<_, ApiError>((client, held_bytes))
     };
     let silent = |_elapsed| ApiError::PeerSilent("the peer did not respond in time".to_owned());
-    let (direct, held_bytes) = timeout_at(Instant::now() + QUERY_TIMEOUT, asked).await.map_err(silent)??;
+    let (client, held_bytes) = timeout_at(Instant::now() + QUERY_TIMEOUT, asked).await.map_err(silent)??;
     if held_bytes < file.size_bytes {
         let reason = format!("the peer's copy is incomplete: {held_bytes} of {} bytes", file.size_bytes);
         return Err(ApiError::Conflict(reason));
     }
-    let mut response = (content_headers(&file), Body::from_stream(direct.read(manifest))).into_response();
+    let mut response = (content_headers(&file), Body::from_stream(client.read(manifest))).into_response();
     response.headers_mut().remove(header::ACCEPT_RANGES);
     response.headers_mut().insert(header::CONTENT_LENGTH, file.size_bytes.into());
     Ok(response)

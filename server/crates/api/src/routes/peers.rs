@@ -54,9 +54,9 @@ pub(crate) async fn start(
     body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let _nothing = body?;
-    let swarm = state.swarm.clone();
+    let supervisor = state.swarm.clone();
     // Use a task so that a client disconnect cannot leave the peer half started.
-    let task = state.tasks.spawn(async move { swarm.start_peer().await });
+    let task = state.tasks.spawn(async move { supervisor.start_peer().await });
     let id = task.await??;
     let location = [(header::LOCATION, format!("/peers/{id}"))];
     Ok((StatusCode::CREATED, location, Json(find_peer(&state, id)?)).into_response())
@@ -107,8 +107,9 @@ pub(crate) async fn remove(
     Path(id): Path<String>,
     query: Result<Query<RemoveQuery>, QueryRejection>,
 ) -> Result<StatusCode, ApiError> {
-    let (swarm, id, forget) = (state.swarm.clone(), peer_id(&id)?, query?.0.forget);
-    let task = state.tasks.spawn(async move { if forget { swarm.forget(id).await } else { swarm.leave(id).await } });
+    let (supervisor, id, forget) = (state.swarm.clone(), peer_id(&id)?, query?.0.forget);
+    let task =
+        state.tasks.spawn(async move { if forget { supervisor.forget(id).await } else { supervisor.leave(id).await } });
     task.await??;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -131,11 +132,11 @@ pub(crate) async fn act(
     Path(id): Path<String>,
     body: Result<JsonBody<PeerActionIn>, ApiError>,
 ) -> Result<Json<PeerOut>, ApiError> {
-    let (swarm, id, action) = (state.swarm.clone(), peer_id(&id)?, body?.0.action);
+    let (supervisor, id, action) = (state.swarm.clone(), peer_id(&id)?, body?.0.action);
     let task = state.tasks.spawn(async move {
         match action {
-            PeerAction::Kill => swarm.kill(id).await.map(|()| id),
-            PeerAction::Rejoin => swarm.rejoin(id).await,
+            PeerAction::Kill => supervisor.kill(id).await.map(|()| id),
+            PeerAction::Rejoin => supervisor.rejoin(id).await,
         }
     });
     // The peer gets a new ID if its stored state was corrupt.

@@ -43,13 +43,13 @@ pub(crate) async fn recover(
     body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
 ) -> Result<Json<RecoverOut>, ApiError> {
     let _nothing = body?;
-    let here = state.store.node();
-    let origin = query?.0.origin.map_or(Ok(here), |id| id.parse());
+    let local_id = state.store.node();
+    let origin = query?.0.origin.map_or(Ok(local_id), |id| id.parse());
     let origin = origin.map_err(|error| ApiError::Invalid(format!("`origin` must be a server ID: {error}")))?;
     let silent = || ApiError::PeerSilent("the origin peer is too busy to list its files; retry later".to_owned());
     let known = state.swarm.known().await?.ok_or_else(silent)?;
     let mut elsewhere = BTreeMap::new();
-    for update in known.iter().filter(|update| update.origin != here && update.content.is_some()) {
+    for update in known.iter().filter(|update| update.origin != local_id && update.content.is_some()) {
         *elsewhere.entry(update.origin.to_string()).or_default() += 1;
     }
     let store = state.store.clone();

@@ -37,7 +37,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// A client that is silent for this long has missed two pings and is disconnected.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum size of an incoming message. Clients only need to send pongs.
-const MESSAGE_BYTES: usize = 4096;
+const MAX_MESSAGE_BYTES: usize = 4096;
 
 /// Query parameters for the event stream.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -75,17 +75,17 @@ pub(crate) async fn stream(
     let Query(StreamQuery { began_ms, after, compressed }) = query?;
     let position = began_ms.zip(after).map(|(began_ms, seq)| StreamPosition { began_ms, seq });
     let identity = identity.map(|Extension(identity)| identity);
-    let reader = Reader {
+    let subscriber = Subscriber {
         visibility: Visibility::for_client(&state, identity.as_ref()),
         identity,
         accounts: state.accounts,
         compressed,
     };
     let (tasks, hub) = (state.tasks, state.hub);
-    Ok(upgrade.max_message_size(MESSAGE_BYTES).max_frame_size(MESSAGE_BYTES).on_upgrade(async move |socket| {
+    Ok(upgrade.max_message_size(MAX_MESSAGE_BYTES).max_frame_size(MAX_MESSAGE_BYTES).on_upgrade(async move |socket| {
         let token = tasks.token().clone();
         let subscription = position.map_or_else(|| hub.subscribe(), |position| hub.resume(position));
-        drop(tasks.spawn(serve(socket, subscription, reader, token)).await);
+        drop(tasks.spawn(serve(socket, subscription, subscriber, token)).await);
     }))
 }
 
@@ -103,7 +103,7 @@ pub(crate) async fn recording(State(state): State<MonitorState>) -> Result<Respo
 type Sink = SplitSink<WebSocket, Message>;
 
 /// A client subscribed to the event stream.
-struct Reader {
+struct Subscriber {
     identity: Option<SignedIn>,
     accounts: AccountRegistry,
     visibility: Visibility,
@@ -119,7 +119,12 @@ enum End {
     Unauthorised,
 }
 
-async fn serve(socket: WebSocket, mut subscription: Subscription, mut reader: Reader, token: CancellationToken) {
+async fn serve(
+    socket: WebSocket,
+    mut subscription: Subscription,
+    mut subscriber: Subscriber,
+    token: CancellationToken,
+) {
     let (mut sink, mut messages) = socket.split();
     let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -135,9 +140,9 @@ async fn serve(socket: WebSocket, mut subscription: Subscription, mut reader: Re
                 if last_received.elapsed() > IDLE_TIMEOUT { Err(End::Stuck) } else { send(&mut sink, Message::Ping(Bytes::new())).await }
             }
             frame = subscription.next_frame() => {
-                let sent = reader.send(&mut sink, frame).await;
+                let sent = subscriber.send(&mut sink, frame).await;
                 // Rate-limit snapshots: they are large, and any user can trigger one by sharing a file.
-                if last_snapshot.is_none_or(|last| last.elapsed() >= HEARTBEAT) && reader.visibility.has_changed() {
+                if last_snapshot.is_none_or(|last| last.elapsed() >= HEARTBEAT) && subscriber.visibility.has_changed() {
                     last_snapshot = Some(Instant::now());
                     subscription.begin_anew();
                 }
@@ -157,7 +162,7 @@ fn message(frame: &Frame, compressed: bool) -> io::Result<Message> {
     Ok(if compressed && is_large { Message::Binary(frame.compressed()?) } else { Message::Text(json) })
 }
 
-impl Reader {
+impl Subscriber {
     async fn send(&mut self, sink: &mut Sink, frame: Arc<Frame>) -> Result<(), End> {
         // Heartbeats ensure that this check runs at least every two seconds.
         if !self.accounts.lets_stay(self.identity.as_ref()) {

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 
 use crate::error::ApiError;
-use crate::headers::etag::Tags;
+use crate::etag::Tags;
 
 /// Number of hex digits in the content hash that `scripts/web-build.sh` adds to file names.
 const HASH_DIGITS: usize = 16;
@@ -72,9 +72,9 @@ impl Asset {
 
     /// Returns the name and bytes of the smallest encoding that the client accepts.
     fn negotiate(&self, headers: &HeaderMap) -> (Option<&'static str>, &'static [u8]) {
-        let forms = [("br", self.brotli), ("gzip", self.gzip)];
-        let taken = forms.into_iter().find(|(coding, bytes)| !bytes.is_empty() && accepts(headers, coding));
-        taken.map_or((None, self.plain), |(coding, bytes)| (Some(coding), bytes))
+        let encodings = [("br", self.brotli), ("gzip", self.gzip)];
+        let chosen = encodings.into_iter().find(|(coding, bytes)| !bytes.is_empty() && accepts(headers, coding));
+        chosen.map_or((None, self.plain), |(coding, bytes)| (Some(coding), bytes))
     }
 }
 

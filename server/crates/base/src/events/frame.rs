@@ -59,10 +59,10 @@ impl Frame {
 }
 
 /// Concurrent callers may each compute the value.
-fn get_or_try_init<T: Clone>(cell: &OnceLock<T>, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    if let Some(written) = cell.get() {
-        return Ok(written.clone());
+fn get_or_try_init<T: Clone>(cell: &OnceLock<T>, init: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    if let Some(cached) = cell.get() {
+        return Ok(cached.clone());
     }
-    let bytes = write()?;
-    Ok(cell.get_or_init(|| bytes).clone())
+    let value = init()?;
+    Ok(cell.get_or_init(|| value).clone())
 }

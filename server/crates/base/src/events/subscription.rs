@@ -129,9 +129,9 @@ mod tests {
     use super::*;
 
     /// The next frame that isn't a heartbeat.
-    async fn next(reader: &mut Subscription) -> StreamFrame {
+    async fn next(subscriber: &mut Subscription) -> StreamFrame {
         loop {
-            match reader.next_frame().await.content() {
+            match subscriber.next_frame().await.content() {
                 StreamFrame::Heartbeat { .. } => {}
                 frame => return frame.clone(),
             }
@@ -139,8 +139,8 @@ mod tests {
     }
 
     /// Returns the sequence numbers in the next batch.
-    async fn numbers(reader: &mut Subscription) -> Vec<u64> {
-        let StreamFrame::Batch { entries } = next(reader).await else { panic!("expected a batch") };
+    async fn numbers(subscriber: &mut Subscription) -> Vec<u64> {
+        let StreamFrame::Batch { entries } = next(subscriber).await else { panic!("expected a batch") };
         entries.iter().map(|entry| entry.seq).collect()
     }
 
@@ -160,25 +160,25 @@ mod tests {
     async fn snapshot_is_followed_by_each_entry_once() {
         let hub = Hub::new(10, true);
         hub.emit(learned(1));
-        let mut reader = hub.subscribe();
+        let mut subscriber = hub.subscribe();
         assert!(
-            matches!(next(&mut reader).await, StreamFrame::Snapshot { overview, missed: 0, .. } if overview.seq == 1)
+            matches!(next(&mut subscriber).await, StreamFrame::Snapshot { overview, missed: 0, .. } if overview.seq == 1)
         );
         hub.emit(learned(2));
         hub.emit(learned(3));
-        assert_eq!(numbers(&mut reader).await, [2, 3]);
+        assert_eq!(numbers(&mut subscriber).await, [2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn subscribers_share_one_batch() {
         let hub = Hub::new(10, true);
-        let mut readers = [hub.subscribe(), hub.subscribe()];
-        for reader in &mut readers {
-            next(reader).await;
-            reader.next_frame().await;
+        let mut subscribers = [hub.subscribe(), hub.subscribe()];
+        for subscriber in &mut subscribers {
+            next(subscriber).await;
+            subscriber.next_frame().await;
         }
         hub.emit(learned(1));
-        let [one, other] = &mut readers;
+        let [one, other] = &mut subscribers;
         let (one, other) = tokio::join!(one.next_frame(), other.next_frame());
         assert!(Arc::ptr_eq(&one, &other));
     }
@@ -186,36 +186,36 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_reader_misses_nothing_within_lag_limit() {
         let hub = Hub::new(10, true);
-        let mut reader = hub.subscribe();
-        next(&mut reader).await;
-        let most = MAX_LAG;
-        (0..most).for_each(|_| hub.emit(learned(1)));
+        let mut subscriber = hub.subscribe();
+        next(&mut subscriber).await;
+        let limit = MAX_LAG;
+        (0..limit).for_each(|_| hub.emit(learned(1)));
         let mut seen = 0;
-        while seen < most {
-            let batch = numbers(&mut reader).await;
+        while seen < limit {
+            let batch = numbers(&mut subscriber).await;
             assert_eq!(batch[0], seen + 1);
             seen = *batch.last().unwrap();
         }
-        (0..most * 2).for_each(|_| hub.emit(learned(1)));
-        let StreamFrame::Snapshot { missed, overview, .. } = next(&mut reader).await else { panic!("no snapshot") };
-        assert_eq!((missed, overview.seq), (most * 2, most * 3));
+        (0..limit * 2).for_each(|_| hub.emit(learned(1)));
+        let StreamFrame::Snapshot { missed, overview, .. } = next(&mut subscriber).await else { panic!("no snapshot") };
+        assert_eq!((missed, overview.seq), (limit * 2, limit * 3));
         hub.emit(learned(2));
-        assert_eq!(numbers(&mut reader).await, [most * 3 + 1]);
+        assert_eq!(numbers(&mut subscriber).await, [limit * 3 + 1]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn snapshot_after_load_reports_no_missed_events() {
         let hub = Hub::new(10, true);
-        let mut reader = hub.subscribe();
-        next(&mut reader).await;
+        let mut subscriber = hub.subscribe();
+        next(&mut subscriber).await;
         hub.emit(learned(1));
         hub.load(kept());
         hub.emit(learned(2));
-        assert_eq!(numbers(&mut reader).await, [1], "earlier events must arrive first");
-        let StreamFrame::Snapshot { missed, overview, .. } = next(&mut reader).await else { panic!("no snapshot") };
+        assert_eq!(numbers(&mut subscriber).await, [1], "earlier events must arrive first");
+        let StreamFrame::Snapshot { missed, overview, .. } = next(&mut subscriber).await else { panic!("no snapshot") };
         assert_eq!((missed, overview.seq, overview.files.len()), (0, 2, 1));
         hub.emit(learned(3));
-        assert_eq!(numbers(&mut reader).await, [3]);
+        assert_eq!(numbers(&mut subscriber).await, [3]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -244,11 +244,11 @@ mod tests {
     async fn idle_hub_sends_heartbeats() {
         let hub = Hub::new(10, true);
         hub.emit(learned(1));
-        let mut reader = hub.subscribe();
-        next(&mut reader).await;
+        let mut subscriber = hub.subscribe();
+        next(&mut subscriber).await;
         let mut beats = Vec::new();
         for _ in 0..3 {
-            let frame = reader.next_frame().await;
+            let frame = subscriber.next_frame().await;
             assert!(matches!(frame.content(), StreamFrame::Heartbeat { seq: 1, outbox: None, .. }));
             beats.push(Instant::now());
         }
@@ -258,13 +258,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn busy_hub_sends_heartbeats() {
         let hub = Hub::new(10, true);
-        let mut reader = hub.subscribe();
-        next(&mut reader).await;
+        let mut subscriber = hub.subscribe();
+        next(&mut subscriber).await;
         let end = Instant::now() + HEARTBEAT * 3;
         let mut beats = 0;
         while Instant::now() < end {
             hub.emit(learned(1));
-            beats += u32::from(matches!(reader.next_frame().await.content(), StreamFrame::Heartbeat { .. }));
+            beats += u32::from(matches!(subscriber.next_frame().await.content(), StreamFrame::Heartbeat { .. }));
         }
         assert_eq!(beats, 4, "expected one at the start and one per interval");
     }
@@ -272,17 +272,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn outbox_changes_are_sent_immediately() {
         let hub = Hub::new(10, true);
-        let mut reader = hub.subscribe();
-        next(&mut reader).await;
-        reader.next_frame().await;
+        let mut subscriber = hub.subscribe();
+        next(&mut subscriber).await;
+        subscriber.next_frame().await;
         let counted = OutboxView { waiting: 13, set_aside: 0 };
         let began = Instant::now();
         hub.count_outbox(counted);
         hub.count_outbox(counted);
-        let frame = reader.next_frame().await;
+        let frame = subscriber.next_frame().await;
         assert!(matches!(frame.content(), StreamFrame::Heartbeat { outbox, .. } if *outbox == Some(counted)));
         assert_eq!(began.elapsed(), Duration::ZERO);
-        reader.next_frame().await;
+        subscriber.next_frame().await;
         assert_eq!(began.elapsed(), HEARTBEAT, "unchanged counts must wait for the next heartbeat");
     }
 }

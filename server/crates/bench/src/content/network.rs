@@ -64,7 +64,7 @@ pub(super) struct Network {
     dir: TempDir,
     api: SocketAddr,
     processes: Vec<Child>,
-    held: mpsc::Receiver<Download>,
+    downloads: mpsc::Receiver<Download>,
     /// Tasks that read the processes' logs.
     _readers: Tasks,
 }
@@ -73,7 +73,7 @@ impl Network {
     /// Starts a server and `nodes` peers connected to it.
     pub(super) async fn start(nodes: usize) -> Result<Self, BenchError> {
         let dir = tempfile::Builder::new().prefix("grapevine-bench").tempdir()?;
-        let ((sender, held), readers) = (mpsc::channel(CHANNEL_CAPACITY), Tasks::default());
+        let ((sender, downloads), readers) = (mpsc::channel(CHANNEL_CAPACITY), Tasks::default());
         let args = ["serve", "--port", "0", "--peers", "0", "--peer-port", "0", "--keep-versions", "2"];
         let (server, addrs) = start(&args, &dir.path().join("server"), None, [LISTENING, READY], &readers).await?;
         let [origin, api] = addrs;
@@ -83,7 +83,7 @@ impl Network {
             let to = Some(sender.clone());
             processes.push(start(&args, &dir.path().join(format!("peer-{node}")), to, [LISTENING], &readers).await?.0);
         }
-        Ok(Self { dir, api, processes, held, _readers: readers })
+        Ok(Self { dir, api, processes, downloads, _readers: readers })
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -121,7 +121,7 @@ impl Network {
             loop {
                 tokio::select! {
                     files = &mut files => break files?,
-                    Some(download) = self.held.recv() => early.push(download),
+                    Some(download) = self.downloads.recv() => early.push(download),
                 }
             }
         };
@@ -179,12 +179,12 @@ impl Network {
     }
 
     async fn next_download(&mut self) -> Result<Download, BenchError> {
-        timeout(STALL_TIMEOUT, self.held.recv()).await.ok().flatten().ok_or(BenchError::NotHeld)
+        timeout(STALL_TIMEOUT, self.downloads.recv()).await.ok().flatten().ok_or(BenchError::NotHeld)
     }
 }
 
 /// Spawns this executable and returns the process and the address logged after each startup marker. Completed downloads
-/// are then sent to `held`.
+/// are then sent to `downloads`.
 async fn start<const N: usize>(
     args: &[&str],
     dir: &Path,

@@ -74,10 +74,14 @@ impl Bulk {
                 buffered => return Ok(buffered.unwrap_or_default()),
             }
             let read = |stream: &TcpStream| {
-                CIPHERTEXT_BUFFER.with_borrow_mut(|sealed| {
-                    let capacity = buffer.len().min(sealed.len());
-                    let count = stream.try_read(sealed.get_mut(..capacity).unwrap_or_default())?;
-                    if count == 0 { Ok(None) } else { session.decrypt(sealed.get(..count).unwrap_or_default(), buffer) }
+                CIPHERTEXT_BUFFER.with_borrow_mut(|ciphertext| {
+                    let capacity = buffer.len().min(ciphertext.len());
+                    let count = stream.try_read(ciphertext.get_mut(..capacity).unwrap_or_default())?;
+                    if count == 0 {
+                        Ok(None)
+                    } else {
+                        session.decrypt(ciphertext.get(..count).unwrap_or_default(), buffer)
+                    }
                 })
             };
             match self.read_when_ready(read).await? {
@@ -114,14 +118,14 @@ impl Bulk {
     /// # Errors
     ///
     /// Fails if the file is unreadable or too short, or for the same reasons as [`Bulk::write_all`].
-    pub async fn send_file(&self, file: &File, part: Range<u64>) -> io::Result<()> {
+    pub async fn send_file(&self, file: &File, range: Range<u64>) -> io::Result<()> {
         if self.session.is_some() {
-            return self.encrypt_file(file, part).await;
+            return self.encrypt_file(file, range).await;
         }
-        let mut offset = part.start;
-        while offset < part.end {
+        let mut offset = range.start;
+        while offset < range.end {
             timeout(WRITE_TIMEOUT, self.stream.writable()).await??;
-            let left = usize::try_from(part.end - offset).unwrap_or(usize::MAX);
+            let left = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
             let send = || Ok(sendfile(&self.stream, file, Some(&mut offset), left)?);
             match self.stream.try_io(Interest::WRITABLE, send) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -133,14 +137,14 @@ impl Bulk {
         Ok(())
     }
 
-    async fn encrypt_file(&self, file: &File, mut part: Range<u64>) -> io::Result<()> {
+    async fn encrypt_file(&self, file: &File, mut range: Range<u64>) -> io::Result<()> {
         let mut bytes = Vec::new();
-        while !part.is_empty() {
-            let end = part.end.min(part.start + PIECE_BYTES);
-            bytes.resize(usize::try_from(end - part.start).unwrap_or_default(), 0);
-            file.read_exact_at(&mut bytes, part.start)?;
+        while !range.is_empty() {
+            let end = range.end.min(range.start + PIECE_BYTES);
+            bytes.resize(usize::try_from(end - range.start).unwrap_or_default(), 0);
+            file.read_exact_at(&mut bytes, range.start)?;
             self.write_all(&bytes).await?;
-            part.start = end;
+            range.start = end;
         }
         Ok(())
     }

@@ -63,7 +63,7 @@ impl Session {
         self.revocations.part(&self.member.machine)
     }
 
-    pub(super) fn revoked(&self) -> Option<Arc<RevocationList>> {
+    pub(super) fn revocation_list(&self) -> Option<Arc<RevocationList>> {
         self.revocations.newest()
     }
 

@@ -23,16 +23,16 @@ const MIN_ID_PREFIX: usize = 6;
 /// Fails if `dir` has no current CA key or the invitation cannot be stored.
 pub fn invite(
     dir: &Path,
-    place: &HostPort,
+    addr: &HostPort,
     role: Role,
     uses: u32,
     validity: Duration,
 ) -> Result<Invitation, ClusterError> {
-    let (authority, folder, _lock) = lock_current_ca(dir)?;
+    let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     let secret =
-        authority.invitations().create(role, uses, validity).map_err(|error| ClusterError::File(folder, error))?;
+        authority.invitations().create(role, uses, validity).map_err(|error| ClusterError::File(cluster_dir, error))?;
     Ok(Invitation {
-        place: place.to_string(),
+        place: addr.to_string(),
         cluster: authority.cluster().clone(),
         authority: authority.public(),
         secret,
@@ -45,12 +45,12 @@ pub fn invite(
 ///
 /// Fails if `dir` has no CA key.
 pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
-    let (authority, folder, _lock) = lock_ca(dir)?;
-    members_of(&authority).map_err(|error| ClusterError::File(folder, error))
+    let (authority, cluster_dir, _lock) = lock_ca(dir)?;
+    members_of(&authority).map_err(|error| ClusterError::File(cluster_dir, error))
 }
 
 pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {
-    let (members, list) = (authority.registry().all()?, authority.revoked()?.machines);
+    let (members, list) = (authority.registry().all()?, authority.revocation_list()?.machines);
     let member = |(machine, MemberRecord { role, since, host, renewed, revoked, .. }): (PeerId, MemberRecord)| {
         let revoked = revoked || list.contains(&machine);
         MemberOut { machine, role, since, host, renewed, revoked }
@@ -74,8 +74,8 @@ pub struct Revoked {
 ///
 /// Fails if the prefix does not match exactly one machine, or `dir` has no current CA key.
 pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
-    let (authority, folder, _lock) = lock_current_ca(dir)?;
-    let known = authority.registry().all().map_err(|error| ClusterError::File(folder, error))?;
+    let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
+    let known = authority.registry().all().map_err(|error| ClusterError::File(cluster_dir, error))?;
     let id = id.to_ascii_lowercase();
     let matches_prefix = |machine: &&PeerId| id.len() >= MIN_ID_PREFIX && machine.to_string().starts_with(&id);
     let found: Vec<_> = known.keys().filter(matches_prefix).copied().collect();
@@ -99,18 +99,18 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
 
 /// Loads and locks the CA in `dir`. Returns the CA, its directory and the lock guard.
 pub(super) fn lock_ca(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
-    let (Status { cluster, .. }, folder) = (status(dir)?, dir.join(DIR));
-    let guard = authority::lock(&folder).map_err(|error| ClusterError::File(folder.clone(), error))?;
-    let authority = Authority::load(&folder, &cluster)?;
-    Ok((authority.ok_or(ClusterError::NoAuthority(cluster))?, folder, guard))
+    let (Status { cluster, .. }, cluster_dir) = (status(dir)?, dir.join(DIR));
+    let guard = authority::lock(&cluster_dir).map_err(|error| ClusterError::File(cluster_dir.clone(), error))?;
+    let authority = Authority::load(&cluster_dir, &cluster)?;
+    Ok((authority.ok_or(ClusterError::NoAuthority(cluster))?, cluster_dir, guard))
 }
 
 /// Like [`lock_ca`], but fails if the CA key has been superseded.
 pub(super) fn lock_current_ca(dir: &Path) -> Result<(Authority, PathBuf, File), ClusterError> {
-    let (authority, folder, guard) = lock_ca(dir)?;
-    if key_chain::superseded_file(&folder).exists() {
+    let (authority, cluster_dir, guard) = lock_ca(dir)?;
+    if key_chain::superseded_file(&cluster_dir).exists() {
         Err(ClusterError::Superseded)
     } else {
-        Ok((authority, folder, guard))
+        Ok((authority, cluster_dir, guard))
     }
 }

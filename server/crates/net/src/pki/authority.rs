@@ -31,9 +31,9 @@ const MAX_HOST_CHARS: usize = 255;
 /// Lock file that serialises CA operations across processes.
 const LOCK: &str = "authority.lock";
 
-/// Locks the CA in `folder` until the returned file is dropped. Blocking.
-pub(super) fn lock(folder: &Path) -> io::Result<File> {
-    private_file::lock(&folder.join(LOCK))
+/// Locks the CA in `cluster_dir` until the returned file is dropped. Blocking.
+pub(super) fn lock(cluster_dir: &Path) -> io::Result<File> {
+    private_file::lock(&cluster_dir.join(LOCK))
 }
 
 /// The reason an enrolment or renewal was refused. The message is sent to the requester.
@@ -82,7 +82,7 @@ struct Inner {
 }
 
 /// Builds a renewal request, signed over the TLS channel `binding`.
-pub(super) fn renewal(key: &Key, admission: &Admission, binding: &[u8]) -> Result<Renewal, rcgen::Error> {
+pub(super) fn renewal_request(key: &Key, admission: &Admission, binding: &[u8]) -> Result<Renewal, rcgen::Error> {
     let (role, standing) = (admission.role, admission.standing.clone());
     Ok(Renewal { key: key.public(), signature: key.sign_bound(binding, &[])?, role, standing })
 }
@@ -143,14 +143,14 @@ impl Authority {
         &self.0.registry
     }
 
-    pub(super) fn revoked(&self) -> io::Result<RevocationList> {
+    pub(super) fn revocation_list(&self) -> io::Result<RevocationList> {
         revocations::read(&self.0.dir, &self.0.cluster, &self.public())
     }
 
     /// Checks both the member registry and the revocation list.
     fn has_revoked(&self, machine: PeerId) -> io::Result<bool> {
         let in_registry = self.0.registry.find(machine)?.is_some_and(|record| record.revoked);
-        Ok(in_registry || self.revoked()?.machines.contains(&machine))
+        Ok(in_registry || self.revocation_list()?.machines.contains(&machine))
     }
 
     /// Revokes `machine` and cancels the remaining uses of its invitation. Blocking.
@@ -260,7 +260,7 @@ impl Authority {
         let members =
             self.0.registry.all()?.into_iter().map(|(machine, record)| (machine, record.to_string())).collect();
         let (cluster, key) = (self.0.cluster.clone(), fs::read_to_string(self.0.dir.join(KEY))?);
-        Ok(Backup { by, cluster, key, members, revoked: self.revoked()? })
+        Ok(Backup { by, cluster, key, members, revoked: self.revocation_list()? })
     }
 
     /// Writes the CA from `backup` into `dir`, and adds the `revoked` records to its registry. Blocking.
@@ -304,7 +304,7 @@ mod tests {
 
     use super::*;
     use crate::pki::enrolment::verify_response;
-    use crate::pki::open_invitations::application;
+    use crate::pki::open_invitations::join_request;
 
     const HOUR: Duration = Duration::from_hours(1);
 
@@ -320,7 +320,7 @@ mod tests {
         let (_dir, authority) = authority();
         let secret = authority.invitations().create(Role::Peer, 2, HOUR).unwrap();
         let [one, two, three] = [(); 3].map(|()| Key::generate().unwrap());
-        let admit = |machine: &Key| authority.admit(&application(secret, machine, b"here").unwrap(), b"here");
+        let admit = |machine: &Key| authority.admit(&join_request(secret, machine, b"here").unwrap(), b"here");
         for machine in [&one, &one, &two, &one, &two] {
             assert_eq!(admit(machine).unwrap().role, Role::Peer);
         }
@@ -331,17 +331,17 @@ mod tests {
     fn admission_must_be_signed_by_ca() {
         let ((_dir, authority), machine) = (authority(), Key::generate().unwrap());
         let admission = authority.sign(Role::Peer, machine.public()).unwrap();
-        let answer = authority.signed_response(&admission, b"here").unwrap();
-        assert_eq!(verify_response(answer.clone(), authority.public(), b"here").unwrap(), admission);
+        let response = authority.signed_response(&admission, b"here").unwrap();
+        assert_eq!(verify_response(response.clone(), authority.public(), b"here").unwrap(), admission);
         assert!(
-            verify_response(answer.clone(), authority.public(), b"there").is_err(),
+            verify_response(response.clone(), authority.public(), b"there").is_err(),
             "response is bound to another connection"
         );
         assert!(
-            verify_response(answer.clone(), machine.public(), b"here").is_err(),
+            verify_response(response.clone(), machine.public(), b"here").is_err(),
             "response is signed by another CA"
         );
-        let EnrolmentResponse::Admitted { signature, .. } = answer else { panic!("{answer:?}") };
+        let EnrolmentResponse::Admitted { signature, .. } = response else { panic!("{response:?}") };
         let others = enrolment::write(&Admission { role: Role::Bridge, ..admission }).unwrap();
         let changed = EnrolmentResponse::Admitted { admission: others, signature };
         assert!(verify_response(changed, authority.public(), b"here").is_err());
@@ -352,7 +352,7 @@ mod tests {
         let (_dir, authority) = authority();
         let secret = authority.invitations().create(Role::Api, 1, HOUR).unwrap();
         let [own, others] = [(); 2].map(|()| Key::generate().unwrap());
-        let application = |secret, key| application(secret, key, b"here").unwrap();
+        let application = |secret, key| join_request(secret, key, b"here").unwrap();
         let right = application(secret, &own);
         let stolen = JoinRequest { proof: right.proof, ..application([7; 16], &others) };
         // A valid invitation, but for a key that the requester does not hold.
@@ -372,7 +372,7 @@ mod tests {
         let (dir, authority) = authority();
         let secret = authority.invitations().create(Role::Peer, 3, HOUR).unwrap();
         let [own, another] = [(); 2].map(|()| Key::generate().unwrap());
-        let admit = |machine: &Key| authority.admit(&application(secret, machine, b"here").unwrap(), b"here");
+        let admit = |machine: &Key| authority.admit(&join_request(secret, machine, b"here").unwrap(), b"here");
         admit(&own).unwrap();
         revocations::revoke(dir.path(), authority.cluster(), authority.key(), own.peer()).unwrap();
         for _ in 0..2 {

@@ -94,11 +94,11 @@ impl RecoveryKey {
 ///
 /// Fails if `dir` has no current CA key, or `file` exists or cannot be written.
 pub fn save(dir: &Path, file: &Path) -> Result<RecoveryKey, ClusterError> {
-    let (authority, folder, _lock) = lock_current_ca(dir)?;
+    let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     if file.exists() {
         return Err(BackupError::There(file.to_owned()).into());
     }
-    let backup = authority.back_up(status(dir)?.machine).map_err(|error| ClusterError::File(folder, error))?;
+    let backup = authority.back_up(status(dir)?.machine).map_err(|error| ClusterError::File(cluster_dir, error))?;
     Ok(write(file, &backup)?)
 }
 
@@ -108,31 +108,31 @@ pub fn save(dir: &Path, file: &Path) -> Result<RecoveryKey, ClusterError> {
 ///
 /// Fails if `key` does not decrypt the file or `dir` belongs to another cluster.
 pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, ClusterError> {
-    let (backup, folder) = (read(file, key)?, dir.join(DIR));
+    let (backup, cluster_dir) = (read(file, key)?, dir.join(DIR));
     let authority = Key::from_pem(&backup.key).ok_or_else(|| BackupError::Other(file.to_owned()))?;
-    let failed = |error| ClusterError::File(folder.clone(), error);
+    let failed = |error| ClusterError::File(cluster_dir.clone(), error);
     let before = admission(dir)?;
     let mut is_revoked = false;
     if let Some(before) = &before {
         // The CA key may have been rotated since this machine enrolled.
-        let successors = key_chain::parse_cross_certificates(backup.key.as_bytes()).map_err(failed)?;
+        let cross_certificates = key_chain::parse_cross_certificates(backup.key.as_bytes()).map_err(failed)?;
         let known = credentials::ca_public_key(before)?;
         if before.cluster != backup.cluster {
             return Err(ClusterError::Member { dir: dir.to_owned(), cluster: before.cluster.clone() });
         }
-        let is_superseded = known == authority.public() && key_chain::superseded_file(&folder).exists();
-        if is_superseded || key_chain::newest_key(known, &successors) != authority.public() {
+        let is_superseded = known == authority.public() && key_chain::superseded_file(&cluster_dir).exists();
+        if is_superseded || key_chain::newest_key(known, &cross_certificates) != authority.public() {
             return Err(BackupError::Outdated(file.to_owned()).into());
         }
-        let list = revocations::read(&folder, &before.cluster, &known).map_err(failed)?;
+        let list = revocations::read(&cluster_dir, &before.cluster, &known).map_err(failed)?;
         is_revoked = Key::of(dir, false).is_ok_and(|key| list.machines.contains(&key.peer()));
     }
-    let existing = Authority::load(&folder, &backup.cluster)?;
+    let existing = Authority::load(&cluster_dir, &backup.cluster)?;
     if before.is_none() && existing.as_ref().is_some_and(|existing| existing.public() != authority.public()) {
-        return Err(ClusterError::HasAuthority(folder));
+        return Err(ClusterError::HasAuthority(cluster_dir));
     }
     let is_first = before.is_none() && existing.is_none();
-    let former = Authority::load_from(&folder, FORMER_KEY, &backup.cluster)?;
+    let former = Authority::load_from(&cluster_dir, FORMER_KEY, &backup.cluster)?;
     let mut revoked_here = BTreeMap::new();
     for before in [former, existing].into_iter().flatten() {
         revoked_here
@@ -140,19 +140,19 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
     }
     // Restoring implies trust in the machine that made the backup, even if it was revoked here.
     revoked_here.remove(&backup.by);
-    private_file::make_folder(dir).map_err(failed)?;
+    private_file::create_dir(dir).map_err(failed)?;
     if is_revoked || has_revoked(&backup, Key::of(dir, false)?.peer()) {
         return Err(BackupError::Revoked.into());
     }
-    private_file::make_folder(&folder).map_err(failed)?;
+    private_file::create_dir(&cluster_dir).map_err(failed)?;
     if is_first {
-        clear_ca_records(&folder).map_err(failed)?;
+        clear_ca_records(&cluster_dir).map_err(failed)?;
     }
-    Authority::restore(&folder, &backup, authority, &revoked_here).map_err(failed)?;
+    Authority::restore(&cluster_dir, &backup, authority, &revoked_here).map_err(failed)?;
     // A CA machine could grant itself any role anyway.
     enrol_self(dir, &backup.cluster, Role::Api, before.map_or_else(Vec::new, |before| before.peers))?;
     // The other machine may have missed these revocations before the rotation.
-    let (authority, _folder, _lock) = lock_ca(dir)?;
+    let (authority, _cluster_dir, _lock) = lock_ca(dir)?;
     for machine in revoked_here.into_keys() {
         authority.revoke(machine)?;
     }
@@ -162,10 +162,10 @@ pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, Clu
 /// Returns whether `backup` records `machine` as revoked. Also checks the member registry, because a key rotation
 /// empties the revocation list.
 pub(super) fn has_revoked(backup: &Backup, machine: PeerId) -> bool {
-    let is_noted = |(member, known): &(PeerId, String)| {
+    let is_revoked_record = |(member, known): &(PeerId, String)| {
         *member == machine && MemberRecord::parse(known).is_some_and(|known| known.revoked)
     };
-    backup.revoked.machines.contains(&machine) || backup.members.iter().any(is_noted)
+    backup.revoked.machines.contains(&machine) || backup.members.iter().any(is_revoked_record)
 }
 
 fn write(path: &Path, backup: &Backup) -> Result<RecoveryKey, BackupError> {

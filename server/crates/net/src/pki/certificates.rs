@@ -58,7 +58,7 @@ impl LeafKind {
     /// Returns the kinds of leaf certificate that a machine with `role` may issue.
     fn of(role: Role) -> impl Iterator<Item = Self> {
         let allowed = [(Self::Peer, role.has_peers()), (Self::Bridge, role.has_bridge())];
-        allowed.into_iter().filter_map(|(speaker, allowed)| allowed.then_some(speaker))
+        allowed.into_iter().filter_map(|(kind, allowed)| allowed.then_some(kind))
     }
 }
 
@@ -105,26 +105,26 @@ pub(super) fn machine(
     authority: &Key,
 ) -> Result<Certificate, rcgen::Error> {
     let mut params = signing_params(&peer_id_of(&public).to_string(), 0);
-    let permitted_subtrees = LeafKind::of(role).map(|speaker| GeneralSubtree::DnsName(speaker.name().to_owned()));
+    let permitted_subtrees = LeafKind::of(role).map(|kind| GeneralSubtree::DnsName(kind.name().to_owned()));
     params.name_constraints =
         Some(NameConstraints { permitted_subtrees: permitted_subtrees.collect(), excluded_subtrees: Vec::new() });
     params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
     params.not_after = until.into();
-    let of_authority = authority_params(cluster);
-    params.signed_by(&PublicKey(public), &Issuer::from_params(&of_authority, authority.pair()))
+    let issuer = authority_params(cluster);
+    params.signed_by(&PublicKey(public), &Issuer::from_params(&issuer, authority.pair()))
 }
 
 /// Issues a leaf certificate for `key`. Only the machine certificate's expiry limits its validity.
-pub(super) fn leaf(speaker: LeafKind, key: &Key, machine: &Key) -> Result<Certificate, rcgen::Error> {
-    let mut params = CertificateParams::new([speaker.name().to_owned()])?;
-    params.distinguished_name = common_name(speaker.name());
+pub(super) fn leaf(kind: LeafKind, key: &Key, machine: &Key) -> Result<Certificate, rcgen::Error> {
+    let mut params = CertificateParams::new([kind.name().to_owned()])?;
+    params.distinguished_name = common_name(kind.name());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    if speaker == LeafKind::Peer {
+    if kind == LeafKind::Peer {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
-    let of_machine = signing_params(&machine.peer().to_string(), 0);
-    params.signed_by(key.pair(), &Issuer::from_params(&of_machine, machine.pair()))
+    let issuer = signing_params(&machine.peer().to_string(), 0);
+    params.signed_by(key.pair(), &Issuer::from_params(&issuer, machine.pair()))
 }
 
 fn authority_params(cluster: &ClusterName) -> CertificateParams {
@@ -176,23 +176,23 @@ impl Member {
     ///
     /// Fails if the chain has another length, name or key type.
     pub(crate) fn of(certificates: &[CertificateDer<'_>]) -> Result<Self, rustls::Error> {
-        let [own, machine] = certificates else {
+        let [leaf, machine] = certificates else {
             return Err(rustls::Error::General("expected a chain of two certificates".to_owned()));
         };
-        let (own, machine) = (ParsedCertificate::try_from(own)?, ParsedCertificate::try_from(machine)?);
-        let names = |speaker: &LeafKind| {
-            let name = ServerName::try_from(speaker.name());
-            name.is_ok_and(|name| verify_server_name(&own, &name).is_ok())
+        let (leaf, machine) = (ParsedCertificate::try_from(leaf)?, ParsedCertificate::try_from(machine)?);
+        let names = |kind: &LeafKind| {
+            let name = ServerName::try_from(kind.name());
+            name.is_ok_and(|name| verify_server_name(&leaf, &name).is_ok())
         };
-        let speaker = [LeafKind::Peer, LeafKind::Bridge].into_iter().find(names);
-        let speaker = speaker
-            .ok_or_else(|| rustls::Error::General("certificate names neither a peer nor a bridge".to_owned()))?;
-        Ok(Self { peer: peer_id_of(&public_of(&own)?), machine: peer_id_of(&public_of(&machine)?), speaker })
+        let kind = [LeafKind::Peer, LeafKind::Bridge].into_iter().find(names);
+        let kind =
+            kind.ok_or_else(|| rustls::Error::General("certificate names neither a peer nor a bridge".to_owned()))?;
+        Ok(Self { peer: peer_id_of(&public_of(&leaf)?), machine: peer_id_of(&public_of(&machine)?), speaker: kind })
     }
 
     /// Compares a claimed peer ID and kind with the certificate. Returns a description of any mismatch.
-    pub fn disagrees(&self, peer: PeerId, speaker: LeafKind) -> Option<&'static str> {
-        if self.speaker != speaker {
+    pub fn disagrees(&self, peer: PeerId, kind: LeafKind) -> Option<&'static str> {
+        if self.speaker != kind {
             return Some("certificate does not permit this role in the cluster");
         }
         (self.peer != peer).then_some("certificate does not match the claimed peer ID")

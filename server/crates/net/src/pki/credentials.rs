@@ -60,7 +60,7 @@ pub(super) fn ca_public_key(admission: &Admission) -> Result<[u8; 32], Credentia
     Ok(certificates::public_key(&CertificateDer::from_pem_slice(admission.authority.as_bytes())?)?)
 }
 
-pub(super) fn certificate_of(admission: &Admission) -> Result<CertificateDer<'static>, CredentialsError> {
+pub(super) fn machine_certificate(admission: &Admission) -> Result<CertificateDer<'static>, CredentialsError> {
     Ok(CertificateDer::from_pem_slice(admission.certificate.as_bytes())?)
 }
 
@@ -113,7 +113,7 @@ pub struct Credentials {
 #[derive(Debug)]
 struct Leaf {
     key: Key,
-    speaker: LeafKind,
+    kind: LeafKind,
     machine: Arc<Machine>,
     /// Cached TLS configuration, with the machine certificate it was built from.
     tls_context: Mutex<(Arc<MachineTls>, Arc<TlsContext>)>,
@@ -148,7 +148,7 @@ impl fmt::Debug for MachineTls {
 
 impl MachineTls {
     fn new(key: &Key, admission: &Admission, authority: Option<Authority>) -> Result<Self, CredentialsError> {
-        let certificate = certificate_of(admission)?;
+        let certificate = machine_certificate(admission)?;
         if certificates::public_key(&certificate)? != key.public() {
             return Err(CredentialsError::OtherKey);
         }
@@ -173,15 +173,15 @@ impl MachineTls {
 }
 
 impl Machine {
-    /// Sets up an enrolled machine and loads its revocation list from `folder`. Blocking.
+    /// Sets up an enrolled machine and loads its revocation list from `cluster_dir`. Blocking.
     pub(super) fn new(
         key: Key,
         admission: &Admission,
         authority: Option<Authority>,
-        folder: &Path,
+        cluster_dir: &Path,
     ) -> Result<Self, CredentialsError> {
         let tls = MachineTls::new(&key, admission, authority)?;
-        let revocations = Arc::new(Revocations::load(folder, &admission.cluster, tls.ca_key(), key.peer())?);
+        let revocations = Arc::new(Revocations::load(cluster_dir, &admission.cluster, tls.ca_key(), key.peer())?);
         let (cluster, tls) = (admission.cluster.clone(), Mutex::new(Arc::new(tls)));
         Ok(Self { cluster, key, tls, revocations, untrusted: watch::Sender::default() })
     }
@@ -217,25 +217,22 @@ impl Machine {
         Arc::clone(&self.tls.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn build_tls_context(
-        &self,
-        tls: &MachineTls,
-        speaker: LeafKind,
-        key: &Key,
-    ) -> Result<TlsContext, CredentialsError> {
-        let own = certificates::leaf(speaker, key, &self.key)?;
+    fn build_tls_context(&self, tls: &MachineTls, kind: LeafKind, key: &Key) -> Result<TlsContext, CredentialsError> {
+        let own = certificates::leaf(kind, key, &self.key)?;
         let certificates = [own.der().clone(), tls.certificate.clone()];
         let mut client = tls.client.clone().with_client_auth_cert(certificates.to_vec(), key.der())?;
         client.alpn_protocols = vec![PEER_ALPN.to_vec()];
         // Resumed sessions skip certificate verification, which would readmit removed members.
         client.resumption = Resumption::disabled();
-        let server = |builder: &ConfigBuilder<ServerConfig, WantsServerCert>, protocol: &[u8], successors: &[_]| {
-            let mut server = builder.clone().with_single_cert([&certificates, successors].concat(), key.der())?;
-            server.alpn_protocols = vec![protocol.to_vec()];
-            server.session_storage = Arc::new(NoServerSessionStorage {});
-            server.send_tls13_tickets = 0;
-            Ok::<_, rustls::Error>(Arc::new(server))
-        };
+        let server =
+            |builder: &ConfigBuilder<ServerConfig, WantsServerCert>, protocol: &[u8], cross_certificates: &[_]| {
+                let mut server =
+                    builder.clone().with_single_cert([&certificates, cross_certificates].concat(), key.der())?;
+                server.alpn_protocols = vec![protocol.to_vec()];
+                server.session_storage = Arc::new(NoServerSessionStorage {});
+                server.send_tls13_tickets = 0;
+                Ok::<_, rustls::Error>(Arc::new(server))
+            };
         let enrolment = match &tls.enrolment {
             Some((builder, authority)) => {
                 Some((server(builder, ENROLMENT_ALPN, authority.cross_certificates())?, authority.clone()))
@@ -249,10 +246,10 @@ impl Machine {
 }
 
 impl Leaf {
-    fn new(key: &Key, speaker: LeafKind, machine: Arc<Machine>) -> Result<Self, CredentialsError> {
+    fn new(key: &Key, kind: LeafKind, machine: Arc<Machine>) -> Result<Self, CredentialsError> {
         let tls = machine.tls();
-        let tls_context = Arc::new(machine.build_tls_context(&tls, speaker, key)?);
-        Ok(Self { key: key.clone(), speaker, machine, tls_context: Mutex::new((tls, tls_context)) })
+        let tls_context = Arc::new(machine.build_tls_context(&tls, kind, key)?);
+        Ok(Self { key: key.clone(), kind, machine, tls_context: Mutex::new((tls, tls_context)) })
     }
 
     /// Returns the TLS configuration, rebuilding it if the machine certificate has changed.
@@ -260,7 +257,7 @@ impl Leaf {
         let tls = self.machine.tls();
         let mut tls_context = self.tls_context.lock().unwrap_or_else(PoisonError::into_inner);
         if !Arc::ptr_eq(&tls_context.0, &tls) {
-            match self.machine.build_tls_context(&tls, self.speaker, &self.key) {
+            match self.machine.build_tls_context(&tls, self.kind, &self.key) {
                 Ok(rebuilt) => tls_context.1 = Arc::new(rebuilt),
                 Err(error) => {
                     warn!(
@@ -282,8 +279,8 @@ impl Credentials {
     }
 
     /// Creates credentials for `key`, with a leaf certificate if `machine` is given.
-    pub(super) fn new(key: &Key, speaker: LeafKind, machine: Option<Arc<Machine>>) -> Result<Self, CredentialsError> {
-        let leaf = machine.map(|machine| Leaf::new(key, speaker, machine)).transpose()?;
+    pub(super) fn new(key: &Key, kind: LeafKind, machine: Option<Arc<Machine>>) -> Result<Self, CredentialsError> {
+        let leaf = machine.map(|machine| Leaf::new(key, kind, machine)).transpose()?;
         Ok(Self { peer: key.peer(), leaf: leaf.map(Arc::new) })
     }
 

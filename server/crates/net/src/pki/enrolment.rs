@@ -35,11 +35,11 @@ use tokio_rustls::{TlsConnector, client};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::dial::{self, HostPort, Resolver};
-use crate::pki::authority::{AdmissionError, Authority, renewal};
+use crate::pki::authority::{AdmissionError, Authority, renewal_request};
 use crate::pki::certificates::{self, LeafKind};
-use crate::pki::credentials::{CredentialsError, ENROLMENT_ALPN, ca_public_key, certificate_of};
+use crate::pki::credentials::{CredentialsError, ENROLMENT_ALPN, ca_public_key, machine_certificate};
 use crate::pki::key_chain;
-use crate::pki::open_invitations::application;
+use crate::pki::open_invitations::join_request;
 
 /// Timeout for the whole exchange, on either side.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,28 +65,29 @@ pub enum JoinError {
 
 /// Requests a machine certificate for `key` with an invitation.
 pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission, JoinError> {
-    let apply =
-        |binding: &[u8]| application(invitation.secret, key, binding).map(Request::Join).map_err(io::Error::other);
-    request_certificate(&invitation.place, &invitation.cluster, invitation.authority, key, apply).await
+    let request =
+        |binding: &[u8]| join_request(invitation.secret, key, binding).map(Request::Join).map_err(io::Error::other);
+    request_certificate(&invitation.place, &invitation.cluster, invitation.authority, key, request).await
 }
 
 /// Requests a new certificate from the first peer listed in `admission`.
 pub(super) async fn renew(admission: &Admission, key: &Key) -> Result<Admission, JoinError> {
     let known = ca_public_key(admission)?;
-    let place = admission.peers.first().ok_or_else(|| JoinError::Nowhere("no peer address is recorded".to_owned()))?;
-    let request = |binding: &[u8]| renewal(key, admission, binding).map(Request::Renew).map_err(io::Error::other);
-    request_certificate(place, &admission.cluster, known, key, request).await
+    let addr = admission.peers.first().ok_or_else(|| JoinError::Nowhere("no peer address is recorded".to_owned()))?;
+    let request =
+        |binding: &[u8]| renewal_request(key, admission, binding).map(Request::Renew).map_err(io::Error::other);
+    request_certificate(addr, &admission.cluster, known, key, request).await
 }
 
 /// Fetches a CA machine's current public key, following cross-certificates from the `known` key.
 pub(super) async fn fetch_ca_key(
-    place: &HostPort,
+    addr: &HostPort,
     cluster: &ClusterName,
     known: [u8; 32],
 ) -> Result<[u8; 32], JoinError> {
-    let reached = timeout(TIMEOUT, connect_to_ca(place, config(cluster, &known)?, known)).await;
+    let reached = timeout(TIMEOUT, connect_to_ca(addr, config(cluster, &known)?, known)).await;
     let reached = reached.map_err(io::Error::from).flatten();
-    reached.map(|(_stream, newest)| newest).map_err(|source| JoinError::Unreachable { place: place.clone(), source })
+    reached.map(|(_stream, newest)| newest).map_err(|source| JoinError::Unreachable { place: addr.clone(), source })
 }
 
 /// Builds a TLS client configuration that trusts only the CA public key `authority`.
@@ -112,11 +113,11 @@ fn config(cluster: &ClusterName, authority: &[u8; 32]) -> Result<Arc<ClientConfi
 
 /// Connects to a CA machine. Also returns its current public key, following cross-certificates from `known`.
 async fn connect_to_ca(
-    place: &HostPort,
+    addr: &HostPort,
     config: Arc<ClientConfig>,
     known: [u8; 32],
 ) -> io::Result<(client::TlsStream<TcpStream>, [u8; 32])> {
-    let (stream, _addr) = dial::connect(place, &Resolver::System, TIMEOUT).await?;
+    let (stream, _addr) = dial::connect(addr, &Resolver::System, TIMEOUT).await?;
     let name = ServerName::try_from(LeafKind::Peer.name()).map_err(io::Error::other)?;
     let stream = TlsConnector::from(config).connect(name, stream).await.map_err(explain_handshake_error)?;
     let chain = stream.get_ref().1.peer_certificates();
@@ -144,26 +145,26 @@ fn explain_handshake_error(error: io::Error) -> io::Error {
 /// Sends the CA a request built from the channel binding, and checks that the returned certificate is for `key`.
 /// `known` is the trusted CA public key, which may since have been rotated.
 async fn request_certificate(
-    place: &str,
+    addr: &str,
     cluster: &ClusterName,
     known: [u8; 32],
     key: &Key,
     request: impl FnOnce(&[u8]) -> io::Result<Request>,
 ) -> Result<Admission, JoinError> {
-    let place: HostPort = place.parse().map_err(JoinError::Nowhere)?;
+    let addr: HostPort = addr.parse().map_err(JoinError::Nowhere)?;
     let config = config(cluster, &known)?;
     let exchange = async {
-        let (stream, newest) = connect_to_ca(&place, config, known).await?;
+        let (stream, newest) = connect_to_ca(&addr, config, known).await?;
         let binding = binding(stream.get_ref().1)?;
         let request = request(&binding)?;
         let mut stream = framed(stream);
         send_message(&mut stream, &request).await?;
         Ok((receive_message(&mut stream).await?, binding, newest))
     };
-    let answer = timeout(TIMEOUT, exchange).await.map_err(io::Error::from).flatten();
-    let (answer, binding, newest) = answer.map_err(|source| JoinError::Unreachable { place, source })?;
-    let admission = verify_response(answer, newest, &binding)?;
-    let is_mine = certificates::public_key(&certificate_of(&admission)?).is_ok_and(|of| of == key.public());
+    let response = timeout(TIMEOUT, exchange).await.map_err(io::Error::from).flatten();
+    let (response, binding, newest) = response.map_err(|source| JoinError::Unreachable { place: addr, source })?;
+    let admission = verify_response(response, newest, &binding)?;
+    let is_mine = certificates::public_key(&machine_certificate(&admission)?).is_ok_and(|of| of == key.public());
     let matches_request = is_mine && admission.cluster == *cluster && ca_public_key(&admission)? == newest;
     if matches_request { Ok(admission) } else { Err(JoinError::NotTheAuthority) }
 }
@@ -174,11 +175,11 @@ async fn request_certificate(
 ///
 /// Fails if the response is a refusal or is not signed by the CA.
 pub(super) fn verify_response(
-    answer: EnrolmentResponse,
+    response: EnrolmentResponse,
     authority: [u8; 32],
     binding: &[u8],
 ) -> Result<Admission, JoinError> {
-    match answer {
+    match response {
         EnrolmentResponse::Refused(reason) => Err(JoinError::Refused(reason)),
         EnrolmentResponse::Admitted { admission, signature }
             if verify_bound(&authority, binding, &admission, &signature) =>
@@ -216,17 +217,17 @@ impl Applicant {
             let (machine, joins) = (peer_id_of(key), matches!(request, Request::Join(_)));
             let admitted = tokio::task::spawn_blocking(move || {
                 let admission = match request {
-                    Request::Join(application) => authority.admit(&application, &binding),
+                    Request::Join(join) => authority.admit(&join, &binding),
                     Request::Renew(renewal) => authority.renew(&renewal, &binding),
                 }?;
                 authority.signed_response(&admission, &binding)
             });
             let admitted = admitted.await?;
-            let (answer, done) = match admitted {
-                Ok(answer) => (answer, Ok(joins)),
+            let (response, done) = match admitted {
+                Ok(response) => (response, Ok(joins)),
                 Err(error) => (EnrolmentResponse::Refused(error.to_string()), Err(error)),
             };
-            send_message(&mut stream, &answer).await?;
+            send_message(&mut stream, &response).await?;
             // Flush the response before dropping the connection.
             SinkExt::<Bytes>::close(&mut stream).await?;
             Ok((machine, done))

@@ -16,20 +16,20 @@ pub(super) const KEY: &str = "authority.key";
 const SUPERSEDED: &str = "superseded";
 
 /// Writes the CA key file and clears the superseded marker. Blocking.
-pub(super) fn install(folder: &Path, key: &[u8]) -> io::Result<()> {
-    clear_superseded(folder)?;
-    private_file::write(&folder.join(KEY), key)
+pub(super) fn install(cluster_dir: &Path, key: &[u8]) -> io::Result<()> {
+    clear_superseded(cluster_dir)?;
+    private_file::write(&cluster_dir.join(KEY), key)
 }
 
-pub(super) fn clear_superseded(folder: &Path) -> io::Result<()> {
-    match fs::remove_file(superseded_file(folder)) {
+pub(super) fn clear_superseded(cluster_dir: &Path) -> io::Result<()> {
+    match fs::remove_file(superseded_file(cluster_dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-pub(super) fn superseded_file(folder: &Path) -> PathBuf {
-    folder.join(SUPERSEDED)
+pub(super) fn superseded_file(cluster_dir: &Path) -> PathBuf {
+    cluster_dir.join(SUPERSEDED)
 }
 
 /// Parses the cross-certificates from a CA key file (PEM), newest first.

@@ -9,7 +9,7 @@ use shared::ids::PeerId;
 use shared::wire::enrolment::Role;
 
 /// Registry directory, with one file per machine ID.
-pub(super) const FOLDER: &str = "members";
+pub(super) const DIR: &str = "members";
 /// Lock file held while writing a record.
 const LOCK: &str = "lock";
 /// Field value that marks a record as revoked.
@@ -61,7 +61,7 @@ pub struct MemberRegistry(PathBuf);
 
 impl MemberRegistry {
     pub(super) fn new(records_dir: &Path) -> Self {
-        Self(records_dir.join(FOLDER))
+        Self(records_dir.join(DIR))
     }
 
     /// Inserts or updates a machine's record. A revoked machine stays revoked. Blocking.

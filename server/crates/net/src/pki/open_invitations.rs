@@ -11,7 +11,7 @@ use shared::ids::PeerId;
 use shared::wire::enrolment::{self, JoinRequest, OpenInvitation, Role};
 
 /// Directory of open invitations. Each remaining use is a file, claimed atomically by renaming it.
-pub(super) const FOLDER: &str = "invitations";
+pub(super) const DIR: &str = "invitations";
 /// Maximum number of machines that one invitation can enrol.
 pub const MAX_USES: u32 = 100;
 /// BLAKE3 key derivation context for invitation proofs. Must not be reused.
@@ -33,13 +33,13 @@ impl Proof {
 }
 
 /// Builds an enrolment request that proves knowledge of `secret`, tied to the TLS channel `binding`.
-pub(super) fn application(secret: [u8; 16], key: &Key, binding: &[u8]) -> Result<JoinRequest, rcgen::Error> {
+pub(super) fn join_request(secret: [u8; 16], key: &Key, binding: &[u8]) -> Result<JoinRequest, rcgen::Error> {
     let (proof, signature, key) = (Proof::of(secret), key.sign_bound(binding, &[])?, key.public());
     let (invitation, proof) = (proof.invitation, prove(&proof.key, key, binding));
-    Ok(JoinRequest { invitation, proof, key, signature, host: host() })
+    Ok(JoinRequest { invitation, proof, key, signature, host: host_name() })
 }
 
-pub(super) fn host() -> String {
+pub(super) fn host_name() -> String {
     uname().nodename().to_string_lossy().into_owned()
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Invitations(PathBuf);
 
 impl Invitations {
     pub(super) fn of(records_dir: &Path) -> Self {
-        Self(records_dir.join(FOLDER))
+        Self(records_dir.join(DIR))
     }
 
     /// Creates an invitation for up to `uses` machines and returns its secret. Blocking.
@@ -73,15 +73,15 @@ impl Invitations {
 
     /// Verifies the request's proof and claims one use of its invitation; a retry reuses the machine's earlier claim.
     /// Returns the granted role, or `None` if the invitation is invalid, expired or used up. Blocking.
-    pub(super) fn redeem(&self, application: &JoinRequest, binding: &[u8]) -> io::Result<Option<Role>> {
-        let machine = peer_id_of(&application.key).to_string();
-        for (path, open) in self.uses(application.invitation, &machine) {
-            let expected = blake3::Hash::from_bytes(prove(&open.proof_key, application.key, binding));
+    pub(super) fn redeem(&self, request: &JoinRequest, binding: &[u8]) -> io::Result<Option<Role>> {
+        let machine = peer_id_of(&request.key).to_string();
+        for (path, open) in self.uses(request.invitation, &machine) {
+            let expected = blake3::Hash::from_bytes(prove(&open.proof_key, request.key, binding));
             // `blake3::Hash` compares in constant time.
-            if expected != blake3::Hash::from_bytes(application.proof) || open.until_ms <= clock::now_ms() {
+            if expected != blake3::Hash::from_bytes(request.proof) || open.until_ms <= clock::now_ms() {
                 return Ok(None);
             }
-            match fs::rename(&path, path.with_file_name(file_name(application.invitation, &machine))) {
+            match fs::rename(&path, path.with_file_name(file_name(request.invitation, &machine))) {
                 // Another machine claimed this use first.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 taken => return taken.map(|()| Some(open.role)),

@@ -80,11 +80,11 @@ impl ReceiptVerifier {
         let bytes = encoded.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
         let receipt: Receipt = bytes.and_then(|bytes| enrolment::read(&bytes).ok()).ok_or(ReceiptError::Damaged)?;
         let certificates = receipt.certificates.each_ref().map(|bytes| CertificateDer::from(bytes.as_slice()));
-        let [own, machines] = &certificates;
+        let [leaf, intermediate] = &certificates;
         let at = UnixTime::since_unix_epoch(Duration::from_millis(receipt.at_ms));
-        self.members.verify_client_cert(own, std::slice::from_ref(machines), at)?;
+        self.members.verify_client_cert(leaf, std::slice::from_ref(intermediate), at)?;
         let Member { peer, machine, speaker } = Member::of(&certificates)?;
-        let (key, signed) = (public_key(own)?, receipt.signed_part(&self.cluster));
+        let (key, signed) = (public_key(leaf)?, receipt.signed_part(&self.cluster));
         let is_valid = signed
             .is_ok_and(|signed| UnparsedPublicKey::new(&ED25519, key).verify(&signed, &receipt.signature).is_ok());
         if !is_valid || speaker != LeafKind::Peer {

@@ -69,13 +69,13 @@ pub async fn renew_through(dir: &Path, addr: &HostPort) -> Result<Renewed, Clust
     let renewed = enrolment::renew(&old, &key).await?;
     let newest = credentials::ca_public_key(&renewed)?;
     if let Some(former) = authority.filter(|former| former.public() != newest) {
-        let ((now, folder, _lock), key) = (lock_ca(dir)?, authority_key(dir));
+        let ((now, cluster_dir, _lock), key) = (lock_ca(dir)?, authority_key(dir));
         if now.public() != former.public() {
             return Ok(Renewed::Nothing); // the key was rotated locally in the meantime
         }
         // Certificates issued with the superseded key would be useless.
         let moved =
-            fs::rename(&key, key.with_file_name(FORMER_KEY)).and_then(|()| key_chain::clear_superseded(&folder));
+            fs::rename(&key, key.with_file_name(FORMER_KEY)).and_then(|()| key_chain::clear_superseded(&cluster_dir));
         moved.map_err(|error| ClusterError::File(key, error))?;
     }
     save_renewed(dir, &old, renewed)
@@ -92,8 +92,8 @@ pub(super) fn sign_own(dir: &Path) -> Result<(), ClusterError> {
 fn save_renewed(dir: &Path, old: &Admission, renewed: Admission) -> Result<Renewed, ClusterError> {
     let is_same = credentials::ca_public_key(&renewed)? == credentials::ca_public_key(old)?;
     if !is_same {
-        let folder = dir.join(DIR);
-        key_chain::clear_superseded(&folder).map_err(|error| ClusterError::File(folder, error))?;
+        let cluster_dir = dir.join(DIR);
+        key_chain::clear_superseded(&cluster_dir).map_err(|error| ClusterError::File(cluster_dir, error))?;
     }
     save_admission(dir, &Admission { peers: old.peers.clone(), ..renewed })?;
     Ok(if is_same { Renewed::Certificate } else { Renewed::OtherAuthority })

@@ -49,16 +49,17 @@ pub struct Revocations {
     update_lock: Mutex<()>,
     /// This machine's ID.
     own: PeerId,
-    folder: PathBuf,
+    cluster_dir: PathBuf,
     newest: watch::Sender<Option<Arc<RevocationList>>>,
 }
 
 impl Revocations {
-    /// Loads the revocation list stored in `folder`. `own` is this machine's ID. Blocking.
-    pub(super) fn load(folder: &Path, cluster: &ClusterName, authority: CaKey, own: PeerId) -> io::Result<Self> {
-        let (folder, newest, authority) = (folder.to_owned(), watch::Sender::new(None), RwLock::new(authority));
+    /// Loads the revocation list stored in `cluster_dir`. `own` is this machine's ID. Blocking.
+    pub(super) fn load(cluster_dir: &Path, cluster: &ClusterName, authority: CaKey, own: PeerId) -> io::Result<Self> {
+        let (cluster_dir, newest, authority) =
+            (cluster_dir.to_owned(), watch::Sender::new(None), RwLock::new(authority));
         let revocations =
-            Self { cluster: cluster.clone(), authority, update_lock: Mutex::new(()), own, folder, newest };
+            Self { cluster: cluster.clone(), authority, update_lock: Mutex::new(()), own, cluster_dir, newest };
         revocations.reload()?;
         Ok(revocations)
     }
@@ -66,7 +67,7 @@ impl Revocations {
     /// Switches to accepting only lists signed by `authority`. Blocking.
     pub(super) fn trust(&self, authority: CaKey) -> io::Result<()> {
         let _lock = self.update_lock();
-        let list = Arc::new(read(&self.folder, &self.cluster, &authority.public)?);
+        let list = Arc::new(read(&self.cluster_dir, &self.cluster, &authority.public)?);
         let is_other = !self.trusts(&authority.public);
         *self.authority.write().unwrap_or_else(PoisonError::into_inner) = authority;
         if is_other {
@@ -141,12 +142,12 @@ impl Revocations {
         if !is_signed(&list, &self.cluster, &authority.public) {
             return false;
         }
-        let replaced = private_file::lock(&self.folder.join(LOCK)).and_then(|_lock| {
-            let stored = read(&self.folder, &self.cluster, &authority.public)?;
+        let replaced = private_file::lock(&self.cluster_dir.join(LOCK)).and_then(|_lock| {
+            let stored = read(&self.cluster_dir, &self.cluster, &authority.public)?;
             let merged = authority.key.as_ref().map(|key| merged(&stored, &list, &self.cluster, key)).transpose()?;
             let newest = merged.flatten().unwrap_or_else(|| (*list).clone());
             if newest.replaces(&stored) {
-                write(&self.folder, &newest)?;
+                write(&self.cluster_dir, &newest)?;
             }
             Ok(Arc::new(newest))
         });
@@ -177,13 +178,13 @@ impl Revocations {
     fn reload(&self) -> io::Result<()> {
         let _lock = self.update_lock();
         let authority = self.authority().public;
-        self.apply(Arc::new(read(&self.folder, &self.cluster, &authority)?));
+        self.apply(Arc::new(read(&self.cluster_dir, &self.cluster, &authority)?));
         Ok(())
     }
 
     /// Reloads the list whenever its file changes. Runs until dropped.
     pub async fn look_for_others(self: Arc<Self>) -> Infallible {
-        let path = self.folder.join(FILE);
+        let path = self.cluster_dir.join(FILE);
         watch_file(&path, move || self.reload()).await
     }
 }
@@ -227,18 +228,18 @@ pub(super) fn sign(
 
 /// Stores a list from a CA backup, unless the local one is newer. Blocking.
 pub(super) fn import(
-    folder: &Path,
+    cluster_dir: &Path,
     cluster: &ClusterName,
     authority: &[u8; 32],
     list: &RevocationList,
 ) -> io::Result<()> {
-    let _lock = private_file::lock(&folder.join(LOCK))?;
-    if list.replaces(&read(folder, cluster, authority)?) { write(folder, list) } else { Ok(()) }
+    let _lock = private_file::lock(&cluster_dir.join(LOCK))?;
+    if list.replaces(&read(cluster_dir, cluster, authority)?) { write(cluster_dir, list) } else { Ok(()) }
 }
 
 /// Reads the stored list. Returns an empty list if the file is missing or not signed by `authority`. Blocking.
-pub(super) fn read(folder: &Path, cluster: &ClusterName, authority: &[u8; 32]) -> io::Result<RevocationList> {
-    let list: RevocationList = match fs::read(folder.join(FILE)) {
+pub(super) fn read(cluster_dir: &Path, cluster: &ClusterName, authority: &[u8; 32]) -> io::Result<RevocationList> {
+    let list: RevocationList = match fs::read(cluster_dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(RevocationList::default()),
         // If the file is corrupt, peers will send the list again.
         read => enrolment::read(&read?).unwrap_or_default(),
@@ -246,8 +247,8 @@ pub(super) fn read(folder: &Path, cluster: &ClusterName, authority: &[u8; 32]) -
     Ok(if is_signed(&list, cluster, authority) { list } else { RevocationList::default() })
 }
 
-fn write(folder: &Path, list: &RevocationList) -> io::Result<()> {
-    private_file::write(&folder.join(FILE), &enrolment::write(list).map_err(io::Error::other)?)
+fn write(cluster_dir: &Path, list: &RevocationList) -> io::Result<()> {
+    private_file::write(&cluster_dir.join(FILE), &enrolment::write(list).map_err(io::Error::other)?)
 }
 
 /// Adds `machine` to the stored revocation list and signs it. Blocking.
@@ -256,19 +257,19 @@ fn write(folder: &Path, list: &RevocationList) -> io::Result<()> {
 ///
 /// Fails if the list is full or cannot be written.
 pub(super) fn revoke(
-    folder: &Path,
+    cluster_dir: &Path,
     cluster: &ClusterName,
     authority: &Key,
     machine: PeerId,
 ) -> Result<(), RevocationError> {
-    let _lock = private_file::lock(&folder.join(LOCK))?;
-    let mut list = read(folder, cluster, &authority.public())?;
+    let _lock = private_file::lock(&cluster_dir.join(LOCK))?;
+    let mut list = read(cluster_dir, cluster, &authority.public())?;
     let Err(index) = list.machines.binary_search(&machine) else { return Ok(()) };
     if list.machines.len() >= MAX_REVOKED {
         return Err(RevocationError::Full);
     }
     list.machines.insert(index, machine);
-    Ok(write(folder, &sign(list.serial.saturating_add(1), list.machines, cluster, authority)?)?)
+    Ok(write(cluster_dir, &sign(list.serial.saturating_add(1), list.machines, cluster, authority)?)?)
 }
 
 #[cfg(test)]
@@ -324,8 +325,8 @@ mod tests {
         let mut known = Vec::new();
         for (dir, machine) in dirs.iter().zip(machines) {
             revoke(dir.path(), &cluster, &authority, machine).unwrap();
-            let signer = CaKey { public: authority.public(), key: Some(authority.clone()) };
-            known.push(Arc::new(Revocations::load(dir.path(), &cluster, signer, PeerId([0; 32])).unwrap()));
+            let ca_key = CaKey { public: authority.public(), key: Some(authority.clone()) };
+            known.push(Arc::new(Revocations::load(dir.path(), &cluster, ca_key, PeerId([0; 32])).unwrap()));
         }
         let lists: Vec<_> = known.iter().map(|known| known.newest().unwrap()).collect();
         assert!(known[0].take(lists[1].clone()).await && known[1].take(lists[0].clone()).await);

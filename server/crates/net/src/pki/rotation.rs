@@ -39,19 +39,19 @@ pub struct Rotated {
 ///
 /// Fails if `dir` has no CA key or a write fails. The old key stays in effect until the new one is completely written.
 pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
-    let (former, folder, _lock) = lock_ca(dir)?;
+    let (former, cluster_dir, _lock) = lock_ca(dir)?;
     let key = Key::generate()?;
     let certificate = certificates::cross_sign(former.cluster(), &key, former.key()).map_err(CredentialsError::from)?;
     let own = Key::read_private(&dir.join(IDENTITY_FILE))?.peer();
     let rotated = fs::read_to_string(authority_key(dir)).and_then(|text| {
         let earlier = text.find(PEM_HEADER).and_then(|at| text.get(at..)).unwrap_or_default();
         let text = [&key.pair().serialize_pem(), &certificate.pem(), earlier].concat();
-        let authority = Authority::from_key(&folder, former.cluster(), key, text.as_bytes())?;
+        let authority = Authority::from_key(&cluster_dir, former.cluster(), key, text.as_bytes())?;
         // An attacker with the old key may have enrolled machines and revoked this one.
         let follows = |member: &MemberOut| member.machine == own || !(member.revoked || member.host.is_empty());
         let (follow, left): (Vec<_>, _) = members_of(&former)?.into_iter().partition(follows);
         // Carry over local and remote revocations, so that a revoked key cannot rejoin even with a new invitation.
-        let elsewhere = former.revoked()?.machines.into_iter().filter(|machine| *machine != own);
+        let elsewhere = former.revocation_list()?.machines.into_iter().filter(|machine| *machine != own);
         let revoked = left.iter().filter(|member: &&MemberOut| member.revoked).map(|member| member.machine);
         for machine in elsewhere.chain(revoked) {
             let known =
@@ -63,10 +63,10 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
             authority.registry().upsert(machine, &MemberRecord { revoked: false, ..known })?;
         }
         // Write the key last: this commits the rotation.
-        install(&folder, text.as_bytes())?;
+        install(&cluster_dir, text.as_bytes())?;
         Ok(Rotated { follow: follow.into_iter().filter(|member| member.machine != own).collect(), left })
     });
-    let rotated = rotated.map_err(|error| ClusterError::File(folder, error))?;
+    let rotated = rotated.map_err(|error| ClusterError::File(cluster_dir, error))?;
     // Running processes watch `member.json` and reload.
     sign_own(dir)?;
     Ok(rotated)
@@ -82,19 +82,19 @@ pub async fn detect_rotation(dir: &Path, others: Vec<HostPort>) -> Result<Option
     let Some((_key, admission, Some(authority))) = load_membership(dir)? else { return Ok(None) };
     let addrs = admission.peers.iter().filter_map(|peer| peer.parse().ok()).chain(others);
     let (cluster, known) = (authority.cluster(), authority.public());
-    let ask = async |place: HostPort| (enrolment::fetch_ca_key(&place, cluster, known).await.ok(), place);
-    let answers = join_all(addrs.map(ask)).await;
+    let fetch = async |addr: HostPort| (enrolment::fetch_ca_key(&addr, cluster, known).await.ok(), addr);
+    let responses = join_all(addrs.map(fetch)).await;
     // Failures are expected: most members are not CA machines.
-    let newer = answers.into_iter().find(|(now, _place)| now.is_some_and(|now| now != known));
-    let Some((_newer, place)) = newer else { return Ok(None) };
+    let newer = responses.into_iter().find(|(now, _addr)| now.is_some_and(|now| now != known));
+    let Some((_newer, addr)) = newer else { return Ok(None) };
     // The key may have been rotated locally in the meantime.
-    let (authority, folder, _lock) = lock_ca(dir)?;
-    let marker = superseded_file(&folder);
+    let (authority, cluster_dir, _lock) = lock_ca(dir)?;
+    let marker = superseded_file(&cluster_dir);
     if authority.public() != known || marker.exists() {
         return Ok(None);
     }
-    private_file::write(&marker, place.to_string().as_bytes()).map_err(|error| ClusterError::File(marker, error))?;
-    Ok(Some(place))
+    private_file::write(&marker, addr.to_string().as_bytes()).map_err(|error| ClusterError::File(marker, error))?;
+    Ok(Some(addr))
 }
 
 #[cfg(test)]
@@ -108,60 +108,63 @@ mod tests {
     use shared::wire::revocations::MAX_REVOKED;
 
     use super::*;
-    use crate::pki::authority::{AdmissionError, renewal};
+    use crate::pki::authority::{AdmissionError, renewal_request};
     use crate::pki::backup::has_revoked;
     use crate::pki::key_chain::newest_key;
-    use crate::pki::open_invitations::application;
+    use crate::pki::open_invitations::join_request;
     use crate::pki::{init, revocations};
 
     #[test]
     fn local_revocation_survives_replaced_list() {
-        let (dir, thief) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
+        let (dir, attacker) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
         init(dir.path(), &ClusterName::default()).unwrap();
-        let (authority, folder, guard) = lock_ca(dir.path()).unwrap();
+        let (authority, cluster_dir, guard) = lock_ca(dir.path()).unwrap();
         let secret = authority.invitations().create(Role::Peer, 1, Duration::from_hours(1)).unwrap();
         drop(guard);
-        let admission = authority.admit(&application(secret, &thief, b"here").unwrap(), b"here").unwrap();
-        authority.revoke(thief.peer()).unwrap();
+        let admission = authority.admit(&join_request(secret, &attacker, b"here").unwrap(), b"here").unwrap();
+        authority.revoke(attacker.peer()).unwrap();
         let made_up: BTreeSet<_> = (0..MAX_REVOKED).map(|_| Key::generate().unwrap().peer()).collect();
         let elsewhere = *made_up.first().unwrap();
         let (cluster, key) = (authority.cluster(), authority.key());
         let full = revocations::sign(9, made_up.into_iter().collect(), cluster, key).unwrap();
-        revocations::import(&folder, cluster, &key.public(), &full).unwrap();
-        assert_eq!(authority.revoked().unwrap(), full);
+        revocations::import(&cluster_dir, cluster, &key.public(), &full).unwrap();
+        assert_eq!(authority.revocation_list().unwrap(), full);
 
-        let request = renewal(&thief, &admission, b"here").unwrap();
+        let request = renewal_request(&attacker, &admission, b"here").unwrap();
         assert!(matches!(authority.renew(&request, b"here"), Err(AdmissionError::Revoked)));
         let left: Vec<_> = rotate(dir.path()).unwrap().left.into_iter().map(|member| member.machine).collect();
-        assert_eq!(left, [thief.peer()]);
-        let (authority, _folder, guard) = lock_ca(dir.path()).unwrap();
+        assert_eq!(left, [attacker.peer()]);
+        let (authority, _cluster_dir, guard) = lock_ca(dir.path()).unwrap();
         drop(guard);
         assert!(
             authority.registry().find(elsewhere).unwrap().unwrap().revoked,
             "remote revocations must survive rotation"
         );
-        let backup = authority.back_up(thief.peer()).unwrap();
-        assert!(has_revoked(&backup, thief.peer()) && !has_revoked(&backup, authority.key().peer()));
+        let backup = authority.back_up(attacker.peer()).unwrap();
+        assert!(has_revoked(&backup, attacker.peer()) && !has_revoked(&backup, authority.key().peer()));
         let secret = authority.invitations().create(Role::Peer, 1, Duration::from_hours(1)).unwrap();
-        let again = authority.admit(&application(secret, &thief, b"here").unwrap(), b"here");
+        let again = authority.admit(&join_request(secret, &attacker, b"here").unwrap(), b"here");
         assert!(matches!(again, Err(AdmissionError::Revoked)));
     }
 
     #[test]
     fn rotation_requires_unbroken_signature_chain() {
-        let [first, second, third, thief] = [(); 4].map(|()| Key::generate().unwrap());
+        let [first, second, third, attacker] = [(); 4].map(|()| Key::generate().unwrap());
         let signed =
             |key: &Key, by: &Key| certificates::cross_sign(&ClusterName::default(), key, by).unwrap().der().clone();
         let chain = [signed(&third, &second), signed(&second, &first)];
         for known in [&first, &second, &third] {
             assert_eq!(newest_key(known.public(), &chain), third.public());
         }
-        assert_eq!(newest_key(thief.public(), &chain), thief.public());
+        assert_eq!(newest_key(attacker.public(), &chain), attacker.public());
         let member = |by: &Key| {
             let until = SystemTime::now() + Duration::from_hours(1);
-            certificates::machine(&ClusterName::default(), Role::Api, thief.public(), until, by).unwrap().der().clone()
+            certificates::machine(&ClusterName::default(), Role::Api, attacker.public(), until, by)
+                .unwrap()
+                .der()
+                .clone()
         };
-        for forged in [[signed(&thief, &thief), signed(&thief, &second)], [member(&second), member(&first)]] {
+        for forged in [[signed(&attacker, &attacker), signed(&attacker, &second)], [member(&second), member(&first)]] {
             assert_eq!(newest_key(first.public(), &forged), first.public());
         }
         let mut changed = signed(&second, &first).to_vec();

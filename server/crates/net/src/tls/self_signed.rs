@@ -49,7 +49,7 @@ pub fn files(dir: &Path, host: IpAddr, names: impl Iterator<Item = String>) -> R
     let pair = KeyPair::generate()?;
     let made = params.self_signed(&pair)?.pem();
     let failed = |error: io::Error| TrustError::Write(dir.to_owned(), error);
-    private_file::make_folder(dir).map_err(failed)?;
+    private_file::create_dir(dir).map_err(failed)?;
     private_file::write(&key, pair.serialize_pem().as_bytes()).map_err(failed)?;
     // The certificate is public, and a partly written one is regenerated.
     fs::write(&certificate, made).map_err(failed)?;

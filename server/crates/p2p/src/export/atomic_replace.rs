@@ -87,8 +87,8 @@ pub(super) fn clean_up_displaced(dir: &Dir, name: &str, exported_hashes: &[Strin
     Ok(())
 }
 
-pub(super) fn has_any_hash(dir: &Dir, name: &str, contents: &[String]) -> io::Result<bool> {
-    for content in contents {
+pub(super) fn has_any_hash(dir: &Dir, name: &str, hashes: &[String]) -> io::Result<bool> {
+    for content in hashes {
         if has_hash(dir, name, content)? {
             return Ok(true);
         }

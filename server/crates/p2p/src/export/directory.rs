@@ -101,8 +101,8 @@ impl ExportDir {
         previous.extend(self.db.write(move |connection| state::record_attempt(connection, &file, &current)).await?);
         let place = self.path.join(&exported.owner).join(&exported.name);
         let place = if self.root.is_some() { place } else { blob_dir.join(&exported.content) };
-        let (folder, current) = (self.clone(), exported.clone());
-        run_blocking(move || folder.write(&blob_dir, &current, &previous)).await?;
+        let (export_dir, current) = (self.clone(), exported.clone());
+        run_blocking(move || export_dir.write(&blob_dir, &current, &previous)).await?;
         let (file, key) = (update.file.clone(), names::key(&plain));
         self.db.write(move |connection| state::save(connection, &file, &exported, &key)).await?;
         Ok(place)
@@ -111,8 +111,8 @@ impl ExportDir {
     /// Restores an exported file if it was deleted from the export directory.
     pub(super) async fn restore(&self, update: Arc<FileUpdate>, blob_dir: Arc<Path>) -> Result<(), ExportError> {
         let Some(known) = self.exported(&update.file).await?.filter(ExportRecord::is_present) else { return Ok(()) };
-        let folder = self.clone();
-        if run_blocking(move || folder.is_missing(&known)).await? {
+        let export_dir = self.clone();
+        if run_blocking(move || export_dir.is_missing(&known)).await? {
             let (file, version) = (update.file.clone(), update.version);
             self.put(update, blob_dir).await?;
             self.mark_done(file, version).await?;
@@ -132,8 +132,8 @@ impl ExportDir {
         if previous.is_empty() {
             return Ok(());
         }
-        let folder = self.clone();
-        run_blocking(move || folder.remove_exports(&previous)).await?;
+        let export_dir = self.clone();
+        run_blocking(move || export_dir.remove_exports(&previous)).await?;
         // Record the version, so that an older one cannot be exported later.
         let (file, version) = (update.file.clone(), update.version);
         let none =
@@ -159,10 +159,10 @@ impl ExportDir {
         blob_dir: &Arc<Path>,
     ) -> Result<(), ExportError> {
         let name = names::with_id(&exported.name, &file);
-        let (folder, previous, current) =
+        let (export_dir, previous, current) =
             (self.clone(), exported.clone(), ExportRecord { name: name.clone(), ..exported });
         let blob_dir = Arc::clone(blob_dir);
-        run_blocking(move || folder.rename(&blob_dir, &previous, &current)).await?;
+        run_blocking(move || export_dir.rename(&blob_dir, &previous, &current)).await?;
         Ok(self.db.write(move |connection| state::rename(connection, &file, &name)).await?)
     }
 
@@ -269,14 +269,14 @@ fn open_state(path: &Path, task: &str) -> Result<Db, ExportError> {
 }
 
 /// Locks the export directory. Two exporters would mistake each other's files for local modifications.
-fn lock(folder: &Path) -> io::Result<File> {
-    let folder = File::open(folder)?;
-    match folder.try_lock() {
+fn lock(export_dir: &Path) -> io::Result<File> {
+    let export_dir = File::open(export_dir)?;
+    match export_dir.try_lock() {
         Err(TryLockError::WouldBlock) => {
             Err(io::Error::other("another grapevine process is exporting to this directory"))
         }
         // Some file systems cannot lock directories.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(folder),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(export_dir),
     }
 }
 
@@ -347,14 +347,14 @@ mod tests {
     /// An export directory inside a temporary blob directory.
     struct Fixture {
         dir: TempDir,
-        folder: ExportDir,
+        export_dir: ExportDir,
     }
 
     impl Fixture {
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
-            let folder = ExportDir::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
-            Self { dir, folder }
+            let export_dir = ExportDir::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
+            Self { dir, export_dir }
         }
 
         /// Stores `bytes` as a blob and returns an update for a file named `a`.
@@ -366,7 +366,7 @@ mod tests {
 
         async fn put(&self, file: &str, version: u64, bytes: &str) {
             let update = self.version(file, version, bytes);
-            self.folder.put(update, self.dir.path().into()).await.unwrap();
+            self.export_dir.put(update, self.dir.path().into()).await.unwrap();
         }
 
         fn path(&self, name: &str) -> PathBuf {
@@ -400,11 +400,11 @@ mod tests {
         };
         let (two, elsewhere) = (attempt("two", "a"), attempt("two", "b"));
         std::fs::write(fixture.path("b"), "two").unwrap();
-        let begins = move |connection: &Connection| {
+        let record = move |connection: &Connection| {
             state::record_attempt(connection, &"f".parse().unwrap(), &elsewhere)?;
             state::record_attempt(connection, &"f".parse().unwrap(), &two)
         };
-        fixture.folder.db.write(begins).await.unwrap();
+        fixture.export_dir.db.write(record).await.unwrap();
         std::fs::rename(fixture.path("a"), fixture.path(".grapevine-former a")).unwrap();
         std::fs::write(fixture.path("a"), "two").unwrap();
         // The user keeps a copy.
@@ -414,9 +414,9 @@ mod tests {
         // Deleting the file also removes its interrupted exports.
         let four = attempt("four", "c");
         std::fs::write(fixture.path("c"), "four").unwrap();
-        let begins = move |connection: &Connection| state::record_attempt(connection, &"f".parse().unwrap(), &four);
-        fixture.folder.db.write(begins).await.unwrap();
-        fixture.folder.remove(&fixture.version("f", 4, "")).await.unwrap();
+        let record = move |connection: &Connection| state::record_attempt(connection, &"f".parse().unwrap(), &four);
+        fixture.export_dir.db.write(record).await.unwrap();
+        fixture.export_dir.remove(&fixture.version("f", 4, "")).await.unwrap();
         assert_eq!(fixture.all(), pairs(&[("a.mine", "one")]));
     }
 
@@ -454,7 +454,7 @@ mod tests {
             for file in order {
                 let name = if file == "f1" { "n" } else { "N" };
                 let update = FileUpdate { name: name.to_owned(), ..FileUpdate::clone(&fixture.version(file, 1, file)) };
-                fixture.folder.put(Arc::new(update), fixture.dir.path().into()).await.unwrap();
+                fixture.export_dir.put(Arc::new(update), fixture.dir.path().into()).await.unwrap();
             }
             assert_eq!(fixture.all(), pairs(&[("N (f2)", "f2"), ("n", "f1")]), "{order:?}");
         }
@@ -469,7 +469,7 @@ mod tests {
         assert_eq!(std::fs::metadata(fixture.path("a")).unwrap().permissions().mode() & 0o777, 0o750);
         let restore = async || {
             let update = fixture.version("f", 2, "two");
-            fixture.folder.restore(update, fixture.dir.path().into()).await.unwrap();
+            fixture.export_dir.restore(update, fixture.dir.path().into()).await.unwrap();
             fixture.all()
         };
         std::fs::remove_dir_all(fixture.path("")).unwrap();
@@ -483,13 +483,13 @@ mod tests {
     async fn corrupt_state_triggers_full_export() {
         let fixture = Fixture::new();
         fixture.put("f", 1, "one").await;
-        let Fixture { dir, folder } = fixture;
-        folder.close(Duration::from_secs(10)).await;
-        drop(folder);
+        let Fixture { dir, export_dir } = fixture;
+        export_dir.close(Duration::from_secs(10)).await;
+        drop(export_dir);
         std::fs::write(dir.path().join("state"), vec![7; 20_000]).unwrap();
-        let folder = ExportDir::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
-        let fixture = Fixture { dir, folder };
-        assert!(fixture.folder.exported(&"f".parse().unwrap()).await.unwrap().is_none());
+        let export_dir = ExportDir::open(Some(&dir.path().join("out")), &dir.path().join("state"), "").unwrap();
+        let fixture = Fixture { dir, export_dir };
+        assert!(fixture.export_dir.exported(&"f".parse().unwrap()).await.unwrap().is_none());
         fixture.put("f", 1, "one").await;
         assert_eq!(fixture.all(), pairs(&[("a", "one")]));
     }

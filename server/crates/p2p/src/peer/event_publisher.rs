@@ -31,7 +31,7 @@ pub struct EventPublisher {
 
 #[derive(Debug, Default)]
 struct Inner {
-    story: EventMapper,
+    mapper: EventMapper,
     conditions: PeerConditions,
 }
 
@@ -42,10 +42,10 @@ impl EventPublisher {
 
     fn update_conditions(&self, at: PeerEndpoint, change: ConditionChange) {
         let mut inner = self.lock();
-        for (condition, fault) in inner.conditions.apply(at.peer, change) {
+        for (condition, message) in inner.conditions.apply(at.peer, change) {
             // Each peer's logger already logs the condition.
-            match fault {
-                Some(fault) => drop(self.hub.begin(condition, fault)),
+            match message {
+                Some(message) => drop(self.hub.begin(condition, message)),
                 None => drop(self.hub.end(condition)),
             }
         }
@@ -60,7 +60,7 @@ impl Observer for EventPublisher {
     fn started(&self, at: PeerEndpoint, catalogue: &Catalogue) {
         self.hub.load(event_mapping::restored_state(at.peer, catalogue));
         let mut inner = self.lock();
-        self.hub.emit(inner.story.started(at.peer, at.addr, catalogue.files()));
+        self.hub.emit(inner.mapper.started(at.peer, at.addr, catalogue.files()));
     }
 
     fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
@@ -69,7 +69,7 @@ impl Observer for EventPublisher {
         }
         // Emit under the lock to preserve causal order between peers.
         let mut inner = self.lock();
-        if let Some(event) = inner.story.heard(at.peer, event) {
+        if let Some(event) = inner.mapper.heard(at.peer, event) {
             self.hub.emit(event);
         }
     }
@@ -77,12 +77,12 @@ impl Observer for EventPublisher {
     fn stopped(&self, at: PeerEndpoint, state: PeerState, _stats: &Stats) {
         self.update_conditions(at, conditions::CLEAR_ON_STOP);
         let mut inner = self.lock();
-        for event in inner.story.stopped(at.peer, state) {
+        for event in inner.mapper.stopped(at.peer, state) {
             self.hub.emit(event);
         }
     }
 
-    fn state_was_damaged(&self, quarantined: &Path, _why: &PeerError) {
+    fn state_was_damaged(&self, quarantined: &Path, _cause: &PeerError) {
         self.hub.begin(Condition::DamagedPeerState, conditions::damaged_state_message(quarantined));
     }
 
@@ -129,9 +129,9 @@ impl Observer for EventPublisher {
 pub struct OriginEventPublisher(pub Arc<EventPublisher>, pub Store);
 
 impl Observer for OriginEventPublisher {
-    fn started(&self, at: PeerEndpoint, _kept: &Catalogue) {
+    fn started(&self, at: PeerEndpoint, _catalogue: &Catalogue) {
         let mut inner = self.0.lock();
-        self.0.hub.emit(inner.story.origin_started(at.peer, at.addr));
+        self.0.hub.emit(inner.mapper.origin_started(at.peer, at.addr));
     }
 
     fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {

@@ -86,12 +86,12 @@ mod tests {
 
     use super::*;
 
-    fn intern_version(version: u64, pool: &Interner) -> Arc<FileUpdate> {
+    fn intern_version(version: u64, interner: &Interner) -> Arc<FileUpdate> {
         let update = Arc::new(FileUpdate::injected("f".parse().unwrap(), Version(version), Stamp(7), PeerId([1; 32])));
         let id = MessageId { source: Source(1), seq: version };
         let message = PeerMessage::Broadcast { id, hops: 0, payload: Payload::Update(update) };
         let mut decoded = Decoded::Messages(vec![message]);
-        pool.share(&mut decoded);
+        interner.share(&mut decoded);
         match decoded {
             Decoded::Messages(mut messages) => match messages.pop() {
                 Some(PeerMessage::Broadcast { payload: Payload::Update(update), .. }) => update,
@@ -103,10 +103,10 @@ mod tests {
 
     #[test]
     fn equal_updates_share_one_allocation() {
-        let pool = Interner::default();
-        let first = intern_version(1, &pool);
-        assert!(Arc::ptr_eq(&first, &intern_version(1, &pool)));
-        let other = intern_version(2, &pool);
+        let interner = Interner::default();
+        let first = intern_version(1, &interner);
+        assert!(Arc::ptr_eq(&first, &intern_version(1, &interner)));
+        let other = intern_version(2, &interner);
         assert_eq!(other.version, Version(2));
         assert!(!Arc::ptr_eq(&first, &other));
     }

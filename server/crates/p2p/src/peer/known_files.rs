@@ -49,5 +49,5 @@ impl Observer for KnownFiles {
 
     fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
 
-    fn state_was_damaged(&self, _aside: &Path, _why: &PeerError) {}
+    fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
 }

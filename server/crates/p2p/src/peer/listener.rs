@@ -181,7 +181,7 @@ impl PeerAcceptor {
 
     /// Spawns a task that detects the connection's protocol and reports the result to the peer.
     pub fn look_at(&self, pending: PendingConnection, context: &ConnContext) {
-        let host = DetectionContext {
+        let detection_context = DetectionContext {
             me: context.me.clone(),
             allow_legacy: context.original,
             transfer: context.transfer.clone(),
@@ -189,7 +189,9 @@ impl PeerAcceptor {
             saturated: self.saturated.subscribe(),
             history: Arc::clone(&self.history),
         };
-        context.tasks.spawn(context.tasks.token().clone().run_until_cancelled_owned(detect_protocol(pending, host)));
+        context.tasks.spawn(
+            context.tasks.token().clone().run_until_cancelled_owned(detect_protocol(pending, detection_context)),
+        );
     }
 }
 
@@ -203,9 +205,9 @@ struct DetectionContext {
     history: Arc<HandshakeHistory>,
 }
 
-async fn detect_protocol(pending: PendingConnection, host: DetectionContext) {
+async fn detect_protocol(pending: PendingConnection, detection_context: DetectionContext) {
     let PendingConnection { connection, slot } = pending;
-    let DetectionContext { me, allow_legacy, transfer, events, saturated, history } = host;
+    let DetectionContext { me, allow_legacy, transfer, events, saturated, history } = detection_context;
     let remote = connection.remote();
     let mut deadline = pin!(handshake_timeout(saturated, &slot));
     let identified = tokio::select! {
@@ -378,7 +380,7 @@ mod tests {
             clients.push(Client::connect(listener.local_addr().unwrap()).unwrap());
             accepted.push(acceptor.accept(&listener).await.unwrap());
         }
-        let host = || DetectionContext {
+        let detection_context = || DetectionContext {
             me: Credentials::of_nobody(PeerId([1; 32])),
             allow_legacy: true,
             transfer: None,
@@ -386,7 +388,7 @@ mod tests {
             saturated: acceptor.saturated.subscribe(),
             history: Arc::clone(&acceptor.history),
         };
-        let detect = |pending| detect_protocol(pending, host());
+        let detect = |pending| detect_protocol(pending, detection_context());
         let tasks = accepted.into_iter().map(detect).collect();
         // Let every task start waiting.
         yield_now().await;

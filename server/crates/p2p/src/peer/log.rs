@@ -79,16 +79,16 @@ struct State {
 }
 
 impl Observer for PeerLogger {
-    fn started(&self, at: PeerEndpoint, _kept: &Catalogue) {
+    fn started(&self, at: PeerEndpoint, _catalogue: &Catalogue) {
         self.logs.lock().local_peers.insert(at.peer);
-        let known = if at.bound.ip().is_unspecified() && at.addr.ip().is_loopback() {
+        let advertised = if at.bound.ip().is_unspecified() && at.addr.ip().is_loopback() {
             ", advertised at the address that neighbours observe".to_owned()
         } else if at.bound == at.addr {
             String::new()
         } else {
             format!(", advertised as {}", at.addr)
         };
-        info!(peer.id = %at.peer.short(), "{}{known}", Line::Listening(at.bound));
+        info!(peer.id = %at.peer.short(), "{}{advertised}", Line::Listening(at.bound));
     }
 
     fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {

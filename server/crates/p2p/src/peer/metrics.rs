@@ -32,7 +32,7 @@ impl EventCounters {
 }
 
 impl Observer for EventCounters {
-    fn started(&self, _at: PeerEndpoint, _kept: &Catalogue) {}
+    fn started(&self, _at: PeerEndpoint, _catalogue: &Catalogue) {}
 
     fn observe(&self, _at: PeerEndpoint, event: &NodeEvent) {
         if matches!(event, NodeEvent::Applied { .. } | NodeEvent::Received { .. }) {
@@ -49,30 +49,30 @@ impl Observer for EventCounters {
         }
     }
 
-    fn state_was_damaged(&self, _aside: &Path, _why: &PeerError) {}
+    fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
 }
 
 #[cfg(test)]
 mod tests {
-    use shared::gossip::reason::{Reason, Refusal};
+    use shared::gossip::close_reason::{Reason, Refusal};
     use shared::ids::PeerId;
 
     use super::*;
 
     #[test]
     fn summary_lists_event_counts_and_node_stats() {
-        let (counts, addr, peer) = (EventCounters::default(), ([127, 0, 0, 1], 9001).into(), PeerId([1; 32]));
+        let (counters, addr, peer) = (EventCounters::default(), ([127, 0, 0, 1], 9001).into(), PeerId([1; 32]));
         let down = |reason| NodeEvent::NeighbourDown { peer, addr, reason };
         let rejected = NodeEvent::Rejected { file: "f".parse().unwrap(), reason: Refusal::LongName };
         let learned = NodeEvent::Learned { addr };
         let events = [down(Reason::Leaving), down(Reason::Lost("a".into())), down(Reason::Lost("b".into())), rejected];
         for event in events.iter().chain([&learned, &learned]) {
-            counts.observe(PeerEndpoint { peer, addr, bound: addr }, event);
+            counters.observe(PeerEndpoint { peer, addr, bound: addr }, event);
         }
         let mut stats = Stats { duplicates: 3, ..Stats::default() };
         stats.closed.insert("full", 2);
         assert_eq!(
-            counts.summary(&stats),
+            counters.summary(&stats),
             "learned 2, neighbour_down.leaving 1, neighbour_down.lost 2, rejected.long_name 1; duplicates 3, closed.full 2"
         );
     }

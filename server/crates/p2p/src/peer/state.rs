@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::identity::Key;
-use grapevine_base::paths::free_name;
+use grapevine_base::paths::quarantine_path;
 use grapevine_base::private_file;
 use grapevine_base::shutdown::Tasks;
 use grapevine_storage::sqlite::access::{open_read_only, quick_check};
@@ -112,7 +112,7 @@ type Opened = (Key, Db, Tables, Option<(PathBuf, PeerError)>);
 fn open(dir: &Path, identity: Identity) -> Result<Opened, PeerError> {
     let failed = |source| PeerError::Directory { path: dir.to_owned(), source };
     let mut cleared = quarantine_non_directory(dir).map_err(failed)?;
-    private_file::make_folder(dir).map_err(failed)?;
+    private_file::create_dir(dir).map_err(failed)?;
     let key = match identity {
         Identity::Kept => Key::of(dir, false)?,
         Identity::New => Key::of(dir, true)?,
@@ -139,11 +139,11 @@ fn open(dir: &Path, identity: Identity) -> Result<Opened, PeerError> {
 
 /// Quarantines a non-directory found at `dir` or its parent and returns its new path. Blocking.
 fn quarantine_non_directory(dir: &Path) -> std::io::Result<Option<PathBuf>> {
-    let mut folders = dir.parent().into_iter().chain([dir]);
-    let Some(obstacle) = folders.find(|folder| folder.symlink_metadata().is_ok() && !folder.is_dir()) else {
+    let mut dirs = dir.parent().into_iter().chain([dir]);
+    let Some(obstacle) = dirs.find(|path| path.symlink_metadata().is_ok() && !path.is_dir()) else {
         return Ok(None);
     };
-    let quarantined = free_name(obstacle);
+    let quarantined = quarantine_path(obstacle);
     std::fs::rename(obstacle, &quarantined)?;
     Ok(Some(quarantined))
 }
@@ -288,9 +288,9 @@ mod tests {
 
     #[tokio::test]
     async fn intact_state_is_loaded() {
-        let (peer, kept) = load_after(|_file| {}).await;
-        assert_eq!((kept.key.peer(), kept.catalogue.len()), (peer, 1));
-        assert!(kept.set_aside.is_none());
+        let (peer, state) = load_after(|_file| {}).await;
+        assert_eq!((state.key.peer(), state.catalogue.len()), (peer, 1));
+        assert!(state.set_aside.is_none());
     }
 
     #[tokio::test]
@@ -308,9 +308,9 @@ mod tests {
             }),
         ];
         for (what, corrupt) in damage {
-            let (peer, kept) = load_after(corrupt).await;
-            assert!(kept.key.peer() == peer && kept.catalogue.is_empty() && kept.journal.is_some(), "{what}");
-            let (quarantined, _why) = kept.set_aside.unwrap();
+            let (peer, state) = load_after(corrupt).await;
+            assert!(state.key.peer() == peer && state.catalogue.is_empty() && state.journal.is_some(), "{what}");
+            let (quarantined, _cause) = state.set_aside.unwrap();
             assert!(quarantined.to_str().unwrap().ends_with("peer.sqlite.damaged-1"), "{what}");
         }
     }
@@ -332,8 +332,8 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             obstacle(&dir.path().join("peers"));
             let tasks = Tasks::default();
-            let kept = load(Some(&dir.path().join("peers/1")), Identity::Kept, &tasks).await.unwrap();
-            assert!(kept.journal.is_some() && kept.set_aside.is_some(), "{quarantined}");
+            let state = load(Some(&dir.path().join("peers/1")), Identity::Kept, &tasks).await.unwrap();
+            assert!(state.journal.is_some() && state.set_aside.is_some(), "{quarantined}");
             assert!(dir.path().join(quarantined).exists(), "{quarantined}");
         }
     }

@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 struct PendingPeers {
     supervisor: Supervisor,
     locals: u32,
-    is_origin: bool,
+    origin_pending: bool,
 }
 
 impl Supervisor {
@@ -27,7 +27,7 @@ impl Supervisor {
     /// # Errors
     /// Fails if a peer cannot start for any other reason.
     pub async fn begin(&self, locals: u32, hub: &Hub, tasks: &Tasks) -> Result<(), SupervisorError> {
-        let mut pending = PendingPeers { supervisor: self.clone(), locals, is_origin: true };
+        let mut pending = PendingPeers { supervisor: self.clone(), locals, origin_pending: true };
         pending.start().await?;
         if pending.has_pending() {
             hub.raise(Condition::PeersNotStarted, pending.explain("not enough disk space for peer state"));
@@ -40,7 +40,7 @@ impl Supervisor {
 
 impl PendingPeers {
     fn has_pending(&self) -> bool {
-        self.locals > 0 || self.is_origin
+        self.locals > 0 || self.origin_pending
     }
 
     /// Starts as many pending peers as disk space allows.
@@ -48,7 +48,7 @@ impl PendingPeers {
         for _ in 0..self.locals {
             self.locals -= u32::from(check_started(self.supervisor.start_peer().await)?);
         }
-        self.is_origin = self.is_origin && !check_started(self.supervisor.start_origin().await)?;
+        self.origin_pending = self.origin_pending && !check_started(self.supervisor.start_origin().await)?;
         Ok(())
     }
 
@@ -66,7 +66,7 @@ impl PendingPeers {
 
     fn explain(&self, reason: &str) -> String {
         let locals = (self.locals > 0).then(|| counted(self.locals.into(), "local peer"));
-        let origin = self.is_origin.then(|| "the origin peer, which serves uploaded files".to_owned());
+        let origin = self.origin_pending.then(|| "the origin peer, which serves uploaded files".to_owned());
         let peers: Vec<String> = locals.into_iter().chain(origin).collect();
         format!("{reason}; waiting to start {}", peers.join(" and "))
     }

@@ -367,8 +367,8 @@ impl Actor {
                 if !self.announcer.subscribe(source, manifest) {
                     return self.close(source, "too many interests");
                 }
-                let is_whole = self.inventory.complete(manifest).is_some();
-                let messages = if is_whole {
+                let is_complete = self.inventory.complete(manifest).is_some();
+                let messages = if is_complete {
                     self.announcer.unsubscribe(source, manifest);
                     vec![ContentMessage::Have { manifest, held: Held::All }]
                 } else {

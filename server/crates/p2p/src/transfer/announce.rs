@@ -66,7 +66,7 @@ impl Announcer {
     pub(super) fn finish(&mut self, manifest: ManifestHash) -> Vec<SourceId> {
         self.downloads.remove(&manifest);
         let interested = self.interested.iter_mut();
-        interested.filter_map(|(source, interests)| interests.remove(&manifest).map(|_heard| *source)).collect()
+        interested.filter_map(|(source, interests)| interests.remove(&manifest).map(|_announced| *source)).collect()
     }
 
     pub(super) fn next_due(&self) -> Option<Instant> {

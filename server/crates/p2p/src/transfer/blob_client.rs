@@ -94,12 +94,12 @@ impl BlobClient {
             let found = handshake(&hello(credentials.peer(), cluster), &bulk, &mut incoming, true).await?;
             Ok::<_, LinkError>((Self { bulk, incoming }, found))
         };
-        let (direct, found) = match timeout(HELLO_TIMEOUT, opened).await.unwrap_or(Err(LinkError::NoHello)) {
+        let (client, found) = match timeout(HELLO_TIMEOUT, opened).await.unwrap_or(Err(LinkError::NoHello)) {
             // The peer replicates metadata only.
             Err(LinkError::Goodbye(_)) => return Err(BlobClientError::Lacks),
             opened => opened?,
         };
-        if found == peer { Ok(direct) } else { Err(BlobClientError::Another) }
+        if found == peer { Ok(client) } else { Err(BlobClientError::Another) }
     }
 
     /// Downloads and verifies a manifest.
@@ -170,7 +170,7 @@ impl BlobClient {
 
     /// Streams a blob, verifying each chunk.
     pub fn read(self, manifest: Manifest) -> impl Stream<Item = Result<Bytes, BlobClientError>> + Send {
-        let download = Download { direct: self, manifest, next: 0, requested_end: 0, announced_end: 0 };
+        let download = Download { client: self, manifest, next: 0, requested_end: 0, announced_end: 0 };
         stream::try_unfold(download, async |mut download| {
             let timed_out = |_elapsed| BlobClientError::Unreachable("timed out waiting for a chunk".to_owned());
             let chunk = timeout(CHUNK_TIMEOUT, download.chunk()).await.map_err(timed_out)??;
@@ -197,7 +197,7 @@ fn len_bytes(manifest: &Manifest, run: Run) -> u64 {
 
 /// State of a sequential blob download.
 struct Download {
-    direct: BlobClient,
+    client: BlobClient,
     manifest: Manifest,
     /// Index of the next chunk to read.
     next: u32,
@@ -216,7 +216,7 @@ impl Download {
         if self.next == self.announced_end {
             self.read_header().await?;
         }
-        let (incoming, len) = (&mut self.direct.incoming, usize::try_from(location.len_bytes).unwrap_or(usize::MAX));
+        let (incoming, len) = (&mut self.client.incoming, usize::try_from(location.len_bytes).unwrap_or(usize::MAX));
         while incoming.buffered().len() < len {
             incoming.fill(len).await?;
         }
@@ -224,7 +224,7 @@ impl Download {
         incoming.consume(len);
         if location.hash != ChunkHash(*blake3::hash(&bytes).as_bytes()) {
             // Prompt the peer to recheck its copy.
-            self.direct.send(&ContentMessage::Damaged { manifest: self.manifest.name(), chunk: self.next }).await?;
+            self.client.send(&ContentMessage::Damaged { manifest: self.manifest.name(), chunk: self.next }).await?;
             return Err(BlobClientError::Wrong);
         }
         self.next += 1;
@@ -240,13 +240,13 @@ impl Download {
         let chunks = Run { first, count: self.requested_end - first };
         let request =
             ContentMessage::AskChunks { request: first, manifest: self.manifest.name(), chunks, near: Vec::new() };
-        Ok(self.direct.send(&request).await?)
+        Ok(self.client.send(&request).await?)
     }
 
     /// Waits for the header of the next chunk response.
     async fn read_header(&mut self) -> Result<(), BlobClientError> {
         loop {
-            match self.direct.incoming.message().await? {
+            match self.client.incoming.message().await? {
                 ContentMessage::Chunks { chunks, .. }
                     if chunks.first == self.next && chunks.end() <= self.requested_end =>
                 {
@@ -255,7 +255,7 @@ impl Download {
                 }
                 ContentMessage::Chunks { .. } => return Err(BlobClientError::Wrong),
                 ContentMessage::Refused { .. } => return Err(BlobClientError::Lacks),
-                other => self.direct.skip_message(other).await?,
+                other => self.client.skip_message(other).await?,
             }
         }
     }

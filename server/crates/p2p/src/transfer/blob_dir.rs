@@ -109,7 +109,7 @@ impl BlobDir {
         self.create()?;
         let resumed = load_checkpoint(&path, &manifest);
         let near = self.shared_blobs.find(manifest.content(), manifest.size_bytes());
-        let body = self.shared_blobs.get_or_create(name, || match (near, &resumed) {
+        let blob_file = self.shared_blobs.get_or_create(name, || match (near, &resumed) {
             (Some(complete), _) => File::open(complete).map(BlobFile::complete),
             (None, Some((file, chunks))) => Ok(BlobFile::partial(file.try_clone()?, chunks.clone())),
             (None, None) => BlobFile::create(&path.with_extension("new"), manifest.size_bytes()),
@@ -118,14 +118,14 @@ impl BlobDir {
         if let Some((file, chunks)) = resumed {
             for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
                 if let Some(location) = manifest.chunk(chunk) {
-                    body.copy(chunk, &location, &file, location.offset)?;
+                    blob_file.copy(chunk, &location, &file, location.offset)?;
                     have.insert(chunk);
                 }
             }
         }
-        let near = reuse_chunks(&manifest, previous, &body, &mut have)?;
-        let linked = link_at(&body, &path);
-        let blob = LocalBlob::partial(manifest, body, have, near);
+        let near = reuse_chunks(&manifest, previous, &blob_file, &mut have)?;
+        let linked = link_at(&blob_file, &path);
+        let blob = LocalBlob::partial(manifest, blob_file, have, near);
         // Linking fails across mounts or if the file was deleted. Fall back to a private copy.
         if linked.is_ok() { Ok(blob) } else { self.salvage(&blob, &[]) }
     }
@@ -133,17 +133,17 @@ impl BlobDir {
     /// Copies a partial blob to a new, unshared file, omitting the chunks in `corrupt`.
     pub(super) fn salvage(&self, damaged: &LocalBlob, corrupt: &[Run]) -> io::Result<LocalBlob> {
         let (manifest, path) = (damaged.manifest.clone(), self.partial_path(damaged.manifest.name()));
-        let body = BlobFile::create(&path.with_extension("new"), manifest.size_bytes())?;
-        let is_wrong = |chunk: u32| corrupt.iter().any(|run| (run.first..run.end()).contains(&chunk));
+        let blob_file = BlobFile::create(&path.with_extension("new"), manifest.size_bytes())?;
+        let is_corrupt = |chunk: u32| corrupt.iter().any(|run| (run.first..run.end()).contains(&chunk));
         let mut have = BitSet::default();
-        for chunk in (0..manifest.chunks()).filter(|chunk| damaged.has(*chunk) && !is_wrong(*chunk)) {
+        for chunk in (0..manifest.chunks()).filter(|chunk| damaged.has(*chunk) && !is_corrupt(*chunk)) {
             if let Some(location) = manifest.chunk(chunk) {
-                body.copy(chunk, &location, damaged.body.file(), location.offset)?;
+                blob_file.copy(chunk, &location, damaged.file.file(), location.offset)?;
                 have.insert(chunk);
             }
         }
-        link_at(&body, &path)?;
-        Ok(LocalBlob::partial(manifest, Arc::new(body), have, BTreeMap::new()))
+        link_at(&blob_file, &path)?;
+        Ok(LocalBlob::partial(manifest, Arc::new(blob_file), have, BTreeMap::new()))
     }
 
     /// Syncs complete blobs and renames them to their final names. Returns a result for each.
@@ -151,13 +151,13 @@ impl BlobDir {
         let dir = File::open(&*self.dir);
         // Without a successful `syncfs`, each file is synced separately.
         let all = dir.as_ref().is_ok_and(|dir| contents.len() >= SYNCFS_THRESHOLD && syncfs(dir).is_ok());
-        let kept = contents.iter().map(|blob| {
-            if all { blob.body.check_usable() } else { blob.body.sync() }.and_then(|()| self.commit_one(blob))
+        let results = contents.iter().map(|blob| {
+            if all { blob.file.check_usable() } else { blob.file.sync() }.and_then(|()| self.commit_one(blob))
         });
-        let kept: Vec<_> = kept.collect();
+        let results: Vec<_> = results.collect();
         match dir.and_then(|dir| dir.sync_all()) {
-            Ok(()) => kept,
-            Err(error) => kept.iter().map(|_| Err(error.kind().into())).collect(),
+            Ok(()) => results,
+            Err(error) => results.iter().map(|_| Err(error.kind().into())).collect(),
         }
     }
 
@@ -176,16 +176,15 @@ impl BlobDir {
     pub(super) fn reopen_as_partial(&self, damaged: &LocalBlob, chunk: u32) -> io::Result<()> {
         let (manifest, path) = (&damaged.manifest, self.partial_path(damaged.manifest.name()));
         fs::rename(self.complete_path(manifest.content()), &path)?;
-        let behind = chunk.saturating_add(1);
-        let runs =
-            [Run { first: 0, count: chunk }, Run { first: behind, count: manifest.chunks().saturating_sub(behind) }];
+        let next = chunk.saturating_add(1);
+        let runs = [Run { first: 0, count: chunk }, Run { first: next, count: manifest.chunks().saturating_sub(next) }];
         write_checkpoint(&path, &runs)
     }
 
     /// Syncs a partial blob and records which chunks it contains.
     pub(super) fn checkpoint(&self, blob: &LocalBlob) -> io::Result<()> {
         let runs = blob.runs();
-        blob.body.sync()?;
+        blob.file.sync()?;
         write_checkpoint(&self.partial_path(blob.manifest.name()), &runs)
     }
 
@@ -318,13 +317,13 @@ fn load_checkpoint(path: &Path, manifest: &Manifest) -> Option<(File, BitSet)> {
 }
 
 /// Links a blob file at `path`, replacing any other file.
-fn link_at(body: &BlobFile, path: &Path) -> io::Result<()> {
+fn link_at(blob_file: &BlobFile, path: &Path) -> io::Result<()> {
     let new = path.with_extension("new");
-    if !body.is_at(path) {
+    if !blob_file.is_at(path) {
         remove(path)?;
-        match body.link(path) {
+        match blob_file.link(path) {
             // Some file systems do not support hard links.
-            Err(_) if body.is_at(&new) => return fs::rename(&new, path),
+            Err(_) if blob_file.is_at(&new) => return fs::rename(&new, path),
             linked => linked?,
         }
     }

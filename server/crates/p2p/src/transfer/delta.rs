@@ -19,7 +19,7 @@ const MAX_DELTA_RUN: usize = 16;
 pub(super) fn reuse_chunks(
     manifest: &Manifest,
     previous: &[Arc<LocalBlob>],
-    body: &BlobFile,
+    file: &BlobFile,
     have: &mut BitSet,
 ) -> io::Result<BTreeMap<u32, DeltaBase>> {
     let mut known: BTreeMap<ChunkHash, ExistingChunk<'_>> = BTreeMap::new();
@@ -38,11 +38,11 @@ pub(super) fn reuse_chunks(
             finder.changed.push((chunk, location.offset));
             continue;
         };
-        body.copy(chunk, &location, existing.blob.body.file(), existing.offset)?;
+        file.copy(chunk, &location, existing.blob.file.file(), existing.offset)?;
         have.insert(chunk);
         finder.finish_run();
         if existing.is_unique {
-            finder.anchor = Some((&existing.blob.body, location.offset, existing.offset));
+            finder.anchor = Some((&existing.blob.file, location.offset, existing.offset));
         }
     }
     finder.finish_run();
@@ -71,16 +71,16 @@ struct BaseFinder<'a> {
 impl<'a> BaseFinder<'a> {
     /// Starts aligned with the beginning of the most recent previous version.
     fn new(previous: &'a [Arc<LocalBlob>]) -> Self {
-        Self { anchor: previous.last().map(|blob| (&blob.body, 0, 0)), ..Self::default() }
+        Self { anchor: previous.last().map(|blob| (&blob.file, 0, 0)), ..Self::default() }
     }
 
     fn finish_run(&mut self) {
         let changed = std::mem::take(&mut self.changed);
-        let Some((body, new_offset, old_offset)) = self.anchor.filter(|_| changed.len() <= MAX_DELTA_RUN) else {
+        let Some((file, new_offset, old_offset)) = self.anchor.filter(|_| changed.len() <= MAX_DELTA_RUN) else {
             return;
         };
         let previous = |(chunk, offset): (u32, u64)| {
-            Some((chunk, DeltaBase { body: Arc::clone(body), offset: (offset + old_offset).checked_sub(new_offset)? }))
+            Some((chunk, DeltaBase { file: Arc::clone(file), offset: (offset + old_offset).checked_sub(new_offset)? }))
         };
         self.found.extend(changed.into_iter().filter_map(previous));
     }

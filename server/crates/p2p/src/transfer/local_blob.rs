@@ -17,7 +17,7 @@ pub(super) struct LocalBlob {
     /// The complete manifest.
     pub(super) manifest: Manifest,
     /// The blob's file, which may be shared with other peers in this process.
-    pub(super) body: Arc<BlobFile>,
+    pub(super) file: Arc<BlobFile>,
     availability: Mutex<Availability>,
     /// For each missing chunk, similar data in a previous version to use as a delta base.
     delta_bases: BTreeMap<u32, DeltaBase>,
@@ -26,7 +26,7 @@ pub(super) struct LocalBlob {
 /// The region of a previous version that serves as the delta base for a chunk.
 #[derive(Debug, Clone)]
 pub(super) struct DeltaBase {
-    pub(super) body: Arc<BlobFile>,
+    pub(super) file: Arc<BlobFile>,
     pub(super) offset: u64,
 }
 
@@ -40,19 +40,19 @@ enum Availability {
 }
 
 impl LocalBlob {
-    pub(super) fn complete(manifest: Manifest, body: Arc<BlobFile>) -> Self {
-        Self { manifest, body, availability: Mutex::new(Availability::All), delta_bases: BTreeMap::new() }
+    pub(super) fn complete(manifest: Manifest, file: Arc<BlobFile>) -> Self {
+        Self { manifest, file, availability: Mutex::new(Availability::All), delta_bases: BTreeMap::new() }
     }
 
     /// Creates a partial blob with the unverified `chunks` present and delta bases for others.
     pub(super) fn partial(
         manifest: Manifest,
-        body: Arc<BlobFile>,
+        file: Arc<BlobFile>,
         chunks: BitSet,
         delta_bases: BTreeMap<u32, DeltaBase>,
     ) -> Self {
         let availability = Mutex::new(Availability::Some { chunks, checked: BitSet::default() });
-        Self { manifest, body, availability, delta_bases }
+        Self { manifest, file, availability, delta_bases }
     }
 
     /// Returns the leaf checksums of a chunk's delta base, if it has one. Blocking.
@@ -65,8 +65,8 @@ impl LocalBlob {
     /// # Errors
     /// Fails if the chunk has no delta base or the read fails.
     pub(super) fn read_base(&self, chunk: u32) -> io::Result<Vec<u8>> {
-        let DeltaBase { body, offset } = self.delta_bases.get(&chunk).ok_or(io::ErrorKind::NotFound)?;
-        body.read(*offset, self.manifest.len_bytes(chunk))
+        let DeltaBase { file, offset } = self.delta_bases.get(&chunk).ok_or(io::ErrorKind::NotFound)?;
+        file.read(*offset, self.manifest.len_bytes(chunk))
     }
 
     /// Marks a chunk as present and verified.

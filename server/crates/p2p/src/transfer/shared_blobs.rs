@@ -27,23 +27,23 @@ struct Inner {
 
 impl SharedBlobs {
     /// Registers a directory whose blobs other peers may hard-link.
-    pub fn add(&self, folder: &Path) {
+    pub fn add(&self, dir: &Path) {
         let mut inner = self.lock();
-        if !inner.dirs.iter().any(|other| other == folder) {
-            inner.dirs.push(folder.to_owned());
+        if !inner.dirs.iter().any(|other| other == dir) {
+            inner.dirs.push(dir.to_owned());
         }
     }
 
     /// Finds a complete blob with this hash and size in any registered directory. Blocking.
     pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<PathBuf> {
-        let folders = self.lock().dirs.clone();
-        let mut paths = folders.into_iter().map(|folder| folder.join(content.to_string()));
+        let dirs = self.lock().dirs.clone();
+        let mut paths = dirs.into_iter().map(|dir| dir.join(content.to_string()));
         paths.find(|path| path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() == size_bytes))
     }
 
     /// Returns the blob's file if a peer in this process is downloading it.
     pub(super) fn downloading(&self, name: ManifestHash) -> Option<Arc<BlobFile>> {
-        self.lock().downloading.get(&name).and_then(Weak::upgrade).filter(|body| body.check_usable().is_ok())
+        self.lock().downloading.get(&name).and_then(Weak::upgrade).filter(|file| file.check_usable().is_ok())
     }
 
     /// Returns the file of a download in progress, or creates it with `make`. Blocking.
@@ -53,15 +53,15 @@ impl SharedBlobs {
         make: impl FnOnce() -> io::Result<BlobFile>,
     ) -> io::Result<Arc<BlobFile>> {
         let mut inner = self.lock();
-        inner.downloading.retain(|_, body| body.strong_count() > 0);
-        let sound = |body: &Arc<BlobFile>| body.check_usable().is_ok();
-        if let Some(body) = inner.downloading.get(&name).and_then(Weak::upgrade).filter(sound) {
-            return Ok(body);
+        inner.downloading.retain(|_, file| file.strong_count() > 0);
+        let is_usable = |file: &Arc<BlobFile>| file.check_usable().is_ok();
+        if let Some(file) = inner.downloading.get(&name).and_then(Weak::upgrade).filter(is_usable) {
+            return Ok(file);
         }
         // Acceptable under the lock: this only opens or creates a file.
-        let body = Arc::new(make()?);
-        inner.downloading.insert(name, Arc::downgrade(&body));
-        Ok(body)
+        let file = Arc::new(make()?);
+        inner.downloading.insert(name, Arc::downgrade(&file));
+        Ok(file)
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

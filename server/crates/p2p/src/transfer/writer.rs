@@ -115,7 +115,7 @@ impl Writer {
             first = part.end();
             let Some(offset) = blob.manifest.chunk(part.first).map(|location| location.offset) else { return Ok(()) };
             self.buffer_message(&ContentMessage::Chunks { len_bytes, request, chunks: part })?;
-            let file = blob.body.file();
+            let file = blob.file.file();
             // When throttled, buffering would delay the data and make this peer appear stalled.
             if u64::from(len_bytes) <= MAX_INLINE_BYTES && !self.up.is_limited() {
                 let start = self.out.len();
@@ -135,7 +135,7 @@ impl Writer {
     /// Sends only the leaves of a chunk that differ from the requester's delta base.
     async fn send_delta(&mut self, request: u32, blob: &LocalBlob, near: &Near) -> Result<(), LinkError> {
         let Some(location) = blob.manifest.chunk(near.chunk) else { return Ok(()) };
-        let bytes = blob.body.read(location.offset, location.len_bytes)?;
+        let bytes = blob.file.read(location.offset, location.len_bytes)?;
         let leaves = delta::changed(&bytes, &near.sums.0);
         let (len_bytes, delta) = (delta::len_bytes(&leaves, location.len_bytes), delta::take(&bytes, &leaves));
         self.buffer_message(&ContentMessage::Leaves { len_bytes, request, chunk: near.chunk, leaves })?;

@@ -15,7 +15,7 @@ use shared::wire::peer::PeerMessage;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::bridge::source::BACKOFF;
+use crate::bridge::subscription::BACKOFF;
 
 /// Maximum number of open links, and of concurrent dials.
 const MAX_LINKS: usize = 2;

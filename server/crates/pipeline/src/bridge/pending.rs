@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::bridge::links::LinkId;
-use crate::bridge::source::BACKOFF;
+use crate::bridge::subscription::BACKOFF;
 
 /// Timeout for an entry peer's response to a submission.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

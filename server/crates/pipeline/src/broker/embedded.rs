@@ -119,11 +119,11 @@ impl State {
 
     /// Returns a dropped consumer's unacknowledged messages to the front of the queue, preserving their order.
     fn requeue_unacked(&mut self, consumer: u64) {
-        let (gone, kept) =
+        let (requeued, kept) =
             std::mem::take(&mut self.delivered).into_iter().partition(|(_, unacked)| unacked.consumer == consumer);
         self.delivered = kept;
-        let gone: BTreeMap<u64, Unacked> = gone;
-        for mut envelope in gone.into_values().rev().map(|unacked| unacked.envelope) {
+        let requeued: BTreeMap<u64, Unacked> = requeued;
+        for mut envelope in requeued.into_values().rev().map(|unacked| unacked.envelope) {
             envelope.redeliveries += 1;
             if envelope.redeliveries > REDELIVERY_LIMIT {
                 let reason = format!("not acknowledged after {} deliveries", REDELIVERY_LIMIT + 1);

@@ -44,7 +44,7 @@ impl BlobError {
     }
 
     /// Returns a `map_err` adapter that adds the directory path to an I/O error.
-    pub(super) fn folder(path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(super) fn dir(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Folder { path, source }
     }

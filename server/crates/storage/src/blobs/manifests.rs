@@ -24,15 +24,15 @@ const READ_BYTES: usize = 256 * 1024;
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn save(contents: &Path, content: ContentHash, size_bytes: u64, manifest: &Scanned) -> io::Result<()> {
+pub fn save(blob_dir: &Path, content: ContentHash, size_bytes: u64, manifest: &Scanned) -> io::Result<()> {
     if Manifest::of_one_chunk(manifest.name, content, size_bytes).is_some() {
         return Ok(());
     }
-    fs::create_dir_all(contents.join(MANIFESTS_DIR))?;
+    fs::create_dir_all(blob_dir.join(MANIFESTS_DIR))?;
     // Write and rename, so that readers never see a partial file.
-    let new = tempfile::NamedTempFile::new_in(contents.join(MANIFESTS_DIR))?;
+    let new = tempfile::NamedTempFile::new_in(blob_dir.join(MANIFESTS_DIR))?;
     fs::write(new.path(), &manifest.bytes)?;
-    new.persist(path(contents, content))?;
+    new.persist(path(blob_dir, content))?;
     Ok(())
 }
 
@@ -42,26 +42,26 @@ pub fn save(contents: &Path, content: ContentHash, size_bytes: u64, manifest: &S
 /// # Errors
 /// Fails if the blob is unreadable or damaged.
 pub fn read(
-    contents: &Path,
+    blob_dir: &Path,
     name: Option<ManifestHash>,
     content: ContentHash,
     size_bytes: u64,
 ) -> Result<Manifest, BlobError> {
-    let any = || parse_valid(&fs::read(path(contents, content)).ok()?, content);
-    if let Some(kept) = name.and_then(|name| load_cached(contents, name, content, size_bytes)).or_else(any) {
-        return Ok(kept);
+    let any = || parse_valid(&fs::read(path(blob_dir, content)).ok()?, content);
+    if let Some(cached) = name.and_then(|name| load_cached(blob_dir, name, content, size_bytes)).or_else(any) {
+        return Ok(cached);
     }
-    rebuild(contents, content, size_bytes)
+    rebuild(blob_dir, content, size_bytes)
 }
 
 /// Rebuilds a blob's manifest and tries to cache it. Performs blocking I/O.
 ///
 /// # Errors
 /// Fails if the blob is unreadable or damaged.
-pub fn rebuild(contents: &Path, content: ContentHash, size_bytes: u64) -> Result<Manifest, BlobError> {
-    let (manifest, scanned) = chunk_blob(contents, content)?;
+pub fn rebuild(blob_dir: &Path, content: ContentHash, size_bytes: u64) -> Result<Manifest, BlobError> {
+    let (manifest, scanned) = chunk_blob(blob_dir, content)?;
     // Not fatal: on a full disk, the manifest is rebuilt next time.
-    if let Err(error) = save(contents, content, size_bytes, &scanned) {
+    if let Err(error) = save(blob_dir, content, size_bytes, &scanned) {
         warn!(%error, %content, "failed to save a blob's manifest");
     }
     Ok(manifest)
@@ -69,12 +69,12 @@ pub fn rebuild(contents: &Path, content: ContentHash, size_bytes: u64) -> Result
 
 /// Returns the cached manifest if its hash is `name`. Deletes a damaged one, such as after power loss, so that it gets
 /// rebuilt. Performs blocking I/O.
-pub fn load_cached(contents: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<Manifest> {
+pub fn load_cached(blob_dir: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<Manifest> {
     let read = || {
-        let bytes = fs::read(path(contents, content)).ok()?;
+        let bytes = fs::read(path(blob_dir, content)).ok()?;
         let manifest = Manifest::from_bytes(name, &bytes);
         if manifest.is_none() && parse_valid(&bytes, content).is_none() {
-            remove(contents, content);
+            remove(blob_dir, content);
         }
         manifest
     };
@@ -88,29 +88,29 @@ fn parse_valid(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
 }
 
 /// Returns whether a blob has a cached manifest or, being a single chunk, needs none. Performs blocking I/O.
-pub fn is_cached(contents: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
-    path(contents, content).exists() || Manifest::of_one_chunk(name, content, size_bytes).is_some()
+pub fn is_cached(blob_dir: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
+    path(blob_dir, content).exists() || Manifest::of_one_chunk(name, content, size_bytes).is_some()
 }
 
 /// Deletes a blob's cached manifest. Performs blocking I/O.
-pub fn remove(contents: &Path, content: ContentHash) {
+pub fn remove(blob_dir: &Path, content: ContentHash) {
     // Most blobs have no manifest file, and a leftover one is harmless.
-    drop(fs::remove_file(path(contents, content)));
+    drop(fs::remove_file(path(blob_dir, content)));
 }
 
 /// Chunks a stored blob and saves its manifest. Performs blocking I/O.
 ///
 /// # Errors
 /// Fails if the blob cannot be read or chunked, or the manifest cannot be saved.
-pub fn create(contents: &Path, content: ContentHash) -> Result<Manifest, BlobError> {
-    let (manifest, scanned) = chunk_blob(contents, content)?;
-    save(contents, content, manifest.size_bytes(), &scanned).map_err(BlobError::io("save a manifest"))?;
+pub fn create(blob_dir: &Path, content: ContentHash) -> Result<Manifest, BlobError> {
+    let (manifest, scanned) = chunk_blob(blob_dir, content)?;
+    save(blob_dir, content, manifest.size_bytes(), &scanned).map_err(BlobError::io("save a manifest"))?;
     Ok(manifest)
 }
 
-fn chunk_blob(contents: &Path, content: ContentHash) -> Result<(Manifest, Scanned), BlobError> {
+fn chunk_blob(blob_dir: &Path, content: ContentHash) -> Result<(Manifest, Scanned), BlobError> {
     let unreadable = BlobError::io("read a blob");
-    let (mut file, found) = open_file(&contents.join(content.to_string()))?;
+    let (mut file, found) = open_file(&blob_dir.join(content.to_string()))?;
     let (mut scanner, mut hasher) = (Scanner::default(), blake3::Hasher::new());
     let mut buffer = vec![0; READ_BYTES];
     loop {
@@ -130,6 +130,6 @@ fn chunk_blob(contents: &Path, content: ContentHash) -> Result<(Manifest, Scanne
     Ok((manifest, scan))
 }
 
-fn path(contents: &Path, content: ContentHash) -> PathBuf {
-    contents.join(MANIFESTS_DIR).join(content.to_string())
+fn path(blob_dir: &Path, content: ContentHash) -> PathBuf {
+    blob_dir.join(MANIFESTS_DIR).join(content.to_string())
 }

@@ -61,8 +61,8 @@ struct Source {
 
 impl BlobReader {
     /// Opens a blob and reads the first chunk of the range.
-    pub(super) async fn open(contents: PathBuf, range: BlobRange) -> Result<Self, BlobError> {
-        let first = task::spawn_blocking(move || Source::open(&contents, &range)?.read()).await;
+    pub(super) async fn open(blob_dir: PathBuf, range: BlobRange) -> Result<Self, BlobError> {
+        let first = task::spawn_blocking(move || Source::open(&blob_dir, &range)?.read()).await;
         Ok(Self { prefetch: Some(Prefetch::Ready(first.map_err(|_panicked| BlobError::Interrupted)??)) })
     }
 
@@ -71,9 +71,9 @@ impl BlobReader {
         self,
         report: impl Fn(&BlobError) + Send + 'static,
     ) -> impl Stream<Item = Result<Bytes, BlobError>> + Send {
-        stream::unfold((self, report), async |(mut outgoing, report)| {
-            let block = outgoing.next().await?;
-            Some((block.inspect_err(&report), (outgoing, report)))
+        stream::unfold((self, report), async |(mut reader, report)| {
+            let block = reader.next().await?;
+            Some((block.inspect_err(&report), (reader, report)))
         })
     }
 
@@ -94,31 +94,31 @@ impl BlobReader {
 }
 
 impl Source {
-    fn open(contents: &Path, range: &BlobRange) -> Result<Self, BlobError> {
-        let (file, found) = open_file(&contents.join(range.hash.to_string()))?;
-        if found.len() != range.size_bytes {
-            return Err(BlobError::Bad(BlobFault::Length { found: found.len(), expected: range.size_bytes }));
+    fn open(blob_dir: &Path, range: &BlobRange) -> Result<Self, BlobError> {
+        let (file, actual) = open_file(&blob_dir.join(range.hash.to_string()))?;
+        if actual.len() != range.size_bytes {
+            return Err(BlobError::Bad(BlobFault::Length { found: actual.len(), expected: range.size_bytes }));
         }
-        let manifest = manifests::read(contents, range.manifest, range.hash, range.size_bytes)?;
+        let manifest = manifests::read(blob_dir, range.manifest, range.hash, range.size_bytes)?;
         let (part, next) = (range.part.clone(), manifest.chunk_at(range.part.start));
-        Ok(Self { file, inode: Inode::of(&found), manifest, part, next })
+        Ok(Self { file, inode: Inode::of(&actual), manifest, part, next })
     }
 
     /// Returns the location of the next chunk, or `None` past the end of the range.
     fn next_chunk(&self) -> Option<ChunkLocation> {
-        self.manifest.chunk(self.next).filter(|place| place.offset < self.part.end)
+        self.manifest.chunk(self.next).filter(|location| location.offset < self.part.end)
     }
 
     fn read(mut self) -> Result<ReadBlock, BlobError> {
-        let Some(place) = self.next_chunk() else { return Ok(ReadBlock { block: Bytes::new(), source: self }) };
-        let mut chunk = vec![0; usize::try_from(place.len_bytes).unwrap_or_default()];
-        self.file.read_exact_at(&mut chunk, place.offset).map_err(|error| self.read_error(error))?;
-        if place.hash != ChunkHash(*blake3::hash(&chunk).as_bytes()) {
+        let Some(location) = self.next_chunk() else { return Ok(ReadBlock { block: Bytes::new(), source: self }) };
+        let mut chunk = vec![0; usize::try_from(location.len_bytes).unwrap_or_default()];
+        self.file.read_exact_at(&mut chunk, location.offset).map_err(|error| self.read_error(error))?;
+        if location.hash != ChunkHash(*blake3::hash(&chunk).as_bytes()) {
             return Err(BlobError::Bad(BlobFault::Bytes { read: self.inode }));
         }
         self.next += 1;
         let within = |offset: u64| {
-            let offset = offset.saturating_sub(place.offset).min(u64::from(place.len_bytes));
+            let offset = offset.saturating_sub(location.offset).min(u64::from(location.len_bytes));
             usize::try_from(offset).unwrap_or_default()
         };
         let block = Bytes::from(chunk).slice(within(self.part.start)..within(self.part.end));
@@ -129,7 +129,7 @@ impl Source {
         if error.kind() != ErrorKind::UnexpectedEof {
             return BlobError::io("read a blob")(error);
         }
-        let found = self.file.metadata().map_or(0, |now| now.len());
-        BlobError::Bad(BlobFault::Length { found, expected: self.manifest.size_bytes() })
+        let actual = self.file.metadata().map_or(0, |now| now.len());
+        BlobError::Bad(BlobFault::Length { found: actual, expected: self.manifest.size_bytes() })
     }
 }

@@ -26,11 +26,11 @@ static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 #[derive(Debug)]
 pub struct DiskSpace {
     dir: PathBuf,
-    ballast: PathBuf,
+    reserve_file: PathBuf,
     /// Configured size of the reserve. 0 disables it.
     reserve_bytes: u64,
     /// A blocking mutex suffices because the file system calls made under it are short.
-    held: Mutex<Reserve>,
+    reserve: Mutex<Reserve>,
     /// Whether uploads are refused.
     is_low: AtomicBool,
 }
@@ -47,11 +47,11 @@ struct Reserve {
 impl DiskSpace {
     /// Starts tracking `dir`, releasing an existing reserve immediately if the disk is full. Performs blocking I/O.
     pub fn open(dir: &Path, reserve_bytes: u64) -> Self {
-        let ballast = dir.join(RESERVE_FILE);
+        let reserve_file = dir.join(RESERVE_FILE);
         let space = Self {
             dir: dir.to_owned(),
-            held: Mutex::new(Reserve { bytes: existing_reserve(&ballast, reserve_bytes), failed: None }),
-            ballast,
+            reserve: Mutex::new(Reserve { bytes: existing_reserve(&reserve_file, reserve_bytes), failed: None }),
+            reserve_file,
             reserve_bytes,
             is_low: AtomicBool::new(false),
         };
@@ -64,19 +64,19 @@ impl DiskSpace {
     /// # Errors
     /// Fails if free space cannot be queried or the reserve cannot be allocated.
     pub fn tend(&self) -> Result<(), BlobError> {
-        let mut held = self.lock();
+        let mut reserve = self.lock();
         let (free, margin) = (self.free()?, self.margin());
-        let mut made = Ok(());
+        let mut allocated = Ok(());
         if free < margin {
-            self.release(&mut held);
-        } else if held.bytes == 0 && self.reserve_bytes > 0 && free >= self.with_reserve(margin.saturating_mul(2)) {
-            made = self.allocate(&mut held);
+            self.release(&mut reserve);
+        } else if reserve.bytes == 0 && self.reserve_bytes > 0 && free >= self.with_reserve(margin.saturating_mul(2)) {
+            allocated = self.allocate(&mut reserve);
         }
-        let total = self.free()?.saturating_add(held.bytes);
+        let total = self.free()?.saturating_add(reserve.bytes);
         // Hysteresis: leaving the low state takes more free space than entering it.
         let needed = self.with_reserve(if self.is_low() { margin.saturating_mul(2) } else { margin });
         self.is_low.store(total < needed, Ordering::Relaxed);
-        made
+        allocated
     }
 
     /// Returns whether free space is so low that all uploads are refused.
@@ -129,8 +129,8 @@ impl DiskSpace {
 
     /// Returns the free bytes plus those held by the reserve file.
     fn total(&self) -> Result<u64, BlobError> {
-        let held = self.lock().bytes;
-        Ok(self.free()?.saturating_add(held))
+        let reserve = self.lock().bytes;
+        Ok(self.free()?.saturating_add(reserve))
     }
 
     fn free(&self) -> Result<u64, BlobError> {
@@ -144,53 +144,53 @@ impl DiskSpace {
         self.reserve_bytes / 4
     }
 
-    fn release(&self, held: &mut Reserve) {
-        if held.bytes == 0 {
+    fn release(&self, reserve: &mut Reserve) {
+        if reserve.bytes == 0 {
             return;
         }
-        match fs::remove_file(&self.ballast) {
+        match fs::remove_file(&self.reserve_file) {
             Ok(()) => {
-                held.bytes = 0;
+                reserve.bytes = 0;
                 warn!("disk is full; released the reserve for writes other than uploads");
             }
             Err(error) => warn!(%error, "disk is full and releasing the reserve failed"),
         }
     }
 
-    fn allocate(&self, held: &mut Reserve) -> Result<(), BlobError> {
+    fn allocate(&self, reserve: &mut Reserve) -> Result<(), BlobError> {
         let failed =
             |reason: &str| Err(BlobError::io("allocate the disk reserve")(io::Error::other(reason.to_owned())));
-        if let Some((_, reason)) = held.failed.as_ref().filter(|(retry_at, _)| Instant::now() < *retry_at) {
+        if let Some((_, reason)) = reserve.failed.as_ref().filter(|(retry_at, _)| Instant::now() < *retry_at) {
             return failed(reason);
         }
-        match File::create(&self.ballast).and_then(|file| fill(&file, self.reserve_bytes)) {
+        match File::create(&self.reserve_file).and_then(|file| fill(&file, self.reserve_bytes)) {
             Ok(()) => {
-                *held = Reserve { bytes: self.reserve_bytes, failed: None };
+                *reserve = Reserve { bytes: self.reserve_bytes, failed: None };
                 let mib = self.reserve_bytes >> 20;
                 info!("[Store] reserved {mib} MiB of disk space for deletions and shutdown (--disk-reserve-bytes)");
                 Ok(())
             }
             Err(error) => {
-                drop(fs::remove_file(&self.ballast));
+                drop(fs::remove_file(&self.reserve_file));
                 let reason = error.to_string();
-                held.failed = Some((Instant::now() + RETRY_AFTER, reason.clone()));
+                reserve.failed = Some((Instant::now() + RETRY_AFTER, reason.clone()));
                 failed(&reason)
             }
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Reserve> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reserve.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns the size of an existing reserve file. Deletes it and returns 0 if it is sparse or has the wrong size.
-fn existing_reserve(ballast: &Path, reserve_bytes: u64) -> u64 {
-    let Ok(found) = fs::metadata(ballast) else { return 0 };
+fn existing_reserve(reserve_file: &Path, reserve_bytes: u64) -> u64 {
+    let Ok(found) = fs::metadata(reserve_file) else { return 0 };
     if reserve_bytes > 0 && found.len() == reserve_bytes && found.blocks().saturating_mul(512) >= reserve_bytes {
         return reserve_bytes;
     }
-    if let Err(error) = fs::remove_file(ballast) {
+    if let Err(error) = fs::remove_file(reserve_file) {
         warn!(%error, "failed to remove the outdated disk reserve file");
     }
     0
@@ -220,18 +220,18 @@ mod tests {
     #[test]
     fn reserve_file_follows_configured_size() {
         let dir = tempfile::tempdir().unwrap();
-        let ballast = || fs::metadata(dir.path().join(RESERVE_FILE)).map(|found| found.len()).ok();
+        let reserve_file = || fs::metadata(dir.path().join(RESERVE_FILE)).map(|found| found.len()).ok();
         let open = |bytes| {
             let space = DiskSpace::open(dir.path(), bytes);
             space.tend().unwrap();
             assert!(!space.is_low());
         };
         open(MIB);
-        assert_eq!(ballast(), Some(MIB));
+        assert_eq!(reserve_file(), Some(MIB));
         open(2 * MIB);
-        assert_eq!(ballast(), Some(2 * MIB));
+        assert_eq!(reserve_file(), Some(2 * MIB));
         open(0);
-        assert_eq!(ballast(), None);
+        assert_eq!(reserve_file(), None);
         // A sparse copy reserves nothing.
         File::create(dir.path().join(RESERVE_FILE)).unwrap().set_len(MIB).unwrap();
         assert_eq!(existing_reserve(&dir.path().join(RESERVE_FILE), MIB), 0);

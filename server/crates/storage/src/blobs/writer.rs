@@ -66,15 +66,15 @@ pub struct StagedBlob {
 }
 
 impl BlobWriter {
-    pub(super) async fn begin(temporary: PathBuf, bytes_max: u64, space: Arc<DiskSpace>) -> Result<Self, BlobError> {
-        let make = move || NamedTempFile::new_in(temporary).map_err(BlobError::io("create a temporary file"));
-        let written = PartialFile {
+    pub(super) async fn begin(temp_dir: PathBuf, bytes_max: u64, space: Arc<DiskSpace>) -> Result<Self, BlobError> {
+        let make = move || NamedTempFile::new_in(temp_dir).map_err(BlobError::io("create a temporary file"));
+        let partial = PartialFile {
             file: join_task(task::spawn_blocking(make)).await?,
             space,
             sha256: Sha256::new(),
             size_bytes: 0,
         };
-        let work = Some(Work::Idle(written, Box::default()));
+        let work = Some(Work::Idle(partial, Box::default()));
         Ok(Self { work, buffer: Vec::new(), buffered_bytes: 0, received_bytes: 0, bytes_max })
     }
 
@@ -102,18 +102,18 @@ impl BlobWriter {
     /// Fails on an I/O error.
     pub async fn finish(mut self) -> Result<StagedBlob, BlobError> {
         self.flush().await?;
-        let (written, hashes) = self.wait_idle().await?;
-        join_task(task::spawn_blocking(move || written.finish(*hashes))).await
+        let (partial, hashes) = self.wait_idle().await?;
+        join_task(task::spawn_blocking(move || partial.finish(*hashes))).await
     }
 
     /// Starts writing and hashing the buffered data in the background.
     async fn flush(&mut self) -> Result<(), BlobError> {
-        let (mut written, mut hashes) = self.wait_idle().await?;
+        let (mut partial, mut hashes) = self.wait_idle().await?;
         let pieces: Arc<[Bytes]> = std::mem::take(&mut self.buffer).into();
         self.buffered_bytes = 0;
         let same = Arc::clone(&pieces);
         self.work = Some(Work::Running(
-            task::spawn_blocking(move || written.add(&pieces).map(|()| written)),
+            task::spawn_blocking(move || partial.add(&pieces).map(|()| partial)),
             task::spawn_blocking(move || hashes.add(&same).map(|()| hashes)),
         ));
         Ok(())
@@ -122,8 +122,8 @@ impl BlobWriter {
     /// Waits for the previous buffer to be written and hashed.
     async fn wait_idle(&mut self) -> Result<(PartialFile, Box<Hashes>), BlobError> {
         match self.work.take().ok_or(BlobError::Interrupted)? {
-            Work::Idle(written, hashes) => Ok((written, hashes)),
-            Work::Running(written, hashes) => Ok((join_task(written).await?, join_task(hashes).await?)),
+            Work::Idle(partial, hashes) => Ok((partial, hashes)),
+            Work::Running(partial, hashes) => Ok((join_task(partial).await?, join_task(hashes).await?)),
         }
     }
 }

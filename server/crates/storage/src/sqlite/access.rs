@@ -38,7 +38,7 @@ pub fn wal_path(path: &Path) -> PathBuf {
 
 /// Returns whether the database has a non-empty WAL.
 pub fn has_wal(path: &Path) -> bool {
-    std::fs::metadata(wal_path(path)).is_ok_and(|log| log.len() > 0)
+    std::fs::metadata(wal_path(path)).is_ok_and(|wal| wal.len() > 0)
 }
 
 /// Returns whether the database file is missing or empty, in which case SQLite would delete its WAL.

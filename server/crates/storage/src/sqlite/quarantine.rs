@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use grapevine_base::paths::{beside, free_name};
+use grapevine_base::paths::{quarantine_path, with_suffix};
 
 /// Returns whether the database path and its `-wal` and `-shm` paths are each a regular file or absent. Performs
 /// blocking I/O.
@@ -16,16 +16,16 @@ pub fn is_usable(path: &Path) -> bool {
 /// # Errors
 /// Fails if a file cannot be renamed.
 pub fn quarantine(path: &Path) -> std::io::Result<PathBuf> {
-    let aside = free_name(path);
-    for (from, to) in parts(path).iter().zip(parts(&aside)) {
+    let quarantined = quarantine_path(path);
+    for (from, to) in parts(path).iter().zip(parts(&quarantined)) {
         match std::fs::rename(from, to) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
     }
-    Ok(aside)
+    Ok(quarantined)
 }
 
 fn parts(path: &Path) -> [PathBuf; 3] {
-    ["", "-wal", "-shm"].map(|suffix| beside(path, suffix))
+    ["", "-wal", "-shm"].map(|suffix| with_suffix(path, suffix))
 }

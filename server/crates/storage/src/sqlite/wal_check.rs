@@ -42,32 +42,32 @@ pub(super) fn bump_commit_number(connection: &Connection) -> rusqlite::Result<()
 ///
 /// # Errors
 /// Returns [`DbError::Damaged`] on a mismatch. Unreadable files are left for SQLite to report.
-pub(super) fn check(path: &Path, log_path: &Path) -> Result<(), DbError> {
+pub(super) fn check(path: &Path, wal_file: &Path) -> Result<(), DbError> {
     for _ in 0..MAX_ATTEMPTS {
-        let (Ok(Some(log)), Ok(file)) = (read_commit_range(log_path), read_commit_number(path)) else { return Ok(()) };
-        let Some(reason) = mismatch(file, log) else { return Ok(()) };
+        let (Ok(Some(wal)), Ok(file)) = (read_commit_range(wal_file), read_commit_number(path)) else { return Ok(()) };
+        let Some(reason) = mismatch(file, wal) else { return Ok(()) };
         // A closing writer modifies both files, so trust the result only if the WAL is unchanged.
-        if !matches!(read_commit_range(log_path), Ok(Some(again)) if again == log) {
+        if !matches!(read_commit_range(wal_file), Ok(Some(again)) if again == wal) {
             continue;
         }
         return Err(DbError::Damaged(format!(
             "{reason} (the file is at commit {file}; the log has commits {} to {}). Restore the database file \
              that matches {}, or move that log away if it is not needed",
-            log.first,
-            log.last,
-            log_path.display()
+            wal.first,
+            wal.last,
+            wal_file.display()
         )));
     }
     Ok(())
 }
 
 /// Describes the mismatch, if any, between a database at commit `file` and its WAL.
-fn mismatch(file: u32, log: CommitRange) -> Option<&'static str> {
+fn mismatch(file: u32, wal: CommitRange) -> Option<&'static str> {
     // Commit numbers wrap around.
     let ahead = |number: u32, other: u32| number.wrapping_sub(other).cast_signed();
-    if ahead(log.first, file) > 1 {
+    if ahead(wal.first, file) > 1 {
         Some("the file is older than its write-ahead log, and commits between them are missing")
-    } else if ahead(file, log.last) > 0 {
+    } else if ahead(file, wal.last) > 0 {
         Some("the file is newer than its write-ahead log, which belongs to an older copy")
     } else {
         None
@@ -76,9 +76,9 @@ fn mismatch(file: u32, log: CommitRange) -> Option<&'static str> {
 
 /// Reads the last checkpointed commit number from the database header.
 fn read_commit_number(path: &Path) -> io::Result<u32> {
-    let mut head = [0; COMMIT_NUMBER_OFFSET + 4];
-    File::open(path)?.read_exact(&mut head)?;
-    read_u32(&head, COMMIT_NUMBER_OFFSET).ok_or(ErrorKind::InvalidData.into())
+    let mut header = [0; COMMIT_NUMBER_OFFSET + 4];
+    File::open(path)?.read_exact(&mut header)?;
+    read_u32(&header, COMMIT_NUMBER_OFFSET).ok_or(ErrorKind::InvalidData.into())
 }
 
 /// The first and last commit numbers in a WAL.
@@ -90,16 +90,16 @@ struct CommitRange {
 
 /// Returns a WAL's commit range, or `None` if it has no numbered commit. Like SQLite, stops at the first invalid or
 /// incomplete frame.
-fn read_commit_range(log: &Path) -> io::Result<Option<CommitRange>> {
-    let mut log = BufReader::new(File::open(log)?);
-    let mut head = [0; WAL_HEADER_BYTES];
-    log.read_exact(&mut head)?;
-    let Some(mut sums) = Checksum::from_header(&head) else { return Ok(None) };
-    let Some(page_bytes) = read_u32(&head, 8).filter(|bytes| PAGE_BYTES.contains(bytes)) else { return Ok(None) };
+fn read_commit_range(wal: &Path) -> io::Result<Option<CommitRange>> {
+    let mut wal = BufReader::new(File::open(wal)?);
+    let mut header = [0; WAL_HEADER_BYTES];
+    wal.read_exact(&mut header)?;
+    let Some(mut sums) = Checksum::from_header(&header) else { return Ok(None) };
+    let Some(page_bytes) = read_u32(&header, 8).filter(|bytes| PAGE_BYTES.contains(bytes)) else { return Ok(None) };
     let mut page = vec![0; usize::try_from(page_bytes).unwrap_or(usize::MAX)];
-    let (mut frame, mut span, mut begun) = ([0; FRAME_HEADER_BYTES], None, None);
-    while read_whole(&mut log, &mut frame)? && read_whole(&mut log, &mut page)? {
-        if frame.get(8..16) != head.get(16..24) || !sums.verify_frame(&frame, &page) {
+    let (mut frame, mut range, mut begun) = ([0; FRAME_HEADER_BYTES], None, None);
+    while read_whole(&mut wal, &mut frame)? && read_whole(&mut wal, &mut page)? {
+        if frame.get(8..16) != header.get(16..24) || !sums.verify_frame(&frame, &page) {
             break;
         }
         if read_u32(&frame, 0) == Some(1) {
@@ -109,16 +109,16 @@ fn read_commit_range(log: &Path) -> io::Result<Option<CommitRange>> {
         if read_u32(&frame, 4) != Some(0)
             && let Some(number) = begun
         {
-            let first = span.map_or(number, |span: CommitRange| span.first);
-            span = Some(CommitRange { first, last: number });
+            let first = range.map_or(number, |range: CommitRange| range.first);
+            range = Some(CommitRange { first, last: number });
         }
     }
-    Ok(span)
+    Ok(range)
 }
 
 /// Fills `bytes`, or returns `false` at the end of the file.
-fn read_whole(log: &mut impl Read, bytes: &mut [u8]) -> io::Result<bool> {
-    match log.read_exact(bytes) {
+fn read_whole(wal: &mut impl Read, bytes: &mut [u8]) -> io::Result<bool> {
+    match wal.read_exact(bytes) {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(false),
         read => read.map(|()| true),
     }
@@ -137,10 +137,10 @@ struct Checksum {
 
 impl Checksum {
     /// Starts the checksum from the WAL header. Returns `None` if the header is invalid.
-    fn from_header(head: &[u8; WAL_HEADER_BYTES]) -> Option<Self> {
-        let magic = read_u32(head, 0)?;
+    fn from_header(header: &[u8; WAL_HEADER_BYTES]) -> Option<Self> {
+        let magic = read_u32(header, 0)?;
         let mut sums = Self { little_endian: magic == MAGIC, sums: (0, 0) };
-        let (summed, stored) = head.split_at(WAL_HEADER_BYTES - 8);
+        let (summed, stored) = header.split_at(WAL_HEADER_BYTES - 8);
         (magic & !1 == MAGIC && sums.add(summed) && sums.matches(stored)).then_some(sums)
     }
 
@@ -242,13 +242,13 @@ mod tests {
     #[test]
     fn torn_frames_are_ignored() {
         let (_dir, path) = database(5, 3);
-        let log = fs::read(wal_path(&path)).unwrap();
+        let wal = fs::read(wal_path(&path)).unwrap();
         assert_eq!(read_commit_range(&wal_path(&path)).unwrap(), Some(CommitRange { first: 6, last: 8 }));
-        fs::write(wal_path(&path), &log[..log.len() - 1]).unwrap();
+        fs::write(wal_path(&path), &wal[..wal.len() - 1]).unwrap();
         assert_eq!(read_commit_range(&wal_path(&path)).unwrap(), Some(CommitRange { first: 6, last: 7 }));
-        let mut corrupted = log.clone();
+        let mut corrupted = wal.clone();
         corrupted[WAL_HEADER_BYTES + FRAME_HEADER_BYTES] ^= 1;
-        for corrupted in [&corrupted[..], &log[..WAL_HEADER_BYTES], &log[..WAL_HEADER_BYTES - 1], b"another's"] {
+        for corrupted in [&corrupted[..], &wal[..WAL_HEADER_BYTES], &wal[..WAL_HEADER_BYTES - 1], b"another's"] {
             fs::write(wal_path(&path), corrupted).unwrap();
             assert!(matches!(read_commit_range(&wal_path(&path)), Ok(None) | Err(_)));
             check(&path, &wal_path(&path)).unwrap();

@@ -42,14 +42,14 @@ struct VersionGap {
 impl Divergence {
     /// Returns the peers' version of a file if it may be newer than the catalogue's.
     pub(super) fn peer_version(&self, file: &FileId) -> Option<Version> {
-        let heard = self.queued.get(file).map(|update| update.version);
-        heard.max(self.files.get(file).map(|ahead| ahead.peer_version))
+        let queued = self.queued.get(file).map(|update| update.version);
+        queued.max(self.files.get(file).map(|gap| gap.peer_version))
     }
 
     /// Records comparison results without overwriting newer updates that arrived in the meantime.
     fn record(&mut self, found: Vec<Comparison>) {
         for (update, ahead) in found {
-            if self.queued.get(&update.file).is_some_and(|heard| Arc::ptr_eq(heard, &update)) {
+            if self.queued.get(&update.file).is_some_and(|queued| Arc::ptr_eq(queued, &update)) {
                 self.queued.remove(&update.file);
             }
             if self.files.get(&update.file).is_some_and(|gap| gap.peer_version > update.version) {
@@ -64,10 +64,10 @@ impl Divergence {
 
     /// Returns the condition message, or `None` if the catalogue is up to date.
     fn explain(&self) -> Option<String> {
-        let local = |ahead: &VersionGap| ahead.local.map_or_else(|| "none".to_owned(), |local| format!("v{local}"));
+        let local = |gap: &VersionGap| gap.local.map_or_else(|| "none".to_owned(), |local| format!("v{local}"));
         let named = self.files.iter().take(MAX_LISTED);
         let named: Vec<String> = named
-            .map(|(file, ahead)| format!("{file} (catalogue: {}, peers: v{})", local(ahead), ahead.peer_version))
+            .map(|(file, gap)| format!("{file} (catalogue: {}, peers: v{})", local(gap), gap.peer_version))
             .collect();
         let more = if self.files.len() > MAX_LISTED { ", ..." } else { "" };
         (!named.is_empty()).then(|| {
@@ -92,8 +92,8 @@ impl Store {
     }
 
     /// Compares the catalogue with the origin peer's files, and raises or clears [`Condition::CatalogueBehind`].
-    pub async fn compare(&self, known: &[Arc<FileUpdate>]) {
-        for batch in known.chunks(BATCH_SIZE) {
+    pub async fn compare(&self, updates: &[Arc<FileUpdate>]) {
+        for batch in updates.chunks(BATCH_SIZE) {
             let (batch, local) = (batch.to_vec(), self.node());
             match self.db.read(move |connection| find_gaps(connection, batch, local)).await {
                 Ok(found) => self.inner.divergence().record(found),
@@ -111,9 +111,9 @@ impl Store {
 
     /// Compares the catalogue with the updates queued since the last comparison.
     pub(super) async fn compare_queued(&self) {
-        let heard: Vec<_> = self.inner.divergence().queued.values().cloned().collect();
-        if !heard.is_empty() {
-            self.compare(&heard).await;
+        let queued: Vec<_> = self.inner.divergence().queued.values().cloned().collect();
+        if !queued.is_empty() {
+            self.compare(&queued).await;
         }
     }
 }
@@ -128,22 +128,22 @@ impl StoreInner {
 /// this server created. Locally deleted files are ignored because they cannot get new versions.
 fn find_gaps(
     connection: &Connection,
-    known: Vec<Arc<FileUpdate>>,
+    updates: Vec<Arc<FileUpdate>>,
     local: PeerId,
 ) -> Result<Vec<Comparison>, StoreError> {
     let compare = |update: Arc<FileUpdate>| {
         let peer_version = update.version;
-        let ahead = match metadata::file_state(connection, &update.file)? {
-            Some(standing) if standing.is_deleted || standing.version >= peer_version => None,
-            Some(standing) => Some(VersionGap { local: Some(standing.version), peer_version }),
+        let gap = match metadata::file_state(connection, &update.file)? {
+            Some(state) if state.is_deleted || state.version >= peer_version => None,
+            Some(state) => Some(VersionGap { local: Some(state.version), peer_version }),
             None => {
                 let is_missed = update.origin == local && update.owner.is_some() && !update.deleted;
                 is_missed.then_some(VersionGap { local: None, peer_version })
             }
         };
-        Ok((update, ahead))
+        Ok((update, gap))
     };
-    known.into_iter().map(compare).collect()
+    updates.into_iter().map(compare).collect()
 }
 
 #[cfg(test)]
@@ -159,16 +159,16 @@ mod tests {
             Arc::new(FileUpdate::injected(file, Version(version), Stamp(0), PeerId([1; 32])))
         };
         let (old, new) = (update(2), update(3));
-        let ahead = |peer_version| Some(VersionGap { local: Some(Version(1)), peer_version: Version(peer_version) });
+        let gap = |peer_version| Some(VersionGap { local: Some(Version(1)), peer_version: Version(peer_version) });
         let mut divergence = Divergence::default();
         divergence.queued.insert(new.file.clone(), Arc::clone(&new));
-        divergence.record(vec![(Arc::clone(&old), ahead(2))]);
+        divergence.record(vec![(Arc::clone(&old), gap(2))]);
         assert_eq!(
             divergence.peer_version(&old.file),
             Some(Version(3)),
             "queued updates count before they are compared"
         );
-        divergence.record(vec![(Arc::clone(&new), ahead(3))]);
+        divergence.record(vec![(Arc::clone(&new), gap(3))]);
         divergence.record(vec![(old, None)]);
         assert!(
             divergence.queued.is_empty() && divergence.explain().is_some_and(|detail| detail.contains("peers: v3"))

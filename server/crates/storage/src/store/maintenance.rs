@@ -36,8 +36,8 @@ impl Store {
     /// Republishes all files if local peers are running but have none. Their state was lost, and nothing else would
     /// restore it.
     pub async fn tell_forgetful_peers(&self) {
-        let know_nothing = self.inner.hub.read(|overview| overview.running() > 0 && overview.files.is_empty());
-        if !know_nothing {
+        let peers_are_empty = self.inner.hub.read(|overview| overview.running() > 0 && overview.files.is_empty());
+        if !peers_are_empty {
             return;
         }
         match self.republish(0).await {
@@ -104,8 +104,8 @@ impl Store {
         } {
             after = content.to_string();
             let inner = Arc::clone(&self.inner);
-            let made = task::spawn_blocking(move || manifests::create(inner.contents.dir(), content)).await;
-            match made.map_err(|_panicked| StoreError::Interrupted)? {
+            let created = task::spawn_blocking(move || manifests::create(inner.blobs.dir(), content)).await;
+            match created.map_err(|_panicked| StoreError::Interrupted)? {
                 Ok(manifest) => {
                     self.set_manifest(content, manifest.name()).await?;
                     chunked += 1;
@@ -147,19 +147,19 @@ impl StoreInner {
     /// Maintains the disk reserve, and raises or clears [`Condition::DiskFull`].
     pub(super) fn check_free_space(&self) {
         let result = self.space.tend();
-        let mut outage = self.space_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut throttle = self.space_errors.lock().unwrap_or_else(PoisonError::into_inner);
         match result {
             Ok(()) => {
-                outage.over(Instant::now()).into_iter().for_each(|text| info!("free-space checks recovered {text}"));
+                throttle.over(Instant::now()).into_iter().for_each(|text| info!("free-space checks recovered {text}"));
             }
             Err(error) => {
                 let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-                if let Some(text) = outage.failed(&format!("{error}: {cause}"), Instant::now()) {
+                if let Some(text) = throttle.failed(&format!("{error}: {cause}"), Instant::now()) {
                     warn!("failed to check free space or allocate the disk reserve: {text}");
                 }
             }
         }
-        drop(outage);
+        drop(throttle);
         if self.space.is_low() {
             self.hub.raise(Condition::DiskFull, self.space.explain());
         } else {
@@ -196,7 +196,7 @@ impl StoreInner {
 
     /// Raises or clears the condition for unreferenced blobs in `contents/lost`.
     pub(super) fn count_lost(&self) {
-        match self.contents.lost() {
+        match self.blobs.lost() {
             Ok(lost) if lost.count == 0 => self.hub.clear(Condition::LostContents),
             Ok(lost) => self.hub.raise(
                 Condition::LostContents,
@@ -211,14 +211,14 @@ impl StoreInner {
     }
 
     fn suspects(&self, batch: Vec<(ContentHash, u64)>) -> Vec<(ContentHash, u64)> {
-        let has_fault = |(hash, size_bytes): &(ContentHash, u64)| self.contents.fault(*hash, *size_bytes).is_some();
+        let has_fault = |(hash, size_bytes): &(ContentHash, u64)| self.blobs.fault(*hash, *size_bytes).is_some();
         batch.into_iter().filter(has_fault).collect()
     }
 
     fn confirm(&self, connection: &Connection, suspects: &[(ContentHash, u64)]) -> Result<(), StoreError> {
         let mut faults = Vec::new();
         for (hash, size_bytes) in suspects {
-            if let Some(fault) = self.contents.fault(*hash, *size_bytes)
+            if let Some(fault) = self.blobs.fault(*hash, *size_bytes)
                 && metadata::is_used(connection, *hash)?
             {
                 let files = metadata::files_with(connection, *hash)?.join(", ");

@@ -153,12 +153,12 @@ pub(super) fn describe(file: &FileId, version: Version, name: &str) -> String {
 
 pub(super) fn insert_pending_deletions(
     connection: &Connection,
-    contents: &[ContentHash],
+    blobs: &[ContentHash],
     at_ms: u64,
 ) -> Result<(), DbError> {
     let mut insert = connection.prepare_cached("INSERT OR REPLACE INTO forgotten (content, at_ms) VALUES (?1, ?2)")?;
     let mut insert = |content: &ContentHash| insert.execute(params![content.to_string(), to_column(at_ms)]).map(drop);
-    Ok(contents.iter().try_for_each(&mut insert)?)
+    Ok(blobs.iter().try_for_each(&mut insert)?)
 }
 
 /// Returns the blobs pending deletion and when each was scheduled.
@@ -255,11 +255,11 @@ pub(super) struct FileState {
 /// Returns a file's current state, even if it is deleted, or `None` if the ID is unknown.
 pub(super) fn file_state(connection: &Connection, file: &FileId) -> Result<Option<FileState>, DbError> {
     let select = "SELECT version, deleted, owner, created_ms FROM files WHERE id = ?1";
-    let standing = |row: &Row<'_>| {
+    let state = |row: &Row<'_>| {
         let (version, is_deleted) = (Version(unsigned(row, 0)?), row.get(1)?);
         Ok(FileState { version, is_deleted, owner: parsed(row, 2)?, created_ms: unsigned(row, 3)? })
     };
-    Ok(connection.prepare_cached(select)?.query_row([file.as_str()], standing).optional()?)
+    Ok(connection.prepare_cached(select)?.query_row([file.as_str()], state).optional()?)
 }
 
 /// Returns a file's latest version, unless the file is deleted.
@@ -422,13 +422,13 @@ pub(super) fn advance(
 pub(super) fn release_blobs(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, DbError> {
     let select = "SELECT DISTINCT content FROM versions WHERE file = ?1 AND content IS NOT NULL";
     let mut select = connection.prepare_cached(select)?;
-    let contents = select.query_map([file.as_str()], |row| parsed(row, 0))?.collect::<Result<_, _>>()?;
+    let blobs = select.query_map([file.as_str()], |row| parsed(row, 0))?.collect::<Result<_, _>>()?;
     connection.execute(
         "UPDATE versions SET content = NULL, sha256 = NULL, manifest = NULL WHERE file = ?1",
         [file.as_str()],
     )?;
     connection.execute("DELETE FROM shares WHERE file = ?1", [file.as_str()])?;
-    Ok(contents)
+    Ok(blobs)
 }
 
 /// Drops the blob references of all but the newest `kept` versions of a file. Returns the blobs, which other versions
@@ -441,13 +441,13 @@ pub(super) fn prune_versions(connection: &Connection, file: &FileId, kept: u64) 
     let select = "SELECT DISTINCT content FROM versions WHERE file = ?1 AND version < ?2 AND content IS NOT NULL";
     let mut select = connection.prepare_cached(select)?;
     let parameters = params![file.as_str(), oldest];
-    let contents = select.query_map(parameters, |row| parsed(row, 0))?.collect::<Result<Vec<_>, _>>()?;
-    if !contents.is_empty() {
-        let forget =
+    let blobs = select.query_map(parameters, |row| parsed(row, 0))?.collect::<Result<Vec<_>, _>>()?;
+    if !blobs.is_empty() {
+        let update =
             "UPDATE versions SET content = NULL, sha256 = NULL, manifest = NULL WHERE file = ?1 AND version < ?2";
-        connection.prepare_cached(forget)?.execute(parameters)?;
+        connection.prepare_cached(update)?.execute(parameters)?;
     }
-    Ok(contents)
+    Ok(blobs)
 }
 
 fn share_record(row: &Row<'_>) -> rusqlite::Result<ShareRecord> {

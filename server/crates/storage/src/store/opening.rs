@@ -30,7 +30,7 @@ const CTIME_MARGIN_MS: u64 = 1000;
 pub(super) struct OpenParams<'a> {
     /// The data directory.
     pub(super) dir: &'a Path,
-    pub(super) contents: &'a BlobStore,
+    pub(super) blobs: &'a BlobStore,
     pub(super) space: &'a Arc<DiskSpace>,
     pub(super) new_catalogue: bool,
     pub(super) new_identity: bool,
@@ -41,9 +41,9 @@ pub(super) struct OpenParams<'a> {
 pub(super) struct Opened {
     pub(super) key: Key,
     /// Timestamp of the most recent change.
-    pub(super) last: Stamp,
+    pub(super) last_stamp: Stamp,
     /// Blobs whose pending-deletion rows have been processed but not removed yet.
-    pub(super) forgotten: Vec<ContentHash>,
+    pub(super) pending_deletions: Vec<ContentHash>,
 }
 
 /// Opens the catalogue and reconciles the blob directory with it. Performs blocking I/O.
@@ -79,10 +79,14 @@ fn prepare(connection: &Connection, options: OpenParams<'_>, path: &Path) -> Res
         schema::migrate(connection)?;
     }
     // Validation is complete; the steps below modify the directory.
-    options.contents.make()?;
-    let forgotten = finish_pending_deletions(connection, options.contents)?;
-    options.contents.tidy(|hash| Ok::<_, StoreError>(metadata::is_used(connection, hash)?))?;
-    Ok(Opened { key: Key::of(options.dir, options.new_identity)?, last: metadata::last_stamp(connection)?, forgotten })
+    options.blobs.make()?;
+    let pending_deletions = finish_pending_deletions(connection, options.blobs)?;
+    options.blobs.tidy(|hash| Ok::<_, StoreError>(metadata::is_used(connection, hash)?))?;
+    Ok(Opened {
+        key: Key::of(options.dir, options.new_identity)?,
+        last_stamp: metadata::last_stamp(connection)?,
+        pending_deletions,
+    })
 }
 
 fn check(connection: &Connection) -> Result<(), DbError> {
@@ -98,7 +102,7 @@ fn check(connection: &Connection) -> Result<(), DbError> {
 /// Refuses to create a catalogue if data from a previous one exists, unless `--new-catalogue` is set. This keeps a lost
 /// catalogue from being mistaken for a first start.
 fn ensure_may_create(options: OpenParams<'_>, path: &Path) -> Result<(), StoreError> {
-    let beside = if options.contents.has_any()? {
+    let beside = if options.blobs.has_any()? {
         "file content"
     } else if has_entries(&options.dir.join("peers")) {
         "peer state"
@@ -124,10 +128,11 @@ fn quarantine_wal(path: &Path) -> Result<(), StoreError> {
     if !has_wal(path) {
         return Ok(());
     }
-    let log = wal_path(path);
-    let aside = free_name(&log.with_extension("db-wal.lost"));
-    warn!("moving the missing catalogue's write-ahead log to {}", aside.display());
-    Ok(std::fs::rename(log, aside).map_err(BlobError::io("quarantine the previous catalogue's write-ahead log"))?)
+    let wal = wal_path(path);
+    let quarantined = free_name(&wal.with_extension("db-wal.lost"));
+    warn!("moving the missing catalogue's write-ahead log to {}", quarantined.display());
+    Ok(std::fs::rename(wal, quarantined)
+        .map_err(BlobError::io("quarantine the previous catalogue's write-ahead log"))?)
 }
 
 fn has_entries(dir: &Path) -> bool {
@@ -136,20 +141,20 @@ fn has_entries(dir: &Path) -> bool {
 
 /// Completes blob deletions left pending by the previous run. Keeps blobs newer than their deletion record: they were
 /// uploaded again after this copy of the catalogue was written.
-fn finish_pending_deletions(connection: &Connection, contents: &BlobStore) -> Result<Vec<ContentHash>, StoreError> {
-    let forgotten = metadata::pending_deletions(connection)?;
-    for (hash, at_ms) in &forgotten {
-        if predates_deletion(contents, *hash, *at_ms) && !metadata::is_used(connection, *hash)? {
-            contents.forget(*hash)?;
+fn finish_pending_deletions(connection: &Connection, blobs: &BlobStore) -> Result<Vec<ContentHash>, StoreError> {
+    let pending_deletions = metadata::pending_deletions(connection)?;
+    for (hash, at_ms) in &pending_deletions {
+        if predates_deletion(blobs, *hash, *at_ms) && !metadata::is_used(connection, *hash)? {
+            blobs.forget(*hash)?;
         }
     }
-    Ok(forgotten.into_iter().map(|(hash, _)| hash).collect())
+    Ok(pending_deletions.into_iter().map(|(hash, _)| hash).collect())
 }
 
 /// Returns whether a blob definitely predates its deletion record, so that startup may delete it. Performs blocking
 /// I/O.
-pub fn predates_deletion(contents: &BlobStore, hash: ContentHash, forgotten_ms: u64) -> bool {
-    contents.named_ms(hash).is_some_and(|named_ms| named_ms.saturating_add(CTIME_MARGIN_MS) < forgotten_ms)
+pub fn predates_deletion(blobs: &BlobStore, hash: ContentHash, scheduled_ms: u64) -> bool {
+    blobs.named_ms(hash).is_some_and(|ctime_ms| ctime_ms.saturating_add(CTIME_MARGIN_MS) < scheduled_ms)
 }
 
 fn root_cause(error: &DbError) -> String {

@@ -62,9 +62,9 @@ impl Store {
     /// Fails on a database error.
     pub async fn outbox_requeue(&self) -> Result<u64, StoreError> {
         // Assign new sequence numbers, because the relay's cursor has passed the old ones.
-        let again = "INSERT OR REPLACE INTO outbox (message_id, event, created_ms)
+        let enqueue = "INSERT OR REPLACE INTO outbox (message_id, event, created_ms)
                      SELECT message_id, event, created_ms FROM outbox WHERE dead_reason IS NOT NULL ORDER BY seq";
-        let requeued = self.db.write(move |connection| Ok::<_, DbError>(connection.execute(again, [])?)).await?;
+        let requeued = self.db.write(move |connection| Ok::<_, DbError>(connection.execute(enqueue, [])?)).await?;
         self.wake_relay();
         Ok(u64::try_from(requeued).unwrap_or(u64::MAX))
     }
@@ -86,7 +86,7 @@ impl Store {
     /// Returns [`StoreError::Republishing`] if another call is running or the backlog is too large. After a database or
     /// disk error, earlier batches remain enqueued.
     pub async fn republish(&self, since_ms: u64) -> Result<u64, StoreError> {
-        let Ok(_alone) = self.inner.republishing.try_acquire() else { return Err(StoreError::Republishing) };
+        let Ok(_permit) = self.inner.republishing.try_acquire() else { return Err(StoreError::Republishing) };
         if self.outbox_counts().await?.0 > MAX_REPUBLISH_BACKLOG {
             return Err(StoreError::Republishing);
         }
@@ -96,8 +96,8 @@ impl Store {
                 return Err(BlobError::NoRoom.into());
             }
             let (from, origin) = (after, self.inner.key.peer());
-            let again = move |connection: &Connection| republish_batch(connection, &from, since_ms, origin);
-            let (last, written) = self.db.write(again).await?;
+            let enqueue = move |connection: &Connection| republish_batch(connection, &from, since_ms, origin);
+            let (last, written) = self.db.write(enqueue).await?;
             events += written;
             self.wake_relay();
             match last {

@@ -18,13 +18,13 @@ use crate::store::{Store, StoreInner, outbox, release_blobs};
 const BATCH_SIZE: usize = 500;
 
 impl Store {
-    /// Imports the updates in `known` that `origin` created and the catalogue lacks, and returns their count. Blobs
+    /// Imports the updates in `updates` that `origin` created and the catalogue lacks, and returns their count. Blobs
     /// that are not on disk are marked missing and later fetched from peers.
     ///
     /// # Errors
     /// Fails on a database or I/O error. Earlier batches remain imported.
-    pub async fn recover(&self, known: &[Arc<FileUpdate>], origin: PeerId) -> Result<u64, StoreError> {
-        let made: Vec<_> = known.iter().filter(|update| update.origin == origin).cloned().collect();
+    pub async fn recover(&self, updates: &[Arc<FileUpdate>], origin: PeerId) -> Result<u64, StoreError> {
+        let made: Vec<_> = updates.iter().filter(|update| update.origin == origin).cloned().collect();
         let mut files = 0;
         for batch in made.chunks(BATCH_SIZE) {
             let (inner, batch) = (Arc::clone(&self.inner), batch.to_vec());
@@ -40,7 +40,7 @@ impl Store {
             // The runtime has already reported any panic.
             drop(task::spawn_blocking(move || inner.count_lost()).await);
         }
-        self.compare(known).await;
+        self.compare(updates).await;
         Ok(files)
     }
 }
@@ -50,13 +50,13 @@ impl StoreInner {
     fn import_batch(
         &self,
         connection: &Connection,
-        known: &[Arc<FileUpdate>],
+        updates: &[Arc<FileUpdate>],
     ) -> Result<(u64, Vec<ContentHash>), StoreError> {
         let (mut imported, mut unused) = (0, Vec::new());
-        for update in known {
-            if let Some(older) = self.import(connection, update)? {
+        for update in updates {
+            if let Some(pruned) = self.import(connection, update)? {
                 imported += 1;
-                unused.extend(older);
+                unused.extend(pruned);
             }
         }
         Ok((imported, unused))
@@ -82,9 +82,9 @@ impl StoreInner {
             self.add_version(connection, &file, outbox::kind(file.version, update.deleted))?;
         }
         let Some(content) = file.content else { return release_blobs(connection, &file.id).map(Some) };
-        self.contents.find_again(content);
+        self.blobs.find_again(content);
         // Do not prune until the new blob arrives: older versions may be all that is left of the file.
-        let is_here = self.contents.fault(content, file.size_bytes).is_none();
+        let is_here = self.blobs.fault(content, file.size_bytes).is_none();
         Ok(Some(if is_here { self.prune_versions(connection, &file.id)? } else { Vec::new() }))
     }
 }

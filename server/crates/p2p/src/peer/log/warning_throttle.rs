@@ -115,28 +115,28 @@ mod tests {
     #[test]
     fn unreachable_contact_warns_only_if_configured_and_peer_is_alone() {
         let (begin, me) = (Instant::now(), PeerId([1; 32]));
-        let mut repeats = WarningThrottle::default();
-        let unreached = |repeats: &mut WarningThrottle, is_named, second| {
+        let mut throttle = WarningThrottle::default();
+        let unreached = |throttle: &mut WarningThrottle, is_named, second| {
             let event = NodeEvent::Unreached { place: "10.0.0.1:9".into(), reason: "refused".into(), is_named };
-            repeats.warning_for(me, &event, begin + Duration::from_secs(second))
+            throttle.warning_for(me, &event, begin + Duration::from_secs(second))
         };
-        assert_eq!(unreached(&mut repeats, false, 0), None);
-        assert_eq!(unreached(&mut repeats, true, 0).as_deref(), Some("can't join through 10.0.0.1:9: refused"));
-        assert_eq!(unreached(&mut repeats, true, 59), None, "already logged");
+        assert_eq!(unreached(&mut throttle, false, 0), None);
+        assert_eq!(unreached(&mut throttle, true, 0).as_deref(), Some("can't join through 10.0.0.1:9: refused"));
+        assert_eq!(unreached(&mut throttle, true, 59), None, "already logged");
         let still = "still can't join after 83 s and 3 attempts, through 10.0.0.1:9: refused";
-        assert_eq!(unreached(&mut repeats, true, 83).as_deref(), Some(still));
-        assert!(repeats.joined(PeerId([2; 32]), begin).is_some());
-        assert_eq!(unreached(&mut repeats, true, 200), None);
+        assert_eq!(unreached(&mut throttle, true, 83).as_deref(), Some(still));
+        assert!(throttle.joined(PeerId([2; 32]), begin).is_some());
+        assert_eq!(unreached(&mut throttle, true, 200), None);
     }
 
     #[test]
     fn repeated_refusals_warn_again_only_after_quiet_period() {
         let (begin, me) = (Instant::now(), PeerId([1; 32]));
-        let mut repeats = WarningThrottle::default();
+        let mut throttle = WarningThrottle::default();
         let mut refused = |port: u16, second| {
-            let reason = shared::gossip::reason::Reason::TooManyLinks;
+            let reason = shared::gossip::close_reason::Reason::TooManyLinks;
             let event = NodeEvent::Misbehaved { remote: ([10, 0, 0, 1], port).into(), reason, offences: 1 };
-            repeats.warning_for(me, &event, begin + Duration::from_secs(second)).is_some()
+            throttle.warning_for(me, &event, begin + Duration::from_secs(second)).is_some()
         };
         assert_eq!([refused(1, 0), refused(2, 1), refused(3, 2)], [true, false, false]);
         assert!(refused(4, 200), "the quiet period has passed");

@@ -75,8 +75,8 @@ impl Actor {
                         info!(removed, "removed blobs of superseded or deleted files");
                     }
                     for (name, previous) in previous_versions {
-                        for (previous, whole) in &previous {
-                            self.inventory.insert_complete(*previous, *whole);
+                        for (previous, complete) in &previous {
+                            self.inventory.insert_complete(*previous, *complete);
                         }
                         self.previous.insert(name, previous.into_iter().map(|(previous, _)| previous).collect());
                     }
@@ -203,9 +203,9 @@ impl Actor {
     fn retain_previous(&mut self, name: ManifestHash, previous: Vec<ManifestHash>) {
         let all = self.previous.entry(name).or_default();
         all.extend(previous);
-        let whole = |name: &ManifestHash| Some((*name, self.inventory.complete(*name)?));
+        let complete = |name: &ManifestHash| Some((*name, self.inventory.complete(*name)?));
         if let Err(error) =
-            self.inventory.blob_dir.save_previous(name, &all.iter().filter_map(whole).collect::<Vec<_>>())
+            self.inventory.blob_dir.save_previous(name, &all.iter().filter_map(complete).collect::<Vec<_>>())
         {
             debug!(%error, manifest = %name, "failed to record a blob's previous versions; they will not be reused after a restart");
         }
@@ -292,7 +292,7 @@ impl Actor {
             return self.delete_files(name, None);
         }
         // When resuming, keep the chunks already received.
-        let known = self.inventory.partial(name).filter(|known| Arc::ptr_eq(&known.body, &blob.body));
+        let known = self.inventory.partial(name).filter(|known| Arc::ptr_eq(&known.file, &blob.file));
         let blob = known.unwrap_or_else(|| Arc::new(blob));
         let (runs, servable) = (blob.runs(), blob.servable_runs().unwrap_or_default());
         self.inventory.insert_partial(blob);
@@ -362,7 +362,7 @@ impl Actor {
         }
         let reason = format!("failed to write to disk: {error}");
         self.feed(Input::Forget { manifest: name });
-        if self.inventory.partial(name).is_some_and(|blob| blob.body.check_usable().is_err()) {
+        if self.inventory.partial(name).is_some_and(|blob| blob.file.check_usable().is_err()) {
             self.inventory.remove(name);
             self.delete_files(name, None);
         }
@@ -372,10 +372,10 @@ impl Actor {
 }
 
 fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob) -> io::Result<Verdict> {
-    if blob.body.verify(blob.manifest.content())? {
+    if blob.file.verify(blob.manifest.content())? {
         return Ok(Verdict::Valid);
     }
-    let corrupt = blob.body.corrupt_chunks(&blob.manifest)?;
+    let corrupt = blob.file.corrupt_chunks(&blob.manifest)?;
     if corrupt.is_empty() {
         return Ok(Verdict::HashMismatch);
     }

@@ -38,8 +38,8 @@ impl Actor {
         self.spawn_disk_job(move |_blob_dir| {
             let blob = inventory.find(name).filter(|blob| blob.has(chunk));
             // An unreadable chunk counts as corrupt.
-            let is_wrong = |blob: &Arc<LocalBlob>| !blob.body.verify_chunk(&blob.manifest, chunk).unwrap_or(false);
-            JobResult::Inspected(name, chunk, blob.filter(is_wrong))
+            let is_corrupt = |blob: &Arc<LocalBlob>| !blob.file.verify_chunk(&blob.manifest, chunk).unwrap_or(false);
+            JobResult::Inspected(name, chunk, blob.filter(is_corrupt))
         });
     }
 
@@ -51,7 +51,7 @@ impl Actor {
         self.withdraw(name);
         if self.policy.follow == Follow::Origin {
             // Record the inode, since a good copy may have replaced the file by now.
-            self.request_repair(name, blob.body.inode());
+            self.request_repair(name, blob.file.inode());
         } else if let Err(error) = self.inventory.blob_dir.reopen_as_partial(blob, chunk) {
             warn!(%error, manifest = %name, "failed to salvage the intact chunks of a corrupt blob");
         }
@@ -112,7 +112,7 @@ impl Actor {
             // A started download keeps previous versions open, so deleting them would free nothing.
             let can_evict = rest_bytes > budget && self.inventory.partial(*name).is_none();
             let previous = previous.iter().filter(|_| can_evict).filter_map(|name| self.inventory.complete(*name));
-            let freed_bytes: u64 = previous.map(|whole| whole.size_bytes).sum();
+            let freed_bytes: u64 = previous.map(|complete| complete.size_bytes).sum();
             let Some(rest) = budget.saturating_add(freed_bytes).checked_sub(rest_bytes) else { continue };
             if freed_bytes > 0 && !offered.contains(name) {
                 let interest = || ContentMessage::Interest { manifest: *name };
@@ -139,19 +139,20 @@ impl Actor {
     fn scan_for_missing(&mut self, now: Instant) {
         let batch = self.inventory.complete_after(self.scan_cursor, SCAN_BATCH);
         self.scan_cursor = batch.last().map_or(ManifestHash([0; 32]), |(name, _)| *name);
-        for (name, whole) in batch {
-            if self.inventory.blob_dir.find(whole.content, whole.size_bytes).is_none() {
+        for (name, complete) in batch {
+            if self.inventory.blob_dir.find(complete.content, complete.size_bytes).is_none() {
                 // Expected at the origin: the store deletes blobs before the tombstone arrives.
                 if self.policy.follow != Follow::Origin {
                     warn!(manifest = %name, "a stored blob is missing or has the wrong size; downloading it again");
                 }
                 self.withdraw(name);
                 self.start_download(name, Vec::new());
-            } else if self.rebuild_at.is_some_and(|at| at <= now) && self.inventory.blob_dir.lacks_manifest(name, whole)
+            } else if self.rebuild_at.is_some_and(|at| at <= now)
+                && self.inventory.blob_dir.lacks_manifest(name, complete)
             {
                 self.rebuild_at = None;
                 self.spawn_disk_job(move |blob_dir| {
-                    JobResult::ManifestRebuilt(name, blob_dir.rebuild_manifest(whole.content))
+                    JobResult::ManifestRebuilt(name, blob_dir.rebuild_manifest(complete.content))
                 });
             }
         }
@@ -163,21 +164,24 @@ impl Actor {
         let Err(error) = result else { return };
         warn!(error = explain(error), manifest = %name, "failed to rebuild a blob's missing manifest");
         let damaged = self.inventory.complete(name).filter(|_| matches!(error, BlobError::Bad(_)));
-        let Some(whole) = damaged else { return };
+        let Some(complete) = damaged else { return };
         self.withdraw(name);
         if self.policy.follow == Follow::Origin {
-            self.request_repair(name, self.inventory.blob_dir.find(whole.content, whole.size_bytes));
+            self.request_repair(name, self.inventory.blob_dir.find(complete.content, complete.size_bytes));
         } else {
-            self.delete_files(name, Some(whole.content));
+            self.delete_files(name, Some(complete.content));
         }
         self.start_download(name, Vec::new());
     }
 
     /// Marks an origin blob as waiting for repair by the store, and reports the corrupt file's inode.
-    fn request_repair(&mut self, name: ManifestHash, read: Option<Inode>) {
-        self.missing.insert(name, read);
-        if let Some(read) = read {
-            self.report(ContentEvent::Damaged { updates: self.files.referring_to(name).cloned().collect(), read });
+    fn request_repair(&mut self, name: ManifestHash, inode: Option<Inode>) {
+        self.missing.insert(name, inode);
+        if let Some(inode) = inode {
+            self.report(ContentEvent::Damaged {
+                updates: self.files.referring_to(name).cloned().collect(),
+                read: inode,
+            });
         }
     }
 

@@ -22,11 +22,11 @@ impl Actor {
         for previous in self.previous.remove(&name).unwrap_or_default() {
             self.release_blob(previous);
         }
-        let whole = self.inventory.remove(name);
+        let complete = self.inventory.remove(name);
         for source in self.announcer.finish(name) {
             self.send(source, ContentMessage::Gone { manifest: name });
         }
-        self.delete_files(name, whole.map(|whole| whole.content));
+        self.delete_files(name, complete.map(|complete| complete.content));
     }
 
     /// Deletes a blob's complete and partial files.

@@ -11,7 +11,7 @@ use crate::broker::{BrokerError, Message};
 const PERSISTENT: u8 = 2;
 pub(super) const PUBLISHING: &str = "publishing";
 
-pub(super) fn key(message: &Message) -> Result<ShortString, BrokerError> {
+pub(super) fn routing_key(message: &Message) -> Result<ShortString, BrokerError> {
     ShortString::try_new(message.routing_key.as_str()).map_err(|error| failed(PUBLISHING, error))
 }
 

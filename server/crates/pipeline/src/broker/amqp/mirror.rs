@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::broker::amqp::message::{key, properties};
+use crate::broker::amqp::message::{properties, routing_key};
 use crate::broker::amqp::topology::FILES_EXCHANGE;
 use crate::broker::amqp::{Amqp, request};
 use crate::broker::{BrokerError, Message, RECONNECT_BACKOFF, WINDOW};
@@ -80,7 +80,7 @@ async fn send_on_one_connection(
     loop {
         // The sender is only dropped together with this future.
         let Some(message) = messages.recv().await else { pending().await };
-        let key = key(&message)?;
+        let key = routing_key(&message)?;
         let properties = properties(&message, key.clone());
         let sending = channel.basic_publish(
             FILES_EXCHANGE.into(),

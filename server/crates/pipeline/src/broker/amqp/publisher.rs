@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::broker::amqp::message::{PUBLISHING, key, properties};
+use crate::broker::amqp::message::{PUBLISHING, properties, routing_key};
 use crate::broker::amqp::mirror::Mirror;
 use crate::broker::amqp::{Amqp, RESPONSE_TIMEOUT, failed, parse_message_id};
 use crate::broker::{BrokerError, Message, Outcome, Publisher};
@@ -90,7 +90,7 @@ impl AmqpPublisher {
 
     /// Starts a mandatory publish to the bridge queue, and queues a best-effort copy for the mirror.
     fn start(&mut self, message: Message) -> Result<(), BrokerError> {
-        let (id, properties) = (message.id, properties(&message, key(&message)?));
+        let (id, properties) = (message.id, properties(&message, routing_key(&message)?));
         let (channel, queue, body) = (self.channel.clone(), self.queue.clone(), message.body.clone());
         let options = BasicPublishOptions { mandatory: true, ..BasicPublishOptions::default() };
         self.batch.confirming.push(Box::pin(async move {

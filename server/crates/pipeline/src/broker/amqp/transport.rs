@@ -24,14 +24,14 @@ pub(super) async fn connect(
             return Err(io::Error::other("amqps requires trusted CA certificates, but none are configured").into());
         }
     };
-    let reach = async move |uri: AMQPUri, _runtime| {
+    let open_stream = async move |uri: AMQPUri, _runtime| {
         let stream = AsyncTcpStream::Plain(Compat::new(dial(&uri).await?));
         let Some(connector) = &connector else { return Ok(stream) };
         let host = tls::strip_brackets(&uri.authority.host);
         let encrypted = stream.into_rustls(connector, host).await;
         Ok(encrypted.map_err(|error| tls::handshake_error(host, &error))?)
     };
-    Connection::connector(uri, lapin::runtime::default_runtime()?, reach, properties).await
+    Connection::connector(uri, lapin::runtime::default_runtime()?, open_stream, properties).await
 }
 
 /// Opens a plain TCP connection to the broker at `uri`.

@@ -20,7 +20,7 @@ pub(super) struct LostChanges {
 pub(super) struct LossDetector {
     taken_after_ms: u64,
     vanished_after_ms: u64,
-    began_ms: u64,
+    started_ms: u64,
     /// Versions published by earlier runs that no local peer is known to have.
     inherited: BTreeMap<FileId, Version>,
     /// When another consumer was last seen on the queue.
@@ -34,7 +34,7 @@ impl LossDetector {
         Self {
             taken_after_ms: millis(taken_after),
             vanished_after_ms: millis(vanished_after),
-            began_ms: now_ms,
+            started_ms: now_ms,
             inherited: BTreeMap::new(),
             shared_ms: None,
         }
@@ -67,7 +67,7 @@ impl LossDetector {
             }
         }
         self.inherited.retain(|file, version| !is_accounted_for(overview, file, *version));
-        if is_older(self.began_ms, self.vanished_after_ms) {
+        if is_older(self.started_ms, self.vanished_after_ms) {
             missing.vanished += self.inherited.len();
         }
         missing

@@ -50,11 +50,11 @@ impl Tags {
         self.versions(|_tag| true)
     }
 
-    fn versions(&self, counts: impl Fn(&Tag) -> bool) -> Versions {
+    fn versions(&self, include: impl Fn(&Tag) -> bool) -> Versions {
         match self {
             Self::Any => Versions::Any,
             Self::Listed(tags) => {
-                Versions::OneOf(tags.iter().filter(|tag| counts(tag)).filter_map(Tag::version).collect())
+                Versions::OneOf(tags.iter().filter(|tag| include(tag)).filter_map(Tag::version).collect())
             }
         }
     }
