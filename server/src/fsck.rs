@@ -7,6 +7,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use grapevine_base::error_chain::root_cause;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::fault::{BlobFault, Inode};
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, open_file};
@@ -379,14 +380,6 @@ fn files_in(dir: &Path) -> Result<Vec<PathBuf>, BlobError> {
 
 fn try_rename(from: &Path, to: &Path) -> bool {
     fs::rename(from, to).is_ok()
-}
-
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }
 
 // Names from release 0.1.0.

@@ -16,3 +16,8 @@ pub fn explain(error: &dyn Error) -> String {
     }
     text
 }
+
+/// Returns the message of the innermost source of `error`.
+pub fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}

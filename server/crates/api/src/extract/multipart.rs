@@ -13,6 +13,7 @@ use axum::body::{Body, BodyDataStream};
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
+use grapevine_base::error_chain::root_cause;
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::metadata::DEFAULT_MEDIA_TYPE;
 use multer::{Field, Multipart};
@@ -149,15 +150,6 @@ async fn read_with_timeout<T, E: Error + 'static>(
         Ok(Err(error)) => Err(ApiError::BrokenBody(root_cause(&error))),
         Err(_elapsed) => Err(ApiError::TooSlow),
     }
-}
-
-/// Returns the root cause of `error`, which the multipart parser's own message omits.
-fn root_cause(error: &(dyn Error + 'static)) -> String {
-    let mut reason = error;
-    while let Some(source) = reason.source() {
-        reason = source;
-    }
-    reason.to_string()
 }
 
 /// Rejects a file in an unrecognised field, which would otherwise be dropped silently.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use grapevine_base::error_chain::root_cause;
 use grapevine_base::identity::Key;
 use rusqlite::Connection;
 use shared::ids::ContentHash;
@@ -155,12 +156,4 @@ fn finish_pending_deletions(connection: &Connection, blobs: &BlobStore) -> Resul
 /// I/O.
 pub fn predates_deletion(blobs: &BlobStore, hash: ContentHash, scheduled_ms: u64) -> bool {
     blobs.named_ms(hash).is_some_and(|ctime_ms| ctime_ms.saturating_add(CTIME_MARGIN_MS) < scheduled_ms)
-}
-
-fn root_cause(error: &DbError) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }
