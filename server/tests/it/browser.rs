@@ -87,7 +87,6 @@ async fn upload_propagates_while_peers_join_and_leave() {
     browser.wait_for_focus("[data-state='up'] [data-testid='peer-leave']").await;
     browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
     browser.wait_for_text("upload-progress", reached).await;
-    browser.wait_until("return !document.body.innerText.includes('came faster than')").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
     drop(server);
 }

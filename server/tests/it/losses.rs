@@ -71,7 +71,7 @@ async fn legacy_exchange_is_replaced_and_unrouted_messages_are_reported() {
     monitor
         .wait_for_condition(
             Condition::UnroutedMessages,
-            &["1 unroutable messages", "grapevine republish", "delete_queue"],
+            &["1 unroutable message(s)", "grapevine republish", "delete_queue"],
         )
         .await;
     admin.delete_queue(LEGACY_UNROUTED).await;
@@ -229,7 +229,7 @@ async fn requeue_handles_deleted_and_full_source_queues() {
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "crammed", "^crammed$", r#"{"max-length":1}"#]).await;
     fill_queue(&mut crammed.publisher().await.unwrap()).await;
     let refused = explain(&own.requeue().await.unwrap_err());
-    assert!(refused.contains("1 messages remain dead-lettered"), "{refused}");
+    assert!(refused.contains("1 message(s) remain dead-lettered"), "{refused}");
     assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (1, 1));
     rabbit.ctl(&["clear_policy", "crammed"]).await;
     assert_eq!(own.requeue().await.unwrap(), 1);
@@ -303,7 +303,7 @@ async fn purge_is_reported() {
     monitor.wait_for_depths(|depths| depths.bridge.messages == 1).await;
     assert!(!monitor.has(Condition::ChangesVanished), "the change is still queued");
     admin.channel.queue_purge("purged".into(), QueuePurgeOptions::default()).await.unwrap();
-    monitor.wait_for_condition(Condition::ChangesVanished, &["1 changes", "grapevine republish"]).await;
+    monitor.wait_for_condition(Condition::ChangesVanished, &["1 change(s)", "grapevine republish"]).await;
     let deliveries = broker.subscribe().await.unwrap();
     monitor.wait_until_cleared(Condition::QueueUnread).await;
     drop(deliveries);
@@ -327,7 +327,7 @@ async fn purge_before_restart_is_reported() {
     store_file(&store).await;
     let monitor = MonitorFixture::with(broker, store, dir);
     monitor.hub.emit(Event::Bridge { state: PartState::Up });
-    monitor.wait_for_condition(Condition::ChangesVanished, &["1 changes", "purged", "grapevine republish"]).await;
+    monitor.wait_for_condition(Condition::ChangesVanished, &["1 change(s)", "purged", "grapevine republish"]).await;
     let peer = PeerId([1; 32]);
     monitor.hub.emit(Event::UpdateApplied {
         peer,
@@ -371,7 +371,9 @@ async fn competing_consumer_is_reported_only_when_changes_go_missing() {
     monitor.wait_for_depths(|_| true).await;
     assert!(!monitor.has(Condition::QueueShared), "nothing is missing");
     monitor.hub.emit(Event::FilePublished { file: "gone".parse().unwrap(), version: Version::FIRST, owner: None });
-    monitor.wait_for_condition(Condition::QueueShared, &["1 changes", "taken", "--queue", "grapevine republish"]).await;
+    monitor
+        .wait_for_condition(Condition::QueueShared, &["1 change(s)", "taken", "--queue", "grapevine republish"])
+        .await;
     assert!(!monitor.has(Condition::ChangesVanished), "QueueShared already explains the loss");
     monitor.hub.emit(Event::UpdateApplied {
         peer,
@@ -392,7 +394,7 @@ async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
     let parts = ["--amqp-url", &url, "--queue", "shared"];
     let (server, other) = (Server::start(1, &parts), Server::start(1, &parts));
     for server in [&server, &other] {
-        server.process().wait_for_log("queue shared has 1 consumers besides");
+        server.process().wait_for_log("queue shared has 1 consumer(s) besides");
     }
     // Each bridge receives some of the events. The origin address in them lets the overlays find each other.
     let mut files = Vec::new();

@@ -285,7 +285,7 @@ async fn mixing_up_http_and_peer_ports_is_diagnosed() {
     let (mut stream, _) = api.accept().await.unwrap();
     stream.read_u8().await.unwrap();
     stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
-    let text = "[P2P] can't join through 127.0.0.1:";
+    let text = "[P2P] failed to join through 127.0.0.1:";
     let line = lost.process().wait_for_log(text);
     assert!(line.contains("received HTTP on a peer connection; check that the API"), "{line}");
 }
@@ -298,9 +298,9 @@ async fn each_join_failure_is_logged_once_on_both_sides() {
     let lost = Peer::start(Some(&strict), &["--cluster", "another", "--peer", &nowhere, "--peer", "no.such.invalid:1"]);
     let here = strict.addr;
     let reasons = [
-        format!("[P2P] can't join through {here}: cluster \"grapevine\"; this peer is in \"another\""),
-        format!("[P2P] can't join through {nowhere}: Connection refused"),
-        "[P2P] can't join through no.such.invalid:1: failed to resolve no.such.invalid".to_owned(),
+        format!("[P2P] failed to join through {here}: cluster \"grapevine\"; this peer is in \"another\""),
+        format!("[P2P] failed to join through {nowhere}: Connection refused"),
+        "[P2P] failed to join through no.such.invalid:1: failed to resolve no.such.invalid".to_owned(),
     ];
     lost.process().wait_for_logs(&reasons);
     strict.process().wait_for_log("cluster \"another\"; this peer is in \"grapevine\"");

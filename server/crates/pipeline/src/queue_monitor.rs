@@ -202,7 +202,7 @@ impl QueueMonitor {
         let queue = self.broker.queue();
         if others > 0 {
             warn!(
-                "[Broker] the RabbitMQ queue {queue} has {others} consumers besides this server's bridge. \
+                "[Broker] the RabbitMQ queue {queue} has {others} consumer(s) besides this server's bridge. \
                  This is fine for bridges to the same peers, but another server needs its own --queue"
             );
         } else {
@@ -225,7 +225,7 @@ impl QueueMonitor {
             Condition::QueueShared,
             (taken > 0).then(|| {
                 format!(
-                    "{taken} changes left the RabbitMQ queue {queue} without reaching this server's bridge \
+                    "{taken} change(s) left the RabbitMQ queue {queue} without reaching this server's bridge \
                      or a peer: another consumer took them or is holding them. If it is another server or a \
                      bridge to other peers, give each its own --queue, then run `grapevine republish`"
                 )
@@ -235,7 +235,7 @@ impl QueueMonitor {
             Condition::ChangesVanished,
             (vanished > 0).then(|| {
                 format!(
-                    "{vanished} changes confirmed by RabbitMQ left the queue {queue} without reaching the \
+                    "{vanished} change(s) confirmed by RabbitMQ left the queue {queue} without reaching the \
                      bridge or a peer. The queue was purged or deleted, a bridge to other peers consumed \
                      them, or they were dead-lettered. Run `grapevine republish` to resend them"
                 )
@@ -291,7 +291,7 @@ impl QueueMonitor {
             unrouted.filter(|messages| *messages > 0).map(|messages| {
                 let removal = self.broker.removal(LEGACY_UNROUTED);
                 format!(
-                    "the queue {LEGACY_UNROUTED} holds {messages} unroutable messages from an earlier \
+                    "the queue {LEGACY_UNROUTED} holds {messages} unroutable message(s) from an earlier \
                      release. Run `grapevine republish` to resend their changes, then remove the queue with \
                      {removal}"
                 )

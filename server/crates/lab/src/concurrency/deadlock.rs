@@ -67,14 +67,14 @@ impl LockTable {
         state = self.wait_while(state, |state| state.started < THREADS.len());
         if let Some(cycle) = state.cycle_through(thread, second) {
             state.record(format!(
-                "{} would wait for {} for ever, and gives way",
+                "{} would deadlock waiting for {} and backs off",
                 name(&THREADS, thread),
                 name(&LOCKS, second)
             ));
             state.cycle = Some(cycle);
         } else {
             state = self.acquire(state, thread, second);
-            state.record(format!("{} has both, and is done", name(&THREADS, thread)));
+            state.record(format!("{} holds both locks and is done", name(&THREADS, thread)));
         }
         for holder in state.held_by.iter_mut().filter(|holder| **holder == Some(thread)) {
             *holder = None;
@@ -85,13 +85,13 @@ impl LockTable {
     fn acquire<'a>(&self, mut state: MutexGuard<'a, State>, thread: usize, wanted: usize) -> MutexGuard<'a, State> {
         let (thread_name, lock_name) = (name(&THREADS, thread), name(&LOCKS, wanted));
         if let Some(holder) = state.holder(wanted) {
-            state.record(format!("{thread_name} waits for {lock_name}, which {} has", name(&THREADS, holder)));
+            state.record(format!("{thread_name} waits for {lock_name}, held by {}", name(&THREADS, holder)));
             put(&mut state.waits_for, thread, Some(wanted));
             state = self.wait_while(state, |state| state.holder(wanted).is_some());
             put(&mut state.waits_for, thread, None);
         }
         put(&mut state.held_by, wanted, Some(thread));
-        state.record(format!("{thread_name} takes {lock_name}"));
+        state.record(format!("{thread_name} acquires {lock_name}"));
         state
     }
 

@@ -216,7 +216,7 @@ impl PeerLogger {
             }
             (Some(text), _) => warn!(peer.addr = %me, "[P2P] {text}"),
             (None, NodeEvent::Unreached { place, reason, .. }) => {
-                debug!(peer.addr = %me, "[P2P] can't join through {place}: {reason}");
+                debug!(peer.addr = %me, "[P2P] failed to join through {place}: {reason}");
             }
             (None, _) => {}
         }

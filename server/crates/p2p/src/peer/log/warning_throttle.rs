@@ -93,11 +93,11 @@ impl WarningThrottle {
             return None;
         }
         Some(match self.unreached.failed(failure, now)? {
-            FailureReport::Reason(reason) => format!("can't join through {reason}"),
+            FailureReport::Reason(reason) => format!("failed to join through {reason}"),
             FailureReport::Still { time, failures, reasons } => {
                 let places: Vec<String> = reasons.into_iter().map(|(_, reason)| reason).collect();
                 let time_s = time.as_secs();
-                format!("still can't join after {time_s} s and {failures} attempts, through {}", places.join("; "))
+                format!("still failing to join after {time_s} s and {failures} attempts, through {}", places.join("; "))
             }
         })
     }
@@ -121,9 +121,9 @@ mod tests {
             throttle.warning_for(me, &event, begin + Duration::from_secs(second))
         };
         assert_eq!(unreached(&mut throttle, false, 0), None);
-        assert_eq!(unreached(&mut throttle, true, 0).as_deref(), Some("can't join through 10.0.0.1:9: refused"));
+        assert_eq!(unreached(&mut throttle, true, 0).as_deref(), Some("failed to join through 10.0.0.1:9: refused"));
         assert_eq!(unreached(&mut throttle, true, 59), None, "already logged");
-        let still = "still can't join after 83 s and 3 attempts, through 10.0.0.1:9: refused";
+        let still = "still failing to join after 83 s and 3 attempts, through 10.0.0.1:9: refused";
         assert_eq!(unreached(&mut throttle, true, 83).as_deref(), Some(still));
         assert!(throttle.joined(PeerId([2; 32]), begin).is_some());
         assert_eq!(unreached(&mut throttle, true, 200), None);

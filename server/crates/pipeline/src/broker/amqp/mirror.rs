@@ -31,7 +31,7 @@ pub(super) struct Mirror {
 
 impl fmt::Debug for Mirror {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Copies").field("room", &self.waiting.capacity()).finish_non_exhaustive()
+        f.debug_struct("Mirror").field("capacity", &self.waiting.capacity()).finish_non_exhaustive()
     }
 }
 

@@ -34,7 +34,7 @@ impl Amqp {
         }
         if left > 0 {
             let full = io::Error::other(format!(
-                "{left} messages remain dead-lettered because their queue is full; {requeued} were requeued"
+                "{left} message(s) remain dead-lettered because their queue is full; {requeued} were requeued"
             ));
             return Err(failed(REQUEUEING, full));
         }
