@@ -95,8 +95,7 @@ pub(super) async fn run(
         bridge_tasks: &bridge_tasks,
         alone_from,
     };
-    let rabbit = broker.clone();
-    let (bridge, depths) = if let Some(broker) = broker {
+    let (bridge, depths) = if let Some(broker) = broker.clone() {
         (parts.start(&flags, broker.clone())?, Some(parts.start_queue_monitor(broker)))
     } else {
         (parts.start(&flags, Embedded::default())?, None)
@@ -104,7 +103,7 @@ pub(super) async fn run(
     let lab = Lab::new(hub.clone());
     let state = AppState {
         lab: lab.clone(),
-        rabbit,
+        rabbit: broker,
         depths,
         keys: InFlightKeys::default(),
         accounts,

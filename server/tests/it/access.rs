@@ -201,11 +201,11 @@ async fn stream_hides_other_users_files_and_closes_on_revocation() {
             .unwrap()
     };
     let (alices, bobs) = (upload(&alice).await, upload(&bob).await);
-    let (mut heard, mut last) = (String::new(), None);
-    while !heard.contains(bobs["id"].as_str().unwrap()) {
+    let (mut received, mut last) = (String::new(), None);
+    while !received.contains(bobs["id"].as_str().unwrap()) {
         let message = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
         let Message::Text(text) = message else { continue };
-        heard.push_str(&text);
+        received.push_str(&text);
         // Filtering leaves no gaps in the sequence numbers.
         match serde_json::from_str(&text).unwrap() {
             StreamFrame::Snapshot { overview, .. } => last = Some(overview.seq),
@@ -218,7 +218,7 @@ async fn stream_hides_other_users_files_and_closes_on_revocation() {
         }
     }
     for hidden in [before.id.as_str(), alices["id"].as_str().unwrap()] {
-        assert!(!heard.contains(hidden), "{heard}");
+        assert!(!received.contains(hidden), "{received}");
         let events =
             app.request(Method::GET, &format!("/events?file={hidden}")).bearer_auth(&bob).send().await.unwrap();
         assert_eq!(events.json::<Value>().await.unwrap(), serde_json::json!([]));
@@ -233,22 +233,14 @@ async fn stream_hides_other_users_files_and_closes_on_revocation() {
     );
     let wait_for_frame = async |socket: &mut WebSocketStream<MaybeTlsStream<TcpStream>>, word: &str| {
         let is_match = |message| matches!(message, Message::Text(text) if text.contains(shared) && text.contains(word));
-        let heard = async { while !is_match(socket.next().await.unwrap().unwrap()) {} };
-        timeout(TIMEOUT, heard).await.unwrap();
+        let received = async { while !is_match(socket.next().await.unwrap().unwrap()) {} };
+        timeout(TIMEOUT, received).await.unwrap();
     };
     // Sharing triggers a new snapshot with the file's history.
     wait_for_frame(&mut socket, "snapshot").await;
     let path = format!("/files/{shared}");
-    assert!(
-        app.request(Method::DELETE, &path)
-            .header("if-match", "*")
-            .bearer_auth(&alice)
-            .send()
-            .await
-            .unwrap()
-            .status()
-            .is_success()
-    );
+    let delete = app.request(Method::DELETE, &path).header("if-match", "*").bearer_auth(&alice);
+    assert!(delete.send().await.unwrap().status().is_success());
     wait_for_frame(&mut socket, "deleted").await;
     // The propagation of the deletion is visible too.
     let (file, version, owner) = (shared.parse().unwrap(), Version(2), None);
