@@ -13,7 +13,7 @@ use std::f64::consts::TAU;
 const GOLDEN_ANGLE: f64 = 0.381_966_011_250_105;
 /// The golden angle in fixed point, where a full turn is 2^32.
 const GOLDEN_ANGLE_FIXED: u32 = 1_640_531_527;
-/// Number of slots skipped at the centre of the spiral, where they would be too close together.
+/// Number of peer positions skipped at the centre of the spiral, where they would be too close together.
 const SKIPPED_SLOTS: f64 = 2.5;
 
 /// Fraction of a link's path covered by one Bézier segment.
@@ -101,7 +101,7 @@ pub fn clockwise(slots: impl Iterator<Item = u32>) -> Vec<usize> {
 /// The positions available to peers on the sunflower spiral.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Slots {
-    /// Scale factor: a slot's radius is this times the square root of its offset index.
+    /// Scale of the spiral: a slot's distance from the centre is `unit * sqrt(slot + SKIPPED_SLOTS)`.
     unit: f64,
     count: u32,
 }
@@ -113,7 +113,7 @@ impl Slots {
         Self { unit: radius / (f64::from(count) + SKIPPED_SLOTS).sqrt(), count }
     }
 
-    /// Returns the number of slots, including empty ones.
+    /// Returns the number of peer positions in the graph, including unoccupied ones.
     pub fn count(self) -> u32 {
         self.count
     }
@@ -124,7 +124,7 @@ impl Slots {
         Polar { turn: (slot * GOLDEN_ANGLE).fract(), reach: self.unit * (slot + SKIPPED_SLOTS).sqrt() }
     }
 
-    /// Returns the minimum distance between two slots.
+    /// Returns the minimum distance between two peer positions in the graph.
     pub fn distance(self) -> f64 {
         self.unit * 1.6
     }

@@ -42,7 +42,7 @@ pub struct Hop {
 pub enum ApplyError {
     #[error("the server uses event stream version {found}, but this dashboard requires version {VERSION}")]
     Format {
-        /// The server's version.
+        /// The event stream format version that the server uses.
         found: u32,
     },
     /// Entries are missing: a new snapshot is needed.
@@ -56,7 +56,7 @@ pub enum ApplyError {
 #[derive(Debug, Clone, Default)]
 pub struct Model {
     overview: Option<Overview>,
-    /// Start time of the server's entry sequence. `None` if the next connection needs a fresh snapshot.
+    /// Start time of the server's event stream. `None` if the next connection needs a fresh snapshot.
     began_ms: Option<u64>,
     lab: LabView,
     hops: VecDeque<Hop>,
@@ -143,7 +143,6 @@ impl Model {
         self.overview.as_ref().is_some_and(|overview| overview.broker.is_none())
     }
 
-    /// Returns the concurrency lab's latest run.
     pub fn lab(&self) -> &LabView {
         &self.lab
     }

@@ -33,7 +33,7 @@ const MAX_SNAPSHOTS: usize = 10;
 #[derive(Debug, Default)]
 pub struct Replay {
     frames: Vec<TimedFrame>,
-    /// Start of the server's entry sequence, in Unix milliseconds. 0 if unknown.
+    /// When the server started its event stream, in Unix milliseconds. 0 if unknown.
     began_ms: u64,
     /// Sequence number of the last entry.
     seq: u64,
@@ -44,11 +44,11 @@ pub struct Replay {
 
 #[derive(Debug)]
 struct TimedFrame {
-    /// Offset from the start of playback.
+    /// The playback position at which this frame is shown.
     shown_at: Duration,
-    /// Original time, in Unix milliseconds.
+    /// When the frame was recorded, in Unix milliseconds.
     at_ms: u64,
-    /// A snapshot, or a single entry.
+    /// The recorded data: a state snapshot or a single event.
     frame: StreamFrame,
 }
 

@@ -58,7 +58,7 @@ pub struct View {
     pub at_ms: Option<u64>,
     /// Whether the graph shows propagation rings, for `file` or else the newest file.
     pub has_rings: bool,
-    /// Whether the rings show hop count instead of time.
+    /// Whether the graph's concentric rings measure the update's hop count instead of its delay.
     pub is_by_hops: bool,
 }
 
@@ -67,7 +67,7 @@ pub struct View {
 pub struct Ripple {
     /// The file whose latest version is traced.
     pub file: FileId,
-    /// Whether the rings show hop count instead of time.
+    /// Whether the graph's concentric rings measure the update's hop count instead of its delay.
     pub is_by_hops: bool,
 }
 

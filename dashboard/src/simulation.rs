@@ -272,7 +272,7 @@ impl Simulation {
 }
 
 impl Playback for Simulation {
-    /// Stays just short of the end until the peers converge.
+    /// Returns the playback position, held just short of the end until the peers converge.
     fn now(&self) -> Duration {
         let is_over = self.outcome.is_some() || self.broken.is_some();
         if is_over { self.now } else { self.now.min(self.end.saturating_sub(Duration::from_nanos(1))) }

@@ -200,7 +200,7 @@ macro_rules! hash_id {
         pub struct $name(pub [u8; 32]);
 
         impl $name {
-            /// Returns the first ten hexadecimal digits, for logs and the dashboard.
+            /// Returns the first ten hexadecimal digits of the hash, for logs and the dashboard.
             pub fn short(&self) -> String {
                 to_hex(&self.0[..5])
             }

@@ -23,7 +23,7 @@ impl Instant {
 impl Add<Duration> for Instant {
     type Output = Self;
 
-    /// Saturates on overflow, after about 584,000 years.
+    /// Returns the instant `delay` later. Saturates after about 584,000 years.
     fn add(self, delay: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(delay.as_micros()).unwrap_or(u64::MAX)))
     }

@@ -13,7 +13,8 @@ use crate::pages::lessons::Lessons;
 use crate::pages::simulator::Simulator;
 use crate::pages::time::Time;
 
-/// Defines the entry points. Debug builds are not split, because splitting takes longer than an incremental compile.
+/// Defines a loader function for each lazily loaded WASM module. Debug builds are not split into modules, because
+/// splitting takes longer than an incremental compile.
 macro_rules! parts {
     ($($(#[$doc:meta])* $name:ident: $make:expr;)*) => {$(
         $(#[$doc])*

@@ -20,7 +20,7 @@ use crate::rest::request::{ApiRequest, decode, text};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilePage {
     pub files: Vec<FileOut>,
-    /// The path of the next page.
+    /// The request path of the next page of the file list, if there is one.
     pub next: Option<String>,
 }
 

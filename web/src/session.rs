@@ -49,7 +49,6 @@ const MAX_REDRAW_DELAY_MS: u64 = 2000;
 /// How often the displayed age of the data is updated.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A temporary notification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
     pub text: String,
@@ -91,7 +90,7 @@ pub struct Session {
 #[derive(Debug, Clone, Copy, Default)]
 struct RedrawThrottle {
     is_due: bool,
-    /// The earliest time for the next notification, in Unix milliseconds.
+    /// The earliest time for the next redraw, in Unix milliseconds.
     not_before_ms: u64,
 }
 

@@ -27,7 +27,6 @@ const TICK_MS: u32 = 250;
 
 /// Callbacks from the WebSocket client to the application.
 pub trait Listener {
-    /// Called when the connection state changes.
     fn connection(&self, state: Connection);
     /// Returns the stream position to resume from, or `None` to start with a snapshot.
     fn place(&self) -> Option<StreamPosition>;
@@ -111,8 +110,8 @@ fn address(url: &str, position: Option<StreamPosition>) -> String {
 
 #[wasm_bindgen]
 extern "C" {
-    /// Bound here because web-sys marks it unstable. All browsers since 2023, which the style sheet requires, support
-    /// it.
+    /// The browser's decompression API, bound here because web-sys marks it unstable. All browsers since 2023, which
+    /// the style sheet requires, support it.
     type DecompressionStream;
     #[wasm_bindgen(constructor, catch)]
     fn new(format: &str) -> Result<DecompressionStream, JsValue>;

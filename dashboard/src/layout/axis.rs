@@ -2,7 +2,7 @@
 
 use crate::format;
 
-/// A scale in milliseconds or hops.
+/// A chart axis that measures an update's propagation in milliseconds or hops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Axis {
     end: u32,

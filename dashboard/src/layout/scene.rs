@@ -69,14 +69,13 @@ pub struct Propagation {
     pub links: Vec<(PeerId, PeerId)>,
     /// The peer to which the bridge submitted the update.
     pub entry: Option<PeerId>,
-    /// Whether the rings show hop count instead of time.
+    /// Whether the graph's concentric rings measure the update's hop count instead of its delay.
     pub is_by_hops: bool,
 }
 
 /// A server component in the publishing pipeline: API, outbox, broker or bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerComponent {
-    /// Label text.
     pub words: String,
     /// Colour name: `ink` (healthy), `wait` or `bad`.
     pub tone: &'static str,
@@ -97,7 +96,7 @@ pub struct ComponentNode {
 /// The kind of graph element that the user last selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SelectionKind {
-    /// Zero or more peers.
+    /// The selection is a set of peers, possibly empty.
     #[default]
     Peers,
     /// The link between the two selected peers.
@@ -148,7 +147,7 @@ pub struct Scene {
     /// The peer to which the bridge submitted the traced version.
     pub entry: Option<PeerId>,
     pub slots: Slots,
-    /// Radial axis, present while a version is traced.
+    /// The scale of the graph's concentric rings, present while a file version's propagation is shown.
     pub axis: Option<Axis>,
     /// Whether server components are drawn below the peers instead of beside them.
     pub is_tall: bool,

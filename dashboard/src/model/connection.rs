@@ -2,7 +2,6 @@
 
 use shared::wire::stream::HEARTBEAT_TIMEOUT;
 
-/// The state of the event stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Connection {
     /// The first connection attempt is in progress.

@@ -58,7 +58,7 @@ impl LabView {
         }
     }
 
-    /// Returns the producers that hold a permit now.
+    /// Returns the producers that hold a semaphore permit.
     pub fn with_permit(&self) -> Vec<LabThread> {
         let holds =
             |step: &&LabStep| matches!(step, LabStep::Works | LabStep::Generated { .. } | LabStep::Queued { .. });
@@ -66,7 +66,7 @@ impl LabView {
         producers.filter(|(_, lane)| holds(&&lane.step)).map(|(thread, _)| *thread).collect()
     }
 
-    /// Returns the thread that holds the lock.
+    /// Returns the lab thread that holds the lock on the shared log.
     pub fn with_lock(&self) -> Option<LabThread> {
         let has_it = |(_, lane): &&(LabThread, Lane)| lane.step == LabStep::Writes;
         self.lanes.entries().iter().find(has_it).map(|(thread, _)| *thread)

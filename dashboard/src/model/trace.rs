@@ -36,18 +36,18 @@ pub struct Arrival {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Trace {
-    /// Written to the server's stable storage.
+    /// Whether and when the server wrote the file version to stable storage.
     pub stored: Step,
-    /// Confirmed by the broker.
+    /// Whether and when the broker confirmed the update.
     pub published: Step,
-    /// Persisted by the entry peer. That peer gossips the update while writing it, so this may complete after
-    /// `arrival`.
+    /// Whether and when the entry peer persisted the update. That peer gossips the update while writing it, so this may
+    /// complete after `arrival`.
     pub entered: Step,
-    /// Set once all reachable peers have received the update.
+    /// Peer counts and latency, set once all reachable peers have received the update.
     pub arrival: Option<Arrival>,
     /// Current counts of peers with and without the update, if known.
     pub reach: Option<Reach>,
-    /// Set once all reachable peers have downloaded and verified the content.
+    /// Peer counts and latency, set once all reachable peers have downloaded and verified the content.
     pub held: Option<Arrival>,
     /// Current counts of peers with and without the full content, if known.
     pub copies: Option<Reach>,

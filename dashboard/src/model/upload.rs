@@ -17,7 +17,7 @@ pub enum UploadPhase {
         sent: u64,
         /// Total size in bytes.
         total: u64,
-        /// Bytes per second. `None` until enough time has passed to measure it.
+        /// Upload speed in bytes per second. `None` until enough time has passed to measure it.
         speed: Option<u64>,
     },
     /// All bytes are sent and the server is writing them to stable storage.

@@ -41,7 +41,7 @@ fn text_item(text: String) -> AnyView {
     view! { <li>{text}</li> }.into_any()
 }
 
-/// Renders a table row for each variant of the race.
+/// Renders a table row for each variant of the race condition experiment.
 pub fn race(results: &[RaceOut]) -> AnyView {
     list(results.iter().map(|result| {
         let RaceOut { threads, expected, actual, lost, per_second, .. } = *result;

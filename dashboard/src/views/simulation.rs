@@ -25,7 +25,7 @@ pub fn outcome(run: &Simulation) -> Option<AnyView> {
             hops.map(|hops| hops.to_string()).unwrap_or_default(),
         ),
         ("Last delivery", format!("{:.0} ms", report.last_delivery_ms.mean), time.unwrap_or_default()),
-        ("Agreement after the last fault", format::millis(*converged_ms), String::new()),
+        ("Convergence time after the last fault", format::millis(*converged_ms), String::new()),
     ];
     let rows = list(rows.map(|(metric, measured, ideal)| table::row(metric.to_owned(), [measured, ideal])));
     let digest = format!("{}…", digest.get(..16).unwrap_or(digest));

@@ -56,7 +56,7 @@ pub fn pipeline(model: &Model) -> AnyView {
     list(components.map(|component| view! { <li data-tone=component.tone>{component.words}</li> }.into_any()))
 }
 
-/// Summarises the changes since the server started. Returns an empty string if there were none.
+/// Summarises the file changes since the server started. Returns an empty string if there were none.
 pub fn ledger(model: &Model) -> String {
     let overview = model.overview().filter(|overview| overview.ledger.acknowledged > 0);
     let Some(overview) = overview else { return String::new() };

@@ -18,7 +18,7 @@ const AVERAGE_BYTES: u32 = 64 << 10;
 const DOUBLED_FROM: u64 = 1 << 30;
 /// Caps the average chunk size at 1 MiB, so a 64 GiB blob has about 100,000 chunks.
 const MAX_DOUBLINGS: u32 = 4;
-/// Normalized chunking level (section 3.3 of the paper): bits added to the boundary mask below the average size and
+/// Normalized chunking level (`FastCDC`, section 3.3): bits added to the boundary mask below the average chunk size and
 /// removed above it.
 const NORMALIZATION: u32 = 2;
 
@@ -38,7 +38,7 @@ pub struct Chunker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkSpan {
     pub offset: u64,
-    /// Always nonzero.
+    /// Length of the chunk, never zero.
     pub len_bytes: u32,
 }
 
@@ -143,8 +143,8 @@ impl GearTables {
         tables
     }
 
-    /// Returns the index of the first byte at which `hash & mask` is zero. Rolls two bytes per step (section 3.4 of the
-    /// paper), so for the first byte both hash and mask are shifted by one extra bit.
+    /// Returns the index of the first byte at which `hash & mask` is zero. Rolls two bytes per step (section 3.4 of
+    /// `FastCDC`), so for the first byte both hash and mask are shifted by one extra bit.
     fn find(&self, hash: &mut u64, bytes: &[u8], mask: u64) -> Option<usize> {
         let (pairs, last) = bytes.as_chunks::<2>();
         for (index, [first, second]) in pairs.iter().enumerate() {

@@ -9,12 +9,12 @@ use std::ops::Range;
 
 use crate::wire::content::{LEAF_BYTES, Run, SUM_BYTES};
 
-/// Returns the concatenated checksums of each leaf in `bytes`.
+/// Returns the concatenated checksums of each leaf (4 KiB block) in `bytes`.
 pub fn sums(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(LEAF_BYTES).flat_map(checksum).collect()
 }
 
-/// Returns the leaves of `bytes` whose checksums differ from `sums`, in order.
+/// Returns the leaves (4 KiB blocks) of `bytes` whose checksums differ from `sums`, in order.
 pub fn changed(bytes: &[u8], sums: &[u8]) -> Vec<Run> {
     let known = sums.as_chunks().0.iter().map(Some).chain(repeat(None));
     let mut changed: Vec<Run> = Vec::new();
@@ -28,19 +28,19 @@ pub fn changed(bytes: &[u8], sums: &[u8]) -> Vec<Run> {
     changed
 }
 
-/// Returns the total size of `leaves` within a chunk of `chunk_bytes`.
+/// Returns the total size of `leaves` (4 KiB blocks) within a chunk of `chunk_bytes`.
 pub fn len_bytes(leaves: &[Run], chunk_bytes: u32) -> u32 {
     let chunk_bytes = usize::try_from(chunk_bytes).unwrap_or(usize::MAX);
     let bytes = leaves.iter().map(|run| byte_range(*run, chunk_bytes).len()).sum::<usize>();
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-/// Extracts and concatenates the given leaves.
+/// Copies the given leaves (4 KiB blocks) out of a chunk and concatenates them.
 pub fn take(bytes: &[u8], leaves: &[Run]) -> Vec<u8> {
     leaves.iter().flat_map(|run| bytes.get(byte_range(*run, bytes.len())).unwrap_or_default()).copied().collect()
 }
 
-/// Overwrites the given leaves with `new`, the output of [`take`].
+/// Overwrites the given leaves (4 KiB blocks) of a chunk with `new`, the output of [`take`].
 pub fn put(bytes: &mut [u8], leaves: &[Run], mut new: &[u8]) {
     for run in leaves {
         let place = byte_range(*run, bytes.len());

@@ -124,7 +124,7 @@ pub enum Output {
     Seek {
         manifest: ManifestHash,
     },
-    /// A transfer without a source gave up its slot. No chunks are requested until the next [`Output::Look`].
+    /// A transfer was suspended for lack of a source. It requests no chunks until the next [`Output::Look`].
     Rest {
         manifest: ManifestHash,
     },
@@ -139,7 +139,6 @@ pub enum Output {
     },
 }
 
-/// The state of a transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
     /// Queued behind other transfers.

@@ -68,7 +68,7 @@ impl Manifest {
         Self { name, size_bytes: root.size_bytes, content: root.content, pages, missing }
     }
 
-    /// Extracts the unverified root from the output of [`Manifest::to_bytes`].
+    /// Extracts the unverified manifest root from the output of [`Manifest::to_bytes`].
     pub fn root_of(bytes: &[u8]) -> Option<&[u8]> {
         split(bytes).map(|(root, _pages)| root)
     }
@@ -103,7 +103,7 @@ impl Manifest {
         Root { size_bytes: self.size_bytes, content: self.content, pages }.encode().ok()
     }
 
-    /// Encodes a page. Returns `None` if it is out of range or not loaded.
+    /// Encodes a manifest page. Returns `None` if it is out of range or not loaded.
     pub fn page_bytes(&self, number: u32) -> Option<Vec<u8>> {
         let page = self.page(number)?;
         let mut offset = page.offset;
@@ -139,12 +139,12 @@ impl Manifest {
         self.pages.last().map_or(0, |page| page.first + page.reference.chunks)
     }
 
-    /// Returns whether all pages are loaded.
+    /// Returns whether every page of the manifest's chunk list is loaded.
     pub fn is_whole(&self) -> bool {
         self.missing == 0
     }
 
-    /// Returns the first missing page at or after `from`.
+    /// Returns the index of the first manifest page at or after `from` that is not loaded.
     pub fn missing_page(&self, from: u32) -> Option<u32> {
         (from..self.pages()).find(|number| self.page(*number).is_some_and(|page| page.chunks.is_none()))
     }

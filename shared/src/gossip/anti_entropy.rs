@@ -36,8 +36,8 @@ pub struct Sets<'a> {
 }
 
 impl AntiEntropy {
-    /// A fingerprint mismatch must last for `grace_period` to trigger reconciliation, which runs at most once per
-    /// `min_interval` on each link.
+    /// Creates the anti-entropy state. A fingerprint mismatch must last for `grace_period` to trigger reconciliation,
+    /// which runs at most once per `min_interval` on each link.
     pub fn new(grace_period: Duration, min_interval: Duration) -> Self {
         Self { grace_period, min_interval, fetch: Fetch::default(), reconcile_all_at: None }
     }
@@ -118,7 +118,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Advances the current fetch after a page of entries has been merged.
+    /// Continues fetching missing entries from a neighbour after one page of them has been merged.
     pub fn came(&mut self, link: LinkId, page: Page, sets: Sets<'_>, rt: &mut Runtime) {
         if let Some(fetched) = self.fetch.came(link, page, rt.now) {
             self.after_fetch(&fetched, sets, rt);

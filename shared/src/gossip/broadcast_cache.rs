@@ -22,7 +22,7 @@ pub struct Route {
     pub hops: u16,
 }
 
-/// Most cached broadcasts are never requested, so this is a plain queue with cheap inserts and linear lookups.
+/// Recent broadcasts, kept for neighbours that missed them. Few are ever requested, so lookups are linear.
 #[derive(Debug)]
 pub struct BroadcastCache {
     /// Cached broadcasts in arrival order.

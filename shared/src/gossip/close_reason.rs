@@ -16,7 +16,7 @@ pub enum Reason {
     TooManyMessages,
     #[error("too many lines per second")]
     TooManyLines,
-    /// One batch of requests would cause too many responses.
+    /// The remote peer sent a batch of requests that would cause too many responses.
     #[error("too much asked at once")]
     TooMuchAsked,
     /// The total or per-IP connection limit was reached.
@@ -67,7 +67,7 @@ pub enum Reason {
     /// The node is shutting down.
     #[error("leaving")]
     Leaving,
-    /// Any other reason received in a `Goodbye`.
+    /// Reason text from a peer's `Goodbye` that matches no other variant.
     #[error("{0}")]
     Told(String),
 
@@ -136,7 +136,7 @@ impl Reason {
 pub enum Refusal {
     #[error("the file name is too long")]
     LongName,
-    /// The version exceeds the known one by more than the allowed step.
+    /// The update advances the file's version by more than the configured limit.
     #[error("the version is too far ahead of the known version")]
     VersionJump,
     /// The catalogue has reached its file limit.

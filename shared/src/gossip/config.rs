@@ -34,7 +34,7 @@ pub struct Config {
 pub struct Views {
     /// Target size of the active view: fan-out + 1 (`HyParView`, section 5.1).
     pub active: usize,
-    /// Maximum size of the active view. This slack, absent from the paper, lets a peer join without evicting another
+    /// Maximum size of the active view. This slack, absent from `HyParView`, lets a peer join without evicting another
     /// and keeps nodes from searching forever for their last neighbour.
     pub active_max: usize,
     /// Maximum size of the passive view (`HyParView`, section 5.1).
@@ -68,12 +68,12 @@ pub struct Views {
 /// Parameters of the passive view exchange (`HyParView`, section 4.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shuffle {
-    /// Length of the random walk in hops. The paper uses ARWL.
+    /// Hops in a shuffle's random walk. `HyParView` uses its active random walk length (ARWL) here.
     pub walk: u8,
     /// Active view members per shuffle (ka). Together with [`Shuffle::passive`], this fills a message. In a simulation
     /// of 1,000 peers with 95% failing, the paper's ka = 3 and kp = 4 left some survivors with no live address.
     pub active: usize,
-    /// Passive view members per shuffle (kp).
+    /// Number of passive view addresses sent in each shuffle (kp in `HyParView`).
     pub passive: usize,
     /// Interval between shuffles: short after joining, then doubling.
     pub every: Backoff,
@@ -92,10 +92,10 @@ pub struct IntervalBounds {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broadcast {
     /// Delay before announcing broadcasts on lazy links: short after a topology change, then doubling until a graft
-    /// occurs. The paper leaves this policy open (section 3.4).
+    /// occurs. Plumtree leaves this policy open (section 3.4).
     pub lazy_push: Backoff,
-    /// Threshold for announcing early, so that a stalled parent is noticed quickly under load. The default is a
-    /// heuristic: 100 ms of traffic, with at most 3% message overhead.
+    /// Threshold for announcing queued broadcasts early, so that a stalled parent is noticed quickly under load. The
+    /// default is a heuristic: 100 ms of traffic, with at most 3% message overhead.
     pub lazy_push_batch: Batch,
     /// Interval between the tree root's beacons, sent while only other peers are broadcasting. Starts short so that the
     /// tree converges quickly.
@@ -118,7 +118,7 @@ pub struct Broadcast {
 pub struct Batch {
     /// Number of queued broadcasts that triggers an announcement.
     pub count: u32,
-    /// Minimum time since the previous announcement.
+    /// Minimum time between the previous announcement and one triggered by `count`.
     pub pause: Duration,
 }
 

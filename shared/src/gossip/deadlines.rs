@@ -5,27 +5,27 @@ use crate::time::Instant;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Deadline {
-    /// Check links for due heartbeats, handshake timeouts and deferred reconciliations.
+    /// Timer for the links' heartbeats, handshake timeouts and deferred reconciliations.
     Links,
-    /// While on standby, check whether the older peer with the same ID is still alive.
+    /// Timer for a node on standby to check whether the older peer with its ID is still alive.
     Return,
-    /// Dial peers to fill the active view.
+    /// Timer for dialling peers to fill the active view.
     Seek,
-    /// Probe a peer outside the active view, to heal partitions.
+    /// Timer for probing a peer outside the active view, to heal partitions.
     Probe,
-    /// Start a passive view shuffle.
+    /// Timer for starting a passive view shuffle.
     Shuffle,
-    /// Report that the node has no neighbours.
+    /// Timer for reporting that the node has no neighbours.
     Alone,
-    /// Clear the clock skew warning.
+    /// Timer for clearing the clock skew warning.
     Clocks,
-    /// Clear the duplicate identity warning.
+    /// Timer for clearing the duplicate identity warning.
     Twin,
-    /// Publish this node's census record.
+    /// Timer for publishing this node's census record.
     Record,
-    /// Dial legacy peers or send them pending state.
+    /// Timer for dialling legacy peers or sending them pending state.
     Originals,
-    /// Send due Plumtree announcements, grafts and beacons.
+    /// Timer for sending due Plumtree announcements, grafts and beacons.
     Tree,
 }
 

@@ -10,7 +10,7 @@ use crate::time::Instant;
 #[derive(Debug, Clone)]
 pub struct FailureDetector {
     heard: Instant,
-    /// When this node first sent a message after last receiving one.
+    /// Send time of the oldest message since which nothing has been received from the neighbour.
     unanswered: Option<Instant>,
     ping_sent: Option<Instant>,
     nonce: u32,

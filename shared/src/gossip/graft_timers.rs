@@ -24,9 +24,9 @@ use crate::gossip::tree_link::MAX_RTO;
 use crate::time::Instant;
 use crate::wire::broadcast::{IdRange, MessageId, Source};
 
-/// Maximum grafts per gap, rotating through its announcers, before the gap is left to anti-entropy.
+/// Maximum `Graft` requests for a range of missing broadcasts before it is left to anti-entropy.
 const MAX_ATTEMPTS: u32 = 8;
-/// Maximum announcers tracked per gap.
+/// Maximum neighbours remembered as having announced a range of missing broadcasts.
 const MAX_ANNOUNCERS: usize = 8;
 /// Minimum graft timeout. Allows for the parent's scheduling jitter, since a premature graft duplicates all broadcasts
 /// in flight.
@@ -45,7 +45,7 @@ pub struct GraftTimers {
     sources_max: usize,
     /// Longest recent delay between a broadcast's announcement and its arrival by eager push.
     push_delay: DecayingMax,
-    /// This node's scheduling lag.
+    /// How late this node's timers have recently fired.
     lag: Duration,
 }
 
@@ -53,7 +53,7 @@ pub struct GraftTimers {
 #[derive(Debug, Clone, Copy)]
 pub struct GraftDeadline {
     pub at: Instant,
-    /// Whether no eager push is expected. If false, each new announcer restarts the timer.
+    /// Whether the broadcasts will arrive only on request. If false, each new announcer restarts the timer.
     pub urgent: bool,
 }
 
@@ -66,7 +66,7 @@ pub struct Gap {
     timed: Option<(u64, Instant)>,
     /// When the next graft is due.
     at: Instant,
-    /// Whether no eager push is expected to fill the gap.
+    /// Whether the missing broadcasts must be requested, because no neighbour is expected to push them.
     urgent: bool,
     /// Whether the graft was postponed because this node was stalled.
     deferred: bool,
@@ -75,7 +75,8 @@ pub struct Gap {
     attempts: u32,
     /// The link on which the last graft was sent.
     last_grafted: Option<LinkId>,
-    /// Each announcer and its highest announced sequence number. An announcer moves to the back when grafted.
+    /// Neighbours that announced the missing broadcasts, each with its highest announced sequence number. A neighbour
+    /// moves to the back when it is sent a `Graft`.
     announcers: VecDeque<(LinkId, u64)>,
 }
 
@@ -162,13 +163,13 @@ impl GraftTimers {
         self.gaps.values().map(|gap| gap.range)
     }
 
-    /// Removes and returns the gaps whose timers have expired.
+    /// Removes and returns the ranges of missing broadcasts whose graft timers have expired.
     pub fn due(&mut self, now: Instant) -> Vec<Gap> {
         let due: Vec<Source> = self.gaps.iter().filter(|(_, gap)| gap.at <= now).map(|(source, _)| *source).collect();
         due.into_iter().filter_map(|source| self.gaps.remove(&source)).collect()
     }
 
-    /// Reinserts a gap with a new deadline.
+    /// Restarts the graft timer for a range of missing broadcasts, to expire at `again_at`.
     pub fn put_back(&mut self, gap: Gap, again_at: Instant) {
         self.gaps.insert(gap.range.source, Gap { at: again_at, ..gap });
     }
@@ -227,7 +228,7 @@ impl Gap {
         doubled.min(MAX_RTO)
     }
 
-    /// Returns the announcer at the front of the queue.
+    /// Returns the link to the first queued neighbour that announced the missing broadcasts.
     pub fn announcer(&self) -> Option<LinkId> {
         self.announcers.front().map(|(announcer, _)| *announcer)
     }

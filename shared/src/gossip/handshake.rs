@@ -59,7 +59,7 @@ pub struct RemotePeer {
 /// Which link to keep when a new link may duplicate an existing one to the same peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkChoice {
-    /// Keep the new link; there is no other.
+    /// Keep the new link, which is the only one to this peer.
     Only,
     /// Keep the new link and close the given one.
     NewFor(LinkId),

@@ -192,7 +192,7 @@ pub enum NodeEvent {
     /// Another running peer has this node's ID, typically because a data directory was copied.
     Twin {
         addr: SocketAddr,
-        /// Whether this node is the younger of the two and has therefore gone on standby.
+        /// Whether this node started after the peer that shares its ID, and has therefore gone on standby.
         stays_out: bool,
     },
     /// The other peer with this node's ID is gone. A node on standby rejoins the overlay.
@@ -205,7 +205,7 @@ pub enum NodeEvent {
     Unrecorded {
         peer: PeerId,
     },
-    /// Two other running peers share an ID.
+    /// Two running peers, neither of them this node, share an ID.
     Twins {
         peer: PeerId,
         addrs: [SocketAddr; 2],

@@ -60,10 +60,10 @@ pub struct LegacyPeers {
     clock: u64,
     /// Applied updates not yet sent to legacy peers.
     changes: Vec<(FileId, Version)>,
-    /// The peer list last sent. It is checked for changes at `peers_at`.
+    /// The address list last sent to legacy peers. It is checked for changes at `peers_at`.
     peers: Vec<SocketAddr>,
     peers_at: Instant,
-    /// When the next catalogue page may be sent.
+    /// When the next page of the catalogue may be sent to a legacy peer.
     state_at: Instant,
     not_understood: u64,
 }

@@ -20,7 +20,7 @@ pub struct Link {
     pub opened: Instant,
     pub role: Role,
     pub detector: FailureDetector,
-    /// The heartbeat partner status that the remote peer last reported.
+    /// Whether the remote peer chose this node as the neighbour it pings while idle, as last reported.
     pub partner: Partner,
     pub comparison: ReconcileSchedule,
     /// The remote peer's incarnation, if it sent one.

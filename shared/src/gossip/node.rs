@@ -51,7 +51,7 @@ pub struct Node {
     accepts_legacy_peers: bool,
     /// While this node is on standby, the address of the older peer with the same ID.
     older_duplicate: Option<SocketAddr>,
-    /// Counters that no component owns.
+    /// Counters that the node updates directly. [`Node::stats`] adds those of its components.
     stats: Stats,
     wake_at: Instant,
 }

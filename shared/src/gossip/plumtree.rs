@@ -83,12 +83,12 @@ impl Tree {
         self.branches.iter().filter(|(_, branch)| branch.is_outbound_eager()).map(|(link, _)| *link)
     }
 
-    /// Whether `link` is eager in at least one direction.
+    /// Whether `link` is part of the broadcast tree: it uses eager push in at least one direction.
     pub fn uses(&self, link: LinkId) -> bool {
         self.branches.get(&link).is_some_and(|branch| branch.is_outbound_eager() || branch.is_inbound_eager())
     }
 
-    /// Adds a neighbour. Its link starts eager only if no tree has formed yet or this node has no parent. In the paper
+    /// Adds a neighbour. Its link starts eager only if no tree has formed yet or this node has no parent. In Plumtree
     /// (section 3.6), every new link starts eager.
     pub fn linked(&mut self, link: LinkId) {
         let in_tree = self.root.is_unknown() || !self.branches.values().any(Branch::is_inbound_eager);
@@ -241,9 +241,9 @@ impl Tree {
 
     /// Chooses the link to prune after a duplicate arrived on `link`.
     ///
-    /// The paper prunes the link that delivered the duplicate. Under load that link alternates, and two peers can
-    /// detach from the tree by choosing each other as parent. Pruning the longer path from the root avoids this,
-    /// because shortest paths form no cycle.
+    /// Plumtree prunes the link that delivered the duplicate. Under load that link alternates, and two peers can detach
+    /// from the tree by choosing each other as parent. Pruning the longer path from the root avoids this, because
+    /// shortest paths form no cycle.
     fn redundant_link(&self, link: LinkId, id: MessageId, hops: u16) -> Option<LinkId> {
         let Some(Route { from: Some(first), hops: first_hops }) = self.cache.route_of(id) else { return Some(link) };
         let first_is_parent = self.branches.get(&first).is_some_and(Branch::is_inbound_eager);

@@ -23,7 +23,7 @@ pub struct ReconcileSchedule {
 struct Difference {
     mine: Fingerprint,
     theirs: Fingerprint,
-    /// When the fingerprints first differed.
+    /// When this node's and the neighbour's catalogue fingerprints first differed.
     since: Instant,
 }
 

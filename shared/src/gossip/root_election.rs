@@ -16,7 +16,8 @@ use crate::time::Instant;
 use crate::wire::broadcast::{MessageId, Source};
 use crate::wire::peer::Payload;
 
-/// How long the root may be silent before another source replaces it. Several times the longest beacon interval.
+/// How long the broadcast tree's root may be silent before another source replaces it. Several times the longest beacon
+/// interval.
 const ROOT_TIMEOUT: Duration = Duration::from_mins(1);
 /// Lead in broadcasts over all other sources combined that makes a source the root. Unlikely to arise at random among
 /// three equally active sources.
@@ -35,7 +36,7 @@ pub struct Arrival {
 #[derive(Debug)]
 pub struct RootElection {
     own: Source,
-    /// The root's newest broadcast, and when the root was last active.
+    /// The newest broadcast from the root of the broadcast tree, and when that peer was last active.
     chosen: Option<(Arrival, Instant)>,
     /// Candidate for the most active source, with its margin in `lead` (Boyer-Moore majority vote, 1981).
     leader: Option<Source>,
@@ -43,7 +44,7 @@ pub struct RootElection {
     beacon: Backoff,
     last_published: Instant,
     beacon_at: Option<Instant>,
-    /// Beacons that this node has sent since it became the root.
+    /// Beacons that this node has sent since it became the root of the broadcast tree.
     beacons: u32,
 }
 
@@ -58,12 +59,12 @@ impl RootElection {
         self.chosen.is_none()
     }
 
-    /// Whether `source` is the current root.
+    /// Whether `source` is the current root of the broadcast tree.
     pub fn is(&self, source: Source) -> bool {
         self.chosen.is_some_and(|(newest, _)| newest.id.source == source)
     }
 
-    /// Returns how the root's newest broadcast arrived.
+    /// Returns the incoming link and hop count of the newest broadcast from the tree's root.
     pub fn newest(&self) -> Option<Arrival> {
         self.chosen.map(|(newest, _)| newest)
     }
@@ -87,14 +88,14 @@ impl RootElection {
         }
     }
 
-    /// Whether `source` should replace the current root.
+    /// Whether `source` should replace the current root of the broadcast tree.
     fn yields_to(&self, source: Source, beacon: bool, now: Instant) -> bool {
         self.chosen.is_none_or(|(newest, last_seen)| {
             (beacon && source < newest.id.source) || now - last_seen > ROOT_TIMEOUT || self.is_ahead(source)
         })
     }
 
-    /// Returns when the next beacon is due.
+    /// Returns when this node must next send a beacon, the empty broadcast that identifies the tree's root.
     pub fn next_wake(&self) -> Option<Instant> {
         self.beacon_at
     }

@@ -151,7 +151,6 @@ impl Runtime {
         self.now = self.now + time;
     }
 
-    /// Drains all queued outputs.
     pub fn outputs(&mut self) -> Vec<Output> {
         std::iter::from_fn(|| self.poll_output()).collect()
     }

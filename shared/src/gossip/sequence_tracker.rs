@@ -9,7 +9,7 @@ use crate::wire::broadcast::{IdRange, MessageId, Source};
 /// How many of an unknown source's latest announced broadcasts count as missing: roughly one link's traffic in flight.
 /// Earlier ones, like those before the first broadcast received, are left to anti-entropy.
 const MAX_BACKFILL: u64 = 64;
-/// A full table evicts one in this many sources at a time.
+/// When the table of broadcast sources is full, its size divided by this value is the number evicted.
 const EVICTION_DIVISOR: usize = 4;
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl SequenceTracker {
         fresh
     }
 
-    /// Abandons all gaps up to the end of `range`, leaving them to anti-entropy.
+    /// Stops waiting for missing broadcasts up to the end of `range`, leaving them to anti-entropy.
     pub fn give_up(&mut self, range: IdRange) {
         if let Some(state) = self.known.get_mut(&range.source) {
             state.contiguous_to = state.contiguous_to.max(range.last);
@@ -170,7 +170,7 @@ impl SourceState {
         true
     }
 
-    /// Extends the contiguous prefix with the runs that now adjoin it.
+    /// Advances `contiguous_to` over sequence numbers that arrived early and no longer follow a gap.
     fn advance_prefix(&mut self) {
         let Some(ahead) = &mut self.ahead else { return };
         while let Some(run) = ahead.first_entry().filter(|run| *run.key() <= self.contiguous_to.saturating_add(1)) {

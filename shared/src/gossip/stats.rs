@@ -45,7 +45,6 @@ impl Stats {
     }
 }
 
-/// Increments the counter called `name`.
 pub fn count(counts: &mut BTreeMap<&'static str, u64>, name: &'static str) {
     *counts.entry(name).or_default() += 1;
 }

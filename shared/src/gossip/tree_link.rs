@@ -25,7 +25,7 @@ pub const MAX_RTO: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct Branch {
-    /// Whether this node pushes broadcasts to the neighbour, which decides this.
+    /// Whether this node pushes broadcasts to the neighbour. The neighbour sets this with `Graft` and `Prune`.
     outbound_eager: bool,
     /// Whether this node has asked the neighbour for eager push, making the neighbour a parent.
     inbound_eager: bool,
@@ -101,7 +101,7 @@ impl Branch {
         self.wait = wait.min(MAX_RTO);
     }
 
-    /// Makes the link eager in both directions.
+    /// Adds the link to the broadcast tree by enabling eager push in both directions.
     pub fn join_the_tree(&mut self) {
         (self.outbound_eager, self.inbound_eager) = (true, true);
     }
@@ -111,7 +111,7 @@ impl Branch {
         !self.inbound_eager && self.withheld.is_none()
     }
 
-    /// Marks the neighbour as the replacement for another parent.
+    /// Marks the neighbour as this node's new parent in the broadcast tree, replacing an earlier one.
     pub fn become_parent(&mut self) {
         self.join_the_tree();
         self.becoming_parent = true;
@@ -158,8 +158,8 @@ impl Branch {
         one_way
     }
 
-    /// Returns whether a duplicate should trigger a search for a link to prune, which happens at most once per round
-    /// trip.
+    /// Returns whether a duplicate broadcast should trigger a search for a link to prune, which happens at most once
+    /// per round trip.
     pub fn prune_check_due(&mut self, now: Instant) -> bool {
         let due = self.rto_elapsed(self.last_prune_check, now);
         if due {

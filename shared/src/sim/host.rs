@@ -16,7 +16,7 @@ use crate::wire::update::FileUpdate;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostIncarnation {
     pub host: usize,
-    /// The host's start count when this incarnation began.
+    /// How many times the simulated host had been started when this incarnation began.
     pub start: u32,
 }
 
@@ -33,9 +33,9 @@ pub struct Host {
     pub uncommitted: Vec<(JournalSeq, Arc<FileUpdate>)>,
     /// Last applied version of each file, used to detect rollbacks.
     pub applied: BTreeMap<FileId, Version>,
-    /// Partition group. Packets travel only within a group.
+    /// The host's side of a network partition. Packets travel only between hosts on the same side.
     pub side: u8,
-    /// Suspended as if by SIGSTOP. Incoming events are queued.
+    /// Whether the host is suspended, as if by SIGSTOP. Its incoming events are queued.
     pub paused: bool,
     /// Extra latency on all traffic to and from this host.
     pub slow: Duration,

@@ -34,12 +34,12 @@ impl Network {
 #[derive(Debug)]
 pub struct Connection {
     pub ends: [HostIncarnation; 2],
-    /// Whether each end is still open.
+    /// Whether each end of the connection is still open.
     pub open: [bool; 2],
     latency: Duration,
-    /// Arrival time of the hello at each end. No message may arrive earlier.
+    /// When `Hello` arrives at each end of the connection. No other message may arrive earlier.
     first_at: [Option<Instant>; 2],
-    /// Latest scheduled arrival at each end. A close may not arrive earlier.
+    /// When the last scheduled message arrives at each end of the connection. A close may not overtake it.
     last_at: [Instant; 2],
     /// When each direction finishes transmitting its queued bytes.
     free_at: [Instant; 2],
@@ -56,7 +56,7 @@ impl Connection {
         self.ends.into_iter().zip(self.open).any(|(end, open)| end == host && open)
     }
 
-    /// Returns the index of the end opposite `incarnation`.
+    /// Returns the index (0 or 1) of the connection's remote end, as seen from `incarnation`.
     pub fn peer_end(&self, incarnation: HostIncarnation) -> Option<usize> {
         self.ends.iter().position(|end| *end != incarnation)
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::time::Instant;
 
-/// One bucket for the current time and one per timestamp bit.
+/// Number of radix heap buckets: one for the current time and one per timestamp bit.
 const BUCKETS: usize = 65;
 
 /// A radix heap of future events (Ahuja, Mehlhorn, Orlin and Tarjan, "Faster Algorithms for the Shortest Path Problem",

@@ -37,7 +37,7 @@ struct Round {
     at: Instant,
     /// The hosts that applied the update, and when.
     applied: Vec<(usize, Instant)>,
-    /// Copies received, including duplicates.
+    /// Number of times that hosts received the update, including duplicates.
     copies: u64,
     last_hop: u16,
 }

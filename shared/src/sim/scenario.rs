@@ -9,9 +9,9 @@ use crate::gossip::config::Config;
 use crate::rng::Rng;
 use crate::sim::network::Network;
 
-/// Larger overlays run without the census (the replicated peer directory), which needs n² records in total.
+/// Largest overlay simulated with the census (the replicated peer directory), which needs n² records in total.
 const CENSUS_MAX: usize = 512;
-/// Maximum interval between joins.
+/// Maximum interval between two hosts joining the overlay at the start of a scenario.
 const JOIN_EVERY: Duration = Duration::from_millis(20);
 /// Maximum duration of the join phase. Large overlays shorten the interval to fit.
 const JOIN_PHASE: Duration = Duration::from_secs(20);
@@ -36,7 +36,7 @@ pub struct Scenario {
     pub actions: Vec<(Duration, Action)>,
     /// End of the warm-up. Earlier updates are excluded from the report.
     pub measured_from: Duration,
-    /// Time from which recovery is measured; zero if there is no such fault.
+    /// Time of the fault whose recovery the report measures; zero if the scenario has none.
     pub fault_at: Duration,
     /// Time at which the actions are over and the network heals.
     pub faults_end: Duration,
@@ -66,7 +66,7 @@ pub enum Action {
 /// The built-in scenarios.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScenarioName {
-    /// One peer publishes.
+    /// A single peer publishes every update.
     OneSender,
     /// A random peer publishes each update.
     RandomSenders,

@@ -128,7 +128,7 @@ pub struct ContentHello {
 pub struct Near {
     /// Index of the requested chunk.
     pub chunk: u32,
-    /// Concatenated checksums of [`SUM_BYTES`] each, one per [`LEAF_BYTES`] block of the old data.
+    /// Concatenated checksums of [`SUM_BYTES`] each, one per [`LEAF_BYTES`] block of the older file version.
     pub sums: Blob,
 }
 
@@ -142,9 +142,9 @@ pub struct Run {
 /// The parts of a blob that a peer has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Held {
-    /// All chunks and the manifest.
+    /// The peer has all of the blob's chunks and its manifest.
     All,
-    /// The listed chunks. An empty list means that the download is pending or has just started.
+    /// The peer has the listed chunks. An empty list means that the download is pending or has just started.
     Runs(Vec<Run>),
 }
 

@@ -229,7 +229,7 @@ pub enum Event {
         peer: PeerId,
         /// Address of one of the duplicates, as seen by the reporting peer.
         addr: SocketAddr,
-        /// Whether the other duplicate is a local peer that has gone on standby.
+        /// Whether the peer that shares its ID with the one at `addr` is local and has gone on standby.
         stands_by: bool,
     },
     /// A peer returned from standby because the peer with the same identity is gone.

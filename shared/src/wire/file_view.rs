@@ -53,9 +53,9 @@ pub struct Holding {
 /// The point at which a file version had reached all running peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reached {
-    /// Number of running peers at that time.
+    /// Number of peers that were running when the version had reached all of them.
     pub peers: u32,
-    /// Total number of peers at that time, including offline ones.
+    /// Total number of peers, including offline ones, when the version had reached all running peers.
     pub members: u32,
     /// Completion time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -105,7 +105,7 @@ impl FileView {
         }
     }
 
-    /// Returns whether this view's version came from elsewhere and is newer than `version`, the server's latest.
+    /// Returns whether the tracked version is newer than `version` and was not stored through this server.
     pub fn is_foreign(&self, version: Version) -> bool {
         self.version > version && self.stored_ms.is_none()
     }
@@ -139,7 +139,7 @@ impl FileView {
         reach(peers, |peer| self.is_whole_at(peer))
     }
 
-    /// Marks the file as touched, and resets its progress if `version` is newer.
+    /// Records event `seq` as the file's latest activity. A newer `version` resets the replication progress.
     pub(super) fn advance(&mut self, version: Version, seq: u64) {
         self.touched_seq = seq;
         if version > self.version {

@@ -162,14 +162,14 @@ pub enum LabStep {
     },
     /// A producer enqueued its packet, possibly after blocking on a full queue.
     Queued {
-        /// The resulting queue length.
+        /// Queue length after the packet was added.
         depth: u32,
     },
     ReleasedPermit,
     WaitsForPacket,
     /// A consumer took a packet from the queue.
     Took {
-        /// The resulting queue length.
+        /// Queue length after the packet was removed.
         depth: u32,
     },
     /// A consumer is waiting to lock the shared log.

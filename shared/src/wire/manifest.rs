@@ -34,7 +34,6 @@ const PAGE_LEVEL: u8 = 0;
 /// The top level of a manifest, which describes the blob and lists the pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
-    /// Size of the blob.
     pub size_bytes: u64,
     /// BLAKE3 hash of the blob.
     pub content: ContentHash,
@@ -66,12 +65,12 @@ pub enum ManifestError {
     WrongName(&'static str),
     #[error("{what} of {len} bytes exceeds the limit of {MAX_LEVEL_BYTES}")]
     TooLong { what: &'static str, len: usize },
-    /// The data is truncated or has trailing bytes.
+    /// The encoded manifest root or page is truncated or has trailing bytes.
     #[error("{what} has an invalid length of {len} bytes")]
     Length { what: &'static str, len: usize },
     #[error("unsupported manifest format {0}; expected {FORMAT}")]
     Format(u8),
-    /// Found a page where a root was expected, or the reverse.
+    /// Found a manifest page where a root was expected, or the reverse.
     #[error("{what} has unexpected level {level}")]
     Level { what: &'static str, level: u8 },
     #[error("{what} lists {chunks} chunks; expected 1 to {max}")]
@@ -81,9 +80,9 @@ pub enum ManifestError {
     #[error("{what} declares {said} bytes, but its entries total {found}")]
     Sum {
         what: &'static str,
-        /// The declared size in bytes.
+        /// The total size in bytes that the manifest declares.
         said: u64,
-        /// The sum of the entries' sizes.
+        /// The total size in bytes that the manifest's entries add up to.
         found: u64,
     },
 }
@@ -158,7 +157,7 @@ impl PageRef {
         Some(Self { hash: *hash, chunks: u32::from_be_bytes(*chunks), size_bytes })
     }
 
-    /// Returns the encoded size of the page.
+    /// Returns the encoded size of the manifest page.
     pub fn len_bytes(&self) -> usize {
         PAGE_HEADER_BYTES + usize::try_from(self.chunks).unwrap_or(usize::MAX).saturating_mul(CHUNK_REF_BYTES)
     }

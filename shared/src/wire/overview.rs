@@ -431,8 +431,8 @@ impl Overview {
         }
     }
 
-    /// Records when all running peers first have the latest version's content. A copy that was not `fetched` sets no
-    /// time if the version predates the server's start.
+    /// Records when all running peers first have the latest version's content. Skipped if the peer already had its copy
+    /// (`fetched` is false) and the version predates the server's start.
     fn record_fully_replicated(&mut self, file: &FileId, at_ms: u64, fetched: bool) {
         let Some(view) = self.files.get_mut(file).filter(|view| fetched || view.stored_ms.is_some()) else { return };
         if view.held.is_some() || self.up == 0 || view.copies.len() < usize::try_from(self.up).unwrap_or(usize::MAX) {

@@ -142,7 +142,7 @@ pub enum Payload {
     /// The sender suspects that this peer has failed, so its other neighbours probe it immediately. Boxed to keep the
     /// many cached payloads small.
     Suspect(Box<PeerId>),
-    /// An empty broadcast from the tree's reference peer, which lets other peers measure their hop distance from it.
+    /// An empty broadcast from the broadcast tree's root, which lets other peers measure their hop distance from it.
     Beacon,
     /// A payload from a newer minor protocol version, forwarded unchanged.
     Unknown(Arc<Unknown>),
@@ -242,14 +242,14 @@ pub enum PeerMessage {
     ForwardJoin {
         /// The joining peer's listen address.
         addr: SocketAddr,
-        /// Remaining hops.
+        /// Hops left before the random walk ends.
         ttl: u8,
     },
     /// Exchanges passive view samples with the peer at the end of a random walk (`HyParView`, section 4.4).
     Shuffle {
         /// ID of the random walk, used to route the reply.
         walk: u64,
-        /// Remaining hops.
+        /// Hops left before the random walk ends.
         ttl: u8,
         /// A sample of the peer addresses that the sender knows.
         addrs: Vec<SocketAddr>,
@@ -262,7 +262,7 @@ pub enum PeerMessage {
     },
     /// Checks that a neighbour is alive and that the two catalogues match.
     Ping {
-        /// Echoed in the `Pong`.
+        /// Identifies this ping. The receiver echoes it in its `Pong`.
         nonce: u32,
         /// Fingerprint of the sender's catalogue.
         catalogue: Fingerprint,
@@ -271,7 +271,7 @@ pub enum PeerMessage {
     },
     /// The response to a `Ping`.
     Pong {
-        /// Copied from the `Ping`.
+        /// The nonce of the `Ping` being answered.
         nonce: u32,
         /// Fingerprint of the sender's catalogue.
         catalogue: Fingerprint,
@@ -298,13 +298,13 @@ pub enum PeerMessage {
     /// A page of catalogue entries, in response to a `Request`.
     State {
         entries: Vec<Arc<FileUpdate>>,
-        /// The range and start key of the next page, if any.
+        /// The key range and start key to request next, if more catalogue entries remain.
         rest: Option<(Prefix, Key)>,
     },
     /// A page of peer records, in response to a `Request`.
     Records {
         entries: Vec<Arc<Record>>,
-        /// The range and start key of the next page, if any.
+        /// The key range and start key to request next, if more peer records remain.
         rest: Option<(Prefix, Key)>,
     },
     /// A client submits a file update for broadcast.
@@ -322,13 +322,13 @@ pub enum PeerMessage {
     /// The submitted update was permanently rejected.
     Refused {
         request: u64,
-        /// At most [`MAX_REASON_BYTES`] long.
+        /// Why the update was rejected, at most [`MAX_REASON_BYTES`] long.
         reason: String,
     },
     /// The submitted update was temporarily rejected. The client should retry later or use another peer.
     Deferred {
         request: u64,
-        /// At most [`MAX_REASON_BYTES`] long.
+        /// Why the update cannot be accepted now, at most [`MAX_REASON_BYTES`] long.
         reason: String,
     },
     /// The cluster's revocation list. Sent first to each new neighbour, and valid at any time. The I/O driver handles

@@ -16,7 +16,6 @@ pub struct CopyView {
     pub at_ms: Option<u64>,
 }
 
-/// The progress of a peer's download.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum CopyState {

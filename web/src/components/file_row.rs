@@ -340,7 +340,7 @@ fn curl_lines(api: &str, user: &UserId, file: &FileOut, is_owner: bool) -> Vec<S
     lines
 }
 
-/// [`FileTableRow`] with `spread` as HTML, as in release 0.1.0.
+/// Compatibility wrapper for [`FileTableRow`] that takes the replication status as HTML, as release 0.1.0 did.
 #[doc(hidden)]
 #[component]
 pub fn FileRow(

@@ -29,7 +29,7 @@ pub fn LabLog(lab: Signal<LabView>) -> impl IntoView {
     }
 }
 
-/// Shows the updates lost by each variant of the race. Hidden until the first variant finishes.
+/// Shows the updates lost by each variant of the race condition experiment. Hidden until the first variant finishes.
 #[component]
 pub fn RaceTable(lab: Signal<LabView>) -> impl IntoView {
     let rows = move || lab.with(|lab| views::lab::race(&lab.race));

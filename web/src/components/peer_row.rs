@@ -19,7 +19,6 @@ pub struct PeerActions {
     pub leave: Callback<PeerId>,
     /// Stops the peer without notifying its neighbours.
     pub kill: Callback<PeerId>,
-    /// Restarts the peer.
     pub rejoin: Callback<PeerId>,
     /// Whether actions are disabled because the server is unreachable.
     pub off: Signal<bool>,
@@ -152,7 +151,7 @@ fn curl_lines(api: &str, peer: PeerId, state: PeerState) -> Vec<String> {
     }
 }
 
-/// [`PeerTableRow`] with `facts` as HTML, as in release 0.1.0.
+/// Compatibility wrapper for [`PeerTableRow`] that takes the peer's details as HTML, as release 0.1.0 did.
 #[doc(hidden)]
 #[component]
 pub fn PeerRow(

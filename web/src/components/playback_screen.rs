@@ -33,7 +33,7 @@ pub fn PlaybackScreen(
     /// An activity histogram to draw above the seek bar.
     #[prop(optional)]
     strip: Option<Content>,
-    /// Additional controls.
+    /// Extra controls to show with the playback buttons.
     #[prop(optional)]
     more: Option<AnyView>,
     /// The selected peers.
@@ -156,7 +156,7 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Content>, more: Opti
     }
 }
 
-/// [`PlaybackScreen`] with `strip` as HTML, as in release 0.1.0.
+/// Compatibility wrapper for [`PlaybackScreen`] that takes the histogram as HTML, as release 0.1.0 did.
 #[doc(hidden)]
 #[component]
 pub fn Screen(

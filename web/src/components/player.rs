@@ -20,11 +20,11 @@ const LONGEST_FRAME_MS: f64 = 100.0;
 /// Playback state and controls. Copies share state.
 #[derive(Debug, Clone, Copy)]
 pub struct Controls {
-    /// The network state at the current position.
+    /// The network state at the current playback position.
     pub model: RwSignal<Model>,
-    /// The current position.
+    /// The current playback position.
     pub now: RwSignal<Duration>,
-    /// The total duration.
+    /// The total duration of the recording or simulation.
     pub end: RwSignal<Duration>,
     /// Whether playback is running.
     pub plays: RwSignal<bool>,

@@ -29,7 +29,7 @@ pub fn part<V: IntoAny>(view: impl Fn() -> Option<V> + Send + 'static) -> Part {
     Box::new(move || view().map(IntoAny::into_any))
 }
 
-/// Like [`part`], for a view that is always present.
+/// Wraps a closure as a reactive view. Unlike with [`part`], the closure always returns a view.
 pub fn dynamic(view: impl Fn() -> AnyView + Send + 'static) -> Part {
     Box::new(move || Some(view()))
 }

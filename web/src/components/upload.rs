@@ -15,7 +15,7 @@ use crate::components::reactive::{click, dynamic, flag, part, rows, text};
 
 #[derive(Debug, Clone)]
 pub struct UploadItem {
-    /// Unique within this browser tab.
+    /// The upload's ID, unique within this browser tab.
     pub id: u32,
     /// The file name, and the name of the file it replaces, if any.
     pub title: String,

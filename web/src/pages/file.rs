@@ -31,11 +31,11 @@ struct FileDetails {
     requests: RequestScope,
     id: StoredValue<String>,
     versions: RwSignal<Vec<FileOut>>,
-    /// `None` until the peers have responded.
+    /// The peers that store the file's content, or `None` until they have responded.
     holders: RwSignal<Option<Result<HoldersOut, String>>>,
     shares: RwSignal<Vec<ShareOut>>,
     events: RwSignal<Vec<Entry>>,
-    /// Request counters for replicas and for metadata, used to discard outdated responses.
+    /// Number of the latest request for the file's replicas, used to discard outdated responses.
     holders_request: StoredValue<u32>,
     metadata_request: StoredValue<u32>,
 }

@@ -49,10 +49,10 @@ pub struct Listing {
     /// A request counter, used to discard outdated responses.
     generation: StoredValue<u32>,
     throttle: Throttle,
-    /// Whether a request is in flight, and whether another should follow it.
+    /// Whether a request for the file list is in flight. `is_due` is set if another must follow it.
     in_flight: StoredValue<bool>,
     is_due: StoredValue<bool>,
-    /// Whether the next response may remove the focused button.
+    /// Whether to restore keyboard focus after the list next loads, which may remove the focused button.
     restore_focus: StoredValue<bool>,
     requests: RequestScope,
     session: Session,

@@ -28,9 +28,9 @@ struct PeerDetails {
     requests: RequestScope,
     /// The only selected peer, or one end of the selected link.
     peer: Memo<Option<PeerId>>,
-    /// The other end of the selected link.
+    /// If a link is selected, the peer at the opposite end from `peer`.
     other: Memo<Option<PeerId>>,
-    /// `None` if the peer has not responded.
+    /// The selected peer's links and counters, or `None` if it has not responded.
     report: RwSignal<Option<PeerSaysOut>>,
     log: RwSignal<Vec<Entry>>,
 }

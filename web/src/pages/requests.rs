@@ -53,7 +53,7 @@ pub struct Throttle {
 enum ThrottleState {
     Idle,
     CoolingDown,
-    /// Another run is due when the interval ends.
+    /// The action was requested during the throttle interval and will run when the interval ends.
     Pending,
 }
 

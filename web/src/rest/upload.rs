@@ -28,7 +28,7 @@ pub enum Progress {
     Sent {
         /// Bytes sent.
         sent: u64,
-        /// Bytes to send.
+        /// Total size of the upload in bytes.
         total: u64,
     },
     /// The body has been sent and the response is pending.

@@ -20,9 +20,9 @@ const RESERVED_BLOCKS: u32 = 3;
 pub(super) struct Assignment {
     others: Vec<PeerId>,
     chunks: u32,
-    /// Chunks assigned to this peer.
+    /// Chunks that this peer is responsible for fetching from a seed.
     mine: BitSet,
-    /// Owner and runner-up of each block, as indices into `others`. `others.len()` means this peer.
+    /// The first- and second-choice downloader of each block, as indices into `others`. `others.len()` means this peer.
     blocks: Vec<(usize, usize)>,
     /// This peer's rendezvous hash key.
     key: u64,

@@ -149,7 +149,7 @@ impl Fetcher {
         }
     }
 
-    /// Returns whether a slot is free, evicting a transfer that has no source if necessary.
+    /// Returns whether another transfer may start. At the concurrency limit, evicts one that has no source.
     fn make_slot(&mut self) -> bool {
         if self.active.len() < MAX_ACTIVE {
             return true;

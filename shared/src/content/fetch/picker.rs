@@ -18,9 +18,9 @@ const MAX_RUN_BYTES: u64 = 512 << 10;
 const MAX_RUN_CHUNKS: u32 = u64::BITS;
 /// Blobs up to this size skip swarm scheduling, because round trips dominate their download time. Not tuned.
 const SMALL_BYTES: u64 = 1 << 20;
-/// If relays would need longer than this to deliver the missing bytes, seeds are used as well. Not tuned.
+/// If other downloaders would take longer than this to relay the missing bytes, seeds are used too. Not tuned.
 const MAX_RELAY_ETA: Duration = Duration::from_secs(1);
-/// How long an idle transfer waits for relays before falling back to seeds. Not tuned.
+/// How long an idle transfer waits for other downloaders to relay chunks before it uses seeds. Not tuned.
 const RELAY_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl Transfer {
         self.phase == Phase::Chunks && is_waiting
     }
 
-    /// Returns the longest run starting at `first` that fits in one request.
+    /// Returns the longest run of chunks starting at `first` that fits in one request.
     fn run(&self, source: SourceId, first: u32, max_bytes: u64) -> Option<Run> {
         let offer = self.availability.get(&source)?;
         let mut bytes = 0;
@@ -132,7 +132,7 @@ impl Transfer {
         self.assignment.update(context.me, others, chunks);
     }
 
-    /// Returns whether the relays are slow enough to request their chunks from a seed.
+    /// Returns whether other downloaders relay chunks so slowly that this peer should request them from a seed.
     fn relays_too_slow(&self, context: &PickContext<'_>) -> bool {
         if self.bypass_relays {
             return true;

@@ -10,7 +10,7 @@ const OLDEST_EVERY: u64 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct TransferQueue {
-    /// Ordered by missing bytes.
+    /// Queued transfers, ordered by the number of bytes left to download.
     by_size: BTreeSet<(u64, ManifestHash)>,
     by_age: BTreeSet<(u64, ManifestHash)>,
     /// Transfers deferred for lack of a source, ordered by retry time.

@@ -40,7 +40,7 @@ pub(super) enum RequestKind {
     /// Manifest pages not yet received.
     Pages(BTreeSet<u32>),
     Chunks {
-        /// Index of the first chunk.
+        /// Index of the first requested chunk.
         first: u32,
         count: u32,
         /// Bit mask of outstanding chunks, relative to `first`.
@@ -165,7 +165,7 @@ impl Fetcher {
         (Reverse(if owed < MIN_DEFICIT_BYTES { 0 } else { owed }), transfer.missing_bytes)
     }
 
-    /// In the endgame, picks a chunk that is overdue from another source to request from `source` as well.
+    /// Near the end of a download, picks a chunk that is overdue from another source to request from `source` as well.
     fn endgame_chunk(&self, source: SourceId, name: ManifestHash) -> Option<Run> {
         let transfer = self.transfers.get(&name)?;
         if transfer.phase != Phase::Chunks || !transfer.is_endgame() {

@@ -112,7 +112,7 @@ impl Fetcher {
         }
     }
 
-    /// Withdraws the duplicate endgame request for a chunk that has arrived.
+    /// Cancels the second request for a chunk that was requested from two sources and has now arrived.
     fn cancel_duplicate(&mut self, manifest: ManifestHash, chunk: u32) {
         let other = self
             .requests

@@ -37,7 +37,7 @@ pub(super) struct Source {
     last_activity: Instant,
     /// Reason and expiry of the current backoff.
     backoff: Option<(BackoffReason, Instant)>,
-    /// Backoff attempt counters, one per reason.
+    /// Backoff attempts caused by the source being slow. `busy` counts those caused by `Busy` responses.
     slow: u32,
     busy: u32,
 }

@@ -136,7 +136,7 @@ impl Fetcher {
         self.fill_all();
     }
 
-    /// Returns whether other available sources have every chunk outstanding at `source`.
+    /// Returns whether every chunk still expected from `source` could be fetched from a different source.
     fn is_replaceable(&self, source: SourceId) -> bool {
         let ready = |other: &SourceId| {
             let connection = self.sources.get(other);

@@ -51,7 +51,7 @@ pub(super) struct Transfer {
     pub(super) assignment: Assignment,
     /// When a chunk was last requested or received.
     pub(super) last_activity: Instant,
-    /// Stop waiting for relaying peers until one advertises a useful chunk.
+    /// Whether to skip waiting for other downloaders to relay chunks, until one advertises a missing chunk.
     pub(super) bypass_relays: bool,
     /// Time of the next source discovery, and the number of attempts so far.
     pub(super) seek: Option<(Instant, u32)>,
@@ -65,7 +65,7 @@ pub(super) struct Transfer {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Queued for a slot or for disk space.
+    /// Queued until the concurrency limit and free disk space allow the transfer to start.
     Waiting,
     /// Fetching the manifest root.
     Root,
@@ -91,7 +91,7 @@ pub(super) struct Availability {
     pub(super) relays: bool,
     /// The source refused a manifest request.
     pub(super) lacks_manifest: bool,
-    /// When `Interest` was sent; `None` once the source has responded.
+    /// When this peer asked the source which chunks it has; `None` once the source has responded.
     pub(super) since: Option<Instant>,
     /// When the source first responded or last advertised a chunk missing locally.
     last_progress: Instant,
@@ -101,7 +101,7 @@ pub(super) struct Availability {
     chunks_at_start: u32,
     /// Every chunk the source has is already stored or requested.
     pub(super) is_exhausted: bool,
-    /// End of the last run requested from the source.
+    /// Chunk index at which the last request to this source ended.
     pub(super) cursor: u32,
     /// Number of times the source refused data it had advertised.
     refusals: u32,
@@ -148,7 +148,7 @@ impl Transfer {
         self.chunks() - self.have.count()
     }
 
-    /// Records that `Interest` was sent to `source`.
+    /// Records that this peer subscribed to the chunk availability of `source`.
     pub(super) fn interested(&mut self, source: SourceId, peer: PeerId, now: Instant) {
         let offer = Availability {
             peer,
@@ -319,7 +319,7 @@ impl Transfer {
         pending.map(|offer| offer.since.unwrap_or(offer.last_progress) + RELAY_TIMEOUT).max()
     }
 
-    /// Returns whether a source is a reliable relay that is making progress or has only just started.
+    /// Returns whether a source that is itself downloading is reliable, and is progressing or has just started.
     pub(super) fn is_active_relay(&self, offer: &Availability, now: Instant) -> bool {
         let is_past_trial = self.have.count().saturating_sub(offer.chunks_at_start) > TRIAL_CHUNKS;
         let is_reliable = offer.refusals <= MAX_REFUSALS;

@@ -16,11 +16,11 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum duration of a fetch while other neighbours are waiting. A heuristic: about 300,000 files on a 100 ms link.
 const TIME_SLICE: Duration = Duration::from_secs(30);
 
-/// The fetch in progress, if any, and the neighbours queued behind it.
+/// Fetches missing catalogue or census entries from one neighbour at a time, and queues the rest.
 #[derive(Debug, Default)]
 pub struct Fetch {
     current: Option<ActiveFetch>,
-    /// Links that also offered missing entries. They are reconciled again after the current fetch.
+    /// Links to neighbours that also have entries this node lacks. They are reconciled after the current fetch.
     waiting: BTreeSet<(LinkId, Set)>,
 }
 
@@ -30,29 +30,29 @@ struct ActiveFetch {
     requests: VecDeque<(Set, Wanted)>,
     in_flight: usize,
     started: Instant,
-    /// When the last page arrived.
+    /// When the neighbour last sent a page of the requested entries.
     last_progress: Instant,
-    /// Whether any page held new entries that other neighbours may lack.
+    /// Whether this fetch has added catalogue updates too old to reach this node's other neighbours by broadcast.
     news: bool,
 }
 
-/// Summary of a received page of entries.
+/// Summary of one batch of catalogue or census entries that a neighbour sent during anti-entropy.
 #[derive(Debug, Clone, Copy)]
 pub struct Page {
     pub set: Set,
-    /// The range and start key of the next page, if there is one.
+    /// The key range and start key to request next, if the neighbour has more entries to send.
     pub rest: Option<(Prefix, Key)>,
-    /// Whether the page held new entries that other neighbours may lack.
+    /// Whether this batch added catalogue updates too old to reach this node's other neighbours by broadcast.
     pub news: bool,
 }
 
-/// The outcome of a completed or abandoned fetch.
+/// The outcome of fetching missing entries from one neighbour, whether completed or abandoned.
 #[derive(Debug, PartialEq, Eq)]
 pub struct FetchOutcome {
     pub link: LinkId,
-    /// Whether the fetch brought new entries that other neighbours may lack.
+    /// Whether the fetch added catalogue updates too old to reach this node's other neighbours by broadcast.
     pub news: bool,
-    /// Links that offered missing entries during the fetch.
+    /// Links to neighbours that offered entries this node lacks while it was busy fetching from `link`.
     pub waiting: BTreeSet<(LinkId, Set)>,
 }
 
@@ -84,7 +84,7 @@ impl Fetch {
         Some((current.link, set, wanted))
     }
 
-    /// Records a received page. Returns the outcome if this completes the fetch.
+    /// Records that a page of requested entries arrived on `link`. Returns the outcome if the fetch is complete.
     pub fn came(&mut self, link: LinkId, page: Page, now: Instant) -> Option<FetchOutcome> {
         let current = self.current.as_mut().filter(|current| current.link == link)?;
         current.in_flight = current.in_flight.saturating_sub(1);

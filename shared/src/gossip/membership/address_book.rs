@@ -14,7 +14,7 @@ use crate::wire::peer::Purpose;
 #[derive(Debug)]
 pub struct AddressBook {
     known: BTreeMap<SocketAddr, Contact>,
-    /// Addresses that turned out to be this node's own.
+    /// Addresses that turned out to lead back to this node.
     own: BTreeSet<SocketAddr>,
     views: Views,
     /// When a peer that was presumed alive last failed.
@@ -204,7 +204,7 @@ impl AddressBook {
         self.idle(pool).map(|(_, contact)| contact.not_before).min()
     }
 
-    /// Picks a random reserve address, ignoring backoff.
+    /// Picks a random address among those that failed or left the passive view, ignoring backoff.
     pub fn pick_reserve(&self, rng: &mut Rng) -> Option<SocketAddr> {
         rng.pick(self.idle(AddressPool::Reserve).map(|(addr, _)| addr).collect::<Vec<_>>())
     }
@@ -294,7 +294,7 @@ impl AddressBook {
 }
 
 impl Counts {
-    /// Returns the counter that includes `contact`, if any.
+    /// Returns the address counter that matches the dial state and pool of `contact`, if any.
     fn of(&mut self, contact: Contact) -> Option<&mut usize> {
         match (contact.state, contact.in_passive_view) {
             (DialState::Idle, true) => Some(&mut self.passive),

@@ -30,7 +30,7 @@ pub struct Contacts {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseKind {
-    /// Closed gracefully, for example because an active view was full or the link was a duplicate.
+    /// The link was closed gracefully, for example because an active view was full or the link was a duplicate.
     Peacefully,
     /// The remote peer failed or violated the protocol.
     Broken,
@@ -179,7 +179,7 @@ impl Contacts {
         rt.deadlines.set(Deadline::Seek, rt.now + delay);
     }
 
-    /// Tries the next candidate immediately after a dial reached a legacy peer.
+    /// Tries the next candidate neighbour immediately after a dial reached a legacy peer.
     pub fn found_an_original(&mut self, rt: &mut Runtime) {
         self.failed = self.failed.saturating_add(1);
         rt.deadlines.set(Deadline::Seek, rt.now);
@@ -210,7 +210,7 @@ impl Contacts {
         self.book.purpose(addr).unwrap_or(Purpose::Neighbour)
     }
 
-    /// Moves `addr` to the reserve and, unless the dial was a probe, tries the next candidate.
+    /// Marks `addr` as failed and, unless the dial was a partition probe, tries the next candidate neighbour.
     pub fn dial_failed(&mut self, addr: SocketAddr, rt: &mut Runtime) {
         let probe = self.book.purpose(&addr) == Some(Purpose::Probe);
         self.book.lost(addr, rt.now, &mut rt.rng);

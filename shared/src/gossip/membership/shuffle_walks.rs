@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::gossip::io::LinkId;
 use crate::rng::Rng;
 
-/// Maximum return paths stored. Estimated to cover one second of heavy churn.
+/// Maximum shuffles whose reply route is remembered. Estimated to cover one second of heavy churn.
 const MAX_WALKS: usize = 64;
 
 /// The shuffle walks that this node started or forwarded.
@@ -36,7 +36,7 @@ impl ShuffleWalks {
         self.started = self.started.min(1);
     }
 
-    /// Starts a walk and returns its random ID.
+    /// Records the start of a shuffle's random walk and returns the walk's random ID.
     pub fn begin(&mut self, rng: &mut Rng) -> u64 {
         self.started = self.started.saturating_add(1);
         let walk = rng.below(1 << 32);
@@ -44,7 +44,7 @@ impl ShuffleWalks {
         walk
     }
 
-    /// Stores a walk's return path, evicting the oldest if the table is full.
+    /// Stores where to send the reply to a shuffle, evicting the oldest entry if the table is full.
     pub fn remember(&mut self, walk: u64, path: ReturnPath) {
         if self.return_paths.len() >= MAX_WALKS {
             self.return_paths.pop_front();
@@ -52,7 +52,7 @@ impl ShuffleWalks {
         self.return_paths.push_back((walk, path));
     }
 
-    /// Removes and returns a walk's return path, if it is still stored.
+    /// Removes and returns the route for the reply to shuffle `walk`, if it is still stored.
     pub fn back(&mut self, walk: u64) -> Option<ReturnPath> {
         let index = self.return_paths.iter().position(|(known, _)| *known == walk)?;
         self.return_paths.remove(index).map(|(_, path)| path)

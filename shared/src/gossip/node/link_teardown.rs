@@ -165,7 +165,7 @@ impl Node {
         }
     }
 
-    /// Clears the duplicate identity state once the other peer is presumed gone.
+    /// Clears the duplicate identity state once the peer that shared this node's ID is presumed gone.
     pub(super) fn clear_duplicate_identity(&mut self) {
         self.older_duplicate = None;
         self.rt.deadlines.stop(Deadline::Twin);

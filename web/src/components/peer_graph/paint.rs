@@ -29,7 +29,7 @@ const CHAR_WIDTH: f64 = 2.0 / 3.0;
 /// Minimum peer spacing, in label heights, for labelling every peer. Below it, only the origin and selected or
 /// unhealthy peers are labelled.
 const LABEL_SPACING: f64 = 3.0;
-/// Estimated factor by which peers are closer together on trace rings than on the map.
+/// Estimated factor by which peers are closer together in the propagation view than in the default layout.
 const RING_CROWDING: f64 = 1.6;
 
 #[derive(Debug, Clone, Copy)]
@@ -214,7 +214,7 @@ impl Painter<'_> {
         }
     }
 
-    /// Draws first deliveries if `fresh` is set, and duplicates otherwise.
+    /// Draws the messages in flight: those new to their receiver if `fresh` is set, and duplicates otherwise.
     fn messages(&self, frame: FrameParams<'_>, fresh: bool) {
         let (colour, radius) = if fresh { (&self.palette.news, 4.5) } else { (&self.palette.edge, 2.5) };
         let draw = || {
