@@ -17,7 +17,6 @@ use crate::cli::Cli;
 /// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
 const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
 
-/// The merged configuration.
 #[derive(Debug)]
 pub struct Settings {
     pub cli: Cli,

@@ -54,7 +54,7 @@ pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
     }
 }
 
-/// Follows <https://no-color.org>: any non-empty value disables colour.
+/// Returns whether to colour the log. Any non-empty `NO_COLOR` disables colour (<https://no-color.org>).
 fn is_coloured(terminal: bool, no_color: Option<&OsStr>) -> bool {
     terminal && no_color.is_none_or(OsStr::is_empty)
 }

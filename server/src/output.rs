@@ -31,7 +31,6 @@ fn tag_broken_pipe(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::BrokenPipe { io::Error::new(error.kind(), StdoutClosed) } else { error }
 }
 
-/// Returns whether `error` was caused by standard output being closed.
 pub fn is_stdout_closed(error: &anyhow::Error) -> bool {
     let mut inner = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
     inner.any(|inner| inner.downcast_ref::<StdoutClosed>().is_some())

@@ -33,7 +33,6 @@ use crate::commands::{
     transfer_policy,
 };
 
-/// Runs the peer until a shutdown signal arrives.
 pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) -> anyhow::Result<()> {
     let (tasks, data_dir) = (Tasks::default(), flags.data_dir.as_deref());
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {

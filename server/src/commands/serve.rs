@@ -50,7 +50,6 @@ const BRIDGE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for closing the catalogue, which checkpoints a WAL of a few MiB.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the server until a shutdown signal arrives.
 pub(super) async fn run(
     mut flags: Serve,
     mut signals: StopSignals,

@@ -61,7 +61,6 @@ impl<W: Write> Check<'_, W> {
         }
     }
 
-    /// Checks the database that tracks exported files.
     fn check_export_state(&mut self, path: &Path) -> Result<(), FsckError> {
         let Err(error) = export::check(path) else { return Ok(()) };
         let message = format!("{}: {}", path.display(), root_cause(&error));

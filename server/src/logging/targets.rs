@@ -9,7 +9,7 @@ use tracing_subscriber::fmt::format::{Writer, format};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Module paths and their stable targets. The longest matching path applies.
+/// Maps module paths to log targets that stay the same when code moves. The longest matching path applies.
 const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_api", "server::http"),
     ("grapevine_api::listener", "server::http::door"),
@@ -55,7 +55,7 @@ fn stable_target(module: &str) -> String {
         .map_or_else(|| module.to_owned(), |(target, rest)| format!("{target}{rest}"))
 }
 
-/// Returns the level of the most specific directive that matches either name of `module`.
+/// Returns the level of the most specific log directive that matches `module`'s path or its stable log target.
 pub(super) fn level(directives: &Targets, module: &str) -> LevelFilter {
     let stable = stable_target(module);
     // `grapevine` is the binary's own target, so it must not select the `grapevine_*` crates.

@@ -117,7 +117,7 @@ pub enum ApiError {
         "the catalogue was moved, replaced or removed while the server was running; nothing was changed (see /ready)"
     )]
     Displaced,
-    /// The cause is logged but not sent to the client.
+    /// An unexpected server error. Its cause is logged but not sent to the client.
     #[error("internal server error; see the server log")]
     Internal(#[source] Box<dyn Error + Send + Sync>),
 }

@@ -87,7 +87,7 @@ impl Tag {
     }
 }
 
-/// Parses a comma-separated list of tags, skipping empty elements (section 5.6.1.2).
+/// Parses a comma-separated list of entity tags, skipping empty elements (RFC 9110, section 5.6.1.2).
 fn list(mut rest: &[u8]) -> Option<Vec<Tag>> {
     let mut tags = Vec::new();
     loop {

@@ -28,7 +28,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Converts command-line flags.
+    /// Builds the HTTP limits from command-line flags.
     pub fn of(flags: impl Into<Self>) -> Self {
         flags.into()
     }
@@ -39,7 +39,7 @@ impl Limits {
     }
 }
 
-/// The flags' default values. Those without a comment are estimates.
+/// Default HTTP limits. Values without a comment are estimates.
 impl Default for Limits {
     fn default() -> Self {
         Self {

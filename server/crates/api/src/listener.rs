@@ -35,7 +35,7 @@ use crate::listener::socket::Socket;
 
 /// How long to drain a client's input before closing, so that it can read an early response.
 const LINGER_TIME: Duration = Duration::from_secs(5);
-/// Maximum input to drain. More than most clients send before checking for a response.
+/// Maximum input to discard before closing a connection. More than most clients send before checking for a response.
 const LINGER_BYTES: usize = 256 << 20;
 const LINGER_BUFFER_BYTES: usize = 16 * 1024;
 /// Lower bound for hyper's maximum read buffer size.

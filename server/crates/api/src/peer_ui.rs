@@ -35,7 +35,6 @@ use crate::routes::ui::{self, Asset};
 use crate::routes::{download, health};
 use crate::{HttpConfig, MonitorState, file_id, finish_router, monitor_routes};
 
-/// Handler state for a peer's dashboard.
 #[derive(Debug, Clone)]
 pub struct PeerUi {
     pub hub: Hub,

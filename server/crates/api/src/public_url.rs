@@ -11,7 +11,7 @@ use rustix::system::uname;
 /// A host name that browsers may use to reach the server, optionally restricted to one port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AllowedHost {
-    /// In `Host` header form: IPv6 addresses are bracketed.
+    /// The host name as written in a `Host` header, with IPv6 addresses in brackets.
     name: String,
     port: Option<u16>,
 }

@@ -13,7 +13,6 @@ use tracing::warn;
 use crate::paths::quarantine_path;
 use crate::private_file;
 
-/// Name of the key file in a data directory.
 pub const IDENTITY_FILE: &str = "identity.key";
 
 /// Domain separation prefix for signatures made during enrolment and renewal.

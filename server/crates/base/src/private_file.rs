@@ -8,7 +8,8 @@ use std::path::Path;
 use tempfile::NamedTempFile;
 
 const FILE_MODE: u32 = 0o600;
-/// Any user who can open a data directory could lock it and keep the server from starting.
+/// Owner-only directory permissions. Any user who can open a data directory could lock it and keep the server from
+/// starting.
 const DIR_MODE: u32 = 0o700;
 const GROUP_OTHER_MASK: u32 = 0o077;
 

@@ -76,9 +76,9 @@ pub(crate) struct Arrivals {
 struct Inner {
     /// Delivery time in nanoseconds, indexed by update; 0 if not yet delivered.
     times: Vec<u64>,
-    /// Latest version of each untimed file.
+    /// Latest received version of each file whose delivery times are not recorded.
     versions: Vec<usize>,
-    /// Number of untimed updates published, inferred from the versions received.
+    /// Number of updates published without recording delivery times, inferred from the versions received.
     untimed: usize,
     count: u64,
     written_ns: u64,

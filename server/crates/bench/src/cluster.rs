@@ -26,7 +26,6 @@ const JOIN_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long the progress counters must be unchanged before the nodes are queried directly.
 const QUIET_PERIOD: Duration = Duration::from_millis(50);
 
-/// The child processes of one benchmark run.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) args: BenchGossip,
@@ -54,7 +53,6 @@ struct ChildProcess {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Usage {
     pub(crate) at: Instant,
-    /// CPU time in microseconds.
     pub(crate) cpu_us: u64,
     /// Bytes sent over loopback, including TCP and IP headers.
     pub(crate) wire_bytes: u64,

@@ -40,9 +40,9 @@ pub struct ContentReport {
     pub ideal: Cost,
     /// Time from the upload response until the last peer has the file.
     pub grapevine: Cost,
-    /// `grapevine` divided by `floor`.
+    /// Grapevine's cost divided by that of the local-copy baseline (`floor`).
     pub ratio: Cost,
-    /// `grapevine` divided by `ideal`.
+    /// Grapevine's cost divided by that of the `sendfile` baseline (`ideal`).
     pub ratio_ideal: Cost,
     /// Median duration of the upload request.
     pub upload_seconds: f64,
@@ -58,11 +58,11 @@ pub struct ContentReport {
 #[derive(Debug, Default, Serialize)]
 #[expect(clippy::struct_field_names, reason = "the field names are part of the JSON output")]
 pub struct DeltaTransfer {
-    /// After overwriting a contiguous 1% of the file.
+    /// Fraction of the file downloaded after overwriting a contiguous 1% of it.
     pub in_place_moved_share: f64,
-    /// After overwriting 1% of the file in scattered 4 KiB blocks.
+    /// Fraction of the file downloaded after overwriting 1% of it in scattered 4 KiB blocks.
     pub scattered_moved_share: f64,
-    /// After inserting 4 KiB in the middle of the file.
+    /// Fraction of the file downloaded after inserting 4 KiB in its middle.
     pub inserted_moved_share: f64,
 }
 

@@ -27,9 +27,9 @@ pub struct KillReport {
     pub killed: usize,
     /// Number of missing deliveries to surviving nodes.
     pub lost: usize,
-    /// Last-delivery latency before the kill, for reference.
+    /// Time for an update to reach the last node, before the kill.
     pub before_ms: Latency,
-    /// Last-delivery latency after the kill.
+    /// Time for an update to reach the last surviving node, after the kill.
     pub last_delivery_ms: Latency,
     /// Time from the kill until latency stayed within 100 ms, in the worst run.
     pub slow_until_ms: f64,
@@ -39,7 +39,6 @@ pub struct KillReport {
     pub lost_at_return: usize,
 }
 
-/// Results of one kill-and-restart run.
 struct Trial {
     killed: usize,
     lost: usize,
@@ -69,7 +68,7 @@ impl KillReport {
     pub(crate) fn summary(&self, name: &str) -> String {
         let (before, last) = (self.before_ms, self.last_delivery_ms);
         format!(
-            "{name:15} {} processes: {} lost; last delivery p50 {:.2} max {:.2} ms before, {:.2} {:.2} ms afterwards; slower than 100 ms until {:.0} ms; restarted nodes caught up in {:.0} ms, {} lost",
+            "{name:15} {} processes killed: {} deliveries lost; time to reach all nodes p50 {:.2} max {:.2} ms before the kill, p50 {:.2} max {:.2} ms after; back within 100 ms after {:.0} ms; restarted nodes caught up in {:.0} ms, {} deliveries still missing",
             self.killed,
             self.lost,
             before.p50,

@@ -35,7 +35,6 @@ pub mod stop;
 mod times;
 pub mod versions;
 
-/// An error that aborts a benchmark.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     #[error("benchmark I/O failed")]

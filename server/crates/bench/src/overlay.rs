@@ -151,7 +151,7 @@ impl Node {
         Ok(())
     }
 
-    /// Puts the timing observer first, so that logging does not delay its timestamps.
+    /// Returns the peer's observers, with the timing observer first so that logging does not delay its timestamps.
     fn observers(&self) -> Observers {
         let observer = Observers::default().and(self.observer.clone());
         observer.and(self.shared.logs.of_a_peer()).and(Arc::new(EventCounters::default()))

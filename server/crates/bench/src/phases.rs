@@ -15,7 +15,7 @@ use crate::{BenchError, PrintLine, busy, flow, kill, procfs, rejoin, split, stop
 const WARM_UP_UPDATES: usize = 10;
 /// Rate (updates per second) and duration (seconds) of the paced stream.
 const PACED: (usize, usize) = (1000, 5);
-/// A fault phase needs a publisher, a victim and an observer.
+/// Minimum processes for a fault phase: a publisher, a victim and an observer.
 const MIN_FAULT_PROCESSES: usize = 3;
 
 /// Total number of timed updates that the selected phases publish.

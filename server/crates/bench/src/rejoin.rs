@@ -119,7 +119,7 @@ async fn wait_for_files(cluster: &mut Cluster, process: usize, files: usize) -> 
     }
 }
 
-/// Returns the encoded size of `files` catalogue entries, sent in full pages.
+/// Returns the encoded size of `files` catalogue entries, packed into full sync messages.
 fn encoded_size(files: usize, payload: usize) -> Result<usize, BenchError> {
     let entries: Vec<_> = overlay::preloaded(files, payload)?.iter().cloned().collect();
     let pages = entries.chunks(MAX_ENTRIES).map(|page| {

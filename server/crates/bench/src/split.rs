@@ -37,7 +37,7 @@ pub struct SplitReport {
     pub lost: usize,
     /// Deliveries that crossed the partition before the firewall had marked their connection.
     pub leaked: usize,
-    /// Last-delivery latency within each half during the partition.
+    /// Time for an update to reach the last node of its own half during the partition.
     pub meanwhile_ms: Latency,
     /// Time from healing until every node had the updates published during the partition.
     pub merged_after_ms: f64,

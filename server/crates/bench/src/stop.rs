@@ -32,11 +32,11 @@ pub struct StopReport {
     pub per_second: usize,
     /// Number of missing deliveries.
     pub lost: usize,
-    /// Last-delivery latency of the other nodes before the pause.
+    /// Time for an update to reach all nodes that are never paused, before the pause.
     pub before_ms: Latency,
-    /// Last-delivery latency of the other nodes during the pause.
+    /// Time for an update to reach all running nodes during the pause.
     pub meanwhile_ms: Latency,
-    /// Largest growth in private memory of any other process during the pause, in KiB.
+    /// Largest growth in private memory of any running process during the pause, in KiB.
     pub private_growth_kib: u64,
     /// Time for the resumed process to receive the updates it missed.
     pub whole_after_ms: f64,

@@ -14,7 +14,7 @@ use crate::request::{RequestError, call};
 
 /// Timeout per request, including connecting. The server responds without contacting peers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Files per page, small enough to fit the response size limit even with the longest names.
+/// Files per file-list request, few enough to fit the response size limit even with the longest names.
 const PAGE_SIZE: usize = 20;
 
 /// Prints the propagation trace of a file's latest version.

@@ -51,13 +51,13 @@ pub struct Lab {
 #[derive(Debug)]
 struct LabInner {
     hub: Hub,
-    /// Held only briefly, and never across an await.
+    /// The current and recent lab runs. Locked only briefly, never across an await.
     runs: Mutex<Runs>,
 }
 
 #[derive(Debug, Default)]
 struct Runs {
-    /// Oldest first, at most [`MAX_RETAINED_RUNS`].
+    /// The last [`MAX_RETAINED_RUNS`] lab runs, oldest first.
     recent: VecDeque<Arc<Mutex<LabRunOut>>>,
     /// The coordinator thread and stop signal of the latest run.
     coordinator: Option<(JoinHandle<()>, Arc<StopSignal>)>,

@@ -179,7 +179,7 @@ impl Connection {
         Ok(Arrival::Member(connection))
     }
 
-    /// Fails if either machine was revoked or the CA key was rotated.
+    /// Fails if the local or remote machine was revoked, or the CA key was rotated.
     fn check(&self) -> io::Result<()> {
         self.session.as_ref().map_or(Ok(()), |session| session.check())
     }

@@ -53,7 +53,6 @@ pub const SUPERSEDED: &str = "the cluster's CA key was rotated on another machin
  If you rotated it, restore a new backup of that machine here. If not, the key was stolen: run `grapevine \
  cluster rotate` here";
 
-/// An error creating, joining or administering a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
     #[error("{dir} already belongs to the cluster {cluster}; run `grapevine cluster leave` first")]
@@ -346,7 +345,6 @@ pub fn member_file(dir: &Path) -> PathBuf {
     dir.join(DIR).join(MEMBER_FILE)
 }
 
-/// Returns the path of the CA's private key.
 pub fn authority_key(dir: &Path) -> PathBuf {
     dir.join(DIR).join(key_chain::KEY)
 }

@@ -19,7 +19,6 @@ use tracing::{info, warn};
 
 pub mod self_signed;
 
-/// An error setting up TLS certificates or trust roots.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     #[error("failed to read PEM file {path}")]

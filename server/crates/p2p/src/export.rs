@@ -64,7 +64,6 @@ pub enum ExportError {
 
 #[derive(Debug, Clone)]
 pub struct ExportConfig {
-    /// Path of the export state database.
     pub state: PathBuf,
     /// Directory to export files to.
     pub folder: Option<PathBuf>,
@@ -170,7 +169,6 @@ pub async fn start(
     Ok(scheduler.run(exporter, token))
 }
 
-/// Schedules export jobs and their retries.
 struct Scheduler {
     dir: ExportDir,
     hook: Option<Hook>,

@@ -55,7 +55,6 @@ pub struct PeerConfig {
     pub advertise: Option<SocketAddr>,
     /// Bootstrap peers used to join the overlay.
     pub contacts: Vec<HostPort>,
-    /// Resolves host names in `contacts`.
     pub resolver: Resolver,
     /// File versions to announce at startup, without content.
     pub inject: Vec<(FileId, Version)>,
@@ -77,7 +76,6 @@ pub struct PeerConfig {
     pub faults: InjectedFaults,
 }
 
-/// An error starting a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     #[error("failed to get the peer's listening address")]

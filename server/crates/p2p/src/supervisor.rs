@@ -91,7 +91,6 @@ pub struct SupervisorConfig {
     pub contents: Option<LocalBlobConfig>,
 }
 
-/// Blob storage settings for local peers.
 #[derive(Debug, Clone)]
 pub struct LocalBlobConfig {
     /// The server's store of uploaded files.
@@ -100,7 +99,6 @@ pub struct LocalBlobConfig {
     pub own_copies: bool,
     /// Download filter, bandwidth limits and quota.
     pub rules: TransferPolicy,
-    /// Runtime for blob transfers.
     pub runtime: Handle,
 }
 

@@ -52,15 +52,12 @@ mod writer;
 /// Several times the neighbour count, to leave capacity for non-neighbours searching for a blob.
 pub const MAX_INBOUND_CONNECTIONS: usize = 256;
 
-/// A peer's blob storage and transfer settings.
 #[derive(Debug, Clone)]
 pub struct TransferConfig {
-    /// The peer's blob directory.
     pub dir: PathBuf,
     /// Blobs of other peers in this process that can be hard-linked.
     pub depot: SharedBlobs,
     pub rules: TransferPolicy,
-    /// Runtime for transfer tasks.
     pub runtime: Handle,
 }
 

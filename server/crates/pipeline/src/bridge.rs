@@ -46,9 +46,9 @@ mod subscription;
 /// How long deliveries are held with no entry peer before being requeued. Well below RabbitMQ's 30-minute consumer
 /// timeout and well above a peer restart, so an outage costs at most one redelivery.
 const HOLD_TIMEOUT: Duration = Duration::from_mins(1);
-/// Minimum delay before hedging to a second peer. Estimated as a few disk writes.
+/// Minimum delay before also submitting a change to a second peer (hedging). Estimated as a few disk writes.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(50);
-/// Above this many deferred changes, they expire sooner so that they do not fill the prefetch window.
+/// Number of deferred changes above which their timeout shrinks, so that they do not fill the prefetch window.
 const DEFERRED_THRESHOLD: usize = PREFETCH as usize / 2;
 /// Maximum pending changes, in multiples of [`PREFETCH`]: one window each for the current and a lost subscription.
 const MAX_PENDING_WINDOWS: usize = 2;
@@ -122,10 +122,9 @@ struct Bridge<B: Broker> {
     /// Changes awaiting an entry peer's response, by request ID. Bounded by [`MAX_PENDING_WINDOWS`].
     pending: BTreeMap<u64, Pending>,
     last_request: u64,
-    /// Estimated response time of entry peers.
     response_time: RttEstimator,
     forwarded: Forwarded,
-    /// The last reported state.
+    /// The bridge's last reported state.
     state: Option<PartState>,
     entry_outage: LogThrottle,
     /// Whether a link was lost and no change has been accepted since.

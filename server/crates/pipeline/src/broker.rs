@@ -36,7 +36,6 @@ pub struct Message {
     pub body: Vec<u8>,
 }
 
-/// The result of publishing a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// Queued in memory only. The sender must retain the message until it is [`Outcome::Taken`].
@@ -113,7 +112,6 @@ pub trait Broker: Clone + Send + Sync + 'static {
     /// Describes the broker for log messages.
     fn place(&self) -> String;
 
-    /// Connects a publisher.
     fn publisher(&self) -> impl Future<Output = Result<Self::Publisher, BrokerError>> + Send;
 
     /// Connects a consumer with a limit of [`PREFETCH`] unacknowledged messages. Dropping it requeues them.
@@ -125,7 +123,6 @@ pub trait Broker: Clone + Send + Sync + 'static {
     fn dead_letters(&self) -> impl Future<Output = Result<u64, BrokerError>> + Send;
 }
 
-/// Publishes messages and reports their outcomes.
 pub trait Publisher: Send {
     /// Publishes `messages`. The caller keeps at most [`WINDOW`] messages unsettled.
     fn send(&mut self, messages: Vec<Message>) -> impl Future<Output = Result<(), BrokerError>> + Send;

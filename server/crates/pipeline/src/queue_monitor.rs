@@ -36,7 +36,7 @@ pub struct QueueMonitorConfig {
     pub unread_after: Duration,
     /// How long a confirmed change may go unforwarded before it counts as lost.
     pub vanished_after: Duration,
-    /// Replaces `vanished_after` while the queue has consumers other than this process's bridge.
+    /// Time until an unforwarded change counts as lost, if the queue has consumers besides this process's bridge.
     pub taken_after: Duration,
 }
 

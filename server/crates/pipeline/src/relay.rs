@@ -78,7 +78,7 @@ struct Relay {
     /// Whether the last attempt connected but had a message refused.
     refused: bool,
     outage: LogThrottle,
-    /// The last reported state.
+    /// The relay's last reported state.
     state: Option<PartState>,
     /// Messages sent but not settled. At most [`WINDOW`].
     in_flight: BTreeMap<Uuid, InFlight>,

@@ -18,9 +18,7 @@ use shared::wire::accounts::{Accounts, Token, UserRole};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-/// Name of the accounts file in the data directory.
 pub const FILE: &str = "users.json";
-/// Lock file that serialises updates to the accounts file.
 const LOCK: &str = "users.lock";
 /// Token prefix, which lets people and secret scanners recognise a token.
 const TOKEN_PREFIX: &str = "gvt";
@@ -34,7 +32,7 @@ pub enum AccountsError {
     File(PathBuf, #[source] io::Error),
     #[error("accounts file {0} is corrupt")]
     Damaged(PathBuf, #[source] serde_json::Error),
-    /// Other local users could add an account for themselves.
+    /// The accounts file is accessible to other local users, who could add an account for themselves.
     #[error("{0} is accessible to other users; run `chmod 600 {0}`")]
     Exposed(PathBuf),
     #[error("user {0} does not exist")]
@@ -69,7 +67,7 @@ pub struct AccountRegistry(Arc<Inner>);
 struct Inner {
     /// The data directory, or `None` if accounts are disabled.
     dir: Option<PathBuf>,
-    /// Locked only to check the file for changes and reload it.
+    /// The cached accounts. Locked only to check the file for changes and reload it.
     cache: Mutex<Cache>,
 }
 

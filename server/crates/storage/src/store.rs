@@ -83,7 +83,6 @@ pub struct NewContent {
     pub received: StagedBlob,
 }
 
-/// The result of an upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Created {
     /// The file at its first version.
@@ -192,7 +191,6 @@ impl Store {
         self.inner.key.peer()
     }
 
-    /// Returns this host's identity key.
     pub fn key(&self) -> &Key {
         &self.inner.key
     }

@@ -12,7 +12,7 @@ use crate::error::ApiError;
 
 pub const HEADER: &str = "idempotency-key";
 pub const REPLAYED_HEADER: &str = "idempotency-replayed";
-/// A UUID needs 36 bytes.
+/// Maximum length of an idempotency key. A UUID needs 36 bytes.
 const MAX_KEY_BYTES: usize = 255;
 
 /// Idempotency keys of uploads in progress, at most one per connection. Clones share state.

@@ -67,7 +67,7 @@ fn check_if_match(headers: &HeaderMap, file: &FileRecord) -> Result<(), ApiError
     if holds { Ok(()) } else { Err(ApiError::VersionMismatch(file.version)) }
 }
 
-/// Parses an HTTP date header (section 5.6.7) into Unix seconds. Ignores invalid or repeated headers.
+/// Parses an HTTP date header (RFC 9110, section 5.6.7) into Unix seconds. Ignores invalid or repeated headers.
 fn date(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     let mut lines = headers.get_all(name).iter();
     let (Some(value), None) = (lines.next(), lines.next()) else { return None };

@@ -59,7 +59,6 @@ enum Phase {
     Idle(Instant),
     /// Reading request headers, timed from their first byte or from the accept.
     Head(Instant),
-    /// A request is being served.
     Serving,
     /// The rest of the response is being flushed.
     Flushing,

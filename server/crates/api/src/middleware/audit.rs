@@ -18,7 +18,6 @@ use serde_json::json;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-/// Name of the audit log in the data directory.
 pub const FILE: &str = "audit.log";
 const ROTATED_FILE: &str = "audit.log.1";
 /// Size at which the log is rotated: roughly 50,000 entries.
@@ -31,7 +30,7 @@ const MAX_ANONYMOUS_PER_MINUTE: u32 = 60;
 
 #[derive(Debug)]
 pub(crate) struct AuditEntry {
-    /// `None` if authentication failed.
+    /// The authenticated user, or `None` if authentication failed.
     pub(crate) identity: Option<SignedIn>,
     pub(crate) from: Option<IpAddr>,
     pub(crate) method: Method,
@@ -68,7 +67,6 @@ fn truncate(text: &str) -> &str {
     text.get(..text.floor_char_boundary(TEXT_MAX)).unwrap_or_default()
 }
 
-/// Writer for the audit log. Clones share state.
 #[derive(Debug, Clone)]
 pub(crate) struct AuditLog {
     /// The data directory. The lock serialises appends and rotation.

@@ -70,7 +70,6 @@ impl CacheScope {
         matches!(self, Self::Private | Self::Shared)
     }
 
-    /// Returns the `Cache-Control` value.
     fn policy(self) -> Option<&'static str> {
         match self {
             Self::Private => Some("private, no-cache"),

@@ -63,7 +63,6 @@ pub(crate) async fn list(
     Ok((link, Json(visibility.redact(entries))).into_response())
 }
 
-/// The validated filters of an [`EventsQuery`].
 struct EventFilter {
     topic: Option<&'static str>,
     peer: Option<PeerId>,

@@ -102,7 +102,6 @@ pub(crate) async fn recording(State(state): State<MonitorState>) -> Result<Respo
 
 type Sink = SplitSink<WebSocket, Message>;
 
-/// A client subscribed to the event stream.
 struct Subscriber {
     identity: Option<SignedIn>,
     accounts: AccountRegistry,
@@ -110,7 +109,6 @@ struct Subscriber {
     compressed: bool,
 }
 
-/// Why a connection ended.
 enum End {
     Disconnected,
     /// The client is too slow or silent.

@@ -58,7 +58,7 @@ impl Frame {
     }
 }
 
-/// Concurrent callers may each compute the value.
+/// Returns the value cached in `cell`, or computes it with `init`. Concurrent callers may each run `init`.
 fn get_or_try_init<T: Clone>(cell: &OnceLock<T>, init: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if let Some(cached) = cell.get() {
         return Ok(cached.clone());

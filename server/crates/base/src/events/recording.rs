@@ -23,7 +23,7 @@ const BATCH_LIMIT: usize = 1000;
 /// A bounded history of recent events. Cloning copies one pointer per batch.
 #[derive(Debug, Clone)]
 pub(super) struct Recording {
-    /// The state before the first frame.
+    /// The overview of peers and files just before the oldest recorded frame.
     before: Arc<Overview>,
     frames: VecDeque<Recorded>,
     /// Events of the batch that is still being collected.

@@ -32,7 +32,6 @@ use crate::{BenchError, procfs};
 const STALL_TIMEOUT: Duration = Duration::from_mins(2);
 /// Number of concurrent small-file uploads.
 const CONNECTIONS: usize = 32;
-/// Capacity of the channel of completed downloads.
 const CHANNEL_CAPACITY: usize = 1024;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 const MULTIPART_BOUNDARY: &str = "grapevine-bench";

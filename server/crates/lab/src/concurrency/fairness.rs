@@ -20,7 +20,8 @@ const HOLD_TIME: Duration = Duration::from_micros(100);
 pub(super) const BARGING: &str = "whoever is there";
 const FIFO: &str = "who asked first";
 
-/// Runs both policies and records the results. On a spawn failure, joins the running threads and fails.
+/// Runs the barging and FIFO semaphore demos and records the results. Fails, after joining the running threads, if a
+/// thread cannot be spawned.
 pub(super) fn run(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
     for (served, permits) in [(BARGING, Semaphore::barging(1)), (FIFO, Semaphore::new(1))] {
         let config = recorder.config();

@@ -22,7 +22,6 @@ use crate::concurrency::recorder::{Recorder, log_line};
 use crate::concurrency::semaphore::Semaphore;
 use crate::concurrency::stop::StopSignal;
 
-/// State shared by the producer and consumer threads.
 struct Pipeline<'a> {
     recorder: &'a Recorder<'a>,
     stop: &'a StopSignal,

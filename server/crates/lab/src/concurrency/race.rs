@@ -20,7 +20,7 @@ use crate::concurrency::stop::StopSignal;
 
 /// Increments between checks of the stop flag, so that checking does not dominate the measurement. Not tuned.
 const BATCH: u32 = 64;
-/// Large enough that senders and receiver do not block on every increment. Not tuned.
+/// Increments buffered in the channel, so that threads do not block on each one. Not tuned.
 const CHANNEL_CAPACITY: usize = 1024;
 
 /// A way to increment the shared counter.

@@ -20,7 +20,7 @@ const CA_MISMATCH: &str =
 /// An established TLS session, without its socket.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// Locked only to encrypt or decrypt, never across I/O or an await.
+    /// The TLS state. Locked only to encrypt or decrypt, never across I/O or an await.
     tls: Mutex<Tls>,
     /// The authenticated remote identity.
     pub(super) member: Member,
@@ -43,7 +43,7 @@ impl Session {
         Ok(Self { tls: Mutex::new(tls), member, revocations, authority })
     }
 
-    /// Fails if either machine was revoked or the CA key was rotated.
+    /// Fails if the local or remote machine was revoked, or the CA key was rotated.
     pub(super) fn check(&self) -> io::Result<()> {
         if !self.revocations.trusts(&self.authority) {
             return Err(io::Error::other("the cluster's CA key was rotated"));

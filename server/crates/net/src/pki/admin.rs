@@ -58,7 +58,6 @@ pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {
     Ok(members.into_iter().map(member).collect())
 }
 
-/// The result of revoking a machine.
 #[derive(Debug)]
 pub struct Revoked {
     pub machine: PeerId,

@@ -39,7 +39,7 @@ pub(super) fn lock(cluster_dir: &Path) -> io::Result<File> {
 /// The reason an enrolment or renewal was refused. The message is sent to the requester.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
-    /// Deliberately does not reveal whether the invitation ever existed.
+    /// The invitation is invalid, used up or expired. The error deliberately does not reveal which.
     #[error("no such invitation: it is invalid, used up or expired")]
     Uninvited,
     #[error("this machine is not a known member; join with a new invitation")]
@@ -147,7 +147,7 @@ impl Authority {
         revocations::read(&self.0.dir, &self.0.cluster, &self.public())
     }
 
-    /// Checks both the member registry and the revocation list.
+    /// Returns whether the member registry or the revocation list marks `machine` as revoked.
     fn has_revoked(&self, machine: PeerId) -> io::Result<bool> {
         let in_registry = self.0.registry.find(machine)?.is_some_and(|record| record.revoked);
         Ok(in_registry || self.revocation_list()?.machines.contains(&machine))

@@ -69,7 +69,7 @@ impl fmt::Display for RecoveryKey {
 impl FromStr for RecoveryKey {
     type Err = String;
 
-    /// Errors never include the input, which is secret.
+    /// Parses a recovery key. Errors never include the input, which is secret.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text
             .trim()
@@ -81,7 +81,7 @@ impl FromStr for RecoveryKey {
 }
 
 impl RecoveryKey {
-    /// A fixed nonce is safe because each key encrypts only one message.
+    /// Returns the backup's cipher and nonce. A fixed nonce is safe because each key encrypts only one message.
     fn cipher(&self) -> Option<(LessSafeKey, Nonce)> {
         let key = UnboundKey::new(&AES_256_GCM, &self.0).ok()?;
         Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN])))

@@ -37,7 +37,6 @@ const ED25519_SIGNATURE_PREFIX: [u8; 10] = [0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 
 /// Certificates are backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_hours(24);
 
-/// The kind of component a leaf certificate identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeafKind {
     /// A peer, which accepts connections and stores and fetches blobs.

@@ -81,7 +81,7 @@ pub(super) fn root_store(authority: &str) -> Result<Arc<RootCertStore>, Credenti
 pub(super) struct Machine {
     cluster: ClusterName,
     key: Key,
-    /// Replaced on each certificate renewal.
+    /// The machine's certificate and TLS configuration, replaced on each renewal.
     tls: Mutex<Arc<MachineTls>>,
     revocations: Arc<Revocations>,
     /// Recently dialled addresses that presented a certificate from an unknown CA.
@@ -122,11 +122,11 @@ struct Leaf {
 /// The complete TLS configuration of a peer or bridge.
 #[derive(Debug)]
 pub(crate) struct TlsContext {
-    /// For outbound connections.
+    /// TLS configuration for outbound connections.
     pub(crate) client: Arc<ClientConfig>,
-    /// For inbound connections from members.
+    /// TLS configuration for inbound connections from cluster members.
     pub(crate) server: Arc<ServerConfig>,
-    /// For inbound enrolment connections, on a CA machine.
+    /// TLS configuration and CA for enrolling other machines. `None` unless this machine holds the CA key.
     pub(crate) enrolment: Option<(Arc<ServerConfig>, Authority)>,
     pub(crate) signer: receipt_signer::Signer,
     pub(crate) revocations: Arc<Revocations>,

@@ -46,7 +46,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// TLS exporter label for the channel binding (RFC 8446, section 7.5).
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-grapevine-join";
 
-/// An error enrolling or renewing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error("invalid address in the invitation: {0}")]
@@ -56,7 +55,7 @@ pub enum JoinError {
     /// The CA refused the request for the given reason.
     #[error("{0}")]
     Refused(String),
-    /// Any member can complete the TLS handshake, so the response is verified separately.
+    /// The response is not signed by the CA. TLS alone cannot prove that, since any member can complete the handshake.
     #[error("the response did not come from the cluster's CA")]
     NotTheAuthority,
     #[error(transparent)]

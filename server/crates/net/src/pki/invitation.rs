@@ -30,7 +30,7 @@ impl fmt::Display for EncodedInvitation {
 impl FromStr for EncodedInvitation {
     type Err = String;
 
-    /// Errors never include the input, which is secret.
+    /// Parses an encoded invitation. Errors never include the input, which is secret.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim().strip_prefix(PREFIX).ok_or_else(|| format!("an invitation must start with {PREFIX}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text);

@@ -9,7 +9,6 @@ use rustls::pki_types::pem::PemObject as _;
 
 use crate::pki::certificates::{self, MAX_MISSED_ROTATIONS};
 
-/// File name of the CA's private key.
 pub(super) const KEY: &str = "authority.key";
 
 /// Marker file that exists once the CA key was rotated on another machine.

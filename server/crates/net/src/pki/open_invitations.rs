@@ -122,7 +122,7 @@ impl Invitations {
     }
 }
 
-/// Returns the file name for one use. The suffix is an index or, once claimed, a machine ID.
+/// Returns the file name for one use of an invitation. The suffix is an index or, once claimed, a machine ID.
 fn file_name(invitation: [u8; 16], suffix: &str) -> String {
     format!("{:032x}-{suffix}", u128::from_be_bytes(invitation))
 }

@@ -44,11 +44,10 @@ pub struct VerifiedReceipt {
     pub peer: PeerId,
     /// The signing peer's machine.
     pub machine: PeerId,
-    /// Whether that machine is on the local revocation list.
+    /// Whether the signing peer's machine is on the local revocation list.
     pub is_revoked: bool,
 }
 
-/// Verifies receipts against a cluster's CA.
 #[derive(Debug)]
 pub struct ReceiptVerifier {
     cluster: ClusterName,

@@ -30,7 +30,6 @@ pub fn is_needed(dir: &Path) -> Result<bool, ClusterError> {
     Ok(admission(dir)?.is_some_and(expires_soon) && !authority_key(dir).exists())
 }
 
-/// The outcome of a certificate renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewed {
     /// No certificate was fetched: the machine belongs to no cluster or is itself the CA.

@@ -19,7 +19,6 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-/// Name of the revocation list file in the cluster directory.
 const FILE: &str = "revoked";
 /// Lock file held while replacing the list.
 const LOCK: &str = "revoked.lock";
@@ -36,7 +35,7 @@ pub enum RevocationError {
 #[derive(Debug, Clone)]
 pub(super) struct CaKey {
     pub(super) public: [u8; 32],
-    /// The private key, on a CA machine.
+    /// The CA's private key, if this machine holds it.
     pub(super) key: Option<Key>,
 }
 
@@ -118,7 +117,6 @@ impl Revocations {
         self.newest.borrow().clone()
     }
 
-    /// Subscribes to updates of the revocation list.
     pub fn watch(&self) -> watch::Receiver<Option<Arc<RevocationList>>> {
         self.newest.subscribe()
     }

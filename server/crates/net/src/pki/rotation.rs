@@ -24,7 +24,6 @@ use crate::pki::{ClusterError, authority_key, certificates, enrolment, load_memb
 /// PEM header of a certificate (RFC 7468, section 5.1).
 const PEM_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 
-/// The effect of a CA key rotation on the members.
 #[derive(Debug)]
 pub struct Rotated {
     /// Members that switch to the new key when they next renew through this machine.

@@ -15,14 +15,13 @@ use rustls::server::ParsedCertificate;
 
 use crate::tls::TrustError;
 
-/// File name of the certificate in the data directory.
 pub const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
 /// Validity period. Some systems reject longer ones (Apple support article 103214).
 const VALIDITY: Duration = Duration::from_hours(825 * 24);
 /// The certificate is backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_hours(24);
-/// An older certificate is replaced at startup, and clients must then trust the new one.
+/// Age at which the self-signed certificate is replaced at startup. Clients must then trust the new one.
 const MAX_AGE: Duration = Duration::from_hours(400 * 24);
 
 /// Returns the paths of the certificate and key in `dir`. Generates both if they are missing, old, or do not cover

@@ -311,7 +311,7 @@ fn copy(from: &Path, dir: &Dir, name: &str) -> io::Result<()> {
     to.sync_all()
 }
 
-/// Verifies a blob's hash. A corrupt blob is quarantined, which makes its owner download it again.
+/// Verifies a blob's hash. A corrupt blob is quarantined, which makes the peer download it again.
 fn verify_blob(blob_dir: &Path, content: &str) -> io::Result<()> {
     let path = blob_dir.join(content);
     if hash_of(File::open(&path)?)? == content {

@@ -9,7 +9,6 @@ use shared::wire::condition::Condition;
 
 use crate::peer::observer::PeerEndpoint;
 
-/// The effect of an event on a peer's health conditions.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ConditionChange {
     Raise(Condition, String),

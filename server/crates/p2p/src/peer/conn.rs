@@ -48,14 +48,12 @@ const LINGER: Duration = Duration::from_millis(500);
 pub struct Traffic {
     /// Number of socket writes.
     pub writes: AtomicU64,
-    /// Total bytes written.
     pub bytes: AtomicU64,
     /// Number of messages other than update broadcasts.
     pub control: AtomicU64,
 }
 
 impl Traffic {
-    /// Records one socket write.
     pub fn wrote(&self, bytes: usize) {
         self.writes.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(u64::try_from(bytes).unwrap_or(0), Ordering::Relaxed);
@@ -111,7 +109,6 @@ pub enum ConnEvent {
     },
 }
 
-/// State shared by all connections of a peer.
 #[derive(Debug, Clone)]
 pub struct ConnContext {
     /// The local peer's credentials.
@@ -140,7 +137,7 @@ pub struct Conn {
 /// State of the send queue after a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Backlog {
-    /// No action is needed.
+    /// The send queue has capacity, so the sender may continue.
     Low,
     /// The sender should pause. Returned only once until [`ConnEvent::Drained`].
     Congested,
@@ -263,7 +260,7 @@ impl Conn {
 }
 
 impl Sink {
-    /// Never hold this lock across an await or a write.
+    /// Locks the send queue. Never hold the guard across an await or a write.
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -35,7 +35,7 @@ use crate::transfer::{self, Transfer};
 
 /// Maximum connections in protocol detection at once. Equals a node's link limit.
 const MAX_PENDING: usize = 64;
-/// Replaces [`HELLO_TIMEOUT`] while all handshake slots are taken. Allows a few intercontinental round trips.
+/// Shorter [`HELLO_TIMEOUT`], used while all handshake slots are taken. Allows a few intercontinental round trips.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pending connections per address that get the full timeout. Beyond this the timeout shrinks proportionally, so that
 /// one address cannot hold all slots with idle connections.
@@ -137,7 +137,6 @@ fn lock(pending_by_addr: &Mutex<HashMap<IpAddr, u32>>) -> MutexGuard<'_, HashMap
     pending_by_addr.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The result of protocol detection.
 enum Detection {
     Link,
     Closed,

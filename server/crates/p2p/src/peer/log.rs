@@ -65,7 +65,6 @@ impl PeerLoggers {
     }
 }
 
-/// An observer that logs the events of one peer.
 #[derive(Debug)]
 pub struct PeerLogger {
     logs: PeerLoggers,
@@ -82,7 +81,7 @@ impl Observer for PeerLogger {
     fn started(&self, at: PeerEndpoint, _catalogue: &Catalogue) {
         self.logs.lock().local_peers.insert(at.peer);
         let advertised = if at.bound.ip().is_unspecified() && at.addr.ip().is_loopback() {
-            ", advertised at the address that neighbours observe".to_owned()
+            ", advertised as the IP address that other peers see it connect from".to_owned()
         } else if at.bound == at.addr {
             String::new()
         } else {

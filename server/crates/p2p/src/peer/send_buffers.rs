@@ -50,7 +50,6 @@ impl SendBuffers {
         self.open.keys().copied().collect()
     }
 
-    /// Closes all links.
     pub fn clear(&mut self) {
         self.open.clear();
     }

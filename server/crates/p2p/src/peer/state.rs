@@ -31,7 +31,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Timeout for closing the database. Must be shorter than the peer's shutdown timeout.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// File name of the peer's database.
 pub const FILE: &str = "peer.sqlite";
 
 const SCHEMA: &str = "
@@ -39,14 +38,13 @@ const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS known (addr TEXT PRIMARY KEY) WITHOUT ROWID;
 ";
 
-/// Peer state loaded at startup.
 #[derive(Debug)]
 pub struct PersistedState {
     pub key: Key,
     pub catalogue: Catalogue,
     /// Addresses of other peers saved by the previous run.
     pub known: Vec<SocketAddr>,
-    /// `None` if the peer has no data directory.
+    /// Channels for persisting changes, or `None` if the peer has no data directory.
     pub journal: Option<Journal>,
     /// Quarantine path and cause, if the previous state was corrupt.
     pub set_aside: Option<(PathBuf, PeerError)>,

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::supervisor::{Supervisor, SupervisorError};
 
-/// Retry interval. Short, so that an operator who frees space sees the effect quickly.
+/// Interval between attempts to start peers on a full disk. Short, so that freeing space takes effect quickly.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 struct PendingPeers {

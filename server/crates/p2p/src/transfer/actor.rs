@@ -44,7 +44,8 @@ const EVENT_QUEUE: usize = 1024;
 const MAX_BATCH_EVENTS: usize = 256;
 /// Interval of periodic work such as free space checks and checkpoints.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// The loop runs at least every [`MAINTENANCE_INTERVAL`], so a gap this long means that the process was suspended.
+/// A gap this long between event loop iterations, which normally run every [`MAINTENANCE_INTERVAL`], means that the
+/// process was suspended.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(1500);
 /// Idle time after which unused outgoing connections are closed.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -81,7 +82,7 @@ pub(super) struct Actor {
     previous: BTreeMap<ManifestHash, Vec<ManifestHash>>,
     /// Pending downloads for which a peer has offered at least one chunk.
     offered: BTreeSet<ManifestHash>,
-    /// Origin blobs that the store has yet to provide, with the inode of any corrupt copy.
+    /// Blobs that the origin peer awaits from the server's store, with the inode of any corrupt copy.
     missing: BTreeMap<ManifestHash, Option<Inode>>,
     /// Files whose blobs were found on disk and have not been reported yet.
     already_stored: Vec<Arc<FileUpdate>>,
@@ -102,7 +103,7 @@ pub(super) struct Actor {
     space_checked_at: Option<tokio::time::Instant>,
     /// Position of the periodic scan over complete blobs.
     scan_cursor: ManifestHash,
-    /// Position of the periodic scan over missing origin blobs.
+    /// Position of the periodic scan over blobs that the origin peer lacks.
     missing_cursor: ManifestHash,
 }
 

@@ -43,12 +43,10 @@ impl Announcer {
         }
     }
 
-    /// Removes all subscriptions of a closed connection.
     pub(super) fn closed(&mut self, source: SourceId) {
         self.interested.remove(&source);
     }
 
-    /// Whether the connection has any subscriptions.
     pub(super) fn is_interested(&self, source: SourceId) -> bool {
         self.interested.get(&source).is_some_and(|interests| !interests.is_empty())
     }
@@ -73,7 +71,6 @@ impl Announcer {
         self.downloads.values().filter_map(|download| download.due).min()
     }
 
-    /// Takes the announcements that are due, with their recipients.
     pub(super) fn due(&mut self, now: Instant) -> Vec<(SourceId, ContentMessage)> {
         let mut messages = Vec::new();
         for (manifest, download) in &mut self.downloads {

@@ -15,7 +15,6 @@ use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::content::Run;
 
-/// Read buffer size for hashing.
 const READ_BYTES: usize = 256 * 1024;
 
 /// An open blob file, complete or partial.

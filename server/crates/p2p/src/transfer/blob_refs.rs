@@ -13,7 +13,6 @@ pub(super) struct BlobRefs {
     refs: BTreeMap<ManifestHash, BTreeSet<FileId>>,
 }
 
-/// The effect of a file update on blob references.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct RefChange {
     /// A blob that gained its first reference.

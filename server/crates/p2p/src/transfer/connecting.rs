@@ -121,7 +121,6 @@ fn set_addr(addrs: &mut BTreeMap<PeerId, SocketAddr>, peer: PeerId, addr: Option
     }
 }
 
-/// State shared by all transfer connections of a peer.
 #[derive(Debug, Clone)]
 pub(super) struct Context {
     pub(super) hello: ContentHello,

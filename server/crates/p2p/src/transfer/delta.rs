@@ -57,19 +57,18 @@ struct ExistingChunk<'a> {
     is_unique: bool,
 }
 
-/// Finds delta bases for changed chunks by aligning the new version with a previous one.
+/// For each changed chunk, finds the region of a previous version to compute a delta against.
 #[derive(Default)]
 struct BaseFinder<'a> {
-    /// The current alignment: a previous version's file, an offset in the new blob and the matching offset in that
-    /// file.
+    /// A position where two versions line up: (old version's file, offset in the new version, offset in the old one).
     anchor: Option<(&'a Arc<BlobFile>, u64, u64)>,
-    /// Index and offset of each changed chunk since the last identical one.
+    /// Index and offset of each changed chunk since the last chunk that both versions share.
     changed: Vec<(u32, u64)>,
     found: BTreeMap<u32, DeltaBase>,
 }
 
 impl<'a> BaseFinder<'a> {
-    /// Starts aligned with the beginning of the most recent previous version.
+    /// Creates a finder that lines up the start of the new version with the start of the latest previous one.
     fn new(previous: &'a [Arc<LocalBlob>]) -> Self {
         Self { anchor: previous.last().map(|blob| (&blob.file, 0, 0)), ..Self::default() }
     }

@@ -15,7 +15,6 @@ use tokio::time::Instant;
 /// Minimum interval between progress events for one blob.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// An event about a peer's blob downloads or storage.
 #[derive(Debug, Clone)]
 pub enum ContentEvent {
     /// A download made progress.
@@ -57,7 +56,6 @@ pub enum ContentEvent {
     Left { peer: PeerId, fault: SourceFault },
 }
 
-/// Callback that receives transfer events.
 #[derive(Clone)]
 pub struct Reporter(pub Arc<dyn Fn(ContentEvent) + Send + Sync>);
 
@@ -67,7 +65,6 @@ impl fmt::Debug for Reporter {
     }
 }
 
-/// Tracks the progress of active downloads.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     downloads: BTreeMap<ManifestHash, Download>,
@@ -125,7 +122,6 @@ impl Progress {
             .min()
     }
 
-    /// Takes the progress reports that are due.
     pub(super) fn due(&mut self, now: Instant) -> Vec<ProgressReport> {
         let is_due = |name: &ManifestHash| {
             self.downloads.get(name).is_some_and(|download| download.reported_at + REPORT_INTERVAL <= now)

@@ -14,7 +14,6 @@ use crate::transfer::blob_file::BlobFile;
 /// A complete or partially downloaded blob at one peer.
 #[derive(Debug)]
 pub(super) struct LocalBlob {
-    /// The complete manifest.
     pub(super) manifest: Manifest,
     /// The blob's file, which may be shared with other peers in this process.
     pub(super) file: Arc<BlobFile>,
@@ -55,7 +54,7 @@ impl LocalBlob {
         Self { manifest, file, availability, delta_bases }
     }
 
-    /// Returns the leaf checksums of a chunk's delta base, if it has one. Blocking.
+    /// Returns a checksum per 4 KiB block of the old data that `chunk` replaces, if there is any. Blocking.
     pub(super) fn base_checksums(&self, chunk: u32) -> Option<Near> {
         Some(Near { chunk, sums: Blob(delta::sums(&self.read_base(chunk).ok()?)) })
     }

@@ -29,7 +29,6 @@ pub(super) struct PendingChanges {
     pub(super) neighbours: BTreeMap<PeerId, Option<SocketAddr>>,
     /// Addresses of peers from the census. `None` marks a removal.
     pub(super) others: BTreeMap<PeerId, Option<SocketAddr>>,
-    /// Incoming transfer connections.
     pub(super) connections: Vec<Detached>,
 }
 

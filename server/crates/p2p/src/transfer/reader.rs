@@ -23,7 +23,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Idle time after which a connection is closed, to free the slots of vanished peers. Either side can reconnect.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// The reading half of a transfer connection.
 #[derive(Debug)]
 pub(super) struct Reader {
     /// Identifies this connection to the fetcher.
@@ -109,7 +108,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Receives a chunk as a delta: only the leaves that differ from the previous version.
+    /// Receives a chunk as a delta: only the 4 KiB blocks (`leaves`) that differ from the previous version.
     async fn receive_delta(
         &mut self,
         request: RequestId,

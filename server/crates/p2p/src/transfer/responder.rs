@@ -36,7 +36,7 @@ pub(super) enum Response {
 /// The remote peer's requests that have not been answered yet.
 #[derive(Debug, Default)]
 pub(super) struct OpenRequests {
-    /// Size in bytes by request ID.
+    /// Requested bytes of each unanswered request, by request ID.
     requests: Mutex<BTreeMap<u32, u64>>,
 }
 
@@ -44,7 +44,6 @@ pub(super) struct OpenRequests {
 #[derive(Debug)]
 pub(super) struct Responder {
     pub(super) inventory: Arc<BlobInventory>,
-    /// Used to sign receipts.
     pub(super) credentials: Credentials,
     pub(super) responses: mpsc::Sender<Response>,
     pub(super) open: Arc<OpenRequests>,

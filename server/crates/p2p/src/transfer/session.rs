@@ -37,7 +37,6 @@ pub(super) enum Event {
     Down { source: SourceId, reason: LinkError },
 }
 
-/// A fully received chunk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received {
     pub(super) manifest: ManifestHash,
@@ -49,7 +48,6 @@ pub(super) struct Received {
     pub(super) is_valid: bool,
 }
 
-/// The reason a transfer connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
     #[error("connection failed")]
@@ -89,7 +87,6 @@ pub(super) struct Link {
     pub(super) peer: PeerId,
     /// The dialled address, or `None` for an incoming connection.
     pub(super) dialled: Option<SocketAddr>,
-    /// Queue of outgoing control messages.
     pub(super) outgoing: mpsc::Sender<ContentMessage>,
     pub(super) sent_requests: Arc<SentRequests>,
     pub(super) abort: CancellationToken,

@@ -15,7 +15,6 @@ pub struct Throttle {
     bytes_per_second: Option<u64>,
     /// Time at which the next transfer may start.
     next_free_at: Mutex<Option<Instant>>,
-    /// Number of waiting tasks.
     waiting: AtomicU64,
 }
 

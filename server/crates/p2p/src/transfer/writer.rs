@@ -25,7 +25,6 @@ const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 /// Chunk bytes sent between checks for control messages: about a millisecond's worth.
 const PART_BYTES: u64 = 1 << 20;
 
-/// The writing half of a transfer connection.
 #[derive(Debug)]
 pub(super) struct Writer {
     pub(super) bulk: Arc<Bulk>,
@@ -132,7 +131,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends only the leaves of a chunk that differ from the requester's delta base.
+    /// Sends only the 4 KiB blocks of a chunk that differ from the requester's previous version.
     async fn send_delta(&mut self, request: u32, blob: &LocalBlob, near: &Near) -> Result<(), LinkError> {
         let Some(location) = blob.manifest.chunk(near.chunk) else { return Ok(()) };
         let bytes = blob.file.read(location.offset, location.len_bytes)?;

@@ -54,7 +54,6 @@ pub(super) struct Links {
     /// Dial and link failures since a change was last accepted.
     failures: usize,
     dial_at: Instant,
-    /// When the last dial began.
     dialled_at: Instant,
     reported_empty: bool,
     rng: Rng,
@@ -86,7 +85,6 @@ impl Links {
         }
     }
 
-    /// Returns whether any link is open.
     pub(super) fn is_open(&self) -> bool {
         !self.open.is_empty()
     }
@@ -100,7 +98,7 @@ impl Links {
         self.open.iter_mut().find(|(other, _)| *other == id).map(|(_, link)| link)
     }
 
-    /// Requests a second link for hedging.
+    /// Requests a link to a second entry peer, so that slow changes can be submitted to both.
     pub(super) fn want_second(&mut self) {
         self.wanted = MAX_LINKS;
     }

@@ -20,7 +20,7 @@ const DEFERRAL_TIMEOUT: Duration = Duration::from_mins(25);
 /// Shorter deferral timeout for when deferred changes are filling the prefetch window. Estimated to leave enough time
 /// to try another entry peer.
 const CONGESTED_DEFERRAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of forwarded message IDs kept for deduplication (256 relay windows).
+/// Number of forwarded message IDs kept for deduplication: 256 times the relay's in-flight limit.
 const DEDUP_CAPACITY: usize = 65_536;
 
 /// A change waiting to be accepted by an entry peer.
@@ -62,7 +62,6 @@ impl Pending {
         }
     }
 
-    /// Records a submission on `link`.
     pub(super) fn submitted(&mut self, link: LinkId, now: Instant) {
         self.forget(link);
         self.submitted.push((link, now));

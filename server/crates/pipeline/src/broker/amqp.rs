@@ -62,7 +62,7 @@ pub struct Amqp {
 }
 
 impl fmt::Debug for Amqp {
-    /// Omits the password.
+    /// Formats the broker settings without the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let authority = &self.uri.authority;
         write!(f, "Amqp({}:{}, {})", authority.host, authority.port, self.queue)
@@ -101,7 +101,6 @@ impl Amqp {
         self.alarm.subscribe()
     }
 
-    /// Returns the name of the bridge queue.
     pub fn queue(&self) -> &str {
         self.queue.as_str()
     }

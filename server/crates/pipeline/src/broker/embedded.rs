@@ -25,7 +25,7 @@ pub struct Embedded {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Never held across an await.
+    /// The broker's queue state. Never locked across an await.
     state: Mutex<State>,
     /// Notified when a message is added to `ready`.
     arrived: Notify,
@@ -83,7 +83,7 @@ impl Broker for Embedded {
         Ok(u64::try_from(self.lock().ready.len()).unwrap_or(u64::MAX))
     }
 
-    /// Counts only since process start; the outbox keeps the durable record.
+    /// Returns the number of messages dead-lettered since process start. The outbox keeps the durable record.
     async fn dead_letters(&self) -> Result<u64, BrokerError> {
         Ok(self.lock().dead_letters)
     }
@@ -145,7 +145,6 @@ impl Envelope {
 #[derive(Debug)]
 pub struct EmbeddedPublisher {
     broker: Embedded,
-    /// Outcomes ready to be returned.
     outcomes: Vec<(Uuid, Outcome)>,
     /// Pending outcomes. At most [`CAPACITY`].
     in_flight: FuturesUnordered<oneshot::Receiver<(Uuid, Outcome)>>,

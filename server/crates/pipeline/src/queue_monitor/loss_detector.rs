@@ -10,9 +10,9 @@ use shared::wire::overview::Overview;
 /// Counts of lost changes by probable cause.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct LostChanges {
-    /// Changes lost while another consumer shared the queue.
+    /// Changes probably taken from the queue by a consumer other than this server's bridge.
     pub(super) taken: usize,
-    /// Changes lost for any other reason.
+    /// Changes that left the queue without reaching a peer, with no competing consumer known to explain the loss.
     pub(super) vanished: usize,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct LossDetector {
     started_ms: u64,
     /// Versions published by earlier runs that no local peer is known to have.
     inherited: BTreeMap<FileId, Version>,
-    /// When another consumer was last seen on the queue.
+    /// When a consumer other than this server's bridge was last seen on the queue.
     shared_ms: Option<u64>,
 }
 
@@ -40,12 +40,12 @@ impl LossDetector {
         }
     }
 
-    /// Sets the versions presumed confirmed before this run.
+    /// Sets the file versions that the broker presumably confirmed before this process started.
     pub(super) fn inherit(&mut self, versions: Vec<(FileId, Version)>) {
         self.inherited = versions.into_iter().collect();
     }
 
-    /// Records that another consumer is on the queue.
+    /// Records that the queue has a consumer other than this server's bridge.
     pub(super) fn saw_others(&mut self, now_ms: u64) {
         self.shared_ms = Some(now_ms);
     }

@@ -15,7 +15,6 @@ use crate::blobs::error::BlobError;
 use crate::blobs::fault::{BlobFault, Inode};
 use crate::blobs::open_file;
 
-/// Subdirectory of the blob directory that holds manifests.
 pub const MANIFESTS_DIR: &str = "manifests";
 /// Read buffer size for chunking. Not tuned.
 const READ_BYTES: usize = 256 * 1024;

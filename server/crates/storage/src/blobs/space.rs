@@ -15,7 +15,6 @@ use tracing::{info, warn};
 
 use crate::blobs::error::BlobError;
 
-/// Name of the file that holds the disk reserve.
 pub const RESERVE_FILE: &str = "reserve";
 /// Delay before retrying a failed allocation of the reserve.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
@@ -29,13 +28,12 @@ pub struct DiskSpace {
     reserve_file: PathBuf,
     /// Configured size of the reserve. 0 disables it.
     reserve_bytes: u64,
-    /// A blocking mutex suffices because the file system calls made under it are short.
+    /// State of the reserve file. A blocking mutex suffices because the file system calls under it are short.
     reserve: Mutex<Reserve>,
     /// Whether uploads are refused.
     is_low: AtomicBool,
 }
 
-/// State of the reserve file.
 #[derive(Debug, Default)]
 struct Reserve {
     /// Allocated size, or 0 while released.

@@ -23,7 +23,7 @@ const WRITE_BYTES: usize = 256 * 1024;
 /// A blob being received. Dropping it deletes the temporary file.
 #[derive(Debug)]
 pub struct BlobWriter {
-    /// `None` after an error or cancellation.
+    /// The temporary file and hashers, or `None` after an error or cancellation.
     work: Option<Work>,
     buffer: Vec<Bytes>,
     buffered_bytes: usize,

@@ -16,9 +16,9 @@ const STATEMENT_CACHE_SIZE: usize = 64;
 /// Whether other processes can open the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
-    /// The default: the `-shm` file lets other processes read.
+    /// Other processes can read the database, through SQLite's `-shm` file. The default.
     Shared,
-    /// Used when the disk has no space for the `-shm` file.
+    /// Only this process can open the database. Used when the disk has no space for the `-shm` file.
     Exclusive,
 }
 
@@ -31,7 +31,6 @@ pub fn quick_check(connection: &Connection) -> Result<(), DbError> {
     if report == "ok" { Ok(()) } else { Err(DbError::Damaged(report.lines().collect::<Vec<_>>().join(" "))) }
 }
 
-/// Returns the path of a database's write-ahead log (WAL).
 pub fn wal_path(path: &Path) -> PathBuf {
     PathBuf::from(format!("{}-wal", path.display()))
 }

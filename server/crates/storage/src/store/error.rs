@@ -21,7 +21,7 @@ pub enum StoreError {
     )]
     NoCatalogue {
         path: PathBuf,
-        /// Description of the data that was found.
+        /// Describes the leftover data that shows the directory once had a catalogue.
         beside: &'static str,
     },
     #[error(
@@ -32,7 +32,7 @@ pub enum StoreError {
     )]
     EmptyCatalogue {
         path: PathBuf,
-        /// Description of the data that was found.
+        /// Describes the leftover data that shows the catalogue once had entries.
         beside: &'static str,
     },
     #[error(

@@ -146,7 +146,6 @@ pub fn files_with(connection: &Connection, content: ContentHash) -> Result<Vec<S
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// Formats a file version for log and condition messages.
 pub(super) fn describe(file: &FileId, version: Version, name: &str) -> String {
     format!("{file} v{version} ({name:?})")
 }

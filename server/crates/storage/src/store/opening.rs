@@ -37,7 +37,6 @@ pub(super) struct OpenParams<'a> {
     pub(super) new_identity: bool,
 }
 
-/// State loaded at startup.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) key: Key,

@@ -4,7 +4,6 @@ use shared::ids::Version;
 
 use crate::store::error::StoreError;
 
-/// A set of file versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Versions {
     Any,

@@ -32,7 +32,6 @@ pub fn version(connection: &Connection) -> Result<u32, DbError> {
     Ok(connection.query_row("PRAGMA user_version", [], |row| row.get(0))?)
 }
 
-/// Creates the tables of a new catalogue.
 pub(super) fn create(connection: &Connection) -> Result<(), DbError> {
     connection.execute_batch(include_str!("schema.sql"))?;
     set_version(connection)

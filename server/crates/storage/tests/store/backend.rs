@@ -21,7 +21,6 @@ pub(crate) const KEPT_VERSIONS: usize = 3;
 
 /// The storage behind one store, with hooks to inspect and damage it.
 pub(crate) trait Backend {
-    /// Creates empty storage.
     fn new() -> Self;
 
     /// Attaches to storage that another process created.
@@ -36,13 +35,11 @@ pub(crate) trait Backend {
     /// Whether the blob is stored and not quarantined.
     fn has_blob(&self, content: ContentHash) -> bool;
 
-    /// Number of incomplete uploads.
     fn incomplete_uploads(&self) -> usize;
 
     /// Writes an unreferenced blob, as a crash before the commit would leave it.
     fn put(&self, bytes: &[u8]);
 
-    /// Deletes a blob.
     fn remove_blob(&self, content: ContentHash);
 
     /// Truncates a blob to half its length.

@@ -22,9 +22,7 @@ use shared::wire::rest::FileOrder;
 
 use crate::backend::{Backend, DirectoryBackend, KEPT_VERSIONS, report_ack, run_and_kill_writer, writer_backend};
 
-/// Upload size limit.
 const BYTES_MAX: u64 = 1 << 20;
-/// Number of concurrent writers.
 const CONCURRENCY: usize = 4;
 /// Timeout for closing the store.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);

@@ -4,7 +4,7 @@
 
 use memchr::memmem;
 
-/// Precedes every boundary except the first.
+/// The line break before every multipart boundary except the first.
 const LINE_BREAK: &[u8] = b"\r\n";
 
 #[derive(Debug)]

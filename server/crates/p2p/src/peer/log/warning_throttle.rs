@@ -11,7 +11,6 @@ use tokio::time::Instant;
 /// After this long without a repeat, a warning counts as new. Summaries cover at most a minute.
 const QUIET_PERIOD: Duration = Duration::from_mins(2);
 
-/// Throttling state for each kind of recurring warning at one peer.
 #[derive(Debug, Default)]
 pub(super) struct WarningThrottle {
     neighbours: BTreeSet<PeerId>,

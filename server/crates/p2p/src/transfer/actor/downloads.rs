@@ -25,7 +25,6 @@ const MAX_PENDING_COMMITS: usize = 256;
 /// Delay before retrying a download after a disk error.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The result of a background disk job.
 #[derive(Debug)]
 pub(super) enum JobResult {
     /// A download's file was opened and filled with locally available chunks.
@@ -44,7 +43,6 @@ pub(super) enum JobResult {
     Removed,
 }
 
-/// The result of verifying a fully downloaded blob.
 #[derive(Debug)]
 pub(super) enum Verdict {
     Valid,

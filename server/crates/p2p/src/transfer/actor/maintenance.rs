@@ -174,7 +174,7 @@ impl Actor {
         self.start_download(name, Vec::new());
     }
 
-    /// Marks an origin blob as waiting for repair by the store, and reports the corrupt file's inode.
+    /// Marks a blob of the origin peer as awaiting repair by the store, and reports the corrupt file's inode.
     fn request_repair(&mut self, name: ManifestHash, inode: Option<Inode>) {
         self.missing.insert(name, inode);
         if let Some(inode) = inode {

@@ -14,7 +14,7 @@ pub struct AmqpDeliveries {
     /// Dropping the connection requeues unacknowledged messages.
     _connection: Connection,
     consumer: Consumer,
-    /// Keyed by delivery tag. At most [`PREFETCH`](crate::broker::PREFETCH) entries.
+    /// Unacknowledged deliveries by tag, at most [`PREFETCH`](crate::broker::PREFETCH).
     unacked: BTreeMap<u64, Acker>,
 }
 
@@ -46,7 +46,7 @@ impl Deliveries for AmqpDeliveries {
         request("acknowledging a message", acker.ack(BasicAckOptions::default())).await.map(drop)
     }
 
-    /// Ignores the reason, because AMQP cannot carry one.
+    /// Dead-letters a delivery. Ignores the reason, because AMQP cannot carry one.
     async fn reject(&mut self, tag: u64, _reason: &str) -> Result<(), BrokerError> {
         let Some(acker) = self.unacked.remove(&tag) else { return Ok(()) };
         let options = BasicNackOptions { multiple: false, requeue: false };

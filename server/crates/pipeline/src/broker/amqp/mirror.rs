@@ -19,7 +19,7 @@ use crate::broker::amqp::topology::FILES_EXCHANGE;
 use crate::broker::amqp::{Amqp, request};
 use crate::broker::{BrokerError, Message, RECONNECT_BACKOFF, WINDOW};
 
-/// Buffer capacity: four relay windows, enough to absorb a short stall.
+/// Maximum messages waiting to be mirrored, enough to absorb a short stall.
 const CAPACITY: usize = 4 * WINDOW;
 
 /// Mirrors messages to the topic exchange. Makes progress only while [`Mirror::run`] is polled.
