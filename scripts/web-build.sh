@@ -8,7 +8,7 @@
 #
 # cargo -> scripts/pack -> wasm-opt (not with --dev) -> OUT with index.html, style.css, icon.svg, the first load's script
 # and module (web.js, web_bg.wasm); not with --dev, a module for each part that the page fetches when it is first shown
-# (split_*.wasm, chunk_*.wasm; web/src/parts.rs) and what fetches them (parts.js), and each of them compressed, too (.br, .gz),
+# (split_*.wasm, chunk_*.wasm; web/src/lazy_modules.rs) and what fetches them (parts.js), and each of them compressed, too (.br, .gz),
 # as the server sends them.
 # Without --dev all names but index.html's carry a hash of the whole build (web-0123456789abcdef.js), so that a browser may
 # keep them for ever (server/crates/api/src/routes/ui.rs lets it) and yet never shows an old page, nor parts of two.

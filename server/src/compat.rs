@@ -16,13 +16,13 @@ pub mod accounts {
 pub mod bench {
     pub use grapevine_bench::{BenchError, Comparison, Ratio, child, latency, run};
     pub mod busy {
-        pub use grapevine_bench::busy::BusyReport as Busy;
+        pub use grapevine_bench::cpu_load::BusyReport as Busy;
     }
     pub mod content {
         pub use grapevine_bench::content::{ContentReport as ContentFigures, DeltaTransfer as Update, SmallFiles, run};
     }
     pub mod flow {
-        pub use grapevine_bench::flow::{Cost, FlowReport as Flow, IdleReport as Idle};
+        pub use grapevine_bench::steady_state::{Cost, FlowReport as Flow, IdleReport as Idle};
     }
     pub mod kill {
         pub use grapevine_bench::kill::KillReport as Kill;
@@ -34,10 +34,10 @@ pub mod bench {
         pub use grapevine_bench::report::GossipReport as Figures;
     }
     pub mod split {
-        pub use grapevine_bench::split::SplitReport as Split;
+        pub use grapevine_bench::partition::SplitReport as Split;
     }
     pub mod stop {
-        pub use grapevine_bench::stop::StopReport as Stop;
+        pub use grapevine_bench::pause::StopReport as Stop;
     }
     pub mod versions {
         pub use grapevine_bench::versions::{Footprint, VersionsReport as Versions};
@@ -101,7 +101,7 @@ pub mod contents {
         pub use grapevine_storage::blobs::error::BlobError as ContentsError;
     }
     pub mod fault {
-        pub use grapevine_storage::blobs::fault::{BlobFault as Fault, Inode};
+        pub use grapevine_storage::blobs::damage::{BlobFault as Fault, Inode};
     }
     pub mod incoming {
         pub use grapevine_storage::blobs::writer::{BlobWriter as Incoming, StagedBlob as Received};
@@ -116,13 +116,13 @@ pub mod contents {
         pub use grapevine_storage::blobs::reader::{BlobRange as Wanted, BlobReader as Outgoing};
     }
     pub mod space {
-        pub use grapevine_storage::blobs::space::{DiskSpace as Space, RESERVE_FILE as BALLAST};
+        pub use grapevine_storage::blobs::disk_space::{DiskSpace as Space, RESERVE_FILE as BALLAST};
     }
 }
 pub mod db {
     pub use grapevine_storage::sqlite::{Db, DbError};
     pub mod access {
-        pub use grapevine_storage::sqlite::access::{
+        pub use grapevine_storage::sqlite::connections::{
             has_wal as has_log, is_empty, open_read_only as open_to_read, quick_check, wal_path as log_of,
         };
     }
@@ -158,8 +158,8 @@ pub mod http {
     pub use grapevine_api::headers::{disposition, forwarded, single_value as single};
     pub use grapevine_api::middleware::{audit, base_path as base, cache, origin_check as guard};
     pub use grapevine_api::routes::{
-        accounts, download, events, faults, files, health, history, holders, lab, peers, recover, republish, shares,
-        signin, stream,
+        accounts, download, events, faults, files, health, history, lab, peers, recover, replicas as holders,
+        republish, shares, signin, stream,
     };
     pub use grapevine_api::{
         AppState, HttpConfig, MonitorState as Shown, conflicting_route as path_like, error, etag, limits,
@@ -261,8 +261,8 @@ pub mod site {
 }
 pub mod store {
     pub use grapevine_storage::store::{
-        Created, LOCK_FILE as LOCK, NewContent, OutboxRow, Store, StoreConfig, error, maintenance as upkeep, outbox,
-        precondition, queues, schema,
+        Created, LOCK_FILE as LOCK, NewContent, OutboxRow, Store, StoreConfig, error, known_queues as queues,
+        maintenance as upkeep, outbox, precondition, schema,
     };
     pub mod faults {
         pub use grapevine_storage::store::bad_blobs::{BadBlob as Found, BadBlobs as Faults};
@@ -274,7 +274,7 @@ pub mod store {
         };
     }
     pub mod opening {
-        pub use grapevine_storage::store::opening::{
+        pub use grapevine_storage::store::startup::{
             CATALOGUE_FILE as CATALOGUE, TABLES, predates_deletion as is_older,
         };
     }

@@ -8,13 +8,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::root_cause;
+use grapevine_storage::blobs::damage::{BlobFault, Inode};
 use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::fault::{BlobFault, Inode};
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, open_file};
 use grapevine_storage::sqlite::DbError;
-use grapevine_storage::sqlite::access::open_read_only;
+use grapevine_storage::sqlite::connections::open_read_only;
 use grapevine_storage::store::error::StoreError;
-use grapevine_storage::store::opening::{CATALOGUE_FILE, TABLES, predates_deletion};
+use grapevine_storage::store::startup::{CATALOGUE_FILE, TABLES, predates_deletion};
 use grapevine_storage::store::{metadata, schema};
 use rusqlite::Connection;
 use shared::format::counted;

@@ -98,7 +98,8 @@ fn peer_traffic_goes_through_the_connection_module() {
 #[test]
 fn serialised_types_are_in_wire() {
     // Besides the formats: the IDs inside them, and `--json` reports.
-    let allowed = ["shared/src/wire", "shared/src/ids", "shared/src/stamp", "shared/src/sim/", "server/crates/bench"];
+    let allowed =
+        ["shared/src/wire", "shared/src/ids", "shared/src/hybrid_clock", "shared/src/sim/", "server/crates/bench"];
     assert_none("Serialize is derived outside shared::wire", |path, code| {
         path.contains("/src/")
             && !allowed.iter().any(|prefix| path.starts_with(prefix))

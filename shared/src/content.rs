@@ -1,19 +1,19 @@
 //! Sans-I/O logic for replicating file content (blobs).
 //!
-//! A blob is split into chunks ([`chunker`]) whose hashes are listed in a [`manifest`] (see [`builder`] and [`scanner`]),
+//! A blob is split into chunks ([`chunker`]) whose hashes are listed in a [`manifest`] (see [`manifest_builder`] and [`scanner`]),
 //! so each chunk can be verified on arrival from any peer. [`fetch`] schedules the requests.
 //!
 //! This module is independent of [`crate::gossip`], which replicates metadata. A driver owns the files and sockets.
 
 pub mod bitset;
-pub mod builder;
 pub mod chunker;
 pub mod delta;
 pub mod fetch;
 pub mod io;
 pub mod manifest;
+pub mod manifest_builder;
 pub mod scanner;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{bitset as bits, chunker as cut, delta as leaves};
+pub use self::{bitset as bits, chunker as cut, delta as leaves, manifest_builder as builder};

@@ -9,13 +9,13 @@ pub mod backoff;
 pub mod content;
 pub mod format;
 pub mod gossip;
+pub mod hybrid_clock;
 pub mod ids;
 pub mod rng;
 pub mod sim;
-pub mod stamp;
 pub mod time;
 pub mod wire;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::format as words;
+pub use self::{format as words, hybrid_clock as stamp};

@@ -1,7 +1,6 @@
 //! Reusable components. They take signals and callbacks and make no API requests.
 
 pub mod badge;
-pub mod commands;
 pub mod dropdown;
 pub mod file_row;
 pub mod focus;
@@ -12,9 +11,12 @@ pub mod peer_row;
 pub mod playback_screen;
 pub mod player;
 pub mod reactive;
+pub mod shell_commands;
 pub mod upload;
 pub mod user_switch;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{dropdown as choice, lazy as later, playback_screen as screen, reactive as changing};
+pub use self::{
+    dropdown as choice, lazy as later, playback_screen as screen, reactive as changing, shell_commands as commands,
+};

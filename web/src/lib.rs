@@ -3,13 +3,13 @@
 //! Start with the [`dashboard`] crate (browser-independent state and layout), then [`socket`] and [`rest`] (server
 //! access), [`session`] (shared state), [`pages`] and [`components`].
 
-pub mod address;
 pub mod app;
 pub mod components;
 pub mod lazy_modules;
 pub mod pages;
 pub mod recent_frames;
 pub mod rest;
+pub mod server_url;
 pub mod session;
 pub mod socket;
 pub mod tasks;
@@ -17,4 +17,4 @@ pub mod user;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{lazy_modules as parts, recent_frames as heard};
+pub use self::{lazy_modules as parts, recent_frames as heard, server_url as address};

@@ -27,7 +27,7 @@ use web_sys::window;
 use crate::recent_frames::{RecentFrames, now_ms};
 use crate::socket::{self, Listener};
 use crate::tasks::{self, Task};
-use crate::{address, rest, user};
+use crate::{rest, server_url, user};
 
 /// Session storage key for the stream format that last triggered a reload. Prevents reload loops.
 const RELOADED_KEY: &str = "grapevine.reloaded-for";
@@ -107,7 +107,7 @@ impl Session {
             stale: Memo::new(move |_| connection.get().is_stale(age_s.get())),
             recent: StoredValue::default(),
             names: RwSignal::new(SmallMap::new()),
-            address: RwSignal::new(address::fragment()),
+            address: RwSignal::new(server_url::fragment()),
             chosen: RwSignal::default(),
             pointed: RwSignal::default(),
             learns: RwSignal::new(false),
@@ -123,7 +123,7 @@ impl Session {
         self.install_listeners();
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "any number is a good seed")]
         let seed = (js_sys::Math::random() * 9e15) as u64;
-        let stream: Task = Box::pin(async move { socket::run(&address::stream(), seed, &self).await });
+        let stream: Task = Box::pin(async move { socket::run(&server_url::stream(), seed, &self).await });
         spawn_local_scoped_with_cancellation(stream);
     }
 
@@ -141,7 +141,7 @@ impl Session {
         };
         let online = window_event_listener(ev::online, move |_| resume());
         let hash_change = window_event_listener_untyped("hashchange", move |_| {
-            let address = address::fragment();
+            let address = server_url::fragment();
             // The skip link does not change the view.
             if address != CONTENT {
                 self.address.set(address);

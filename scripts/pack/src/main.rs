@@ -7,7 +7,7 @@
 
 mod bindings;
 #[cfg(feature = "release")]
-mod release;
+mod optimise;
 
 use std::path::Path;
 
@@ -19,9 +19,9 @@ fn main() -> anyhow::Result<()> {
     match args.as_slice() {
         ["bind", "dev", input, output] => bindings::generate(Path::new(input), Path::new(output), true),
         #[cfg(feature = "release")]
-        ["bind", "release", input, output] => release::bind(Path::new(input), Path::new(output)),
+        ["bind", "release", input, output] => optimise::bind(Path::new(input), Path::new(output)),
         #[cfg(feature = "release")]
-        ["compress", files @ ..] => files.iter().try_for_each(|file| release::compress(file)),
+        ["compress", files @ ..] => files.iter().try_for_each(|file| optimise::compress(file)),
         _ => bail!("usage: pack bind <release|dev> <name>.wasm <output folder> | pack compress <file>..."),
     }
 }

@@ -5,7 +5,7 @@ use std::path::absolute;
 
 use grapevine_base::clock;
 use grapevine_storage::accounts::{add_user, change_role, create_token, load, remove_user, revoke_token};
-use grapevine_storage::store::opening::CATALOGUE_FILE;
+use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::wire::accounts::Accounts;
 
 use crate::cli::accounts::{Token, User};

@@ -19,7 +19,7 @@ use grapevine_p2p::peer::{self, PeerConfig};
 use grapevine_p2p::transfer::TransferConfig;
 use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
 use grapevine_storage::blobs::BlobStore;
-use grapevine_storage::store::opening::CATALOGUE_FILE;
+use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::wire::enrolment::Role;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;

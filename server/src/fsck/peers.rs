@@ -10,7 +10,7 @@ use grapevine_p2p::export;
 use grapevine_p2p::peer::state;
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, hashes_in, move_non_directory};
 use grapevine_storage::sqlite::quarantine::quarantine;
-use grapevine_storage::store::opening::CATALOGUE_FILE;
+use grapevine_storage::store::startup::CATALOGUE_FILE;
 
 use crate::fsck::{Check, FsckError, files_in, root_cause, verify_blob};
 

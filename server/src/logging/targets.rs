@@ -39,10 +39,13 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_pipeline::queue_monitor", "server::lookout"),
     ("grapevine_storage", "server"),
     ("grapevine_storage::blobs", "server::contents"),
+    ("grapevine_storage::blobs::disk_space", "server::contents::space"),
     ("grapevine_storage::sqlite", "server::db"),
+    ("grapevine_storage::sqlite::connections", "server::db::access"),
     ("grapevine_storage::store::bad_blobs", "server::store::faults"),
     ("grapevine_storage::store::divergence", "server::store::overtaken"),
     ("grapevine_storage::store::maintenance", "server::store::upkeep"),
+    ("grapevine_storage::store::startup", "server::store::opening"),
     ("server::commands", "server::app"),
 ];
 

@@ -211,7 +211,7 @@ pub use self::ChunkLocation as Place;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::builder::ManifestBuilder;
+    use crate::content::manifest_builder::ManifestBuilder;
 
     fn chunk(number: u32) -> Chunk {
         Chunk { hash: ChunkHash(*blake3::hash(&number.to_be_bytes()).as_bytes()), len_bytes: 1000 + number }

@@ -1,7 +1,7 @@
 //! Builds a manifest from a byte stream by chunking and hashing it.
 
-use crate::content::builder::ManifestBuilder;
 use crate::content::chunker::{ChunkSpan, Chunker};
+use crate::content::manifest_builder::ManifestBuilder;
 use crate::ids::{ChunkHash, ContentHash, ManifestHash};
 use crate::wire::manifest::{Chunk, ManifestError};
 

@@ -194,8 +194,8 @@ mod tests {
 
     use super::*;
     use crate::gossip::config::CensusRate;
+    use crate::hybrid_clock::Stamp;
     use crate::ids::{PeerId, Version};
-    use crate::stamp::Stamp;
     use crate::wire::update::FileUpdate;
 
     const GRACE_PERIOD: Duration = Duration::from_secs(2);

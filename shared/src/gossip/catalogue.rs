@@ -61,8 +61,8 @@ mod tests {
     use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 
     use super::*;
+    use crate::hybrid_clock::Stamp;
     use crate::ids::{ContentHash, ManifestHash, PeerId, Version};
-    use crate::stamp::Stamp;
 
     /// Generates updates from small value ranges, so that every kind of tie occurs.
     fn update() -> impl Strategy<Value = Arc<FileUpdate>> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::backoff::Backoff;
+use crate::hybrid_clock::MAX_CLOCK_SKEW;
 use crate::ids::ClusterName;
-use crate::stamp::MAX_CLOCK_SKEW;
 
 /// Default limit on how far an update may advance a file's version. No real file changes this often, and a malicious
 /// peer needs 2^31 messages to exhaust the version space.

@@ -24,7 +24,7 @@ use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::legacy_peers::LegacyPeers;
 use crate::gossip::links::{Link, Role};
 use crate::gossip::membership::active_view::Reachability;
-use crate::gossip::membership::contacts::{CloseKind, Contacts};
+use crate::gossip::membership::dial_policy::{CloseKind, Contacts};
 use crate::gossip::membership::shuffle_walks::{ReturnPath, ShuffleWalks};
 use crate::gossip::plumtree::Tree;
 use crate::gossip::runtime::Runtime;
@@ -34,7 +34,7 @@ use crate::wire::peer::{PeerMessage, Purpose};
 
 pub mod active_view;
 pub mod address_book;
-pub mod contacts;
+pub mod dial_policy;
 pub mod seed_hosts;
 pub mod shuffle_walks;
 
@@ -216,7 +216,7 @@ impl Membership {
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{seed_hosts as names, shuffle_walks as walks};
+pub use self::{dial_policy as contacts, seed_hosts as names, shuffle_walks as walks};
 
 #[cfg(test)]
 mod tests {

@@ -19,7 +19,7 @@ use crate::gossip::legacy_peers::LegacyPeers;
 use crate::gossip::links::{Admission, Role};
 use crate::gossip::liveness::{self, Liveness};
 use crate::gossip::membership::Membership;
-use crate::gossip::membership::contacts::CloseKind;
+use crate::gossip::membership::dial_policy::CloseKind;
 use crate::gossip::plumtree::Tree;
 use crate::gossip::runtime::Runtime;
 use crate::gossip::stats::Stats;

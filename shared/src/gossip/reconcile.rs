@@ -152,8 +152,8 @@ mod tests {
     use crate::gossip::anti_entropy::fetch::{Fetch, Page};
     use crate::gossip::catalogue::Catalogue;
     use crate::gossip::io::LinkId;
+    use crate::hybrid_clock::Stamp;
     use crate::ids::{PeerId, Version};
-    use crate::stamp::Stamp;
     use crate::time::Instant;
     use crate::wire::frame::encode;
     use crate::wire::update::FileUpdate;

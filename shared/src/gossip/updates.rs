@@ -235,8 +235,8 @@ pub use self::{UpdateOutcome as Taken, clear_clock_skew as clocks_agree};
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::hybrid_clock::Stamp;
     use crate::ids::Version;
-    use crate::stamp::Stamp;
 
     const FROM: PeerId = PeerId([7; 32]);
     const CLIENT: LinkId = LinkId(1);

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::hybrid_clock::Stamp;
 use crate::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
-use crate::stamp::Stamp;
 use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

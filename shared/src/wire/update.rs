@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::hybrid_clock::Stamp;
 use crate::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
-use crate::stamp::Stamp;
 
 /// Metadata of one file version. [`FileUpdate::rank`] resolves conflicts between updates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
+use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, ManifestHash, PeerId, Version};
-use shared::stamp::Stamp;
 use shared::wire::broadcast::{Announced, IdRange, MessageId, Source};
 use shared::wire::census::Record;
 use shared::wire::frame::{Decoder, encode};

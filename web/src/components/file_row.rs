@@ -9,9 +9,9 @@ use shared::ids::UserId;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
-use crate::components::commands::Commands;
 use crate::components::focus;
 use crate::components::reactive::{Content, Text, click, flag, memo, part, text};
+use crate::components::shell_commands::Commands;
 use crate::components::upload::collect;
 use crate::user::curl_auth;
 

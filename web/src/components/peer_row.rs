@@ -7,11 +7,11 @@ use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 
-use crate::components::commands::Commands;
 use crate::components::focus;
 use crate::components::peer_graph::SelectedPeers;
 use crate::components::peer_graph::selection::choose;
 use crate::components::reactive::{Content, Text, click, part, text};
+use crate::components::shell_commands::Commands;
 
 #[derive(Debug, Clone, Copy)]
 pub struct PeerActions {

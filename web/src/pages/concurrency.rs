@@ -8,12 +8,12 @@ use dashboard::views;
 use leptos::prelude::*;
 use shared::wire::lab::{LabConfig, LabRunOut};
 
-use crate::components::commands::Curl;
 use crate::components::lab_lanes::{LabLanes, LabLog, RaceTable};
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
+use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
-use crate::{address, rest};
+use crate::{rest, server_url};
 
 #[component]
 pub fn Concurrency(session: Session) -> impl IntoView {
@@ -41,7 +41,7 @@ pub fn Concurrency(session: Session) -> impl IntoView {
     let result = fetch_report(session, lab, requests);
     let label = text(move || if running.get() { "Running…" } else { "Run" });
     let command = Signal::derive(move || {
-        let (api, config) = (address::api(), serde_json::to_string(&config.get()).unwrap_or_default());
+        let (api, config) = (server_url::api(), serde_json::to_string(&config.get()).unwrap_or_default());
         let run = lab.with(|lab| lab.run.clone()).filter(|_| running.get());
         let start = format!("curl -H 'Content-Type: application/json' -d '{config}' {api}/lab/runs");
         let stop = run.map(|run| format!("curl -X DELETE {api}/lab/runs/{run}"));

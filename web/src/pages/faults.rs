@@ -10,11 +10,11 @@ use shared::wire::event::PeerState;
 use shared::wire::fault::{Fault, FaultKind, MAX_LATENCY_MS, MAX_LOST_PERCENT};
 use shared::wire::rest::PeerAction;
 
-use crate::components::commands::Curl;
 use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
+use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
-use crate::{address, rest};
+use crate::{rest, server_url};
 
 /// Default added latency, typical of an intercontinental link.
 const DEFAULT_LATENCY_MS: u32 = 100;
@@ -136,7 +136,7 @@ fn FaultForm(session: Session, requests: RequestScope) -> impl IntoView {
         let mut lines = [FaultKind::Cut, FaultKind::Slow, FaultKind::Freeze]
             .map(|kind| curl(&settings.fault(session, kind)))
             .to_vec();
-        lines.push(format!("curl -X DELETE {}/faults", address::api()));
+        lines.push(format!("curl -X DELETE {}/faults", server_url::api()));
         lines
     });
     let names = text(move || {
@@ -213,5 +213,5 @@ fn action_button(
 
 fn curl(fault: &Fault) -> String {
     let body = serde_json::to_string(fault).unwrap_or_default();
-    format!("curl -H 'Content-Type: application/json' -d '{body}' {}/faults", address::api())
+    format!("curl -H 'Content-Type: application/json' -d '{body}' {}/faults", server_url::api())
 }

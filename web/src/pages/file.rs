@@ -17,7 +17,7 @@ use crate::components::file_row::{FileActions, action_controls, last_found};
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, rows, text};
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::session::{self, Session};
-use crate::{address, rest, tasks};
+use crate::{rest, server_url, tasks};
 
 /// Minimum interval between refreshes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -216,7 +216,7 @@ fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
     let controls = move || {
         let latest = last_found(move || details.versions.with(|versions| versions.first().cloned()))?;
         let (buttons, panel) =
-            action_controls(latest, details.session.user.into(), address::api(), actions, NodeRef::new());
+            action_controls(latest, details.session.user.into(), server_url::api(), actions, NodeRef::new());
         Some(view! {
             <div data-testid="deeds">{buttons}</div>
             {part(panel)}

@@ -23,7 +23,7 @@ use crate::pages::uploads::Uploads;
 use crate::rest::upload::Target;
 use crate::session::Session;
 use crate::user::parse_user;
-use crate::{address, rest};
+use crate::{rest, server_url};
 
 /// Files per page.
 const PAGE: usize = 50;
@@ -162,7 +162,7 @@ fn row(listing: &Listing, id: String, frames: Memo<u64>, actions: FileActions) -
         frames.get();
         file.with(|file| session.model.with_untracked(|model| views::replication::status(model, file)))
     });
-    let (api, user) = (address::api(), session.user.into());
+    let (api, user) = (server_url::api(), session.user.into());
     Some(view! { <FileTableRow file=file user=user spread=Content::View(replication) api=api actions=actions /> })
 }
 

@@ -16,7 +16,7 @@ use crate::components::user_switch::UserSwitch;
 use crate::pages::requests::RequestScope;
 use crate::session::{self, Session};
 use crate::user::{self, parse_user};
-use crate::{address, rest};
+use crate::{rest, server_url};
 
 #[component]
 pub fn Header(session: Session) -> impl IntoView {
@@ -141,7 +141,7 @@ fn remedies(session: Session) -> impl IntoView {
             }
         };
         part(move || {
-            let curl = format!("curl -X POST {}{path}", address::api());
+            let curl = format!("curl -X POST {}{path}", server_url::api());
             let button =
                 || view! { <button type="button" title=curl data-testid=path on:click=click(repair)>{name}</button> };
             is_needed.get().then(button)

@@ -12,12 +12,12 @@ use shared::wire::rest::PeerAction;
 use wasm_bindgen::JsCast;
 use web_sys::Element;
 
-use crate::components::commands::Curl;
 use crate::components::peer_row::{PeerActions, PeerTableRow};
 use crate::components::reactive::{Content, click, effect, flag, frames_while_visible, memo, part, rows, text};
+use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
-use crate::{address, rest};
+use crate::{rest, server_url};
 
 /// Peers per page.
 const PAGE: usize = 50;
@@ -50,7 +50,7 @@ pub fn Peers(session: Session) -> impl IntoView {
             session.report(result, format!("Started temporary peer {peer}."));
         });
     };
-    let command = Signal::derive(|| vec![format!("curl -X POST {}/peers", address::api())]);
+    let command = Signal::derive(|| vec![format!("curl -X POST {}/peers", server_url::api())]);
     let is_empty = memo(move || session.model.with(Model::is_without_peers));
     let empty =
         part(move || is_empty.get().then(|| view! { <p class="muted">"This server runs no peers. Start one."</p> }));
@@ -124,7 +124,7 @@ fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) 
             choose_it=format!("Select {name}")
             facts=Content::View(summary)
             chosen=session.chosen
-            api=address::api()
+            api=server_url::api()
             actions=actions
         />
     }

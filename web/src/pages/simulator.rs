@@ -12,11 +12,11 @@ use shared::ids::{FileId, PeerId};
 use shared::sim::scenario::ScenarioName;
 use shared::wire::event::PeerState;
 
-use crate::components::commands::Commands;
 use crate::components::peer_graph::SelectedPeers;
 use crate::components::playback_screen::PlaybackScreen;
 use crate::components::player::{AtEnd, Controls, Player};
 use crate::components::reactive::{click, effect, flag, memo, part, text};
+use crate::components::shell_commands::Commands;
 use crate::session::Session;
 
 /// The Simulator view. The URL fragment holds its settings.

@@ -16,14 +16,14 @@ use shared::ids::{FileId, PeerId};
 use shared::wire::event::{Event, PartState, PeerState, TOPICS};
 use web_sys::HtmlInputElement;
 
-use crate::address;
-use crate::components::commands::Curl;
 use crate::components::dropdown::Choice;
 use crate::components::playback_screen::PlaybackScreen;
 use crate::components::player::Controls;
 use crate::components::reactive::{Content, click, dynamic, effect, flag, memo, text};
+use crate::components::shell_commands::Curl;
 use crate::pages::requests::Throttle;
 use crate::pages::time::history::History;
+use crate::server_url;
 use crate::session::{self, Session};
 
 /// Minimum interval between requests for file names.
@@ -152,7 +152,7 @@ impl History {
                 at_ms => day(at_ms),
             }
         });
-        let recording = format!("{}/recording", address::api());
+        let recording = format!("{}/recording", server_url::api());
         let lines = vec![format!("curl --compressed -o recording.json {recording}")];
         view! {
             <span class="muted" data-testid="past-day">{day}</span>

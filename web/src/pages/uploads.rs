@@ -19,15 +19,15 @@ use shared::wire::rest::FileOut;
 use wasm_bindgen_futures::JsFuture;
 use web_sys::File;
 
-use crate::components::commands::Curl;
 use crate::components::focus;
 use crate::components::reactive::effect;
+use crate::components::shell_commands::Curl;
 use crate::components::upload::{UploadActions, UploadItem, UploadList, UploadPicker};
 use crate::recent_frames::now_ms;
 use crate::rest::upload::{self, Progress, Running, Target, byte_count};
 use crate::session::Session;
 use crate::user::curl_auth;
-use crate::{address, tasks};
+use crate::{server_url, tasks};
 
 /// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
 const MAX_CONCURRENT: usize = 3;
@@ -76,7 +76,7 @@ pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
     });
     let command = Signal::derive(move || {
         let auth = curl_auth(&session.user.get());
-        vec![format!("curl {auth} -F uploaded=@FILE {}/files", address::api())]
+        vec![format!("curl {auth} -F uploaded=@FILE {}/files", server_url::api())]
     });
     view! {
         <section aria-labelledby="upload-title">

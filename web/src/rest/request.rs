@@ -11,8 +11,8 @@ use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{Headers, Request, RequestInit, Response};
 
-use crate::address;
 use crate::rest::browser_error;
+use crate::server_url;
 
 /// Retry count and delay for GET requests. Longer outages are handled by refreshing after the event stream reconnects.
 const MAX_RETRIES: u8 = 4;
@@ -80,7 +80,7 @@ impl ApiRequest {
             headers.set(name, value)?;
         }
         self.init.set_headers(&headers);
-        Request::new_with_str_and_init(&format!("{}{}", address::api(), self.path), &self.init)
+        Request::new_with_str_and_init(&format!("{}{}", server_url::api(), self.path), &self.init)
     }
 }
 

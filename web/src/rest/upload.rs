@@ -9,8 +9,7 @@ use wasm_bindgen::{JsCast, JsValue};
 use web_sys::{File, FormData, ProgressEvent, XmlHttpRequest};
 
 use crate::rest::{browser_error, file_path};
-
-use crate::address;
+use crate::server_url;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
@@ -78,11 +77,11 @@ fn open(
     let xhr = XmlHttpRequest::new()?;
     match target {
         Target::New { key } => {
-            xhr.open_with_async("POST", &format!("{}/files", address::api()), true)?;
+            xhr.open_with_async("POST", &format!("{}/files", server_url::api()), true)?;
             xhr.set_request_header("idempotency-key", &format!("\"{key}\""))?;
         }
         Target::Replace { id, version } => {
-            xhr.open_with_async("PUT", &format!("{}{}", address::api(), file_path(id)), true)?;
+            xhr.open_with_async("PUT", &format!("{}{}", server_url::api(), file_path(id)), true)?;
             xhr.set_request_header("if-match", &format!("\"{version}\""))?;
         }
     }

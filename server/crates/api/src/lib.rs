@@ -49,7 +49,7 @@ use crate::middleware::{base_path, cache, origin_check};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
-    accounts, download, events, faults, files, health, history, holders, lab, openapi, peers, recover, republish,
+    accounts, download, events, faults, files, health, history, lab, openapi, peers, recover, replicas, republish,
     shares, signin, stream,
 };
 
@@ -198,9 +198,9 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(files::upload, files::list))
         .routes(routes!(download::download, files::replace, files::delete))
         .routes(routes!(history::meta))
-        .routes(routes!(holders::holders))
-        .routes(routes!(holders::receipts))
-        .routes(routes!(holders::from_peer))
+        .routes(routes!(replicas::holders))
+        .routes(routes!(replicas::receipts))
+        .routes(routes!(replicas::from_peer))
         .routes(routes!(history::history))
         .routes(routes!(history::trace))
         .routes(routes!(history::way))

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use crate::file_names::{Arrival, VERSION_FILES};
 use crate::procfs::now_ns;
+use crate::update_ids::{Arrival, VERSION_FILES};
 
 /// Size of a node's counter in the progress file, in bytes.
 const SLOT_BYTES: u64 = 8;

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::args::{BenchChild, System};
 use crate::arrivals::{Arrivals, Progress};
 use crate::control::{ChildRequest, ChildResponse, Publication, Status, WriteCounters};
-use crate::overlay::{self, Shared};
+use crate::gossip_node::{self, Shared};
 use crate::{BenchError, baseline_tree};
 
 /// Delays shorter than this are skipped when pacing updates.
@@ -29,7 +29,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 enum Node {
     Tree(baseline_tree::Node),
-    Overlay(Box<overlay::Node>),
+    Overlay(Box<gossip_node::Node>),
 }
 
 #[derive(Debug)]
@@ -85,8 +85,8 @@ impl Child {
             nodes.push(match args.system {
                 System::Tree => Node::Tree(baseline_tree::Node::start(listener, node_arrivals, traffic.clone(), tasks)),
                 System::Grapevine => {
-                    let catalogue = overlay::preloaded(args.files, args.payload)?;
-                    Node::Overlay(Box::new(overlay::Node::new(
+                    let catalogue = gossip_node::preloaded(args.files, args.payload)?;
+                    Node::Overlay(Box::new(gossip_node::Node::new(
                         listener,
                         catalogue,
                         node_arrivals,

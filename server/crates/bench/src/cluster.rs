@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::args::{BenchGossip, Phase, System};
 use crate::arrivals::Progress;
 use crate::control::{ChildRequest, ChildResponse, Publication, Status, Stream, WriteCounters};
-use crate::file_names::FilePattern;
+use crate::delivery_stats::DeliveryTimes;
 use crate::procfs::{self, Memory};
-use crate::times::DeliveryTimes;
+use crate::update_ids::FilePattern;
 use crate::{BenchError, baseline_tree};
 
 /// Group ID (`nogroup`) of the upper half of the processes. The partition's firewall rules match on it.

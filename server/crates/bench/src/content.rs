@@ -12,11 +12,11 @@ use shared::rng::Rng;
 use crate::BenchError;
 use crate::args::BenchContent;
 use crate::content::baseline::Cost;
-use crate::content::network::{Network, Upload};
+use crate::content::processes::{Network, Upload};
 use crate::latency::{Latency, counter_delta};
 
 mod baseline;
-mod network;
+mod processes;
 
 /// An edit changes one in this many bytes of the file.
 const EDIT_DIVISOR: usize = 100;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::file_names::FilePattern;
+use crate::update_ids::FilePattern;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ChildRequest {

@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::Cluster;
 use crate::control::Stream;
 use crate::latency::{Latency, ns_to_ms};
-use crate::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::procfs::now_ns;
+use crate::timeouts::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::{BenchError, PrintLine};
 
 /// Updates published per second.

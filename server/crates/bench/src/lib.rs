@@ -15,24 +15,24 @@ use crate::report::GossipReport;
 pub mod args;
 mod arrivals;
 mod baseline_tree;
-pub mod busy;
 pub mod child;
 mod cluster;
 pub mod content;
 mod control;
-mod file_names;
-pub mod flow;
+pub mod cpu_load;
+mod delivery_stats;
+mod gossip_node;
 pub mod kill;
 pub mod latency;
-mod limits;
-mod overlay;
+pub mod partition;
+pub mod pause;
 mod phases;
 mod procfs;
 pub mod rejoin;
 pub mod report;
-pub mod split;
-pub mod stop;
-mod times;
+pub mod steady_state;
+mod timeouts;
+mod update_ids;
 pub mod versions;
 
 #[derive(Debug, thiserror::Error)]
@@ -115,7 +115,7 @@ impl Ratio {
 /// Fails if a phase cannot complete or writing to `out` fails.
 pub async fn run(args: &BenchGossip, out: &mut impl Write) -> Result<(), BenchError> {
     if args.phases.contains(&Phase::Split) {
-        split::check()?;
+        partition::check()?;
     }
     let mut print = |line: String| {
         if args.json { Ok(()) } else { writeln!(out, "{line}").and_then(|()| out.flush()) }

@@ -9,7 +9,7 @@ use crate::args::{BenchGossip, Phase, System};
 use crate::cluster::Cluster;
 use crate::control::Stream;
 use crate::report::GossipReport;
-use crate::{BenchError, PrintLine, busy, flow, kill, procfs, rejoin, split, stop, versions};
+use crate::{BenchError, PrintLine, cpu_load, kill, partition, pause, procfs, rejoin, steady_state, versions};
 
 /// Number of unmeasured warm-up updates. The first update floods the overlay, and its duplicates prune the tree.
 const WARM_UP_UPDATES: usize = 10;
@@ -24,11 +24,11 @@ pub(crate) fn update_count(args: &BenchGossip) -> usize {
         Phase::Idle | Phase::Versions => 0,
         Phase::Alone => 2 * args.rounds,
         Phase::Streams => PACED.0 * PACED.1 + 2 * args.burst,
-        Phase::Stop => stop::update_count(args.stop_rate, args.stop),
+        Phase::Stop => pause::update_count(args.stop_rate, args.stop),
         Phase::Kill => args.runs * kill::update_count(),
-        Phase::Split => split::update_count(args.split),
+        Phase::Split => partition::update_count(args.split),
         Phase::Newcomer | Phase::Difference => 1,
-        Phase::Busy => busy::update_count(args.busy),
+        Phase::Busy => cpu_load::update_count(args.busy),
     };
     WARM_UP_UPDATES + args.phases.iter().map(of_phase).sum::<usize>()
 }
@@ -52,7 +52,7 @@ pub(crate) async fn run(
             continue;
         }
         if phase != Phase::Idle && !std::mem::replace(&mut warm, true) {
-            flow::single_updates(cluster, WARM_UP_UPDATES, 0.0, || 0).await?;
+            steady_state::single_updates(cluster, WARM_UP_UPDATES, 0.0, || 0).await?;
         }
         measure(cluster, phase, &mut report, print).await?;
     }
@@ -67,7 +67,7 @@ async fn measure(
 ) -> Result<(), BenchError> {
     match phase {
         Phase::Idle => {
-            let idle = flow::idle(cluster).await?;
+            let idle = steady_state::idle(cluster).await?;
             print(format!(
                 "idle            per node: {:.0} B/s, {:.0} ppm of a core, {} KiB private memory",
                 idle.wire_bytes, idle.cpu_ppm, report.private_kib
@@ -77,7 +77,7 @@ async fn measure(
         Phase::Alone => single_updates(cluster, report, print).await?,
         Phase::Streams => streams(cluster, report, print).await?,
         Phase::Stop => {
-            let stop = stop::run(cluster).await?;
+            let stop = pause::run(cluster).await?;
             print(stop.summary())?;
             report.lost += stop.lost;
             report.stop = Some(stop);
@@ -89,7 +89,7 @@ async fn measure(
             report.kill = Some(kill);
         }
         Phase::Split => {
-            let split = split::run(cluster).await?;
+            let split = partition::run(cluster).await?;
             print(split.summary())?;
             report.lost += split.lost;
             report.split = Some(split);
@@ -113,7 +113,7 @@ async fn measure(
             report.versions = Some(versions);
         }
         Phase::Busy => {
-            let busy = busy::run(cluster).await?;
+            let busy = cpu_load::run(cluster).await?;
             print(busy.summary())?;
             report.lost += busy.lost;
             report.busy = Some(busy);
@@ -129,10 +129,10 @@ async fn single_updates(
 ) -> Result<(), BenchError> {
     let BenchGossip { nodes, rounds, seed, .. } = cluster.args;
     let idle = report.idle.map_or(0.0, |idle| idle.wire_bytes);
-    let one = flow::single_updates(cluster, rounds, idle, || 0).await?;
+    let one = steady_state::single_updates(cluster, rounds, idle, || 0).await?;
     print(one.summary("one sender"))?;
     let mut rng = Rng::from_seed(seed);
-    let random = flow::single_updates(cluster, rounds, idle, || rng.pick(0..nodes).unwrap_or(0)).await?;
+    let random = steady_state::single_updates(cluster, rounds, idle, || rng.pick(0..nodes).unwrap_or(0)).await?;
     print(random.summary("random senders"))?;
     report.lost += one.lost + random.lost;
     (report.one_sender, report.random_senders) = (Some(one), Some(random));
@@ -145,11 +145,11 @@ async fn streams(
     print: &mut PrintLine<'_>,
 ) -> Result<(), BenchError> {
     let BenchGossip { burst, window, .. } = cluster.args;
-    let paced = flow::stream(cluster, Stream::paced(PACED.0 * PACED.1, PACED.0)).await?;
+    let paced = steady_state::stream(cluster, Stream::paced(PACED.0 * PACED.1, PACED.0)).await?;
     print(paced.summary("paced 1000/s"))?;
-    let in_flight = flow::stream(cluster, Stream::unpaced(burst, window)).await?;
+    let in_flight = steady_state::stream(cluster, Stream::unpaced(burst, window)).await?;
     print(in_flight.summary(&format!("{window} in flight")))?;
-    let burst = flow::stream(cluster, Stream::unpaced(burst, 0)).await?;
+    let burst = steady_state::stream(cluster, Stream::unpaced(burst, 0)).await?;
     print(burst.summary("burst"))?;
     let private_kib_after = private_kib(cluster);
     print(format!("memory          {private_kib_after} KiB private per node after the streams"))?;

@@ -10,9 +10,9 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::control::Stream;
 use crate::latency::{counter_delta, ns_to_ms, to_f64};
-use crate::limits::{LOST_AFTER, SETTLE_TIME};
 use crate::procfs::now_ns;
-use crate::{BenchError, overlay};
+use crate::timeouts::{LOST_AFTER, SETTLE_TIME};
+use crate::{BenchError, gossip_node};
 
 /// Interval between status requests, each of which costs the peer a few microseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -121,7 +121,7 @@ async fn wait_for_files(cluster: &mut Cluster, process: usize, files: usize) -> 
 
 /// Returns the encoded size of `files` catalogue entries, packed into full sync messages.
 fn encoded_size(files: usize, payload: usize) -> Result<usize, BenchError> {
-    let entries: Vec<_> = overlay::preloaded(files, payload)?.iter().cloned().collect();
+    let entries: Vec<_> = gossip_node::preloaded(files, payload)?.iter().cloned().collect();
     let pages = entries.chunks(MAX_ENTRIES).map(|page| {
         let page = PeerMessage::State { entries: page.to_vec(), rest: None };
         frame::encode(&page).map(|bytes| bytes.len())

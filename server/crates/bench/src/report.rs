@@ -2,12 +2,12 @@
 
 use serde::Serialize;
 
-use crate::busy::BusyReport;
-use crate::flow::{FlowReport, IdleReport};
+use crate::cpu_load::BusyReport;
 use crate::kill::KillReport;
+use crate::partition::SplitReport;
+use crate::pause::StopReport;
 use crate::rejoin::RejoinReport;
-use crate::split::SplitReport;
-use crate::stop::StopReport;
+use crate::steady_state::{FlowReport, IdleReport};
 use crate::versions::VersionsReport;
 
 /// Results for Grapevine or the baseline. Phases that did not run are `None`.

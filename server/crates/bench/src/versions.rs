@@ -6,11 +6,11 @@ use serde::Serialize;
 use crate::BenchError;
 use crate::cluster::Cluster;
 use crate::control::Stream;
-use crate::file_names::{FilePattern, VERSION_FILES};
-use crate::flow::PUBLISH_TIMEOUT;
 use crate::latency::{ns_to_ms, to_f64};
-use crate::limits::LOST_AFTER;
 use crate::procfs::{Memory, now_ns};
+use crate::steady_state::PUBLISH_TIMEOUT;
+use crate::timeouts::LOST_AFTER;
+use crate::update_ids::{FilePattern, VERSION_FILES};
 
 /// Results of the `versions` phase, which updates the same files repeatedly.
 #[derive(Debug, Clone, Serialize)]

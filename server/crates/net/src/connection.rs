@@ -31,7 +31,7 @@ use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use crate::connection::codec::Codec;
-use crate::connection::session::Session;
+use crate::connection::tls_session::Session;
 use crate::dial::{self, HostPort, Resolver};
 use crate::pki::certificates::{LeafKind, Member};
 use crate::pki::credentials::{Credentials, ENROLMENT_ALPN, TlsContext};
@@ -39,7 +39,7 @@ use crate::pki::enrolment::Applicant;
 
 pub mod bulk;
 pub mod codec;
-mod session;
+mod tls_session;
 
 /// Connect timeout for an IP address: twice that of legacy peers.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,7 +98,7 @@ impl Connection {
             TlsConnector::from(Arc::clone(&tls_context.client)).connect(name, connection.stream),
         );
         let handshake = handshake.await?.map_err(|error| {
-            if cause(&error).is_some_and(session::is_unknown_ca) {
+            if cause(&error).is_some_and(tls_session::is_unknown_ca) {
                 credentials.report_untrusted(to);
             }
             explain_handshake_error(&error)
@@ -366,7 +366,7 @@ fn cause(error: &io::Error) -> Option<&rustls::Error> {
 /// Rewrites a handshake error for operators.
 fn explain_handshake_error(error: &io::Error) -> io::Error {
     let message = match cause(error) {
-        Some(cause) => session::explain(cause),
+        Some(cause) => tls_session::explain(cause),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             "the remote end closed the connection during the TLS handshake".to_owned()
         }

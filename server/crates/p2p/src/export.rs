@@ -14,7 +14,7 @@ use std::time::Duration;
 use grapevine_base::deadline::at;
 use grapevine_base::error_chain::explain;
 use grapevine_storage::sqlite::DbError;
-use grapevine_storage::sqlite::access::{open_read_only, quick_check};
+use grapevine_storage::sqlite::connections::{open_read_only, quick_check};
 use shared::backoff::Backoff;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;

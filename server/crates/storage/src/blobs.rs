@@ -3,11 +3,11 @@
 //!
 //! Blobs are deleted only on request. Unreferenced blobs move to `lost` and are restored if they are referenced again.
 
+pub mod damage;
+pub mod disk_space;
 pub mod error;
-pub mod fault;
 pub mod manifests;
 pub mod reader;
-pub mod space;
 pub mod writer;
 
 use std::fs::{self, File, Metadata};
@@ -21,10 +21,10 @@ use rustix::io::Errno;
 use shared::ids::ContentHash;
 use tracing::{info, warn};
 
+use crate::blobs::damage::{BlobFault, Inode};
+use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
-use crate::blobs::fault::{BlobFault, Inode};
 use crate::blobs::reader::{BlobRange, BlobReader};
-use crate::blobs::space::DiskSpace;
 use crate::blobs::writer::{BlobWriter, StagedBlob};
 
 /// Subdirectory for unreferenced blobs.

@@ -20,10 +20,10 @@ use tokio::task;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::sqlite::access::{Access, connect_reader, connect_writer, enable_wal, keep_wal_on_close, wal_path};
+use crate::sqlite::connections::{Access, connect_reader, connect_writer, enable_wal, keep_wal_on_close, wal_path};
 use crate::sqlite::inode_guard::InodeGuard;
 
-pub mod access;
+pub mod connections;
 pub mod inode_guard;
 pub mod quarantine;
 mod wal_check;
@@ -426,7 +426,7 @@ fn in_savepoint<T, E: From<DbError>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sqlite::access::{connect, quick_check};
+    use crate::sqlite::connections::{connect, quick_check};
 
     const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS numbers (n INTEGER PRIMARY KEY) STRICT";
     const LIMIT: Duration = Duration::from_secs(30);

@@ -10,14 +10,14 @@ pub mod bad_blobs;
 mod divergence;
 pub mod error;
 mod idempotency;
+pub mod known_queues;
 pub mod maintenance;
 pub mod metadata;
-pub mod opening;
 pub mod outbox;
 pub mod precondition;
-pub mod queues;
 mod recovery;
 pub mod schema;
+pub mod startup;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -32,8 +32,8 @@ use grapevine_base::log_throttle::LogThrottle;
 use rusqlite::Connection;
 use shared::content::manifest::Manifest;
 use shared::gossip::config::VERSION_STEP;
+use shared::hybrid_clock::{Clock, Stamp};
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
-use shared::stamp::{Clock, Stamp};
 use shared::wire::event::{Audience, Event};
 use shared::wire::queue::{ChangeKind, FileEvent};
 use shared::wire::rest::FileOrder;
@@ -43,10 +43,10 @@ use tokio::task;
 use tracing::warn;
 use uuid::Uuid;
 
+use crate::blobs::damage::{BlobFault, Inode};
+use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
-use crate::blobs::fault::{BlobFault, Inode};
 use crate::blobs::reader::{BlobRange, BlobReader};
-use crate::blobs::space::DiskSpace;
 use crate::blobs::writer::{BlobWriter, StagedBlob};
 use crate::blobs::{BlobStore, manifests};
 use crate::sqlite::Db;
@@ -55,9 +55,9 @@ use crate::store::bad_blobs::{BadBlob, BadBlobs};
 use crate::store::divergence::Divergence;
 use crate::store::error::StoreError;
 use crate::store::metadata::{FileRecord, ShareRecord, describe};
-use crate::store::opening::{OpenParams, Opened};
 use crate::store::outbox::Change;
 use crate::store::precondition::Precondition;
+use crate::store::startup::{OpenParams, Opened};
 
 /// Name of the lock file that restricts a data directory to one server.
 pub const LOCK_FILE: &str = "lock";
@@ -157,7 +157,7 @@ impl Store {
             new_catalogue: config.new_catalogue,
             new_identity: config.new_identity,
         };
-        let (db, Opened { key, last_stamp, pending_deletions }) = opening::open(options)?;
+        let (db, Opened { key, last_stamp, pending_deletions }) = startup::open(options)?;
         let inner = StoreInner {
             blobs,
             space,

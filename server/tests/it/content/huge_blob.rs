@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use grapevine_base::clock;
+use shared::hybrid_clock::Clock;
 use shared::ids::{ChunkHash, ContentHash, ManifestHash, PeerId, Version};
-use shared::stamp::Clock;
 use shared::wire::content::{Blob, ContentMessage, Held, Refusal, Run};
 use shared::wire::manifest::{Chunk, MAX_CHUNKS, MAX_PAGE_CHUNKS, Root, encode_page};
 use shared::wire::peer::PeerMessage;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use grapevine_base::clock;
+use shared::hybrid_clock::Clock;
 use shared::ids::{PeerId, Version};
-use shared::stamp::Clock;
 use shared::wire::frame::{self, Decoder};
 use shared::wire::peer::{Fingerprint, Hello, MAJOR, MINOR, Partner, PeerMessage, Purpose};
 use shared::wire::update::FileUpdate;

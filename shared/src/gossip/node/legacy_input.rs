@@ -8,8 +8,8 @@ use crate::gossip::close_reason::Reason;
 use crate::gossip::io::{LinkId, NodeEvent, Output};
 use crate::gossip::links::{Admission, Dialled, Role};
 use crate::gossip::node::Node;
+use crate::hybrid_clock::Stamp;
 use crate::ids::{FileId, PeerId, Version};
-use crate::stamp::Stamp;
 use crate::wire::json_lines::{Line, LineMessage};
 use crate::wire::update::FileUpdate;
 

@@ -8,7 +8,7 @@ use crate::gossip::handshake::duplicate_identity::SameId;
 use crate::gossip::handshake::{HelloSender, LinkChoice, RemotePeer, Turn, best_link, find_duplicate_identity, turn};
 use crate::gossip::io::{HostName, LinkId, NodeEvent, Output};
 use crate::gossip::links::{Dialled, Link, Role};
-use crate::gossip::membership::contacts::CloseKind;
+use crate::gossip::membership::dial_policy::CloseKind;
 use crate::gossip::node::Node;
 use crate::gossip::node::link_teardown::DUPLICATE_EXPIRY;
 use crate::gossip::{anti_entropy, liveness};

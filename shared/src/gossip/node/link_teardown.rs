@@ -8,7 +8,7 @@ use crate::gossip::close_reason::Reason;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::io::{LinkId, NodeEvent, Output};
 use crate::gossip::links::Role;
-use crate::gossip::membership::contacts::CloseKind;
+use crate::gossip::membership::dial_policy::CloseKind;
 use crate::gossip::node::Node;
 use crate::gossip::stats::count;
 use crate::wire::peer::{MAX_REASON_BYTES, PeerMessage};

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::gossip::io::{Identity, Input};
 use crate::gossip::node::Node;
+use crate::hybrid_clock::Stamp;
 use crate::ids::Version;
 use crate::sim::host::{Host, HostIncarnation, addr as addr_of, file_id, peer_id};
 use crate::sim::invariants::Violation;
 use crate::sim::scenario::Action;
 use crate::sim::world::{Faults, START_UNIX_MS, World};
-use crate::stamp::Stamp;
 use crate::wire::event::PeerState;
 use crate::wire::update::FileUpdate;
 

@@ -1,7 +1,7 @@
 //! Test blobs that have a manifest but no data.
 
-use shared::content::builder::ManifestBuilder;
 use shared::content::manifest::Manifest;
+use shared::content::manifest_builder::ManifestBuilder;
 use shared::ids::{ChunkHash, ContentHash, ManifestHash};
 use shared::rng::Rng;
 use shared::wire::manifest::Chunk;

@@ -13,7 +13,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::connection::session::Session;
+use crate::connection::tls_session::Session;
 use crate::connection::{Connection, WRITE_TIMEOUT, encrypt_if_tls, write_all};
 use crate::pki::certificates::Member;
 

@@ -334,8 +334,8 @@ mod tests {
     use std::fs::Permissions;
     use std::os::unix::fs::PermissionsExt as _;
 
+    use shared::hybrid_clock::Stamp;
     use shared::ids::{ContentHash, PeerId, Version};
-    use shared::stamp::Stamp;
     use tempfile::TempDir;
 
     use super::*;

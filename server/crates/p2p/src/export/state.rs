@@ -1,7 +1,7 @@
 //! The SQLite tables that record exported files and interrupted export attempts.
 
 use grapevine_storage::sqlite::DbError;
-use grapevine_storage::sqlite::access::quick_check;
+use grapevine_storage::sqlite::connections::quick_check;
 use rusqlite::{Connection, OptionalExtension as _, Row, params};
 use shared::ids::{FileId, Version};
 use shared::wire::update::FileUpdate;

@@ -80,8 +80,8 @@ fn share<T: Eq>(slots: &mut [Option<Arc<T>>], number: u64, value: &mut Arc<T>) {
 
 #[cfg(test)]
 mod tests {
+    use shared::hybrid_clock::Stamp;
     use shared::ids::{PeerId, Version};
-    use shared::stamp::Stamp;
     use shared::wire::broadcast::{MessageId, Source};
 
     use super::*;

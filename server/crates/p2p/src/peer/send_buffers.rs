@@ -136,8 +136,8 @@ mod tests {
     use grapevine_net::connection::codec::Codec;
     use grapevine_net::dial::Resolver;
     use grapevine_net::pki::credentials::Credentials;
+    use shared::hybrid_clock::Stamp;
     use shared::ids::{PeerId, Version};
-    use shared::stamp::Stamp;
     use shared::wire::broadcast::{MessageId, Source};
     use shared::wire::peer::{Fingerprint, Partner};
     use shared::wire::update::{FileUpdate, MAX_NAME_BYTES};

@@ -11,7 +11,7 @@ use grapevine_base::identity::Key;
 use grapevine_base::paths::quarantine_path;
 use grapevine_base::private_file;
 use grapevine_base::shutdown::Tasks;
-use grapevine_storage::sqlite::access::{open_read_only, quick_check};
+use grapevine_storage::sqlite::connections::{open_read_only, quick_check};
 use grapevine_storage::sqlite::quarantine::{is_usable, quarantine};
 use grapevine_storage::sqlite::{Db, DbError};
 use rusqlite::{Connection, params};
@@ -275,7 +275,8 @@ mod tests {
         let tasks = Tasks::default();
         let first = load(Some(dir.path()), Identity::Kept, &tasks).await.unwrap();
         let (peer, mut journal) = (first.key.peer(), first.journal.unwrap());
-        let update = FileUpdate::injected("a".parse().unwrap(), shared::ids::Version(1), shared::stamp::Stamp(1), peer);
+        let update =
+            FileUpdate::injected("a".parse().unwrap(), shared::ids::Version(1), shared::hybrid_clock::Stamp(1), peer);
         journal.changes.send(Change::Updates(vec![(JournalSeq::default(), Arc::new(update))])).await.unwrap();
         drop(journal.changes);
         while journal.stored.changed().await.is_ok() {}

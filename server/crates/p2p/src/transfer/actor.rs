@@ -8,7 +8,7 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::credentials::Credentials;
-use grapevine_storage::blobs::fault::Inode;
+use grapevine_storage::blobs::damage::Inode;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, Output, RequestId, SourceFault, SourceId, State};
 use shared::ids::{ManifestHash, PeerId};

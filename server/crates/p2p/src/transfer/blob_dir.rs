@@ -13,8 +13,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::fault::Inode;
 use grapevine_storage::blobs::{free_name, hashes_in, manifests, open_file};
 use rustix::fs::{statvfs, syncfs};
 use shared::content::bitset::BitSet;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use grapevine_storage::blobs::fault::Inode;
+use grapevine_storage::blobs::damage::Inode;
 use rustix::fs::{AtFlags, CWD, copy_file_range, linkat};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};

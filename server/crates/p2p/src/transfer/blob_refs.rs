@@ -59,8 +59,8 @@ impl BlobRefs {
 
 #[cfg(test)]
 mod tests {
+    use shared::hybrid_clock::Stamp;
     use shared::ids::{ContentHash, PeerId, Version};
-    use shared::stamp::Stamp;
 
     use super::*;
 

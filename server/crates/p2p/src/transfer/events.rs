@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine_storage::blobs::fault::Inode;
+use grapevine_storage::blobs::damage::Inode;
 use shared::content::io::SourceFault;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::update::FileUpdate;

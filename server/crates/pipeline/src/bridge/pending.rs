@@ -158,8 +158,8 @@ impl Forwarded {
 
 #[cfg(test)]
 mod tests {
+    use shared::hybrid_clock::Stamp;
     use shared::ids::{PeerId, Version};
-    use shared::stamp::Stamp;
 
     use super::*;
 

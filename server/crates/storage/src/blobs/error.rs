@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use shared::wire::manifest::ManifestError;
 
-use crate::blobs::fault::BlobFault;
+use crate::blobs::damage::BlobFault;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {

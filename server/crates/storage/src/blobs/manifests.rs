@@ -11,8 +11,8 @@ use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::manifest::{ManifestError, Root};
 use tracing::warn;
 
+use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::error::BlobError;
-use crate::blobs::fault::{BlobFault, Inode};
 use crate::blobs::open_file;
 
 pub const MANIFESTS_DIR: &str = "manifests";

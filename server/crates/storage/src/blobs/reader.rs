@@ -13,8 +13,8 @@ use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash, ManifestHash};
 use tokio::task::{self, JoinHandle};
 
+use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::error::BlobError;
-use crate::blobs::fault::{BlobFault, Inode};
 use crate::blobs::{manifests, open_file};
 
 /// Identifies a blob and the byte range to read.

@@ -14,8 +14,8 @@ use shared::ids::ContentHash;
 use tempfile::{NamedTempFile, TempPath};
 use tokio::task::{self, JoinHandle};
 
+use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
-use crate::blobs::space::DiskSpace;
 
 /// Bytes buffered before hashing and writing. Larger writes showed no gain in an external measurement.
 const WRITE_BYTES: usize = 256 * 1024;

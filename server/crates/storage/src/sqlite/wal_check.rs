@@ -175,7 +175,7 @@ mod tests {
 
     use super::*;
     use crate::sqlite::Db;
-    use crate::sqlite::access::wal_path;
+    use crate::sqlite::connections::wal_path;
 
     /// Creates a database with `commits` checkpointed commits and `more` that are only in the WAL.
     fn database(commits: i64, more: i64) -> (TempDir, PathBuf) {

@@ -8,7 +8,7 @@ use shared::ids::ContentHash;
 use shared::wire::condition::Condition;
 use tracing::{error, info};
 
-use crate::blobs::fault::BlobFault;
+use crate::blobs::damage::BlobFault;
 
 /// Maximum number of bad blobs tracked. Further ones are detected again on each access.
 const MAX_TRACKED: usize = 10_000;

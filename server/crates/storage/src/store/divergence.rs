@@ -148,7 +148,7 @@ fn find_gaps(
 
 #[cfg(test)]
 mod tests {
-    use shared::stamp::Stamp;
+    use shared::hybrid_clock::Stamp;
 
     use super::*;
 

@@ -6,8 +6,8 @@ use std::str::FromStr;
 
 use rusqlite::types::Type;
 use rusqlite::{Connection, OptionalExtension as _, Row, named_params, params};
+use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, ManifestHash, UserId, Version};
-use shared::stamp::Stamp;
 use shared::wire::rest::FileOrder;
 use shared::wire::update::FileUpdate;
 

@@ -3,8 +3,8 @@
 
 use grapevine_base::clock;
 use rusqlite::{Connection, Row, params};
+use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
-use shared::stamp::Stamp;
 use shared::wire::queue::{ChangeKind, FileEvent};
 use tokio::sync::watch;
 use uuid::Uuid;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::fault::Inode;
 use shared::content::io::Input;
 use shared::ids::ManifestHash;
 use shared::wire::content::ContentMessage;

@@ -10,7 +10,7 @@ use crate::BenchError;
 use crate::cluster::{Cluster, Usage};
 use crate::control::Stream;
 use crate::latency::{Latency, counter_delta, ns_to_ms, to_f64};
-use crate::limits::LOST_AFTER;
+use crate::timeouts::LOST_AFTER;
 
 /// Range of the delay between single updates. It is random to avoid synchronising with protocol timers.
 const DELAY_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(200));

@@ -17,8 +17,8 @@ use crate::BenchError;
 use crate::cluster::Cluster;
 use crate::control::Stream;
 use crate::latency::Latency;
-use crate::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::procfs::now_ns;
+use crate::timeouts::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 
 /// Busy-loop threads per core.
 const SPINNERS_PER_CORE: usize = 2;

@@ -17,8 +17,8 @@ use grapevine_p2p::peer::{self, PeerConfig, PeerError, PeerHandle};
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
+use shared::hybrid_clock::{Clock, Stamp};
 use shared::ids::{FileId, PeerId, Version};
-use shared::stamp::{Clock, Stamp};
 use shared::wire::event::PeerState;
 use shared::wire::update::FileUpdate;
 use tokio::net::TcpListener;
@@ -26,8 +26,8 @@ use tokio::net::TcpListener;
 use crate::BenchError;
 use crate::arrivals::Arrivals;
 use crate::control::Status;
-use crate::file_names::{self, Arrival, FilePattern};
 use crate::procfs::now_ns;
+use crate::update_ids::{self, Arrival, FilePattern};
 
 /// Encoded size of an update with an empty name.
 const UPDATE_OVERHEAD_BYTES: usize = 56;
@@ -64,7 +64,7 @@ impl Observer for TimingObserver {
     fn observe(&self, _at: PeerEndpoint, event: &NodeEvent) {
         match event {
             NodeEvent::Applied { update, .. } => {
-                let Some(arrival) = file_names::arrival(&update.file, update.version) else { return };
+                let Some(arrival) = update_ids::arrival(&update.file, update.version) else { return };
                 self.arrivals.arrived(&arrival);
                 if arrival == Arrival::Preloaded {
                     let mut status = self.statistics();
@@ -171,7 +171,7 @@ impl Node {
     ) -> Result<(), BenchError> {
         let handle = self.handle.as_ref().ok_or(io::Error::from(io::ErrorKind::NotConnected))?;
         let (file, version) = files.name(first, index).map_err(io::Error::other)?;
-        if let Some(arrival) = file_names::arrival(&file, version) {
+        if let Some(arrival) = update_ids::arrival(&file, version) {
             self.observer.arrivals.arrived(&arrival);
         }
         handle.publish(padded_update(file, version, self.clock.tick(clock::now_ms()), handle.id(), payload)).await;
@@ -182,7 +182,7 @@ impl Node {
 /// Builds the preloaded catalogue, which is identical on every peer.
 pub(crate) fn preloaded(files: usize, payload: usize) -> Result<Catalogue, BenchError> {
     let change = |number| {
-        Ok(Arc::new(padded_update(file_names::preloaded_id(number)?, Version(1), Stamp(0), PeerId([1; 32]), payload)))
+        Ok(Arc::new(padded_update(update_ids::preloaded_id(number)?, Version(1), Stamp(0), PeerId([1; 32]), payload)))
     };
     let initial: Result<Catalogue, _> = (0..files).map(change).collect();
     Ok(initial.map_err(|error: shared::ids::IdError| io::Error::other(error))?)

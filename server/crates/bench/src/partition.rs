@@ -18,8 +18,8 @@ use crate::BenchError;
 use crate::cluster::{Cluster, UPPER_HALF_GID};
 use crate::control::Stream;
 use crate::latency::{Latency, ns_to_ms};
-use crate::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::procfs::now_ns;
+use crate::timeouts::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 
 /// Family and name of the nftables table.
 const TABLE: &str = "inet grapevine_bench";

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use grapevine_base::error_chain::root_cause;
 use grapevine_base::identity::Key;
 use rusqlite::Connection;
+use shared::hybrid_clock::Stamp;
 use shared::ids::ContentHash;
-use shared::stamp::Stamp;
 use tracing::{info, warn};
 
+use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
-use crate::blobs::space::DiskSpace;
 use crate::blobs::{BlobStore, free_name};
-use crate::sqlite::access::{has_wal, is_empty, quick_check, wal_path};
+use crate::sqlite::connections::{has_wal, is_empty, quick_check, wal_path};
 use crate::sqlite::{Db, DbError};
 use crate::store::error::StoreError;
 use crate::store::{metadata, schema};

@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep};
 use crate::BenchError;
 use crate::cluster::Cluster;
 use crate::control::Stream;
-use crate::file_names::FilePattern;
 use crate::latency::{Latency, ns_to_ms};
-use crate::limits::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
 use crate::procfs::now_ns;
+use crate::timeouts::{LOST_AFTER, SETTLE_TIME, ceil_seconds};
+use crate::update_ids::FilePattern;
 
 /// How long to publish before and after the pause. The catch-up target is 2 s.
 const MARGIN: Duration = Duration::from_secs(5);
