@@ -74,7 +74,6 @@ impl Model {
     /// otherwise play later as if they were live.
     ///
     /// # Errors
-    ///
     /// Fails if the frame is out of sequence or has another format version. Reconnect to get a new snapshot.
     pub fn apply(&mut self, frame: StreamFrame, is_visible: bool) -> Result<(), ApplyError> {
         let applied = self.apply_frame(frame);

@@ -56,7 +56,6 @@ impl Replay {
     /// Parses a `GET /recording` response.
     ///
     /// # Errors
-    ///
     /// Fails if the recording is malformed, has gaps or uses another format version.
     pub fn read(text: &str) -> Result<Self, ReplayError> {
         if format_version(text).is_some_and(|format| format != VERSION) {
@@ -91,7 +90,6 @@ impl Replay {
     /// Appends live JSON frames, each followed by a comma. Entries already recorded are skipped.
     ///
     /// # Errors
-    ///
     /// Fails on invalid JSON or a gap in the sequence. Frames after a gap are not added.
     pub fn hear(&mut self, frames: &str) -> Result<(), ReplayError> {
         let frames: Vec<StreamFrame> = json::read(&format!("[{}]", frames.trim_end_matches(',')))?;

@@ -149,7 +149,6 @@ pub fn log_output(command: &Command) -> LogOutput {
 /// Runs a command to completion.
 ///
 /// # Errors
-///
 /// Returns [`BadInput`] for usage and configuration errors, and other error types for runtime failures.
 pub fn run(command: Command) -> anyhow::Result<()> {
     if let Command::Concurrency(flags) = command {

@@ -48,7 +48,6 @@ pub enum ConfigError {
 /// Parses `args` and merges in the environment (looked up through `variable`) and the configuration file.
 ///
 /// # Errors
-///
 /// Fails if any source is invalid or the user requested help.
 pub fn read(
     args: impl IntoIterator<Item = OsString>,

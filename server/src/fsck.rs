@@ -55,7 +55,6 @@ pub fn is_data_dir(dir: &Path) -> bool {
 /// possible. Blocks; the caller must hold the directory lock.
 ///
 /// # Errors
-///
 /// Returns [`FsckError::Faults`] if problems remain, or another variant if the check could not finish.
 pub fn run(dir: &Path, repair: bool, out: &mut impl Write) -> Result<(), FsckError> {
     let contents = BlobStore::at(dir.join("contents"));

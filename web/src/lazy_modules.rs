@@ -20,7 +20,6 @@ macro_rules! parts {
         $(#[$doc])*
         ///
         /// # Errors
-        ///
         /// Fails if the WASM module cannot be loaded.
         #[cfg(not(debug_assertions))]
         #[wasm_split_helpers::wasm_split($name, fallible)]
@@ -31,7 +30,6 @@ macro_rules! parts {
         $(#[$doc])*
         ///
         /// # Errors
-        ///
         /// Never fails in debug builds.
         #[cfg(debug_assertions)]
         pub async fn $name() -> Result<Constructor, SplitLoaderError> {

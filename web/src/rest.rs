@@ -33,7 +33,6 @@ pub fn first_page(limit: usize, name: &str, order: &str) -> String {
 /// Fetches recent events, newest first. `query` is the query string for `GET /events`.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn events(user: &UserId, query: &str) -> Result<Vec<Entry>, RestError> {
     get_json(&format!("/events?{query}"), user).await
@@ -47,7 +46,6 @@ pub fn file_path(id: &str) -> String {
 /// Fetches a page of the files visible to `user`. `path` comes from [`first_page`] or [`FilePage::next`].
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn list_files(user: &UserId, path: &str) -> Result<FilePage, RestError> {
     let response = ApiRequest::new("GET", path, user).send().await?;
@@ -58,7 +56,6 @@ pub async fn list_files(user: &UserId, path: &str) -> Result<FilePage, RestError
 /// Deletes a file, provided `version` is still its latest version.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn delete_file(user: &UserId, id: &str, version: Version) -> Result<(), RestError> {
     let request = ApiRequest::new("DELETE", &file_path(id), user).with_header("if-match", format!("\"{version}\""));
@@ -68,7 +65,6 @@ pub async fn delete_file(user: &UserId, id: &str, version: Version) -> Result<()
 /// Shares a file with `target`.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn share_file(user: &UserId, id: &str, target: &UserId) -> Result<(), RestError> {
     let path = format!("/shares/{}", js_sys::encode_uri_component(id));
@@ -79,7 +75,6 @@ pub async fn share_file(user: &UserId, id: &str, target: &UserId) -> Result<(), 
 /// Fetches a file's retained versions, newest first.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn history(user: &UserId, id: &str) -> Result<Vec<FileOut>, RestError> {
     get_json(&format!("{}/history", file_path(id)), user).await
@@ -88,7 +83,6 @@ pub async fn history(user: &UserId, id: &str) -> Result<Vec<FileOut>, RestError>
 /// Queries how much of a file's content each peer holds.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
     get_json(&format!("{}/holders", file_path(id)), user).await
@@ -97,7 +91,6 @@ pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
 /// Lists the shares of a file that `user` owns.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn shares(user: &UserId, id: &str) -> Result<Vec<ShareOut>, RestError> {
     get_json(&format!("/shares/{}", js_sys::encode_uri_component(id)), user).await
@@ -106,7 +99,6 @@ pub async fn shares(user: &UserId, id: &str) -> Result<Vec<ShareOut>, RestError>
 /// Revokes `target`'s access to a file.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn unshare(user: &UserId, id: &str, target: &str) -> Result<(), RestError> {
     let (id, target) = (js_sys::encode_uri_component(id), js_sys::encode_uri_component(target));
@@ -116,7 +108,6 @@ pub async fn unshare(user: &UserId, id: &str, target: &str) -> Result<(), RestEr
 /// Downloads the content at `path` and saves it as `name`.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn download(user: &UserId, path: &str, name: &str) -> Result<(), RestError> {
     let response = ApiRequest::new("GET", path, user).send().await?;
@@ -128,7 +119,6 @@ pub async fn download(user: &UserId, path: &str, name: &str) -> Result<(), RestE
 /// Starts a temporary local peer.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn start_peer(user: &UserId) -> Result<PeerOut, RestError> {
     decode(&ApiRequest::new("POST", "/peers", user).send().await?).await
@@ -137,7 +127,6 @@ pub async fn start_peer(user: &UserId) -> Result<PeerOut, RestError> {
 /// Shuts a peer down gracefully.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn leave_peer(user: &UserId, peer: PeerId) -> Result<(), RestError> {
     ApiRequest::new("DELETE", &format!("/peers/{peer}"), user).send().await.map(drop)
@@ -146,7 +135,6 @@ pub async fn leave_peer(user: &UserId, peer: PeerId) -> Result<(), RestError> {
 /// Applies `action` to a local peer.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn act_on_peer(user: &UserId, peer: PeerId, action: PeerAction) -> Result<(), RestError> {
     let path = format!("/peers/{peer}/actions");
@@ -156,7 +144,6 @@ pub async fn act_on_peer(user: &UserId, peer: PeerId, action: PeerAction) -> Res
 /// Injects a fault.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn inject_fault(user: &UserId, fault: &Fault) -> Result<(), RestError> {
     ApiRequest::new("POST", "/faults", user).with_json(fault).send().await.map(drop)
@@ -165,7 +152,6 @@ pub async fn inject_fault(user: &UserId, fault: &Fault) -> Result<(), RestError>
 /// Heals the given fault, or all faults if `number` is `None`.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn heal(user: &UserId, number: Option<u32>) -> Result<(), RestError> {
     let path = number.map_or_else(|| "/faults".to_owned(), |number| format!("/faults/{number}"));
@@ -175,7 +161,6 @@ pub async fn heal(user: &UserId, number: Option<u32>) -> Result<(), RestError> {
 /// Fetches the server's event recording as JSON for [`dashboard::replay::Replay::read`].
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn recording(user: &UserId) -> Result<String, RestError> {
     text(&ApiRequest::new("GET", "/recording", user).send().await?).await
@@ -184,7 +169,6 @@ pub async fn recording(user: &UserId) -> Result<String, RestError> {
 /// Starts a concurrency lab run, unless one is in progress.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn start_lab(user: &UserId, config: &LabConfig) -> Result<LabRunOut, RestError> {
     decode(&ApiRequest::new("POST", "/lab/runs", user).with_json(config).send().await?).await
@@ -193,7 +177,6 @@ pub async fn start_lab(user: &UserId, config: &LabConfig) -> Result<LabRunOut, R
 /// Fetches the report of a concurrency lab run.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn lab_run(user: &UserId, id: &str) -> Result<LabRunOut, RestError> {
     let path = format!("/lab/runs/{}", js_sys::encode_uri_component(id));
@@ -203,7 +186,6 @@ pub async fn lab_run(user: &UserId, id: &str) -> Result<LabRunOut, RestError> {
 /// Cancels a concurrency lab run.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn cancel_lab(user: &UserId, id: &str) -> Result<(), RestError> {
     let path = format!("/lab/runs/{}", js_sys::encode_uri_component(id));
@@ -213,7 +195,6 @@ pub async fn cancel_lab(user: &UserId, id: &str) -> Result<(), RestError> {
 /// Fetches a peer's links and counters. Returns `None` if the peer is remote or does not respond.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn peer_report(user: &UserId, peer: PeerId) -> Result<Option<PeerSaysOut>, RestError> {
     let detail: PeerDetailOut = get_json(&format!("/peers/{peer}"), user).await?;
@@ -230,7 +211,6 @@ pub async fn is_authenticated(user: &UserId) -> bool {
 /// Posts to a repair endpoint, such as `/requeue` or `/recover`.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn repair(path: &str, user: &UserId) -> Result<(), RestError> {
     ApiRequest::new("POST", path, user).send().await.map(drop)

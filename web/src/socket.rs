@@ -33,7 +33,6 @@ pub trait Listener {
     /// Handles a frame and its JSON `text`.
     ///
     /// # Errors
-    ///
     /// Fails if the frame cannot be applied to the current state.
     fn frame(&self, frame: StreamFrame, text: &str) -> Result<(), ApplyError>;
     /// Whether an immediate retry was requested since the last call.

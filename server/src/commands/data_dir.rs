@@ -15,7 +15,6 @@ use crate::commands::BadInput;
 /// their symlinks could redirect root's writes.
 ///
 /// # Errors
-///
 /// Fails if the process runs as root and another user owns the lock file (or, without one, the directory) or a symlink
 /// in the path.
 pub(super) fn check_ownership(dir: &Path) -> Result<(), BadInput> {

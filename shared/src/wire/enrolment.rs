@@ -165,7 +165,6 @@ pub struct Admission {
 /// Returns the bytes that the CA signs to attest that the machine with `key` has `role` in `cluster`.
 ///
 /// # Errors
-///
 /// Fails if serialization fails.
 pub fn standing(cluster: &ClusterName, key: &[u8; 32], role: Role) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(&("grapevine member", cluster, key, role))
@@ -223,7 +222,6 @@ pub struct MemberOut {
 /// Encodes an enrolment message with postcard.
 ///
 /// # Errors
-///
 /// Fails if serialization fails.
 pub fn write(value: &impl Serialize) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(value)
@@ -232,7 +230,6 @@ pub fn write(value: &impl Serialize) -> Result<Vec<u8>, postcard::Error> {
 /// Decodes a message encoded by [`write()`].
 ///
 /// # Errors
-///
 /// Fails if the bytes are malformed.
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
     postcard::from_bytes(bytes)

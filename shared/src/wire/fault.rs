@@ -97,7 +97,6 @@ impl Fault {
     /// Validates the fault.
     ///
     /// # Errors
-    ///
     /// Fails if a peer list is empty, a value is out of range or a field does not apply to the fault's kind.
     pub fn check(&self) -> Result<(), FaultError> {
         let is_slow = self.latency_ms > 0 || self.lost_percent > 0;

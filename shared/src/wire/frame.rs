@@ -43,7 +43,6 @@ pub enum FrameError {
 /// Encodes `message` as one frame.
 ///
 /// # Errors
-///
 /// Fails if a field exceeds its limit.
 pub fn encode(message: &PeerMessage) -> Result<Vec<u8>, FrameError> {
     message.check()?;
@@ -66,7 +65,6 @@ pub fn encode(message: &PeerMessage) -> Result<Vec<u8>, FrameError> {
 /// Decodes a frame whose length prefix has been removed.
 ///
 /// # Errors
-///
 /// Fails if the payload is malformed or a field exceeds its limit.
 pub fn decode(payload: &[u8]) -> Result<PeerMessage, FrameError> {
     let (&kind, fields) = payload.split_first().ok_or(FrameError::Empty)?;
@@ -93,7 +91,6 @@ impl Decoder {
     /// Returns the next message, or `None` if more bytes are needed.
     ///
     /// # Errors
-    ///
     /// Fails if the frame is invalid. The stream is then unusable.
     pub fn next_message(&mut self) -> Result<Option<PeerMessage>, FrameError> {
         let pending = self.buffer.get(self.consumed..).unwrap_or_default();

@@ -86,7 +86,6 @@ pub enum LineMessage {
 /// Encodes a line as Python's `json.dumps` does, followed by a newline.
 ///
 /// # Errors
-///
 /// Fails if the line exceeds [`MAX_WRITTEN_BYTES`].
 pub fn encode(line: &Line) -> Result<Vec<u8>, LineError> {
     let mut bytes = Vec::new();
@@ -124,7 +123,6 @@ impl Formatter for PythonFormatter {
 /// Decodes a line without its newline, as leniently as legacy peers do.
 ///
 /// # Errors
-///
 /// Fails if the line is not a JSON object.
 pub fn decode(line: &[u8]) -> Result<Line, LineError> {
     let fields: Map<String, Value> = serde_json::from_slice(line)?;
@@ -274,7 +272,6 @@ impl Decoder {
     /// Returns the next line, or `None` if more bytes are needed.
     ///
     /// # Errors
-    ///
     /// Fails if the line is too long or not a JSON object. The stream is then unusable.
     pub fn next_line(&mut self) -> Result<Option<Line>, LineError> {
         while let Some(end) = self.find_end()? {
@@ -291,7 +288,6 @@ impl Decoder {
     /// Decodes any unterminated final line at the end of the stream.
     ///
     /// # Errors
-    ///
     /// Fails if the line is not a JSON object.
     pub fn last_line(&mut self) -> Result<Option<Line>, LineError> {
         let line = self.buffer.get(self.consumed..).unwrap_or_default();

@@ -94,7 +94,6 @@ impl Root {
     /// Encodes the root.
     ///
     /// # Errors
-    ///
     /// Fails if the root is inconsistent or exceeds a limit.
     pub fn encode(&self) -> Result<Vec<u8>, ManifestError> {
         self.check()?;
@@ -116,7 +115,6 @@ impl Root {
     /// Verifies `bytes` against the manifest hash and decodes the root.
     ///
     /// # Errors
-    ///
     /// Fails if the hash does not match, or the root is malformed or exceeds a limit.
     pub fn verify(name: ManifestHash, bytes: &[u8]) -> Result<Self, ManifestError> {
         let fields = verify_header(ROOT_LABEL, ROOT_LEVEL, name.0, bytes)?;
@@ -176,7 +174,6 @@ impl PageRef {
     /// Verifies an encoded page against this entry and returns its chunks.
     ///
     /// # Errors
-    ///
     /// Fails if the hash, chunk count or total size does not match, or a limit is exceeded.
     pub fn verify(&self, bytes: &[u8]) -> Result<Vec<Chunk>, ManifestError> {
         let fields = verify_header(PAGE_LABEL, PAGE_LEVEL, self.hash, bytes)?;
@@ -206,7 +203,6 @@ impl Chunk {
 /// Encodes a page and returns it together with its entry for the root.
 ///
 /// # Errors
-///
 /// Fails if the chunk count or a chunk's size is out of range.
 pub fn encode_page(chunks: &[Chunk]) -> Result<(Vec<u8>, PageRef), ManifestError> {
     chunks.iter().try_for_each(Chunk::check)?;

@@ -67,7 +67,6 @@ impl Hello {
     /// Checks that the sender is compatible with this peer.
     ///
     /// # Errors
-    ///
     /// Fails if the major version or the cluster name differs.
     pub fn check(&self, cluster: &str) -> Result<(), Mismatch> {
         if self.major != MAJOR {

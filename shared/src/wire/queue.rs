@@ -96,7 +96,6 @@ impl FileEvent {
     /// Parses a message body in JSON or the legacy text format.
     ///
     /// # Errors
-    ///
     /// Fails if the body is malformed, the version is out of range or the name is too long.
     pub fn read(body: &[u8]) -> Result<Self, QueueError> {
         let event: Self = match std::str::from_utf8(body) {

@@ -23,7 +23,6 @@ impl Receipt {
     /// Returns the bytes that the signature covers.
     ///
     /// # Errors
-    ///
     /// Fails if serialization fails.
     pub fn signed_part(&self, cluster: &ClusterName) -> Result<Vec<u8>, postcard::Error> {
         postcard::to_stdvec(&("grapevine receipt", cluster, &self.content, self.size_bytes, self.at_ms))

@@ -30,7 +30,6 @@ impl RevocationList {
     /// Returns the bytes that the signature covers.
     ///
     /// # Errors
-    ///
     /// Fails if serialization fails.
     pub fn signed_part(&self, cluster: &ClusterName) -> Result<Vec<u8>, postcard::Error> {
         postcard::to_stdvec(&("grapevine revocations", cluster, self.serial, &self.machines))

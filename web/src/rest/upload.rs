@@ -57,7 +57,6 @@ impl Drop for Running {
 /// Starts an upload. `report` receives its progress and must not drop the [`Running`] from within the callback.
 ///
 /// # Errors
-///
 /// Fails if the browser cannot start the request.
 pub fn start(
     target: &Target,

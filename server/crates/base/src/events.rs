@@ -153,7 +153,6 @@ impl Hub {
     /// Returns recent history as a JSON array of frames. The result is large, so it is cached briefly.
     ///
     /// # Errors
-    ///
     /// Fails if serialisation fails.
     pub async fn recording(&self) -> io::Result<Bytes> {
         // Hold the lock while encoding, so that concurrent callers share the result.

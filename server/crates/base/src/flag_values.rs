@@ -16,7 +16,6 @@ pub fn count(range: RangeInclusive<u64>) -> impl TypedValueParser<Value = usize>
 /// Parses a byte count with an optional KiB, MiB, GiB or TiB suffix.
 ///
 /// # Errors
-///
 /// Fails on an unknown unit or on overflow.
 pub fn size(text: &str) -> Result<u64, String> {
     let units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)];
@@ -29,7 +28,6 @@ pub fn size(text: &str) -> Result<u64, String> {
 /// Parses a duration in whole or fractional seconds.
 ///
 /// # Errors
-///
 /// Fails unless the value is between zero and one day.
 pub fn seconds(text: &str) -> Result<Duration, String> {
     let seconds: f64 = text.parse().map_err(|error| format!("{error}"))?;

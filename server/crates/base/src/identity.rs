@@ -48,7 +48,6 @@ impl Key {
     /// Generates a key in memory.
     ///
     /// # Errors
-    ///
     /// Fails if the system's random number generator is unavailable.
     pub fn generate() -> Result<Self, KeyError> {
         let pair = KeyPair::generate_for(&PKCS_ED25519).map_err(KeyError::Make)?;
@@ -65,7 +64,6 @@ impl Key {
     /// file is quarantined and replaced, which changes the peer ID. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the key file cannot be read or written.
     pub fn of(dir: &Path, is_new: bool) -> Result<Self, KeyError> {
         let path = dir.join(IDENTITY_FILE);
@@ -92,7 +90,6 @@ impl Key {
     /// Reads a key from a PEM file. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the file is unreadable or holds no Ed25519 key.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         let damaged = || KeyError::Damaged(path.to_owned());
@@ -110,7 +107,6 @@ impl Key {
     /// Like [`Key::read`], but requires owner-only file permissions. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the key is unreadable or other users can access the file.
     pub fn read_private(path: &Path) -> Result<Self, KeyError> {
         let is_exposed = private_file::is_exposed(path);
@@ -123,7 +119,6 @@ impl Key {
     /// Writes the key to a file that only its owner can read. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), KeyError> {
         let written = private_file::write(path, self.pair.serialize_pem().as_bytes());
@@ -142,7 +137,6 @@ impl Key {
     /// Signs a message together with the TLS channel binding, so that it cannot be replayed on another connection.
     ///
     /// # Errors
-    ///
     /// Fails if the cryptography provider cannot sign.
     pub fn sign_bound(&self, binding: &[u8], message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         self.pair.sign(&[SIGNATURE_CONTEXT, binding, message].concat())

@@ -16,7 +16,6 @@ const GROUP_OTHER_MASK: u32 = 0o077;
 /// Atomically creates or replaces an owner-only file and syncs it to disk. Blocking.
 ///
 /// # Errors
-///
 /// Fails if the file cannot be written.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = parent_dir(path);
@@ -30,7 +29,6 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Creates an owner-only directory and any missing parents. Existing directories keep their permissions. Blocking.
 ///
 /// # Errors
-///
 /// Fails if a directory cannot be created.
 pub fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
@@ -44,7 +42,6 @@ fn parent_dir(path: &Path) -> &Path {
 /// Locks `path` exclusively, creating it if needed, until the returned file is dropped. Blocking.
 ///
 /// # Errors
-///
 /// Fails if the file cannot be opened or locked.
 pub fn lock(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
@@ -64,7 +61,6 @@ impl FileStamp {
     /// Reads the current metadata of `path`. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the file is missing or inaccessible.
     pub fn of(path: &Path) -> io::Result<Self> {
         let metadata = fs::metadata(path)?;
@@ -75,7 +71,6 @@ impl FileStamp {
 /// Returns whether `path` grants any permission to group or others. Blocking.
 ///
 /// # Errors
-///
 /// Fails if its metadata cannot be read.
 pub fn is_exposed(path: &Path) -> io::Result<bool> {
     Ok(fs::metadata(path)?.permissions().mode() & GROUP_OTHER_MASK != 0)

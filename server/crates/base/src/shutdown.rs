@@ -72,7 +72,6 @@ impl StopSignals {
     /// Installs handlers for SIGINT and SIGTERM, and optionally ignores SIGHUP.
     ///
     /// # Errors
-    ///
     /// Fails if a handler cannot be installed.
     pub fn take(ignore_sighup: bool) -> io::Result<Self> {
         let hang_up = ignore_sighup.then(|| signal(SignalKind::hangup())).transpose()?;

@@ -92,7 +92,6 @@ impl Endpoint {
     /// Connects to the server. TLS URLs require `trust`.
     ///
     /// # Errors
-    ///
     /// Fails if the connection or TLS handshake fails, or if they take more than 5 seconds.
     pub async fn connect(&self, trust: Option<&Trust>) -> io::Result<Stream> {
         let connecting = async {

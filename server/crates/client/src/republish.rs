@@ -17,7 +17,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
 /// Asks the server to republish versions stored since `since`, and prints their count. TLS URLs require `trust`.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable or rejects the request.
 pub async fn run(
     endpoint: &Endpoint,

@@ -43,7 +43,6 @@ pub enum RequestError {
 /// `trust`.
 ///
 /// # Errors
-///
 /// Fails if the server is unreachable, responds with an error, or takes longer than `limit`.
 pub async fn call(
     endpoint: &Endpoint,

@@ -23,7 +23,6 @@ const PAGE_SIZE: usize = 20;
 /// URLs require `trust`.
 ///
 /// # Errors
-///
 /// Fails if a request fails or the file does not exist.
 pub async fn run(
     endpoint: &Endpoint,

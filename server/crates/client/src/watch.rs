@@ -44,7 +44,6 @@ pub enum WatchError {
 /// received. TLS URLs require `trust`.
 ///
 /// # Errors
-///
 /// Fails if the first connection attempt fails or `out` cannot be written.
 pub async fn run(
     endpoint: &Endpoint,

@@ -85,7 +85,6 @@ impl Connection {
     /// Connects to `to`, trying all its addresses, and authenticates with `credentials`. Cancel safe.
     ///
     /// # Errors
-    ///
     /// Fails if no address responds in time or the remote end is not a member of this cluster.
     pub async fn dial(to: &HostPort, resolver: &Resolver, credentials: &Credentials) -> io::Result<Self> {
         let limit = if to.addr().is_some() { DIAL_TIMEOUT } else { DIAL_NAME_TIMEOUT };
@@ -112,7 +111,6 @@ impl Connection {
     /// Accepts the next connection from `listener`. Cancel safe.
     ///
     /// # Errors
-    ///
     /// Fails if the `accept` system call fails.
     pub async fn accept(listener: &TcpListener) -> io::Result<Self> {
         let (stream, mut remote) = listener.accept().await?;
@@ -140,7 +138,6 @@ impl Connection {
     /// Performs the server side of the TLS handshake, or none in an unauthenticated cluster. May be cancelled.
     ///
     /// # Errors
-    ///
     /// Fails if only one end uses TLS or the client is not a member of this cluster.
     pub async fn identify(self, credentials: &Credentials) -> io::Result<Arrival> {
         let encrypts = self.first_byte().await == Some(TLS_HANDSHAKE_BYTE);
@@ -232,7 +229,6 @@ impl Connection {
     /// Reads available data into `codec`. Returns the byte count, or 0 at end of stream. Cancel safe.
     ///
     /// # Errors
-    ///
     /// Fails if the connection is broken.
     pub async fn hear(&mut self, codec: &mut Codec) -> io::Result<usize> {
         read_into_codec(&mut self.stream, self.session.as_deref(), codec).await
@@ -241,7 +237,6 @@ impl Connection {
     /// Writes all of `bytes`. Not cancel safe: discard the connection if the future is dropped.
     ///
     /// # Errors
-    ///
     /// Fails if the write stalls for [`WRITE_TIMEOUT`] or the connection is broken.
     pub async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         write_all(&self.stream, &encrypt_if_tls(self.session.as_deref(), bytes)?).await
@@ -257,7 +252,6 @@ impl Input {
     /// See [`Connection::hear`].
     ///
     /// # Errors
-    ///
     /// Fails if the connection is broken.
     pub async fn hear(&mut self, codec: &mut Codec) -> io::Result<usize> {
         read_into_codec(&mut self.0, self.1.as_deref(), codec).await
@@ -266,7 +260,6 @@ impl Input {
     /// Discards incoming data until end of stream.
     ///
     /// # Errors
-    ///
     /// Fails if the connection is broken.
     pub async fn ignore(&mut self) -> io::Result<()> {
         tokio::io::copy(&mut self.0, &mut tokio::io::sink()).await.map(drop)
@@ -277,7 +270,6 @@ impl Output {
     /// Encrypts `bytes` if the connection uses TLS. The results must be written in full and in order.
     ///
     /// # Errors
-    ///
     /// Fails if the connection is broken.
     pub fn seal<'a>(&self, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
         encrypt_if_tls(self.1.as_deref(), bytes)
@@ -286,7 +278,6 @@ impl Output {
     /// Writes output of [`Self::seal`] without waiting. Returns the byte count.
     ///
     /// # Errors
-    ///
     /// Fails if the socket buffer is full ([`io::ErrorKind::WouldBlock`]) or the connection is broken.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
@@ -295,7 +286,6 @@ impl Output {
     /// Writes output of [`Self::seal`] once the socket is writable. Returns the byte count. Cancel safe.
     ///
     /// # Errors
-    ///
     /// Fails if the write stalls for [`WRITE_TIMEOUT`] or the connection is broken.
     pub async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         write(self.0.as_ref(), bytes).await

@@ -45,7 +45,6 @@ impl HostPort {
     /// Combines a host name, or an IP address without brackets, with a port.
     ///
     /// # Errors
-    ///
     /// Fails if `host` is neither.
     pub fn new(host: &str, port: u16) -> Result<Self, String> {
         if let Ok(ip) = host.parse::<IpAddr>() {
@@ -138,7 +137,6 @@ impl Resolver {
     /// Resolves `to` into addresses, in the order to try them.
     ///
     /// # Errors
-    ///
     /// Fails if the lookup fails or returns no address.
     pub async fn resolve(&self, to: &HostPort) -> io::Result<Vec<SocketAddr>> {
         let name = match &to.host {
@@ -177,7 +175,6 @@ fn interleave(addrs: Vec<SocketAddr>) -> Vec<SocketAddr> {
 /// Resolves and connects to `to` within `limit`. Returns the stream and the address used. Cancel safe.
 ///
 /// # Errors
-///
 /// Fails if the name does not resolve or no address accepts in time. Reports the last error.
 pub async fn connect(to: &HostPort, resolver: &Resolver, limit: Duration) -> io::Result<(TcpStream, SocketAddr)> {
     let connecting = async { race(resolver.resolve(to).await?).await };

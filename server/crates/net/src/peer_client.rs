@@ -67,7 +67,6 @@ impl Link {
     /// Connects to `entry` and exchanges hellos.
     ///
     /// # Errors
-    ///
     /// Fails if the address is unreachable or is not a compatible peer of `cluster`.
     pub async fn open(entry: HostPort, credentials: &Credentials, cluster: &str) -> Result<Self, LinkError> {
         let connection =
@@ -102,7 +101,6 @@ impl Link {
     /// Sends one message.
     ///
     /// # Errors
-    ///
     /// Fails if encoding or writing fails. The link stays usable only after [`LinkError::Frame`].
     pub async fn send(&mut self, message: &PeerMessage) -> Result<(), LinkError> {
         let frame = frame::encode(message)?;
@@ -113,7 +111,6 @@ impl Link {
     /// Receives the next message. Cancel safe.
     ///
     /// # Errors
-    ///
     /// Fails if the connection closes or the peer sends invalid data.
     pub async fn receive(&mut self) -> Result<PeerMessage, LinkError> {
         loop {

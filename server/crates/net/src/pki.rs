@@ -125,7 +125,6 @@ impl Cluster {
     /// Loads the membership from the data directory `dir`, or returns `None` if the machine is not enrolled. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the key or certificates are unreadable or invalid.
     pub fn of(dir: &Path) -> Result<Option<Self>, ClusterError> {
         let Some((key, admission, authority)) = load_membership(dir)? else { return Ok(None) };
@@ -139,7 +138,6 @@ impl Cluster {
     /// did. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the new certificates are unusable. The previous ones then stay in effect.
     pub fn refresh(&self, dir: &Path) -> Result<bool, ClusterError> {
         let mut ca_key_changed = false;
@@ -188,7 +186,6 @@ impl Cluster {
     /// Issues credentials for a peer or bridge on this machine that uses `key`.
     ///
     /// # Errors
-    ///
     /// Fails if the leaf certificate cannot be issued.
     pub fn credentials(&self, key: &Key, kind: LeafKind) -> Result<Credentials, CredentialsError> {
         Credentials::new(key, kind, self.member.as_ref().map(|member| Arc::clone(&member.machine)))
@@ -197,7 +194,6 @@ impl Cluster {
     /// Issues credentials with an ephemeral key, for one connection or process.
     ///
     /// # Errors
-    ///
     /// Fails if the key or certificate cannot be generated.
     pub fn passing(&self, kind: LeafKind) -> Result<Credentials, CredentialsError> {
         self.credentials(&Key::generate()?, kind)
@@ -213,7 +209,6 @@ fn peers_of(dir: &Path, admission: &Admission) -> Result<Vec<HostPort>, ClusterE
 /// Creates a cluster with `dir` as its CA and first member. Returns the machine ID. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `dir` already belongs to a cluster or is not writable.
 pub fn init(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
     ensure_not_enrolled(dir)?;
@@ -243,7 +238,6 @@ pub fn superseded_file(dir: &Path) -> PathBuf {
 /// Enrols this machine with `invitation` and stores its certificates in `dir`.
 ///
 /// # Errors
-///
 /// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
 pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, ClusterError> {
     ensure_not_enrolled(dir)?;
@@ -260,7 +254,6 @@ pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, Clus
 /// members are not notified. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `dir` belongs to no cluster or holds the current CA key.
 pub fn leave(dir: &Path) -> Result<ClusterName, ClusterError> {
     let (admission, cluster_dir) = (admission(dir)?, dir.join(DIR));
@@ -310,7 +303,6 @@ fn load_membership(dir: &Path) -> Result<Option<(Key, Admission, Option<Authorit
 /// Reads `member.json`, or returns `None` if the machine is not enrolled. Blocking.
 ///
 /// # Errors
-///
 /// Fails if the file is unreadable or corrupt.
 pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
     let path = member_file(dir);
@@ -327,7 +319,6 @@ pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
 /// Returns the membership status of the data directory `dir`. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `dir` belongs to no cluster.
 pub fn status(dir: &Path) -> Result<Status, ClusterError> {
     let (key, admission, authority) = load_membership(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;

@@ -47,7 +47,6 @@ impl Trust {
     /// Trusts only the CAs in `ca_file` (PEM), or the system's CAs if no file is given.
     ///
     /// # Errors
-    ///
     /// Fails if no CA certificate can be loaded.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, TrustError> {
         let mut roots = RootCertStore::empty();
@@ -77,7 +76,6 @@ impl Trust {
     /// Performs a TLS handshake on `stream`, verifying the server's certificate for `host`.
     ///
     /// # Errors
-    ///
     /// Fails if the server is untrusted or does not use TLS. No application data has been sent then.
     pub async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
         let name = ServerName::try_from(strip_brackets(host).to_owned());
@@ -124,7 +122,6 @@ impl ServerCertificate {
     /// Loads a certificate chain and its private key from PEM files. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if a file is unreadable or the key does not match the certificate.
     pub fn new(certificate: &Path, key: &Path) -> Result<Self, TrustError> {
         let read = Mutex::new((file_stamps(certificate, key), load_server_config(certificate, key)?));
@@ -134,7 +131,6 @@ impl ServerCertificate {
     /// Performs the server side of a TLS handshake on `stream`.
     ///
     /// # Errors
-    ///
     /// Fails if the client does not complete the handshake.
     pub async fn encrypt(&self, stream: TcpStream) -> io::Result<Stream> {
         let handshake = TlsAcceptor::from(self.config()).accept(stream).await?;

@@ -93,7 +93,6 @@ impl AccountRegistry {
     /// Returns the current accounts, or `None` if none were ever created and authentication is off.
     ///
     /// # Errors
-    ///
     /// Fails if the accounts file is unreadable. The caller must then deny access.
     pub fn now(&self) -> Result<Option<Arc<Accounts>>, AccountsError> {
         let Some(dir) = &self.0.dir else { return Ok(None) };
@@ -115,7 +114,6 @@ impl AccountRegistry {
     /// Authenticates `token`. Returns `None` if it is unknown, revoked or expired.
     ///
     /// # Errors
-    ///
     /// Fails if the accounts file is unreadable.
     pub fn signed_in(&self, token: &str) -> Result<Option<SignedIn>, AccountsError> {
         let Some(accounts) = self.now()? else { return Ok(None) };
@@ -133,7 +131,6 @@ impl AccountRegistry {
     /// Looks up the role of a user authenticated by a trusted proxy. On a server without accounts, the role is `user`.
     ///
     /// # Errors
-    ///
     /// Fails if accounts exist and `user` has none, or the accounts file is unreadable.
     pub fn vouched_for(&self, user: UserId) -> Result<SignedIn, AccountsError> {
         let role = match self.now()? {
@@ -202,7 +199,6 @@ fn is_valid(token: &Token) -> bool {
 /// Reads the accounts file in `dir`, if it exists. Performs blocking I/O.
 ///
 /// # Errors
-///
 /// Fails if the file is unreadable, corrupt or accessible to other users.
 pub fn load(dir: &Path) -> Result<Option<Accounts>, AccountsError> {
     read(&dir.join(FILE))
@@ -223,7 +219,6 @@ fn read(path: &Path) -> Result<Option<Accounts>, AccountsError> {
 /// Adds a user and returns whether it is the first. Performs blocking I/O.
 ///
 /// # Errors
-///
 /// Fails if the name is taken, the first user is not an admin, or the file cannot be updated.
 pub fn add_user(dir: &Path, user: &UserId, role: UserRole) -> Result<bool, AccountsError> {
     change(dir, |accounts| {
@@ -242,7 +237,6 @@ pub fn add_user(dir: &Path, user: &UserId, role: UserRole) -> Result<bool, Accou
 /// Changes a user's role. Performs blocking I/O.
 ///
 /// # Errors
-///
 /// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
 pub fn change_role(dir: &Path, user: &UserId, role: UserRole) -> Result<(), AccountsError> {
     change(dir, |accounts| {
@@ -259,7 +253,6 @@ fn ensure_admin_remains(accounts: &Accounts, user: &UserId) -> Result<(), Accoun
 /// Removes a user and their tokens, but keeps their files. Performs blocking I/O.
 ///
 /// # Errors
-///
 /// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
 pub fn remove_user(dir: &Path, user: &UserId) -> Result<(), AccountsError> {
     change(dir, |accounts| {
@@ -273,7 +266,6 @@ pub fn remove_user(dir: &Path, user: &UserId) -> Result<(), AccountsError> {
 /// Creates and returns a token with an optional lifetime. Only its hash is stored. Performs blocking I/O.
 ///
 /// # Errors
-///
 /// Fails if the user does not exist or the file cannot be updated.
 pub fn create_token(
     dir: &Path,
@@ -308,7 +300,6 @@ pub fn create_token(
 /// Revokes the token with the public ID `id`. Performs blocking I/O.
 ///
 /// # Errors
-///
 /// Fails if the token does not exist or the file cannot be updated.
 pub fn revoke_token(dir: &Path, id: &str) -> Result<(), AccountsError> {
     let removed = |accounts: &mut Accounts| accounts.tokens.remove(id).map(drop);

@@ -43,7 +43,6 @@ pub enum ContentError {
 /// Encodes a message as one frame, without any trailing raw data.
 ///
 /// # Errors
-///
 /// Fails if a field exceeds its limit.
 pub fn encode(message: &ContentMessage) -> Result<Vec<u8>, ContentError> {
     message.check()?;
@@ -63,7 +62,6 @@ pub fn encode(message: &ContentMessage) -> Result<Vec<u8>, ContentError> {
 /// incomplete. [`ContentMessage::follow_bytes`] bytes of raw data follow the frame.
 ///
 /// # Errors
-///
 /// Fails if the frame is invalid. The stream is then unusable.
 pub fn read(bytes: &[u8]) -> Result<Option<(ContentMessage, usize)>, ContentError> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };

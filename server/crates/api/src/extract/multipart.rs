@@ -35,7 +35,6 @@ const MAX_OVERHEAD_BYTES: u64 = 64 * 1024;
 /// Writes the file in a multipart body to disk.
 ///
 /// # Errors
-///
 /// Fails if the body does not contain exactly one file, is too large, malformed or too slow, or if a disk write fails.
 /// No partial file remains.
 pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Result<NewContent, ApiError> {
@@ -62,7 +61,6 @@ pub fn may_contain(headers: &HeaderMap, size_bytes: u64) -> bool {
 /// Rejects compressed request bodies.
 ///
 /// # Errors
-///
 /// Fails if `Content-Encoding` is anything other than `identity`.
 pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), ApiError> {
     let codings = headers.get_all(header::CONTENT_ENCODING);

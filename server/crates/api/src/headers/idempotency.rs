@@ -30,7 +30,6 @@ impl InFlightKeys {
     /// Reserves the request's idempotency key for `user`, if it has one.
     ///
     /// # Errors
-    ///
     /// Fails if the key is malformed or another upload is using it.
     pub fn take(&self, headers: &HeaderMap, user: &UserId) -> Result<Option<KeyGuard>, ApiError> {
         let mut lines = headers.get_all(HEADER).iter();

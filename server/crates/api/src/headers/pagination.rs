@@ -11,7 +11,6 @@ const DEFAULT_PAGE_SIZE: u32 = 100;
 /// Returns the requested page size, or the default.
 ///
 /// # Errors
-///
 /// Fails if the size is zero or above the maximum.
 pub fn limit(requested: Option<u32>) -> Result<u32, ApiError> {
     let limit = requested.unwrap_or(DEFAULT_PAGE_SIZE);

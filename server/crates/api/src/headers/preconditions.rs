@@ -15,7 +15,6 @@ use crate::etag::{Tag, Tags};
 /// Returns whether the client's cached copy is current, so that the response is 304.
 ///
 /// # Errors
-///
 /// Returns 412 if `If-Match` or `If-Unmodified-Since` fails.
 pub fn is_not_modified(headers: &HeaderMap, file: &FileRecord) -> Result<bool, ApiError> {
     check_if_match(headers, file)?;
@@ -29,7 +28,6 @@ pub fn is_not_modified(headers: &HeaderMap, file: &FileRecord) -> Result<bool, A
 /// Checks a write's preconditions against `file` and returns them for the store to recheck in its transaction.
 ///
 /// # Errors
-///
 /// Returns 412 if a precondition fails, or 428 if `If-Match` is missing.
 pub fn for_write(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition, ApiError> {
     check_if_match(headers, file)?;

@@ -11,7 +11,6 @@ use crate::error::ApiError;
 /// Returns the requested range of a file of `size_bytes`, or `None` for the whole file.
 ///
 /// # Errors
-///
 /// Fails if the range is outside the file.
 pub fn requested(headers: &HeaderMap, size_bytes: u64) -> Result<Option<Range<u64>>, ApiError> {
     let mut lines = headers.get_all(header::RANGE).iter();

@@ -8,7 +8,6 @@ use crate::error::ApiError;
 /// Returns the value of the header `name`, if present.
 ///
 /// # Errors
-///
 /// Fails if the header is repeated.
 pub fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a HeaderValue>, ApiError> {
     let mut lines = headers.get_all(name).iter();

@@ -38,7 +38,6 @@ impl Frame {
     /// Returns the frame as JSON.
     ///
     /// # Errors
-    ///
     /// Fails if serialisation fails.
     pub fn json(&self) -> io::Result<Utf8Bytes> {
         get_or_try_init(&self.json, || Ok(serde_json::to_string(&self.content)?.into()))
@@ -47,7 +46,6 @@ impl Frame {
     /// Returns the frame's JSON compressed with raw deflate (RFC 1951).
     ///
     /// # Errors
-    ///
     /// Fails if serialisation or compression fails.
     pub fn compressed(&self) -> io::Result<Bytes> {
         get_or_try_init(&self.compressed, || {

@@ -36,7 +36,6 @@ impl Connection {
     /// Deregisters the socket from the current runtime. Data already read is not carried over.
     ///
     /// # Errors
-    ///
     /// Fails if the socket cannot be deregistered.
     pub fn detach(self) -> io::Result<Detached> {
         Ok(Detached(self.stream.into_std()?, self.session))
@@ -47,7 +46,6 @@ impl Detached {
     /// Registers the socket with the current runtime.
     ///
     /// # Errors
-    ///
     /// Fails if the socket cannot be registered.
     pub fn attach(self) -> io::Result<Bulk> {
         Ok(Bulk { stream: TcpStream::from_std(self.0)?, session: self.1 })
@@ -63,7 +61,6 @@ impl Bulk {
     /// Reads into `buffer`. Returns the byte count, or 0 at end of stream. Cancel safe.
     ///
     /// # Errors
-    ///
     /// Fails if the connection is broken.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(session) = &self.session else { return self.read_when_ready(|stream| stream.try_read(buffer)).await };
@@ -106,7 +103,6 @@ impl Bulk {
     /// Writes all of `bytes`. Not cancel safe: discard the connection if the future is dropped.
     ///
     /// # Errors
-    ///
     /// Fails if the write stalls for [`WRITE_TIMEOUT`] or the connection is broken.
     pub async fn write_all(&self, bytes: &[u8]) -> io::Result<()> {
         write_all(&self.stream, &encrypt_if_tls(self.session.as_deref(), bytes)?).await
@@ -116,7 +112,6 @@ impl Bulk {
     /// connection if the future is dropped.
     ///
     /// # Errors
-    ///
     /// Fails if the file is unreadable or too short, or for the same reasons as [`Bulk::write_all`].
     pub async fn send_file(&self, file: &File, range: Range<u64>) -> io::Result<()> {
         if self.session.is_some() {

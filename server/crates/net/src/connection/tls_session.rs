@@ -33,7 +33,6 @@ impl Session {
     /// Wraps a TLS connection whose handshake is complete.
     ///
     /// # Errors
-    ///
     /// Fails if the remote end did not present a member's certificate chain.
     pub(super) fn new(mut tls: Tls, tls_context: &TlsContext) -> Result<Self, Error> {
         let member = Member::of(tls.peer_certificates().unwrap_or_default())?;
@@ -70,7 +69,6 @@ impl Session {
     /// Encrypts `bytes` into TLS records, which must be written in full and in order.
     ///
     /// # Errors
-    ///
     /// Fails if the remote end has closed the session.
     pub(super) fn encrypt(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut tls = self.lock();
@@ -86,7 +84,6 @@ impl Session {
     /// or `None` at end of stream. `bytes` must be at least as long as the ciphertext.
     ///
     /// # Errors
-    ///
     /// Fails if a record was tampered with or the remote end sent a fatal alert.
     pub(super) fn decrypt(&self, mut ciphertext: &[u8], bytes: &mut [u8]) -> io::Result<Option<usize>> {
         self.check()?;

@@ -19,7 +19,6 @@ const MIN_ID_PREFIX: usize = 6;
 /// Creates an invitation to enrol through the given peer address. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `dir` has no current CA key or the invitation cannot be stored.
 pub fn invite(
     dir: &Path,
@@ -42,7 +41,6 @@ pub fn invite(
 /// Lists the machines enrolled by the CA in `dir`. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `dir` has no CA key.
 pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_ca(dir)?;
@@ -70,7 +68,6 @@ pub struct Revoked {
 /// Revokes the machine whose ID starts with `id`. Blocking.
 ///
 /// # Errors
-///
 /// Fails if the prefix does not match exactly one machine, or `dir` has no current CA key.
 pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;

@@ -91,7 +91,6 @@ impl Authority {
     /// Loads the CA from `dir`, or returns `None` if there is no CA key. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the key is unreadable, invalid or accessible to other users.
     pub(super) fn load(dir: &Path, cluster: &ClusterName) -> Result<Option<Self>, KeyError> {
         Self::load_from(dir, KEY, cluster)
@@ -156,7 +155,6 @@ impl Authority {
     /// Revokes `machine` and cancels the remaining uses of its invitation. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the revocation list is full or cannot be written.
     pub(super) fn revoke(&self, machine: PeerId) -> Result<(), RevocationError> {
         self.0.invitations.cancel_used_by(machine)?;
@@ -181,7 +179,6 @@ impl Authority {
     /// Enrols an invited machine. The machine can safely retry after a lost response. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the invitation is invalid, the machine is revoked or no certificate can be issued.
     pub(super) fn admit(&self, request: &JoinRequest, binding: &[u8]) -> Result<Admission, AdmissionError> {
         let id = peer_id_of(&request.key);
@@ -206,7 +203,6 @@ impl Authority {
     /// Issues a new certificate to a member. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the machine is unknown or revoked, or no certificate can be issued.
     pub(super) fn renew(&self, renewal: &Renewal, binding: &[u8]) -> Result<Admission, AdmissionError> {
         let machine = peer_id_of(&renewal.key);

@@ -91,7 +91,6 @@ impl RecoveryKey {
 /// Writes an encrypted backup of the CA in `dir` to `file` and returns the recovery key. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `dir` has no current CA key, or `file` exists or cannot be written.
 pub fn save(dir: &Path, file: &Path) -> Result<RecoveryKey, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
@@ -105,7 +104,6 @@ pub fn save(dir: &Path, file: &Path) -> Result<RecoveryKey, ClusterError> {
 /// Restores a CA backup into `dir`, enrolling the machine if necessary. Returns the new status. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `key` does not decrypt the file or `dir` belongs to another cluster.
 pub fn restore(dir: &Path, file: &Path, key: &RecoveryKey) -> Result<Status, ClusterError> {
     let (backup, cluster_dir) = (read(file, key)?, dir.join(DIR));

@@ -172,7 +172,6 @@ impl Member {
     /// Extracts the identity from an already verified chain: the leaf, then the machine certificate.
     ///
     /// # Errors
-    ///
     /// Fails if the chain has another length, name or key type.
     pub(crate) fn of(certificates: &[CertificateDer<'_>]) -> Result<Self, rustls::Error> {
         let [leaf, machine] = certificates else {
@@ -206,7 +205,6 @@ impl Member {
 /// Extracts the public key without verifying the certificate.
 ///
 /// # Errors
-///
 /// Fails if the certificate is malformed or its key is not Ed25519.
 pub(super) fn public_key(certificate: &CertificateDer<'_>) -> Result<[u8; 32], rustls::Error> {
     public_of(&ParsedCertificate::try_from(certificate)?)

@@ -194,7 +194,6 @@ impl Machine {
     /// Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if the new certificates are unusable. The previous ones then stay in effect.
     pub(super) fn replace(&self, admission: &Admission, authority: Option<Authority>) -> Result<(), CredentialsError> {
         let tls = Arc::new(MachineTls::new(&self.key, admission, authority)?);

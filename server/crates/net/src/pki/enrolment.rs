@@ -171,7 +171,6 @@ async fn request_certificate(
 /// Verifies a response against the CA public key and the channel `binding`, then decodes it.
 ///
 /// # Errors
-///
 /// Fails if the response is a refusal or is not signed by the CA.
 pub(super) fn verify_response(
     response: EnrolmentResponse,
@@ -204,7 +203,6 @@ impl Applicant {
     /// Serves one request. Returns the machine ID and the outcome: `true` for an enrolment, `false` for a renewal.
     ///
     /// # Errors
-    ///
     /// Fails if the request is malformed, or the connection breaks or times out.
     pub async fn admit(self) -> io::Result<(PeerId, Result<bool, AdmissionError>)> {
         let Self { stream, authority } = self;

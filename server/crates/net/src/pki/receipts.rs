@@ -59,7 +59,6 @@ impl ReceiptVerifier {
     /// Loads the CA certificate and revocation list from the data directory `dir`. Blocking.
     ///
     /// # Errors
-    ///
     /// Fails if `dir` belongs to no cluster.
     pub fn of(dir: &Path) -> Result<Self, ClusterError> {
         let (_key, admission, _authority) =
@@ -73,7 +72,6 @@ impl ReceiptVerifier {
     /// Decodes and verifies a receipt.
     ///
     /// # Errors
-    ///
     /// Fails if it is malformed, or its certificate chain or signature is invalid.
     pub fn check(&self, encoded: &str) -> Result<VerifiedReceipt, ReceiptError> {
         let bytes = encoded.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
@@ -96,7 +94,6 @@ impl ReceiptVerifier {
 /// Computes the BLAKE3 hash of a file. Blocking.
 ///
 /// # Errors
-///
 /// Fails if the file cannot be read.
 pub fn hash_of(file: &Path) -> std::io::Result<ContentHash> {
     let mut hasher = blake3::Hasher::new();

@@ -22,7 +22,6 @@ const EXPIRY_MARGIN: Duration = Duration::from_hours(60 * 24);
 /// Returns whether the machine's certificate has expired or expires soon. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `member.json` cannot be read.
 pub fn is_needed(dir: &Path) -> Result<bool, ClusterError> {
     let soon_ms = u64::try_from(EXPIRY_MARGIN.as_millis()).unwrap_or(u64::MAX);
@@ -44,7 +43,6 @@ pub enum Renewed {
 /// [`Cluster::of`](crate::pki::Cluster::of) or [`Cluster::refresh`](crate::pki::Cluster::refresh).
 ///
 /// # Errors
-///
 /// Fails if the CA is unreachable or refuses.
 pub async fn renew(dir: &Path) -> Result<Renewed, ClusterError> {
     let Some(old) = admission(dir)?.filter(|_| !authority_key(dir).exists()) else {
@@ -60,7 +58,6 @@ pub async fn renew(dir: &Path) -> Result<Renewed, ClusterError> {
 /// key if it has been superseded. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `dir` belongs to no cluster, or the CA is unreachable or refuses.
 pub async fn renew_through(dir: &Path, addr: &HostPort) -> Result<Renewed, ClusterError> {
     let (key, old, authority) = load_membership(dir)?.ok_or_else(|| ClusterError::NoMember(dir.to_owned()))?;

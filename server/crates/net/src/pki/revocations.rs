@@ -252,7 +252,6 @@ fn write(cluster_dir: &Path, list: &RevocationList) -> io::Result<()> {
 /// Adds `machine` to the stored revocation list and signs it. Blocking.
 ///
 /// # Errors
-///
 /// Fails if the list is full or cannot be written.
 pub(super) fn revoke(
     cluster_dir: &Path,

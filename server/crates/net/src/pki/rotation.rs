@@ -35,7 +35,6 @@ pub struct Rotated {
 /// Replaces the CA key in the data directory `dir`. Blocking.
 ///
 /// # Errors
-///
 /// Fails if `dir` has no CA key or a write fails. The old key stays in effect until the new one is completely written.
 pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
     let (former, cluster_dir, _lock) = lock_ca(dir)?;
@@ -75,7 +74,6 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
 /// marker and returns the address that has the key.
 ///
 /// # Errors
-///
 /// Fails if the marker cannot be written or the local key cannot be read.
 pub async fn detect_rotation(dir: &Path, others: Vec<HostPort>) -> Result<Option<HostPort>, ClusterError> {
     let Some((_key, admission, Some(authority))) = load_membership(dir)? else { return Ok(None) };

@@ -28,7 +28,6 @@ const MAX_AGE: Duration = Duration::from_hours(400 * 24);
 /// `host` and `names`. Blocking.
 ///
 /// # Errors
-///
 /// Fails if they cannot be generated or written.
 pub fn files(dir: &Path, host: IpAddr, names: impl Iterator<Item = String>) -> Result<(PathBuf, PathBuf), TrustError> {
     let (certificate, key) = (dir.join(CERTIFICATE), dir.join(KEY));
