@@ -328,5 +328,5 @@ fn cli_manages_accounts_and_public_bind_requires_them() {
     }
     std::fs::write(dir.path().join(FILE), "nonsense").unwrap();
     let (code, output) = run("serve --port 0");
-    assert!(code == 2 && output.contains("users.json is damaged"), "{output}");
+    assert!(code == 2 && output.contains("users.json is corrupt"), "{output}");
 }

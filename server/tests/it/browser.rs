@@ -177,7 +177,7 @@ async fn replace_drop_cancel_retry_and_share() {
     browser.select_file("[data-testid='upload-input']", large.path()).await;
     browser.wait_for_text("upload-progress", " left").await;
     browser.click("[data-testid='upload-end']").await;
-    browser.wait_for_text("upload-progress", "nothing was stored").await;
+    browser.wait_for_text("upload-progress", "Cancelled").await;
     browser.throttle_uploads(None).await;
     browser.click("[data-testid='upload-retry']").await;
     browser.wait_in_files_view("file-row", &large_name).await;
@@ -192,7 +192,7 @@ async fn replace_drop_cancel_retry_and_share() {
     browser.open_view("live").await;
     browser.wait_for_text("upload-progress", " left").await;
     browser.click("[data-testid='upload-end']").await;
-    browser.wait_for_text("upload-progress", "nothing was stored").await;
+    browser.wait_for_text("upload-progress", "Cancelled").await;
     let body = Form::new().part("uploaded", Part::bytes(b"theirs".as_slice()).file_name("theirs.txt"));
     let theirs = request_as_alice(Method::PUT, port, &format!("/files/{}", third.id))
         .header("if-match", "\"2\"")
@@ -200,7 +200,7 @@ async fn replace_drop_cancel_retry_and_share() {
     assert_eq!(theirs.send().await.unwrap().status(), 200);
     browser.throttle_uploads(None).await;
     browser.click("[data-testid='upload-retry']").await;
-    browser.wait_for_text("upload-progress", "version 3").await;
+    browser.wait_for_text("upload-progress", "uploaded v3").await;
     browser.wait_for_text("upload-retry", "Replace the newer version").await;
     browser.click("[data-testid='upload-retry']").await;
     browser.wait_in_files_view("file-row", "v4").await;

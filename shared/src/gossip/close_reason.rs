@@ -17,7 +17,7 @@ pub enum Reason {
     #[error("too many lines per second")]
     TooManyLines,
     /// The remote peer sent a batch of requests that would cause too many responses.
-    #[error("too much asked at once")]
+    #[error("too many requests at once")]
     TooMuchAsked,
     /// The total or per-IP connection limit was reached.
     #[error("too many links")]
@@ -52,7 +52,7 @@ pub enum Reason {
     #[error("another link is in use")]
     AnotherLink,
     /// This node dialled itself.
-    #[error("this is myself")]
+    #[error("connected to self")]
     Myself,
     #[error("a peer with the same id is already connected from {0}")]
     Twin(SocketAddr),

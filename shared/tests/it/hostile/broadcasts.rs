@@ -218,7 +218,7 @@ fn bounded_output_of_many_grafts_at_once() {
     }
     let everything = IdRange { source: Source(1), first: 1, last: 1000 };
     let outputs = probe.harness.deliver_all(probe.link, vec![PeerMessage::Graft(vec![everything]); 256]);
-    assert_eq!(offences(&outputs), ["too much asked at once"]);
+    assert_eq!(offences(&outputs), ["too many requests at once"]);
     assert!(outputs.len() <= 20_000, "{} outputs", outputs.len());
     probe.harness.assert_healthy();
 }
