@@ -58,7 +58,10 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<JsonBody<T>, ApiError> {
     if bytes.trim_ascii().starts_with(b"[") {
         return Err(ApiError::Invalid("send the body as a JSON object".to_owned()));
     }
-    serde_json::from_slice(bytes).map(JsonBody).map_err(|error| ApiError::Invalid(error.to_string()))
+    let mut json = serde_json::Deserializer::from_slice(bytes);
+    let value = serde_path_to_error::deserialize(&mut json).map_err(|error| ApiError::Invalid(error.to_string()))?;
+    json.end().map_err(|error| ApiError::Invalid(error.to_string()))?;
+    Ok(JsonBody(value))
 }
 
 /// Matches `application/json` and `application/*+json` (RFC 6839).
@@ -82,4 +85,23 @@ async fn read(state: &AppState, body: Body) -> Result<Vec<u8>, ApiError> {
         Ok(bytes)
     };
     timeout(state.config.limits.body_time, collect).await.map_err(|_elapsed| ApiError::TooSlow)?
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::wire::fault::Fault;
+    use shared::wire::lab::LabConfig;
+
+    use super::*;
+
+    fn error<T: DeserializeOwned>(body: &str) -> String {
+        parse::<T>(body.as_bytes()).err().unwrap().to_string()
+    }
+
+    #[test]
+    fn errors_name_the_invalid_field() {
+        assert!(error::<LabConfig>(r#"{"packets":-1}"#).contains("packets: invalid value"));
+        assert!(error::<Fault>(r#"{"kind":"flood"}"#).contains("kind: unknown variant"));
+        assert!(error::<LabConfig>("{} x").contains("trailing characters"));
+    }
 }
