@@ -39,7 +39,7 @@ note() {
         while IFS= read -r line; do
             case $line in
                 *" Building ["*) note_count "$1" "${line##*] }" ;;
-                *" Downloading "*) echo "downloading ${line##* Downloading }" >"$GRAPEVINE_STAGES/$1" ;;
+                *" Downloading "*) echo "downloading crates" >"$GRAPEVINE_STAGES/$1" ;;
                 *) [[ $line =~ ^\ *(Adding|Blocking|Compiling|Downloaded|Finished|Locking|Updating)\  ]] ||
                     printf '%s%s\n' "$CLEAR" "$line" ;;
             esac

@@ -63,14 +63,14 @@ compile() {
     # By relocations it can be told which code is whose.
     local flags=()
     [ "$PROFILE" != wasm-release ] || flags=(-Clink-arg=--emit-relocs)
-    counted "dashboard" cargo rustc --package web --bin web --target "$TARGET" --profile "$PROFILE" -- "${flags[@]}"
+    counted "dashboard" cargo rustc --locked --package web --bin web --target "$TARGET" --profile "$PROFILE" -- "${flags[@]}"
 }
 
 tool() {
     local features=()
     [ "$PROFILE" = wasm-release ] || features=(--no-default-features)
     counted "bundler" \
-        cargo build --release --manifest-path scripts/pack/Cargo.toml --target-dir "$TARGET_DIR/pack" "${features[@]}"
+        cargo build --locked --release --manifest-path scripts/pack/Cargo.toml --target-dir "$TARGET_DIR/pack" "${features[@]}"
 }
 
 need cargo

@@ -86,13 +86,15 @@ fn build_dashboard(root: &Path, out: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Finds a compiler with the WASM standard library: cargo's own, or Debian's as prepared by `make setup`.
+/// Finds a compiler with the WASM standard library: cargo's own, or a fallback installed by `make setup`.
 fn wasm_compiler() -> io::Result<String> {
     let has_target = |rustc: &String| {
         stdout(rustc, &["--print", "target-libdir", "--target", WASM_TARGET])
             .is_some_and(|dir| Path::new(dir.trim()).is_dir())
     };
-    env::var("RUSTC").into_iter().chain(["/usr/bin/rustc".to_owned()]).find(has_target).ok_or_else(|| {
+    let data_home = env::var("XDG_DATA_HOME").or_else(|_unset| env::var("HOME").map(|home| home + "/.local/share"));
+    let conda = data_home.map(|dir| dir + "/grapevine-tools/rust/bin/rustc");
+    env::var("RUSTC").into_iter().chain(conda).chain(["/usr/bin/rustc".to_owned()]).find(has_target).ok_or_else(|| {
         io::Error::other(format!(
             "the dashboard needs the {WASM_TARGET} target; run `rustup target add {WASM_TARGET}` \
              (without rustup: `make setup` in a checkout)"
