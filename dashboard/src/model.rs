@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use shared::ids::{FileId, PeerId};
 use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event, PeerState};
+use shared::wire::fault::{Fault, FaultKind};
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 use shared::wire::stream::{OutboxView, StreamFrame, StreamPosition, VERSION};
@@ -302,6 +303,12 @@ fn changes_peers(event: &Event) -> bool {
         Event::FaultMade { .. } | Event::FaultHealed { .. } => true,
         other => matches!(other.topic(), "peer" | "link"),
     }
+}
+
+/// Returns whether an injected fault partitions `peer` from all peers outside that fault.
+pub(crate) fn is_isolated(overview: &Overview, peer: &PeerId) -> bool {
+    let isolates = |fault: &Fault| fault.kind == FaultKind::Cut && fault.others.is_none();
+    overview.faults.values().any(|fault| isolates(fault) && fault.peers.contains(peer))
 }
 
 // Names from release 0.1.0.

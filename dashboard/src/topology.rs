@@ -2,14 +2,13 @@
 
 use shared::ids::PeerId;
 use shared::wire::event::{PartState, PeerState};
-use shared::wire::fault::{Fault, FaultKind};
 use shared::wire::file_view::FileView;
 use shared::wire::overview::Overview;
 use shared::wire::replica_view::{CopyState, CopyView};
 
 use crate::format;
 use crate::layout::scene::{PeerProgress, Propagation, ServerComponent, Topology};
-use crate::model::Model;
+use crate::model::{Model, is_isolated};
 use crate::route::Ripple;
 use crate::small_map::SmallMap;
 
@@ -38,12 +37,6 @@ pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
     });
     let peers = peers.collect();
     Topology { peers, links: links(overview), parts: server_components(model, timed), wave }
-}
-
-/// Returns whether an injected fault partitions `peer` from all peers outside that fault.
-pub(crate) fn is_isolated(overview: &Overview, peer: &PeerId) -> bool {
-    let isolates = |fault: &Fault| fault.kind == FaultKind::Cut && fault.others.is_none();
-    overview.faults.values().any(|fault| isolates(fault) && fault.peers.contains(peer))
 }
 
 /// Returns the server components in pipeline order, each with its status and the time at which it handled `file`. Empty

@@ -7,7 +7,7 @@ use shared::wire::peer_view::PeerView;
 
 use crate::format::{self, counted};
 use crate::model::Model;
-use crate::topology::is_isolated;
+use crate::model::is_isolated;
 
 /// The status line at the top of the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq)]
