@@ -116,7 +116,7 @@ pub struct Broadcast {
 /// Threshold at which queued announcements are sent early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Batch {
-    /// Number of queued broadcasts that triggers an announcement.
+    /// Number of unannounced broadcasts at which the node sends their IDs without waiting for the timer.
     pub count: u32,
     /// Minimum time between the previous announcement and one triggered by `count`.
     pub pause: Duration,

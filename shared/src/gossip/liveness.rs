@@ -56,7 +56,7 @@ impl Liveness {
         self.health.load(now)
     }
 
-    /// Returns the time from an unanswered ping to closing the link, on a low-latency link.
+    /// Returns how long a low-latency link stays open after an unanswered ping.
     pub fn longest_silence(&self) -> Duration {
         self.config.probe_timeout + suspicion_timeout(self.config.probe_timeout, &self.config)
     }

@@ -23,7 +23,7 @@ use crate::clock;
 use crate::events::recording::Recording;
 use crate::events::subscription::Subscription;
 
-/// How long the encoded recording is cached, so that a burst of requests costs one encoding.
+/// How long the JSON of recent events is cached, so that a burst of requests serialises them only once.
 const RECORDING_CACHE_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

@@ -68,7 +68,7 @@ impl KillReport {
     pub(crate) fn summary(&self, name: &str) -> String {
         let (before, last) = (self.before_ms, self.last_delivery_ms);
         format!(
-            "{name:15} {} processes killed: {} deliveries lost; time to reach all nodes p50 {:.2} max {:.2} ms before the kill, p50 {:.2} max {:.2} ms after; back within 100 ms after {:.0} ms; restarted nodes caught up in {:.0} ms, {} deliveries still missing",
+            "{name:15} {} processes killed: {} deliveries lost; time to reach all nodes p50 {:.2} max {:.2} ms before the kill, p50 {:.2} max {:.2} ms after; latency back within 100 ms after {:.0} ms; restarted nodes caught up in {:.0} ms, {} deliveries still missing",
             self.killed,
             self.lost,
             before.p50,

@@ -329,7 +329,7 @@ impl Transfer {
             && (offer.has_progressed || !is_past_trial)
     }
 
-    /// Finds the first chunk at or after `start`, wrapping around, in the bitset given by `word`.
+    /// Finds the first set bit from `start` on, wrapping around. `word(i)` returns the bitset's word at index `i`.
     pub(super) fn next(&self, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
         next_set_wrapping(self.chunks().div_ceil(u64::BITS), start, word)
     }

@@ -167,7 +167,7 @@ const BIDI_CONTROLS: [char; 9] =
 fn checked_name(name: Option<String>) -> Result<String, ApiError> {
     let name = name.unwrap_or_default();
     if name.is_empty() {
-        return Err(ApiError::Invalid("the file has no name".to_owned()));
+        return Err(ApiError::Invalid("the file has no name; with curl, use -F uploaded=@FILE".to_owned()));
     }
     if name.len() > MAX_NAME_BYTES {
         return Err(ApiError::Invalid(format!("the file name is longer than {MAX_NAME_BYTES} bytes")));

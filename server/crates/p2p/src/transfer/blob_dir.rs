@@ -316,7 +316,7 @@ fn load_checkpoint(path: &Path, manifest: &Manifest) -> Option<(File, BitSet)> {
     Some((file, chunks))
 }
 
-/// Links a blob file at `path`, replacing any other file.
+/// Makes `path` a hard link to the blob file, replacing any other file there.
 fn link_at(blob_file: &BlobFile, path: &Path) -> io::Result<()> {
     let new = path.with_extension("new");
     if !blob_file.is_at(path) {

@@ -72,7 +72,7 @@ impl Divergence {
         let more = if self.files.len() > MAX_LISTED { ", ..." } else { "" };
         (!named.is_empty()).then(|| {
             format!(
-                "the catalogue is behind the peers for {} files: {}{more}. Either an older catalogue was \
+                "the catalogue is behind the peers for {} file(s): {}{more}. Either an older catalogue was \
                  restored or another server published them. Recover this server's files with POST /recover or \
                  from the dashboard, or restore the newer grapevine.db (without the current -wal file)",
                 self.files.len(),
