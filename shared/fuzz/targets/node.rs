@@ -14,8 +14,8 @@ use shared::gossip::io::{Identity, Input, JournalSeq, LinkId, Output};
 use shared::gossip::node::Node;
 use shared::ids::PeerId;
 use shared::time::Instant;
-use shared::wire::json_lines;
 use shared::wire::frame::{decode, encode};
+use shared::wire::json_lines;
 use shared::wire::peer::{Hello, MAJOR, MINOR, PeerMessage, Purpose};
 
 /// Number of link slots available to a script.

@@ -2,7 +2,7 @@
 //!
 //! Entries are ordered by the hash of their name, so ranges are hexadecimal prefixes of roughly equal size.
 //! Fingerprints of the upper levels are updated on every merge and read in O(1). Those of leaf ranges are computed in
-//! O([`ENTRIES_PER_RANGE`]).
+//! O(`ENTRIES_PER_RANGE`).
 //!
 //! The `negentropy` crate does not fit: its storage is sealed for each session and rebuilt in O(n), whereas this set
 //! changes constantly and is reconciled with several neighbours at once.

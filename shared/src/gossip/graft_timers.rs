@@ -12,7 +12,7 @@
 //! - The graft is postponed while the gap is filling, and once if this node was stalled and has unread input.
 //! - Among the announcers that have the start of the gap, parents are tried first, with one graft for all due ranges.
 //!   Retries go to the next announcer with exponential backoff, or immediately if the link closes. After
-//!   [`MAX_ATTEMPTS`] attempts the gap is left to anti-entropy.
+//!   `MAX_ATTEMPTS` attempts the gap is left to anti-entropy.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The simulator's event loop, which drives one [`Node`] per host. See [`actions`] for scenario actions, [`links`] for
-//! message delivery and [`convergence`] for convergence checks.
+//! The simulator's event loop, which drives one [`Node`] per host. See `actions` for scenario actions, `links` for
+//! message delivery and `convergence` for convergence checks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
