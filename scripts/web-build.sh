@@ -6,8 +6,8 @@
 #   scripts/web-build.sh --compile        only the modules, and
 #   scripts/web-build.sh --tool           only the tool that packs them; for a first build, that does both at once
 #
-# cargo -> scripts/pack -> wasm-opt (not with --dev) -> OUT with index.html, style.css, icon.svg, the first load's script
-# and module (web.js, web_bg.wasm); not with --dev, a module for each part that the page fetches when it is first shown
+# cargo -> scripts/pack -> wasm-opt (not with --dev) -> OUT with index.html, style.css, icon.svg, the first load's scripts
+# and module (start.js, web.js, web_bg.wasm); not with --dev, a module for each part that the page fetches when it is first shown
 # (split_*.wasm, chunk_*.wasm; web/src/lazy_modules.rs) and what fetches them (parts.js), and each of them compressed, too (.br, .gz),
 # as the server sends them.
 # Without --dev all names but index.html's carry a hash of the whole build (web-0123456789abcdef.js), so that a browser may
@@ -90,7 +90,9 @@ new=$(mktemp -d "${OUT%/}.new.XXXXXX")
 trap 'rm -rf "$new"' EXIT
 case $PROFILE in wasm-release) packed=release ;; *) packed=dev ;; esac
 "$TARGET_DIR/pack/release/pack" bind "$packed" "$TARGET_DIR/$TARGET/$PROFILE/web.wasm" "$new"
-cp web/ui/index.html web/ui/style.css web/ui/icon.svg "$new/"
+cp web/ui/{index.html,start.js,icon.svg} "$new/"
+# In cascade order: later files override earlier ones.
+cat web/ui/styles/{base,shell,controls,tables,graph,status,files,machines,lab}.css >"$new/style.css"
 if [ "$PROFILE" = wasm-release ]; then
     say "optimising and compressing the dashboard"
     for module in "$new"/*.wasm; do
