@@ -1,5 +1,6 @@
-//! Helpers for REST calls: the API's base URL, pagination links and error responses.
+//! Helpers for REST calls: the API's base URL, permissions, pagination links and error responses.
 
+use shared::wire::accounts::UserRole;
 use shared::wire::rest::Problem;
 
 use crate::json;
@@ -25,6 +26,27 @@ pub enum RestError {
     Browser(String),
 }
 
+/// The actions that the dashboard offers. The server enforces permissions independently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Permissions {
+    /// Inject faults, manage peers and machines, and run repairs and the lab.
+    pub admin: bool,
+    /// Upload, replace, share and delete files.
+    pub write_files: bool,
+    /// Read events about every user's files.
+    pub read_all: bool,
+}
+
+impl Permissions {
+    pub fn of(role: UserRole, is_read_only: bool) -> Self {
+        Self {
+            admin: role == UserRole::Admin && !is_read_only,
+            write_files: matches!(role, UserRole::Admin | UserRole::User) && !is_read_only,
+            read_all: matches!(role, UserRole::Admin | UserRole::Viewer),
+        }
+    }
+}
+
 /// Converts an HTTP error response to a [`RestError`], using the body's problem detail if it has one.
 pub fn response_error(status: u16, body: &str) -> RestError {
     let detail = match json::read::<Problem>(body) {
@@ -46,11 +68,16 @@ pub fn base_url(page: &str) -> Option<String> {
 ///
 /// Only the link's query is used, because its path may be wrong behind a reverse proxy.
 pub fn next_page(header: &str) -> Option<String> {
+    next_query(header).map(|query| format!("/files?{query}"))
+}
+
+/// Returns the query string of the next page from a `Link` header.
+pub fn next_query(header: &str) -> Option<&str> {
     let next = header.split(',').find(|link| link.contains("rel=\"next\"") || link.contains("rel=next"))?;
     let (_, rest) = next.split_once('<')?;
     let (target, _) = rest.split_once('>')?;
     let (_, query) = target.split_once('?')?;
-    Some(format!("/files?{query}"))
+    Some(query)
 }
 
 // Names from release 0.1.0.
@@ -60,6 +87,12 @@ pub use self::{base_url as address, response_error as refusal};
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn read_only_admin_token_has_the_permissions_of_a_viewer() {
+        let viewer = Permissions { read_all: true, ..Permissions::default() };
+        assert_eq!([Permissions::of(UserRole::Admin, true), Permissions::of(UserRole::Viewer, false)], [viewer; 2]);
+    }
 
     #[test]
     fn base_url_keeps_proxy_prefix() {

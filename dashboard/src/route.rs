@@ -1,6 +1,7 @@
 //! Dashboard routing: maps URL fragments to tabs and view options.
 
-use shared::ids::FileId;
+use shared::ids::{FileId, PeerId};
+use shared::wire::fleet::MachineState;
 
 /// A top-level tab of the dashboard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,15 +15,21 @@ pub enum Tab {
     Lab,
     /// In-browser simulation of peers in virtual time.
     Simulator,
+    /// The roster and rollouts.
+    Machines,
 }
 
 impl Tab {
     /// All tabs in navigation order.
+    pub const NAVIGATION: [Self; 6] = [Self::Live, Self::Machines, Self::Files, Self::Time, Self::Lab, Self::Simulator];
+    /// The tabs of release 0.1.0.
+    #[doc(hidden)]
     pub const ALL: [Self; 5] = [Self::Live, Self::Files, Self::Time, Self::Lab, Self::Simulator];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Live => "Live",
+            Self::Machines => "Machines",
             Self::Files => "Files",
             Self::Time => "Time",
             Self::Lab => "Lab",
@@ -34,6 +41,7 @@ impl Tab {
     pub fn address(self) -> &'static str {
         match self {
             Self::Live => "#live",
+            Self::Machines => "#machines",
             Self::Files => "#files",
             Self::Time => "#time",
             Self::Lab => "#lab",
@@ -75,13 +83,53 @@ pub struct Ripple {
 pub const RIPPLE: &str = "#ripple";
 /// URL fragment of the Live tab, tracing the newest file by hop count.
 pub const HOPS: &str = "#hops";
+const ROLLOUT: &str = "#rollout";
+
+/// Returns the URL fragment of a file's rollout, which needs no access to the file's content.
+pub fn rollout(file: &FileId) -> String {
+    format!("{ROLLOUT}/{file}")
+}
+
+/// Returns the URL fragment of a machine's details.
+pub fn machine(id: &PeerId) -> String {
+    format!("#machines/{id}")
+}
+
+/// Returns the URL fragment that lists the machines in `state`, or in any state.
+pub fn machines_in(state: Option<MachineState>) -> String {
+    state.map_or_else(|| "#machines/state=all".to_owned(), |state| format!("#machines/state={state}"))
+}
+
+/// The options of the Machines tab.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MachinesRoute {
+    List,
+    State(Option<MachineState>),
+    Search(String),
+    Machine(PeerId),
+}
+
+impl MachinesRoute {
+    /// Parses a URL fragment. Text that is neither a state filter nor a peer ID is a search.
+    pub fn at(fragment: &str) -> Self {
+        let Some(option) = fragment.strip_prefix("#machines/") else { return Self::List };
+        let states = [None, Some(MachineState::Online), Some(MachineState::Stopped), Some(MachineState::Offline)];
+        match states.into_iter().find(|state| machines_in(*state) == fragment) {
+            Some(state) => Self::State(state),
+            None => option.parse().map_or_else(|_not_an_id| Self::Search(option.to_owned()), Self::Machine),
+        }
+    }
+}
 
 impl View {
     /// Parses a URL fragment. Unknown fragments open the Live tab.
     pub fn at(fragment: &str) -> Self {
         let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
+        if place == ROLLOUT {
+            return Self { file: file.parse().ok(), ..Self::at(Tab::Machines.address()) };
+        }
         let (is_by_hops, traces_newest) = (place == HOPS, place == RIPPLE || place == HOPS);
-        let place = Tab::ALL.into_iter().find(|known| known.address() == place).unwrap_or(Tab::Live);
+        let place = Tab::NAVIGATION.into_iter().find(|known| known.address() == place).unwrap_or(Tab::Live);
         let (at_ms, file) = match place {
             Tab::Time => file.split_once('/').unwrap_or((file, "")),
             _ => ("", file),
@@ -101,8 +149,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn machine_and_rollout_links_round_trip() {
+        let (id, offline) = ("ab".repeat(32).parse().unwrap(), Some(MachineState::Offline));
+        assert_eq!(MachinesRoute::at(&machine(&id)), MachinesRoute::Machine(id));
+        assert_eq!(MachinesRoute::at(&machines_in(offline)), MachinesRoute::State(offline));
+        assert_eq!(MachinesRoute::at("#machines/web"), MachinesRoute::Search("web".to_owned()));
+        assert_eq!(View::at("#machines/web"), View::at("#machines"));
+        let file = "a b".parse().unwrap();
+        let view = View::at(&rollout(&file));
+        assert_eq!((view.place, view.file), (Tab::Machines, Some(file)));
+    }
+
+    #[test]
     fn fragments_parse_to_views() {
-        for place in Tab::ALL {
+        for place in Tab::NAVIGATION {
             let view = View { place, file: None, at_ms: None, has_rings: false, is_by_hops: false };
             assert_eq!(View::at(place.address()), view);
         }

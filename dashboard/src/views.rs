@@ -6,7 +6,10 @@
 pub mod events;
 pub mod inspector;
 pub mod lab;
+pub mod legend;
+pub mod machines;
 pub mod replication;
+pub mod rollout;
 pub mod simulation;
 pub mod status;
 pub mod table;

@@ -4,22 +4,32 @@ use dashboard::model::Model;
 use dashboard::route::Tab;
 use leptos::callback::Callback;
 use leptos::prelude::*;
+use shared::wire::accounts::UserRole;
 use shared::wire::rest::FileOut;
+use wasm_bindgen::JsCast;
+use wasm_bindgen::closure::Closure;
+use web_sys::{HtmlElement, ResizeObserver};
 
 use crate::components::lazy::{Later, Loader};
-use crate::components::reactive::{click, flag, text};
-use crate::lazy_modules;
+use crate::components::navigation::Navigation;
+use crate::components::reactive::{effect, flag, memo};
 use crate::pages::files::Listing;
 use crate::pages::header::Header;
 use crate::pages::live::Live;
 use crate::pages::uploads::Uploads;
+use crate::refetch::is_connected_to_server;
 use crate::session::Session;
+use crate::{lazy_modules, rest, tasks, user};
 
 /// The root component. Hidden views stay mounted so that they keep their state.
 #[component]
 pub fn App() -> impl IntoView {
     let session = Session::new()?;
     session.connect();
+    track_identity(session);
+    effect(|| {
+        track_header_height();
+    });
     let listing = Listing::new(session);
     let uploads = Uploads::new(session, Callback::new(move |file: FileOut| listing.insert(file)));
     provide_context(listing);
@@ -30,33 +40,17 @@ pub fn App() -> impl IntoView {
             class:old=flag(move || session.stale.get())
             class:watching=flag(move || session.model.with(Model::is_a_peers))
             class:presented=flag(move || session.presents.get())
+            class:no-admin=flag(|| !user::permissions().admin)
+            class:no-write=flag(|| !user::permissions().write_files)
+            class:no-read-all=flag(|| !user::permissions().read_all)
             data-testid="page"
         >
             <a class="skip" href="#content">"Skip to content"</a>
-            <nav class="rail" aria-label="Views">
-                {Tab::ALL.map(|tab| link(session, tab)).into_iter().collect_view()}
-                <button
-                    type="button"
-                    class="quiet"
-                    data-testid="learn"
-                    aria-expanded=text(move || session.learns.get().to_string())
-                    on:click=click(move |_| session.learns.update(|learns| *learns = !*learns))
-                >
-                    "Lessons"
-                </button>
-                <button
-                    type="button"
-                    class="quiet"
-                    title="Presentation mode (P)"
-                    aria-pressed=text(move || session.presents.get().to_string())
-                    on:click=click(move |_| session.presents.update(|presents| *presents = !*presents))
-                >
-                    "Present"
-                </button>
-            </nav>
+            <Navigation session=session />
             <Header session=session />
             <main id="content" tabindex="-1">
                 <div class="place live" hidden=flag(move || session.view().place != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(lazy_modules::faults()) /></div>
+                {lazy_view(session, Tab::Machines, || Box::pin(lazy_modules::machines()))}
                 {lazy_view(session, Tab::Files, || Box::pin(lazy_modules::files()))}
                 {lazy_view(session, Tab::Time, || Box::pin(lazy_modules::time()))}
                 {lazy_view(session, Tab::Lab, || Box::pin(lazy_modules::lab()))}
@@ -79,24 +73,40 @@ fn lazy_view(session: Session, tab: Tab, loader: Loader) -> impl IntoView {
     }
 }
 
-fn link(session: Session, tab: Tab) -> impl IntoView {
-    let current = text(move || if session.view().place == tab { "page" } else { "false" });
-    view! {
-        <a href=tab.address() aria-current=current>
-            <svg viewBox="0 0 24 24" aria-hidden="true"><path d=icon(tab) /></svg>
-            {tab.name()}
-        </a>
-    }
+/// Fetches the signed-in role after each connect, because accounts may have changed in the meantime.
+fn track_identity(session: Session) {
+    let is_connected = memo(move || is_connected_to_server(session));
+    effect(move || {
+        if !is_connected.get() {
+            return;
+        }
+        tasks::spawn(async move {
+            match rest::identity().await {
+                Ok(identity) => {
+                    user::set_access(identity.role, identity.reads_only);
+                    // Only admins can act as another user.
+                    let own = identity.user.filter(|_| identity.role != UserRole::Admin);
+                    if let Some(own) = own.as_deref().and_then(user::parse_user)
+                        && own != session.user.get_untracked()
+                    {
+                        session.switch_user(own);
+                    }
+                }
+                Err(error) => session.say(format!("Failed to load your role: {error}. Reload the page.")),
+            }
+        });
+    });
 }
 
-fn icon(tab: Tab) -> &'static str {
-    match tab {
-        Tab::Live => {
-            "M12 10a2 2 0 1 0 0 4 2 2 0 1 0 0-4M12 6a6 6 0 1 0 0 12 6 6 0 1 0 0-12M12 2a10 10 0 1 0 0 20 10 10 0 1 0 0-20"
-        }
-        Tab::Files => "M3 6h18M3 12h18M3 18h12",
-        Tab::Time => "M3 20v-5m4.5 5V9M12 20V4m4.5 16v-9M21 20v-4",
-        Tab::Lab => "M3 6h6m4 0h8M3 12h12m4 0h2M3 18h3m4 0h11",
-        Tab::Simulator => "M4 20 9 4l3 8 3-8 5 16",
-    }
+/// Keeps the CSS property `--head` equal to the fixed header's height, which depends on its text.
+fn track_header_height() -> Option<()> {
+    let header = document().query_selector(".page > header").ok()??;
+    let root: HtmlElement = document().document_element()?.unchecked_into();
+    let measured = header.clone();
+    let update = Closure::<dyn FnMut()>::new(move || {
+        let height = measured.unchecked_ref::<HtmlElement>().offset_height();
+        drop(HtmlElement::style(&root).set_property("--head", &format!("{height}px")));
+    });
+    ResizeObserver::new(update.into_js_value().unchecked_ref()).ok()?.observe(&header);
+    Some(())
 }

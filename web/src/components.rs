@@ -1,4 +1,4 @@
-//! Reusable components. They take signals and callbacks and make no API requests.
+//! Reusable components. They take signals and callbacks, and only [`rollout`] makes API requests.
 
 pub mod badge;
 pub mod dropdown;
@@ -6,11 +6,14 @@ pub mod file_row;
 pub mod focus;
 pub mod lab_lanes;
 pub mod lazy;
+pub(crate) mod list_controls;
+pub mod navigation;
 pub mod peer_graph;
 pub mod peer_row;
 pub mod playback_screen;
 pub mod player;
 pub mod reactive;
+pub mod rollout;
 pub mod shell_commands;
 pub mod upload;
 pub mod user_switch;

@@ -10,6 +10,7 @@ use crate::pages::faults::Faults;
 use crate::pages::files::Files;
 use crate::pages::inspector::{Inspector, ServerPart};
 use crate::pages::lessons::Lessons;
+use crate::pages::machines::Machines;
 use crate::pages::simulator::Simulator;
 use crate::pages::time::Time;
 
@@ -47,6 +48,8 @@ parts! {
     files: |session| view! { <Files session=session /> }.into_any();
     /// Loads the lessons panel.
     lessons: |session| view! { <Lessons session=session /> }.into_any();
+    /// Loads the Machines view.
+    machines: |session| view! { <Machines session=session /> }.into_any();
     /// Loads the Simulator view.
     simulator: |session| view! { <Simulator session=session /> }.into_any();
     /// Loads the Time view.

@@ -8,6 +8,7 @@ pub mod components;
 pub mod lazy_modules;
 pub mod pages;
 pub mod recent_frames;
+pub mod refetch;
 pub mod rest;
 pub mod server_url;
 pub mod session;

@@ -8,6 +8,7 @@ pub mod header;
 pub mod inspector;
 pub mod lessons;
 pub mod live;
+pub mod machines;
 pub mod network;
 pub mod requests;
 pub mod simulator;

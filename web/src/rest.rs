@@ -1,5 +1,7 @@
 //! The dashboard's REST client, using the types in `shared::wire::rest`.
 
+pub(crate) mod files;
+pub mod fleet;
 mod request;
 pub mod upload;
 
@@ -10,7 +12,7 @@ use shared::wire::event::Entry;
 use shared::wire::fault::Fault;
 use shared::wire::lab::{LabConfig, LabRunOut};
 use shared::wire::rest::{
-    FileOut, HoldersOut, PeerAction, PeerActionIn, PeerDetailOut, PeerOut, PeerSaysOut, ShareIn, ShareOut,
+    FileOut, HoldersOut, MeOut, PeerAction, PeerActionIn, PeerDetailOut, PeerOut, PeerSaysOut, ShareIn, ShareOut,
 };
 use wasm_bindgen::JsCast;
 use wasm_bindgen_futures::JsFuture;
@@ -105,7 +107,7 @@ pub async fn unshare(user: &UserId, id: &str, target: &str) -> Result<(), RestEr
     ApiRequest::new("DELETE", &format!("/shares/{id}/{target}"), user).send().await.map(drop)
 }
 
-/// Downloads the content at `path` and saves it as `name`.
+/// Downloads the content at `path` into memory and saves it as `name`. Suitable only for small responses.
 ///
 /// # Errors
 /// Fails if the server is unreachable or rejects the request.
@@ -163,7 +165,8 @@ pub async fn heal(user: &UserId, number: Option<u32>) -> Result<(), RestError> {
 /// # Errors
 /// Fails if the server is unreachable or rejects the request.
 pub async fn recording(user: &UserId) -> Result<String, RestError> {
-    text(&ApiRequest::new("GET", "/recording", user).send().await?).await
+    let path = format!("/recording?format={}", shared::wire::stream::FLEET_VERSION);
+    text(&ApiRequest::new("GET", &path, user).send().await?).await
 }
 
 /// Starts a concurrency lab run, unless one is in progress.
@@ -201,6 +204,14 @@ pub async fn peer_report(user: &UserId, peer: PeerId) -> Result<Option<PeerSaysO
     Ok(detail.says)
 }
 
+/// Fetches the signed-in user and role.
+///
+/// # Errors
+/// Fails if the server is unreachable or rejects the request.
+pub async fn identity() -> Result<MeOut, RestError> {
+    decode(&ApiRequest::without_user("GET", "/me").send().await?).await
+}
+
 /// Checks the browser's credentials. Returns `false` only if the server responds with 401.
 pub async fn is_authenticated(user: &UserId) -> bool {
     const UNAUTHORIZED: u16 = 401;
@@ -224,18 +235,24 @@ fn browser_error(error: &wasm_bindgen::JsValue) -> RestError {
     RestError::Browser(format!("{error:?}"))
 }
 
-/// Saves a blob as a download by clicking a detached link.
+/// Saves a blob as a download.
 fn save(blob: &web_sys::Blob, name: &str) -> Result<(), RestError> {
+    let url = web_sys::Url::create_object_url_with_blob(blob).map_err(|error| browser_error(&error))?;
+    save_url(&url, name)?;
+    // The browser holds its own reference to the blob by now.
+    web_sys::Url::revoke_object_url(&url).map_err(|error| browser_error(&error))
+}
+
+/// Hands `url` to the browser's download manager by clicking a detached link.
+fn save_url(url: &str, name: &str) -> Result<(), RestError> {
     let document = web_sys::window().and_then(|window| window.document());
     let document = document.ok_or_else(|| RestError::Browser("no document".to_owned()))?;
-    let url = web_sys::Url::create_object_url_with_blob(blob).map_err(|error| browser_error(&error))?;
     let link = document.create_element("a").map_err(|error| browser_error(&error))?;
     let link: web_sys::HtmlAnchorElement = link.unchecked_into();
-    link.set_href(&url);
+    link.set_href(url);
     link.set_download(name);
     link.click();
-    // The browser holds its own reference to the blob once `click` returns.
-    web_sys::Url::revoke_object_url(&url).map_err(|error| browser_error(&error))
+    Ok(())
 }
 
 // Names from release 0.1.0.

@@ -1,15 +1,47 @@
-//! The current user, persisted in the browser's local storage.
+//! The current user, persisted in the browser's local storage, and the signed-in role.
 
 use std::str::FromStr;
 
+use dashboard::api::Permissions;
 use dashboard::format;
+use leptos::prelude::{ArcRwSignal, Get, Set};
 use shared::ids::UserId;
+use shared::wire::accounts::UserRole;
 use web_sys::Storage;
 
 const USER_KEY: &str = "grapevine.user";
 /// Local storage key set by the sign-in page. Its presence means that the server requires tokens.
 const SIGNED_IN_KEY: &str = "grapevine.signed-in";
 const DEFAULT_USER: &str = "alice";
+const CURL_TOKEN: &str = "-H \"Authorization: Bearer $GRAPEVINE_TOKEN\" ";
+
+thread_local! {
+    /// The role and whether the token is read-only. A signed-in browser offers no actions until the server responds.
+    static ACCESS: ArcRwSignal<(UserRole, bool)> = ArcRwSignal::new((UserRole::Admin, is_signed_in()));
+}
+
+/// Returns the signed-in role, or `Admin` on a server without accounts. Reactive.
+pub fn role() -> UserRole {
+    ACCESS.with(Get::get).0
+}
+
+/// Returns the actions that the signed-in role and token allow. Reactive.
+pub fn permissions() -> Permissions {
+    let (role, is_read_only) = ACCESS.with(Get::get);
+    Permissions::of(role, is_read_only)
+}
+
+pub(crate) fn set_access(role: UserRole, is_read_only: bool) {
+    ACCESS.with(|access| access.set((role, is_read_only)));
+}
+
+/// Adds the token option to a curl command that lacks it, if the server requires tokens.
+pub(crate) fn with_token(command: String) -> String {
+    match command.strip_prefix("curl ") {
+        Some(options) if is_signed_in() && !options.contains(CURL_TOKEN) => format!("curl {CURL_TOKEN}{options}"),
+        _ => command,
+    }
+}
 
 /// Returns the saved user, or else the default. Returns `None` only if the default name is invalid.
 pub fn remembered() -> Option<UserId> {
@@ -29,7 +61,7 @@ pub fn remember(user: &UserId) {
 /// Returns the curl options that authenticate as `user`.
 pub fn curl_auth(user: &UserId) -> String {
     let name = format::quoted(&format!("X-User-Id: {user}"));
-    let token = if is_signed_in() { "-H \"Authorization: Bearer $GRAPEVINE_TOKEN\" " } else { "" };
+    let token = if is_signed_in() { CURL_TOKEN } else { "" };
     format!("{token}-H {name}")
 }
 

@@ -4,10 +4,10 @@ use leptos::html::Code;
 use leptos::prelude::*;
 use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
-use web_sys::{Element, HtmlDocument, Window};
+use web_sys::{Element, HtmlDocument, HtmlElement, Window};
 
-use crate::components::reactive::{click, text};
-use crate::tasks;
+use crate::components::reactive::{click, memo, text};
+use crate::{tasks, user};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CopyStatus {
@@ -20,6 +20,7 @@ enum CopyStatus {
 /// A list of shell commands, each with a copy button.
 #[component]
 pub fn Commands(lines: Signal<Vec<String>>) -> impl IntoView {
+    let lines = memo(move || lines.get().into_iter().map(user::with_token).collect::<Vec<_>>());
     let line = |command: String| {
         let (copied, code) = (RwSignal::new(CopyStatus::NotYet), NodeRef::<Code>::new());
         let line_text = command.clone();
@@ -46,15 +47,22 @@ pub fn Commands(lines: Signal<Vec<String>>) -> impl IntoView {
     view! { <ul class="commands">{move || lines.get().into_iter().map(line).collect::<Vec<_>>()}</ul> }.into_any()
 }
 
-/// A collapsed list of curl commands.
+/// A panel's "Copy as curl" control. It reveals the commands, and copies the command if there is only one.
 #[component]
 pub fn Curl(lines: Signal<Vec<String>>) -> impl IntoView {
+    let copy_only_command = |event| {
+        let button = event_target::<Element>(&event).query_selector(":scope[open] li:only-child button");
+        if let Ok(Some(button)) = button {
+            button.unchecked_into::<HtmlElement>().click();
+        }
+    };
     view! {
-        <details class="curl">
-            <summary>"curl"</summary>
+        <details class="curl" on:toggle=copy_only_command>
+            <summary>"Copy as curl"</summary>
             <Commands lines=lines />
         </details>
     }
+    .into_any()
 }
 
 /// Copies `text` to the clipboard. The Clipboard API needs a secure context and may be denied, so this falls back to

@@ -3,9 +3,14 @@
 use leptos::callback::{Callable, Callback};
 use leptos::prelude::*;
 use shared::ids::UserId;
+use shared::wire::accounts::UserRole;
 use web_sys::HtmlInputElement;
 
-/// An input for the current user's name. Invalid input is reverted.
+use crate::components::reactive::{flag, text};
+use crate::user::role;
+
+/// An input for the current user's name. Invalid input is reverted. Only admins can act as another user, so other
+/// roles see their name as text.
 #[component]
 pub fn UserSwitch(
     user: Signal<UserId>,
@@ -17,7 +22,10 @@ pub fn UserSwitch(
         event_target::<HtmlInputElement>(&event).set_value(user.get().as_str());
     };
     view! {
-        <label class="user">
+        <span class="user" data-testid="identity" hidden=flag(|| role() == UserRole::Admin)>
+            {text(move || format!("{} ({})", user.get(), role()))}
+        </span>
+        <label class="user" hidden=flag(|| role() != UserRole::Admin)>
             <span>"User"</span>
             <input
                 type="text"

@@ -53,17 +53,23 @@ pub fn Concurrency(session: Session) -> impl IntoView {
                 <h2 id="lab-title">"Concurrency lab"</h2>
                 <button
                     type="button"
-                    class="primary"
+                    class="primary needs-admin"
                     data-testid="lab-run"
                     aria-disabled=text(move || off.get().to_string())
                     on:click=click(run)
                 >
                     {label}
                 </button>
-                <button type="button" data-testid="lab-stop" hidden=flag(move || !running.get()) on:click=click(cancel)>
+                <button
+                    type="button"
+                    class="needs-admin"
+                    data-testid="lab-stop"
+                    hidden=flag(move || !running.get())
+                    on:click=click(cancel)
+                >
                     "Stop"
                 </button>
-                <Curl lines=command />
+                {part(move || crate::user::permissions().admin.then(|| view! { <Curl lines=command /> }))}
             </div>
             <Parameters config=config />
             <p class="muted">{text(move || lab.with(summary))}</p>
@@ -109,7 +115,7 @@ fn Parameters(config: RwSignal<LabConfig>) -> impl IntoView {
             </label>
         }
     };
-    view! { <div class="fields">{numbers.map(field).into_iter().collect_view()}</div> }
+    view! { <div class="fields needs-admin">{numbers.map(field).into_iter().collect_view()}</div> }
 }
 
 /// The fairness and deadlock results of a finished run.

@@ -29,14 +29,14 @@ pub(super) struct ApiRequest {
 
 impl ApiRequest {
     pub(super) fn new(method: &str, path: &str, user: &UserId) -> Self {
+        Self::without_user(method, path).with_header(USER_HEADER, user.to_string())
+    }
+
+    /// Builds a request that only the browser's credentials identify.
+    pub(super) fn without_user(method: &str, path: &str) -> Self {
         let init = RequestInit::new();
         init.set_method(method);
-        Self {
-            path: path.to_owned(),
-            init,
-            headers: vec![(USER_HEADER, user.to_string())],
-            is_retryable: method == "GET",
-        }
+        Self { path: path.to_owned(), init, headers: Vec::new(), is_retryable: method == "GET" }
     }
 
     pub(super) fn with_header(mut self, name: &'static str, value: String) -> Self {

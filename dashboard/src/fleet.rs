@@ -1,0 +1,71 @@
+//! Searches and orders the rows of the machine and rollout tables.
+
+use shared::wire::fleet::{MachineOut, MachineState, RolloutMachine, RolloutOut};
+
+/// Shorter searches, such as `db` or `01`, would match unrelated IDs.
+const MIN_ID_PREFIX: usize = 6;
+
+/// Returns the machines in `state` whose name, address, version or ID matches `search`, with problems first.
+pub fn matching_machines<'a>(all: &'a [MachineOut], search: &str, state: Option<MachineState>) -> Vec<&'a MachineOut> {
+    let search = search.trim().to_ascii_lowercase();
+    let is_match = |machine: &&MachineOut| {
+        contains(&machine.name, &search)
+            || machine.addr.is_some_and(|addr| addr.to_string().starts_with(&search))
+            || machine.version.as_ref().is_some_and(|version| version.starts_with(&search))
+            || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(&search))
+    };
+    let mut rows: Vec<_> =
+        all.iter().filter(|machine| state.is_none_or(|state| state == machine.state)).filter(is_match).collect();
+    // Being behind does not affect the order, because rows would move during every healthy rollout.
+    rows.sort_by_key(|machine| (machine.files_failed == 0, machine.state, machine.conditions.is_empty()));
+    rows
+}
+
+/// Returns the machines whose name or state matches `search`, in the server's order.
+pub fn matching_rollout_rows<'a>(rollout: &'a RolloutOut, search: &str) -> Vec<&'a RolloutMachine> {
+    let search = search.trim().to_ascii_lowercase();
+    let is_match = |row: &&RolloutMachine| contains(&row.name, &search) || row.state.to_string().starts_with(&search);
+    rollout.machines.iter().filter(is_match).collect()
+}
+
+fn contains(text: &str, lowercase_search: &str) -> bool {
+    text.to_ascii_lowercase().contains(lowercase_search)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn names(search: &str, state: Option<MachineState>) -> Vec<String> {
+        let machine = |(id, name, state, failed): (&str, &str, &str, u32)| {
+            let machine = json!({
+                "id": id.repeat(32), "name": name, "state": state, "addr": format!("10.0.0.{failed}:9001"),
+                "local": false, "legacy": false, "ephemeral": false, "stores_content": true, "files_failed": failed,
+                "neighbours": [], "conditions": [],
+            });
+            serde_json::from_str(&machine.to_string()).unwrap()
+        };
+        let all = [
+            ("01", "DB-1", "online", 0),
+            ("02", "db-2", "stopped", 0),
+            ("db", "web-1", "offline", 0),
+            ("04", "web-2", "online", 1),
+        ];
+        matching_machines(&all.map(machine), search, state).iter().map(|machine| machine.name.clone()).collect()
+    }
+
+    #[test]
+    fn machines_with_problems_come_first() {
+        assert_eq!(names("", None), ["web-2", "web-1", "db-2", "DB-1"]);
+    }
+
+    #[test]
+    fn search_matches_name_address_or_id_within_the_state() {
+        assert_eq!(names(" Db ", None), ["db-2", "DB-1"]);
+        assert_eq!(names("db", Some(MachineState::Online)), ["DB-1"]);
+        assert_eq!(names("dbdbdb", None), ["web-1"]);
+        assert_eq!(names("10.0.0.1", None), ["web-2"]);
+    }
+}

@@ -1,0 +1,143 @@
+//! The machine table, its state filter and the details of one machine.
+
+use leptos::prelude::*;
+use shared::format::{age, printable};
+use shared::ids::PeerId;
+use shared::wire::fleet::{MachineOut, MachineState};
+
+use super::list;
+use super::table::{headers, labelled_cell};
+use crate::{format, route};
+
+/// Returns the seconds since an RFC 3339 time.
+pub type Age = fn(&str) -> u64;
+
+/// Renders a link for each state, with its number of machines.
+pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyView {
+    let link = |(label, state): (&str, Option<MachineState>)| {
+        let count = all.iter().filter(|machine| state.is_none_or(|state| state == machine.state)).count();
+        let (href, current) = (route::machines_in(state), (state == current).to_string());
+        view! { <a class="button" href=href aria-current=current>{format!("{label} {count}")}</a> }.into_any()
+    };
+    let states = [
+        ("All", None),
+        ("Online", Some(MachineState::Online)),
+        ("Offline", Some(MachineState::Offline)),
+        ("Stopped", Some(MachineState::Stopped)),
+    ];
+    view! { <div class="segments" role="group" aria-label="Filter by state">{list(states.map(link))}</div> }.into_any()
+}
+
+pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> AnyView {
+    if machines.is_empty() {
+        return view! { <p class="muted">"No machines match."</p> }.into_any();
+    }
+    view! {
+        <table class="machines stacked" aria-label="Machines">
+            <thead><tr>{headers(&["Name", "State", "Last seen", "Version", "Free disk", "Files"])}</tr></thead>
+            <tbody>{list(machines.iter().map(|machine| row(machine, selected == Some(machine.id), age_s)))}</tbody>
+        </table>
+    }
+    .into_any()
+}
+
+fn row(machine: &MachineOut, is_selected: bool, age_s: Age) -> AnyView {
+    let conditions: Vec<_> = machine.conditions.iter().map(|condition| condition_name(&condition.name)).collect();
+    let (tone, files) = files(machine);
+    view! {
+        <tr data-state=machine.state.to_string()>
+            <th scope="row">
+                <a class="name" href=route::machine(&machine.id) aria-current=is_selected.to_string()>
+                    {printable(&machine.name)}
+                </a>
+            </th>
+            <td>
+                <span class="state-mark">{machine.state.to_string()}</span>
+                <small data-tone="wait">{conditions.join(", ")}</small>
+            </td>
+            {labelled_cell("Last seen", Some(last_seen(machine, age_s)))}
+            {labelled_cell("Version", version(machine))}
+            {labelled_cell("Free disk", machine.free_bytes.map(format::bytes))}
+            <td data-label="Files" data-tone=tone>{files}</td>
+        </tr>
+    }
+    .into_any()
+}
+
+/// Renders the properties of machine `id`. `label` names neighbours outside the roster, such as the origin peer.
+pub fn details(all: &[MachineOut], id: PeerId, age_s: Age, label: &dyn Fn(&PeerId) -> String) -> AnyView {
+    let find = |id: PeerId| all.iter().find(|machine| machine.id == id);
+    let Some(machine) = find(id) else {
+        return view! { <p class="muted">"This machine is not in the roster."</p> }.into_any();
+    };
+    let storage = match machine.free_bytes {
+        Some(free) => Some(format!("{} free", format::bytes(free))),
+        None if machine.stores_content || machine.legacy || machine.last_seen.is_none() => None,
+        None => Some("No data directory; holds no file content".to_owned()),
+    };
+    let facts = [
+        ("State", Some(machine.state.to_string())),
+        ("Last seen", Some(last_seen(machine, age_s))),
+        ("Files", Some(files(machine).1)),
+        ("Disk", storage),
+        ("Version", version(machine)),
+        ("Process", machine.local.then(|| "Runs inside the server".to_owned())),
+        ("Ephemeral", machine.ephemeral.then(|| "Forgotten automatically after it disappears".to_owned())),
+        ("Address", machine.addr.map(|addr| addr.to_string())),
+        ("ID", Some(id.to_string())),
+    ];
+    let facts = facts.into_iter().filter_map(|(name, value)| Some(property(name, value?.into_any())));
+    let neighbours = machine.neighbours.iter().map(|id| match find(*id) {
+        Some(other) => view! { <a href=route::machine(id)>{printable(&other.name)}</a> }.into_any(),
+        None => label(id).into_any(),
+    });
+    let conditions = machine.conditions.iter().map(|condition| {
+        view! { <strong data-tone="wait">{condition_name(&condition.name)}</strong>": "{printable(&condition.detail)} }
+            .into_any()
+    });
+    view! {
+        <dl class="properties">
+            {list(facts)}
+            {property("Neighbours", lines(neighbours.collect()))}
+            {property("Conditions", lines(conditions.collect()))}
+        </dl>
+    }
+    .into_any()
+}
+
+fn property(name: &'static str, value: AnyView) -> AnyView {
+    view! { <dt>{name}</dt><dd>{value}</dd> }.into_any()
+}
+
+fn lines(items: Vec<AnyView>) -> AnyView {
+    if items.is_empty() {
+        return "none reported".into_any();
+    }
+    list(items.into_iter().map(|item| view! { <p>{item}</p> }.into_any()))
+}
+
+fn condition_name(code: &str) -> String {
+    printable(code).replace('_', " ")
+}
+
+fn last_seen(machine: &MachineOut, age_s: Age) -> String {
+    match &machine.last_seen {
+        _ if machine.state == MachineState::Online => "now".to_owned(),
+        Some(time) => format!("{} ago", age(age_s(time))),
+        None => "never".to_owned(),
+    }
+}
+
+fn version(machine: &MachineOut) -> Option<String> {
+    if machine.legacy { Some("legacy".to_owned()) } else { machine.version.as_deref().map(printable) }
+}
+
+/// Returns the tone and text that describe how far behind a machine is.
+fn files(machine: &MachineOut) -> (&'static str, String) {
+    match (machine.files_behind, machine.files_failed) {
+        (None, _) => ("idle", "unknown".to_owned()),
+        (Some(0), 0) => ("idle", "up to date".to_owned()),
+        (Some(behind), 0) => ("wait", format!("{behind} behind")),
+        (Some(behind), failed) => ("bad", format!("{behind} behind, {failed} failed")),
+    }
+}

@@ -1,0 +1,49 @@
+//! The live rollout table of a file.
+
+use dashboard::fleet::matching_rollout_rows;
+use dashboard::views;
+use leptos::prelude::*;
+use shared::ids::FileId;
+use shared::wire::fleet::RolloutOut;
+
+use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
+use crate::components::reactive::{memo, part};
+use crate::components::shell_commands::Curl;
+use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::session::Session;
+use crate::{rest, server_url};
+
+/// Shows each machine's progress with the latest version of `file`, failures first. Sends requests while mounted.
+#[component]
+pub fn RolloutTable(
+    session: Session,
+    file: FileId,
+    /// Whether to show the file's name, version and owner.
+    #[prop(optional)]
+    has_heading: bool,
+) -> impl IntoView {
+    let url = format!("{}{}", server_url::api(), rest::fleet::rollout_path(&file));
+    let command = format!("curl {}", dashboard::format::quoted(&url));
+    let rollout = Fetched::<RolloutOut>::new();
+    refetch_on_fleet_change(
+        session,
+        move || Some(file.clone()),
+        move |file| async move { rollout.set(rest::fleet::rollout(&file).await) },
+    );
+    let (search, limit) = (RwSignal::new(String::new()), RwSignal::new(PAGE_ROWS));
+    let total = memo(move || rollout.map(|rollout| matching_rollout_rows(rollout, &search.get()).len()).unwrap_or(0));
+    view! {
+        <div class="rollout-panel" data-testid="rollout">
+            {part(move || rollout.map(views::rollout::heading).filter(|_| has_heading))}
+            <div class="title">
+                {part(move || rollout.map(|rollout| views::rollout::summary(&rollout.counts)))}
+                {search_field("Filter by name or state", search)}
+                <Curl lines=Signal::stored(vec![command]) />
+            </div>
+            {part(move || rollout.status("the rollout"))}
+            {part(move || rollout.map(|rollout| views::rollout::table(rollout, &search.get(), limit.get())))}
+            {show_more(limit, total)}
+        </div>
+    }
+    .into_any()
+}

@@ -1,0 +1,136 @@
+//! The Machines view: the roster, one machine's details and the rollouts of all files.
+
+mod details;
+mod rollouts;
+
+use dashboard::fleet::matching_machines;
+use dashboard::route::{MachinesRoute, Tab};
+use dashboard::views;
+use leptos::prelude::*;
+use shared::ids::PeerId;
+use shared::wire::event::PeerState;
+use shared::wire::fleet::MachineOut;
+
+use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
+use crate::components::reactive::{click, effect, flag, memo, part, text};
+use crate::components::rollout::RolloutTable;
+use crate::components::shell_commands::{Commands, Curl};
+use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::session::Session;
+use crate::{rest, server_url};
+
+type Roster = Fetched<Vec<MachineOut>>;
+
+#[component]
+pub fn Machines(session: Session) -> impl IntoView {
+    let route = memo(move || session.address.with(|address| MachinesRoute::at(address)));
+    let file = memo(move || session.view().file.filter(|_| session.view().place == Tab::Machines));
+    let is_shown = memo(move || session.view().place == Tab::Machines && file.with(Option::is_none));
+    let selected = memo(move || if let MachinesRoute::Machine(id) = route.get() { Some(id) } else { None });
+    let roster = Roster::new();
+    refetch_on_fleet_change(
+        session,
+        move || is_shown.get().then_some(()),
+        move |()| async move { roster.set(rest::fleet::machines().await) },
+    );
+    let rollout = move |file| {
+        view! {
+            <a class="button" href=Tab::Machines.address()>"← Machines"</a>
+            <RolloutTable session=session file=file has_heading=true />
+        }
+    };
+    view! {
+        {part(move || file.get().map(rollout))}
+        <div class="fleet" hidden=flag(move || !is_shown.get())>
+            {list(session, roster, route, selected)}
+            <div class="fleet-side">
+                {part(move || selected.get().map(|id| details::panel(session, roster, id)))}
+                {rollouts::panel(session, is_shown)}
+            </div>
+        </div>
+    }
+}
+
+fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: Memo<Option<PeerId>>) -> AnyView {
+    let (search, state, limit) = (RwSignal::new(String::new()), RwSignal::new(None), RwSignal::new(PAGE_ROWS));
+    // Opening and closing a machine's details keeps the filter.
+    effect(move || match route.get() {
+        MachinesRoute::State(wanted) => state.set(wanted),
+        MachinesRoute::Search(wanted) => {
+            state.set(None);
+            search.set(wanted);
+        }
+        MachinesRoute::List | MachinesRoute::Machine(_) => {}
+    });
+    let total = memo(move || roster.map(|all| matching_machines(all, &search.get(), state.get()).len()).unwrap_or(0));
+    let table = move |all: &Vec<MachineOut>| {
+        let mut rows = matching_machines(all, &search.get(), state.get());
+        rows.truncate(limit.get());
+        views::machines::table(&rows, selected.get(), age_s)
+    };
+    let (is_empty, is_adding) = (memo(move || roster.map(Vec::is_empty) == Some(true)), RwSignal::new(false));
+    view! {
+        <section aria-labelledby="machines-title" data-testid="machines">
+            <div class="title">
+                <h2 id="machines-title" tabindex="-1">"Machines"</h2>
+                <button
+                    type="button"
+                    class="needs-admin"
+                    hidden=flag(move || is_empty.get())
+                    aria-expanded=text(move || is_adding.get().to_string())
+                    on:click=click(move |_| is_adding.update(|is_adding| *is_adding = !*is_adding))
+                >
+                    "Add a machine"
+                </button>
+                <Curl lines=Signal::stored(vec![format!("curl {}/machines", server_url::api())]) />
+            </div>
+            {part(move || roster.status("the machines"))}
+            {part(move || (is_empty.get() || is_adding.get()).then(|| instructions(session, is_empty.get())))}
+            <div hidden=flag(move || is_empty.get())>
+                <div class="deeds">
+                    {search_field("Search machines", search)}
+                    {part(move || roster.map(|all| views::machines::state_filter(all, state.get())))}
+                </div>
+                {part(move || roster.map(table))}
+                {show_more(limit, total)}
+            </div>
+        </section>
+    }
+    .into_any()
+}
+
+/// Explains how to add a machine.
+fn instructions(session: Session, is_first: bool) -> AnyView {
+    let start = Signal::derive(move || {
+        let origin = session.model.with(|model| {
+            model.overview()?.peers.values().find(|peer| peer.state == PeerState::Origin).map(|peer| peer.addr)
+        });
+        let addr = match origin {
+            Some(addr) if addr.ip().is_unspecified() => {
+                format!("{}:{}", location().hostname().unwrap_or_default(), addr.port())
+            }
+            Some(addr) => addr.to_string(),
+            None => "SERVER:PEER_PORT".to_owned(),
+        };
+        vec![format!("grapevine peer --port 9201 --data-dir machine --peer {addr}")]
+    });
+    view! {
+        <div class="add-machine" data-testid="add-machine">
+            <h3>{if is_first { "No machines yet" } else { "Add a machine" }}</h3>
+            <p>"Start a peer that connects to this server. It appears here with its first report."</p>
+            <Commands lines=start />
+            <p>
+                "For other hosts, start the server with "<code>"--peer-host 0.0.0.0"</code>
+                " and enrol each host first with "<code>"grapevine cluster invite"</code>"."
+            </p>
+            <p>"To link peers that are already running, start the server with "<code>"--peer HOST:PORT"</code>"."</p>
+        </div>
+    }
+    .into_any()
+}
+
+/// Returns the seconds since an RFC 3339 time, by the browser's clock.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a time in the future saturates to 0")]
+fn age_s(time: &str) -> u64 {
+    ((js_sys::Date::now() - js_sys::Date::parse(time)) / 1000.0) as u64
+}

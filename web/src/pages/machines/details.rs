@@ -1,0 +1,98 @@
+//! The details panel of one machine, with the action that forgets it.
+
+use dashboard::route::Tab;
+use dashboard::views;
+use leptos::prelude::*;
+use shared::ids::PeerId;
+use shared::wire::fleet::MachineState;
+
+use super::{Roster, age_s};
+use crate::components::focus;
+use crate::components::reactive::{click, flag, memo, part, text};
+use crate::components::shell_commands::Curl;
+use crate::pages::requests::RequestScope;
+use crate::session::Session;
+use crate::{rest, server_url, user};
+
+pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
+    let machine = memo(move || roster.map(|all| all.iter().find(|machine| machine.id == id).cloned()).flatten());
+    let name = memo(move || machine.get().map_or_else(|| id.short(), |machine| machine.name));
+    let can_forget = memo(move || {
+        user::permissions().admin && machine.get().is_some_and(|machine| machine.state != MachineState::Online)
+    });
+    let commands = Signal::derive(move || {
+        let url = format!("{}/machines/{id}", server_url::api());
+        [format!("curl {url}")].into_iter().chain(can_forget.get().then(|| format!("curl -X DELETE {url}"))).collect()
+    });
+    let label = move |peer: &PeerId| session.model.with_untracked(|model| model.peer_label(peer));
+    focus_soon("machine-title");
+    view! {
+        <section class="machine" aria-labelledby="machine-title" data-testid="machine-details">
+            <div class="title">
+                <h2 id="machine-title" class="name" tabindex="-1">{text(move || name.get())}</h2>
+                <button type="button" on:click=click(|_| close())>"Close"</button>
+                <Curl lines=commands />
+            </div>
+            {part(move || roster.map(|all| views::machines::details(all, id, age_s, &label)))}
+            <div hidden=flag(move || !can_forget.get())>{forget_button(session, id, name)}</div>
+        </section>
+    }
+    .into_any()
+}
+
+fn forget_button(session: Session, id: PeerId, name: Memo<String>) -> AnyView {
+    let (requests, is_confirming) = (RequestScope::new(), RwSignal::new(false));
+    let ask = move |asks: bool| {
+        is_confirming.set(asks);
+        focus_soon(if asks { "forget-cancel" } else { "forget" });
+    };
+    let forget = move |_| {
+        if session.may_act() {
+            let done = format!("Forgot {}.", name.get_untracked());
+            ask(false);
+            requests.run(async move {
+                if session.report(rest::fleet::forget(id).await, done).is_some() {
+                    close();
+                }
+            });
+        }
+    };
+    view! {
+        <button
+            type="button"
+            id="forget"
+            hidden=flag(move || is_confirming.get())
+            aria-disabled=text(move || session.stale.get().to_string())
+            on:click=click(move |_| ask(session.may_act()))
+        >
+            "Forget"
+        </button>
+        <div class="inline" role="group" aria-labelledby="forget-prompt" hidden=flag(move || !is_confirming.get())>
+            <p id="forget-prompt">
+                "Forget "<span class="name">{text(move || name.get())}</span>
+                "? Rollouts will stop waiting for it. It reappears if it reports again."
+            </p>
+            <button type="button" class="danger" on:click=click(forget)>"Forget machine"</button>
+            <button type="button" id="forget-cancel" on:click=click(move |_| ask(false))>"Cancel"</button>
+        </div>
+    }
+    .into_any()
+}
+
+/// Closes the panel and returns the focus to the machine's row, or else to the list.
+fn close() {
+    let row = document().query_selector(".machines [aria-current=true]").ok().flatten();
+    if let Some(element) = row.or_else(|| focus::by_id("machines-title")) {
+        focus::focus(&element);
+    }
+    drop(location().set_hash(Tab::Machines.address()));
+}
+
+/// Focuses an element after the pending DOM update.
+fn focus_soon(id: &'static str) {
+    request_animation_frame(move || {
+        if let Some(element) = focus::by_id(id) {
+            focus::focus(&element);
+        }
+    });
+}

@@ -1,0 +1,93 @@
+//! Keeps REST data about machines and rollouts up to date.
+
+use dashboard::api::RestError;
+use dashboard::model::Model;
+use gloo_timers::future::TimeoutFuture;
+use leptos::prelude::*;
+use leptos::reactive::spawn_local_scoped_with_cancellation;
+
+use crate::recent_frames::now_ms;
+use crate::session::Session;
+use crate::tasks::Task;
+
+const CHECK_INTERVAL_MS: u32 = 100;
+const MIN_PAUSE_MS: u64 = 400;
+/// Free disk space and the progress of older files change without an event.
+const MAX_PAUSE_MS: u64 = 5000;
+/// Pause after a request, as a multiple of its duration, so that a large fleet is fetched less often.
+const IDLE_FACTOR: u64 = 4;
+
+/// Runs `fetch` when `input` or the fleet changes, and periodically, until the current component is unmounted.
+///
+/// Requests never overlap. They pause while `input` is `None`, the browser tab is hidden or the server is unreachable.
+pub fn refetch_on_fleet_change<T: Clone + PartialEq + 'static, F: Future<Output = ()> + 'static>(
+    session: Session,
+    input: impl Fn() -> Option<T> + 'static,
+    fetch: impl Fn(T) -> F + 'static,
+) {
+    let task: Task = Box::pin(async move {
+        let (mut last_input, mut last_changes, mut finished_ms, mut pause_ms) = (None, 0, 0, 0);
+        loop {
+            let current = untrack(|| input().filter(|_| is_connected_to_server(session) && !document().hidden()));
+            let (changes, started_ms) = (session.model.with_untracked(Model::fleet_changes), now_ms());
+            let wait_ms = if changes == last_changes { MAX_PAUSE_MS } else { pause_ms };
+            let is_due = current != last_input || started_ms.abs_diff(finished_ms) >= wait_ms;
+            last_input.clone_from(&current);
+            if is_due && let Some(current) = current {
+                untrack(|| fetch(current)).await;
+                (last_changes, finished_ms) = (changes, now_ms());
+                pause_ms = (finished_ms.abs_diff(started_ms) * IDLE_FACTOR).clamp(MIN_PAUSE_MS, MAX_PAUSE_MS);
+            }
+            TimeoutFuture::new(CHECK_INTERVAL_MS).await;
+        }
+    });
+    spawn_local_scoped_with_cancellation(task);
+}
+
+/// The latest response to a repeated request. Copies share state.
+#[derive(Debug)]
+pub(crate) struct Fetched<T> {
+    value: RwSignal<Option<T>>,
+    error: RwSignal<Option<RestError>>,
+}
+
+impl<T> Clone for Fetched<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Fetched<T> {}
+
+impl<T: Send + Sync + 'static> Fetched<T> {
+    pub(crate) fn new() -> Self {
+        Self { value: RwSignal::new(None), error: RwSignal::new(None) }
+    }
+
+    /// Stores a response. The last value stays on display during an outage, but not after the server rejects a request.
+    pub(crate) fn set(self, response: Result<T, RestError>) {
+        self.error.set(response.as_ref().err().cloned());
+        if !matches!(response, Err(RestError::Unreachable)) {
+            self.value.set(response.ok());
+        }
+    }
+
+    pub(crate) fn map<U>(self, read: impl FnOnce(&T) -> U) -> Option<U> {
+        self.value.with(|value| value.as_ref().map(read))
+    }
+
+    /// Renders the last request's error, or a placeholder before the first response.
+    pub(crate) fn status(self, subject: &str) -> Option<AnyView> {
+        let (class, message) = match self.error.get() {
+            Some(error) => ("error", format!("Failed to load {subject}: {error}")),
+            None if self.value.with(Option::is_none) => ("muted", "Loading…".to_owned()),
+            None => return None,
+        };
+        Some(view! { <p class=class role="status">{message}</p> }.into_any())
+    }
+}
+
+/// Returns whether the event stream is live and comes from a server. A standalone peer has no roster or accounts.
+pub(crate) fn is_connected_to_server(session: Session) -> bool {
+    !session.stale.get() && session.model.with(|model| model.overview().is_some() && !model.is_a_peers())
+}

@@ -1,0 +1,67 @@
+//! Requests about machines and rollouts. They name no user, so that admins and viewers see every owner's files.
+
+use dashboard::api::{RestError, next_query};
+use serde::de::DeserializeOwned;
+use shared::ids::{FileId, PeerId};
+use shared::wire::fleet::{MachineOut, RolloutOut};
+
+use crate::rest::file_path;
+use crate::rest::request::{ApiRequest, decode};
+
+/// The largest page that the server returns.
+const MAX_PAGE: usize = 500;
+
+/// Fetches the whole roster, sorted by name.
+///
+/// # Errors
+/// Fails if the server is unreachable or rejects the request.
+pub async fn machines() -> Result<Vec<MachineOut>, RestError> {
+    let (mut machines, mut next) = (Vec::new(), Some(format!("limit={MAX_PAGE}")));
+    while let Some(query) = next {
+        let page = get_page::<MachineOut>(&format!("/machines?{query}")).await?;
+        machines.extend(page.items);
+        next = page.next;
+    }
+    Ok(machines)
+}
+
+/// Removes a machine from the roster.
+///
+/// # Errors
+/// Fails if the server is unreachable or rejects the request, as it does for an online machine.
+pub async fn forget(machine: PeerId) -> Result<(), RestError> {
+    ApiRequest::without_user("DELETE", &format!("/machines/{machine}")).send().await.map(drop)
+}
+
+pub fn rollout_path(file: &FileId) -> String {
+    format!("{}/rollout", file_path(file.as_str()))
+}
+
+/// Fetches the rollout of a file's latest version.
+///
+/// # Errors
+/// Fails if the server is unreachable or rejects the request.
+pub async fn rollout(file: &FileId) -> Result<RolloutOut, RestError> {
+    decode(&ApiRequest::without_user("GET", &rollout_path(file)).send().await?).await
+}
+
+/// Fetches a page of rollouts. `query` is the query string for `GET /rollouts`.
+///
+/// # Errors
+/// Fails if the server is unreachable or rejects the request.
+pub async fn rollouts(query: &str) -> Result<Page<RolloutOut>, RestError> {
+    get_page(&format!("/rollouts?{query}")).await
+}
+
+#[derive(Debug)]
+pub struct Page<T> {
+    pub items: Vec<T>,
+    /// The query string of the next page, if there is one.
+    pub next: Option<String>,
+}
+
+async fn get_page<T: DeserializeOwned>(path: &str) -> Result<Page<T>, RestError> {
+    let response = ApiRequest::without_user("GET", path).send().await?;
+    let next = response.headers().get("link").ok().flatten().as_deref().and_then(next_query).map(str::to_owned);
+    Ok(Page { items: decode(&response).await?, next })
+}
