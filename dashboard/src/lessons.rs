@@ -4,10 +4,13 @@ use shared::ids::PeerId;
 use shared::wire::event::{Event, PartState, PeerState};
 use shared::wire::fault::FaultKind;
 use shared::wire::file_view::FileView;
+use shared::wire::fleet::MachineState;
 use shared::wire::overview::Overview;
+use shared::wire::peer_view::PeerView;
 use shared::wire::queue::ChangeKind;
 
-use crate::model::Model;
+use crate::model::rollout::announced_count;
+use crate::model::{Model, has_roster};
 use crate::route::Tab;
 
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +48,11 @@ pub struct Progress {
 /// Time allowed for an update to reach every peer in a healthy overlay. The slowest observed took about a second.
 const PROPAGATION_TIMEOUT_MS: u64 = 1500;
 
+/// Maximum number of peers that a hint names.
+const MAX_NAMES: usize = 5;
+const KILL_LESSON: &str = "Kill the first-hop peer";
+const PARTITION_LESSON: &str = "Partition and heal";
+
 pub const LESSONS: [Lesson; 5] = [
     Lesson {
         name: "Updates spread by gossip",
@@ -65,30 +73,28 @@ pub const LESSONS: [Lesson; 5] = [
         ],
     },
     Lesson {
-        name: "Kill the first-hop peer",
+        name: KILL_LESSON,
         steps: &[
             Step {
-                words: "Press Hops, then kill a peer on the first ring. These peers received the update first; \
-                 killing one further out does not complete this step.",
+                words: "Press Hops, then kill a peer on the first ring, which received the update first. Press Kill for \
+                 a local peer, or run kill -9 on a machine's grapevine peer process.",
                 place: Tab::Live,
                 is_done: |_, known, since_ms| {
-                    has_happened(
-                        known,
-                        since_ms,
-                        |event| matches!(event, Event::PeerStopped { peer, state: PeerState::Killed } if is_killed_first_hop(known, *peer)),
-                    )
+                    has_happened(known, since_ms, |event| {
+                        stopped_peer(event).is_some_and(|peer| is_killed_first_hop(known, peer))
+                    })
                 },
             },
             Step {
                 words: "Upload another file. The remaining peers route the update around the killed peer.",
                 place: Tab::Live,
                 is_done: |_, known, since_ms| {
-                    latest_upload(known, since_ms).is_some_and(|view| view.reach(&known.peers).behind == 0)
+                    latest_upload(known, since_ms).is_some_and(|view| behind(known, view) == Some(0))
                 },
             },
             Step {
-                words: "Press Rejoin on the killed peer. It compares catalogues with its neighbours and fetches the updates \
-                 it missed.",
+                words: "Press Rejoin on the killed peer, or start its process again. It compares catalogues with its \
+                 neighbours and fetches the updates it missed.",
                 place: Tab::Live,
                 is_done: |_, known, _| {
                     count(known, PeerState::Killed) == 0
@@ -98,10 +104,10 @@ pub const LESSONS: [Lesson; 5] = [
         ],
     },
     Lesson {
-        name: "Partition and heal",
+        name: PARTITION_LESSON,
         steps: &[
             Step {
-                words: "Select two peers (tick them in the list or Shift-click them) and press Isolate.",
+                words: "Select two local peers (tick them in the list or Shift-click them) and press Isolate.",
                 place: Tab::Live,
                 is_done: |_, known, since_ms| {
                     has_happened(known, since_ms, |event| match event {
@@ -117,7 +123,7 @@ pub const LESSONS: [Lesson; 5] = [
                     let parted = |view: &FileView| {
                         let is_late =
                             view.stored_ms.is_some_and(|stored_ms| now_ms(known) > stored_ms + PROPAGATION_TIMEOUT_MS);
-                        is_late && view.reach(&known.peers).behind > 0
+                        is_late && (behind(known, view) > Some(0) || view.reach(&known.peers).behind > 0)
                     };
                     latest_upload(known, since_ms).is_some_and(parted)
                 },
@@ -193,19 +199,56 @@ impl Progress {
     }
 }
 
-/// Returns a hint naming the killed peers that block a lesson's final step, which needs all peers to converge.
+/// Returns a hint naming the stopped peers that block a lesson's final step, which needs all peers to converge.
 pub fn restart_hint(progress: Progress, lesson: &Lesson, model: &Model) -> Option<String> {
     let is_last = progress.done + 1 == lesson.steps.len();
     let step = lesson.steps.get(progress.done).filter(|step| is_last && step.place == Tab::Live);
     let peers = &step.and(model.overview())?.peers;
-    let down = peers.iter().filter(|(_, view)| view.state == PeerState::Killed).map(|(peer, _)| model.peer_label(peer));
-    let down = down.collect::<Vec<_>>().join(", ");
-    (!down.is_empty()).then(|| format!("Rejoin {down} to continue."))
+    let names = |is_local: bool| {
+        let mut down = peers.iter().filter(|(_, view)| is_down(view) && view.state.is_ours() == is_local);
+        let names: Vec<_> = down.by_ref().take(MAX_NAMES).map(|(peer, _)| model.peer_label(peer)).collect();
+        (!names.is_empty()).then(|| match down.count() {
+            0 => names.join(", "),
+            more => format!("{} and {more} more", names.join(", ")),
+        })
+    };
+    let restart = |names| {
+        format!("Restart {names} to continue. If a machine is gone or has a new identity, forget it under Machines.")
+    };
+    names(true).map(|names| format!("Rejoin {names} to continue.")).or_else(|| names(false).map(restart))
 }
 
-/// Returns the timestamp of the latest event.
+/// Returns how many local peers must start before `lesson` can begin, and why. `None` if there are enough peers.
+pub fn missing_peers(progress: Progress, lesson: &Lesson, model: &Model) -> Option<(u32, &'static str)> {
+    let first = lesson.steps.first().filter(|step| progress.done == 0 && step.place == Tab::Live);
+    let overview = first.and(model.overview())?;
+    let online = overview.machine_counts().online.max(overview.running());
+    let (needed, running, reason): (u32, _, _) = match lesson.name {
+        PARTITION_LESSON => (2, overview.running(), "Faults can be injected only into peers in the server's process."),
+        KILL_LESSON => (2, online, "This lesson needs at least two running peers."),
+        _ => (1, online, "This lesson needs a running peer."),
+    };
+    (running < needed).then(|| (needed - running, reason))
+}
+
+/// Returns the timestamp of the latest event, which may not be the last one: machines' events are backdated.
 fn now_ms(overview: &Overview) -> u64 {
-    overview.log.back().map_or(0, |entry| entry.at_ms)
+    overview.log.iter().map(|entry| entry.at_ms).max().unwrap_or(0)
+}
+
+fn stopped_peer(event: &Event) -> Option<PeerId> {
+    match event {
+        Event::PeerStopped { peer, state: PeerState::Killed } => Some(*peer),
+        Event::MachineChanged { peer, machine, .. } if !machine.local && machine.state != MachineState::Online => {
+            Some(*peer)
+        }
+        _ => None,
+    }
+}
+
+fn is_down(view: &PeerView) -> bool {
+    view.state == PeerState::Killed
+        || view.machine.as_ref().is_some_and(|machine| machine.state != MachineState::Online)
 }
 
 /// The last file that was uploaded after `since_ms`.
@@ -223,14 +266,21 @@ fn has_happened(overview: &Overview, since_ms: u64, predicate: impl Fn(&Event) -
 /// Returns whether `peer` is killed and received the latest update within one hop. Any killed peer qualifies if no
 /// update has been traced.
 fn is_killed_first_hop(overview: &Overview, peer: PeerId) -> bool {
-    let is_dead = overview.peers.get(&peer).is_some_and(|view| view.state == PeerState::Killed);
+    let is_dead = overview.peers.get(&peer).is_some_and(is_down);
     is_dead && overview.trails.last().is_none_or(|trail| trail.hops(peer).is_some_and(|hops| hops <= 1))
 }
 
-/// Returns whether all local peers have received the file's latest update.
+/// Counts the running peers that lack the file's latest update, if known.
+fn behind(overview: &Overview, view: &FileView) -> Option<u32> {
+    if has_roster(overview) { Some(view.rollout?.pending) } else { Some(view.reach(&overview.peers).behind) }
+}
+
+/// Returns whether all peers that report their state have received the file's latest update.
 fn is_everywhere(overview: &Overview, view: &FileView) -> bool {
-    let reach = view.reach(&overview.peers);
-    reach.have > 0 && reach.behind == 0 && reach.down == 0
+    match view.rollout {
+        Some(counts) => announced_count(&counts) > 0 && counts.pending == 0 && counts.offline == 0,
+        None => !has_roster(overview) && view.reach(&overview.peers).is_whole(),
+    }
 }
 
 fn count(overview: &Overview, state: PeerState) -> usize {
@@ -246,9 +296,11 @@ mod tests {
     use shared::ids::{FileId, Version};
     use shared::wire::event::{Audience, Entry};
     use shared::wire::fault::Fault;
+    use shared::wire::fleet::RolloutState::{Done, Offline, Pending};
     use shared::wire::stream::StreamFrame;
 
     use super::*;
+    use crate::model::fixture::Fleet;
 
     /// Feeds events to a model, with timestamps one second apart.
     struct Fixture(Model, u64);
@@ -336,5 +388,41 @@ mod tests {
         assert_eq!(progress.go_on(lesson, &fixture.context()).done, 2);
         fixture.apply_update(1, &file);
         assert_eq!(progress.go_on(lesson, &fixture.context()).done, 3);
+    }
+
+    #[test]
+    fn kill_lesson_follows_separate_processes() {
+        let (lesson, mut fleet, mut progress) = (&LESSONS[1], Fleet::of(2), Progress::default());
+        let mut advance = |fleet: &Fleet| {
+            progress = progress.go_on(lesson, &LessonContext { model: &fleet.model, has_rings: true });
+            progress
+        };
+        fleet.upload("first");
+        fleet.set_rollout(&[Pending; 2]);
+        (1..=2).for_each(|n| fleet.deliver(n));
+        advance(&fleet);
+        fleet.set_state(2, MachineState::Offline);
+        assert_eq!(advance(&fleet).done, 0, "web-2 is on the second ring");
+        fleet.set_state(2, MachineState::Online);
+        fleet.set_state(1, MachineState::Offline);
+        assert_eq!(advance(&fleet).done, 1);
+        fleet.upload("second");
+        assert_eq!(advance(&fleet).done, 1, "no machine has the upload");
+        fleet.set_rollout(&[Offline, Done]);
+        assert_eq!(advance(&fleet).done, 2);
+        assert!(restart_hint(advance(&fleet), lesson, &fleet.model).unwrap().starts_with("Restart web-1 to continue."));
+        fleet.set_state(1, MachineState::Online);
+        fleet.set_rollout(&[Done; 2]);
+        assert_eq!(advance(&fleet).done, 3);
+    }
+
+    #[test]
+    fn only_the_partition_lesson_needs_local_peers() {
+        let missing = |fleet: Fleet| {
+            LESSONS
+                .map(|lesson| missing_peers(Progress::default(), &lesson, &fleet.model).map_or(0, |(count, _)| count))
+        };
+        assert_eq!(missing(Fleet::of(3)), [0, 0, 2, 0, 0]);
+        assert_eq!(missing(Fleet::of(0)), [1, 2, 2, 1, 0]);
     }
 }

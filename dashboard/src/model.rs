@@ -1,8 +1,11 @@
 //! Dashboard state: a pure reducer over event stream frames, independent of Leptos and the browser.
 
 pub mod connection;
+#[cfg(test)]
+pub(crate) mod fixture;
 pub mod headline;
 pub mod lab;
+pub mod rollout;
 pub mod trace;
 pub mod upload;
 
@@ -13,9 +16,11 @@ use shared::ids::{FileId, PeerId};
 use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event, PeerState};
 use shared::wire::fault::{Fault, FaultKind};
+use shared::wire::fleet::MachineState;
 use shared::wire::overview::Overview;
+use shared::wire::peer_view::PeerView;
 use shared::wire::queue::ChangeKind;
-use shared::wire::stream::{OutboxView, StreamFrame, StreamPosition, VERSION};
+use shared::wire::stream::{FLEET_VERSION, OutboxView, StreamFrame, StreamPosition, VERSION};
 
 use lab::LabView;
 
@@ -41,7 +46,9 @@ pub struct Hop {
 /// Error from applying a stream frame. None of the frame's entries were applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    #[error("the server uses event stream version {found}, but this dashboard requires version {VERSION}")]
+    #[error(
+        "the server uses event stream version {found}, but this dashboard requires version {VERSION} or {FLEET_VERSION}"
+    )]
     Format {
         /// The event stream format version that the server uses.
         found: u32,
@@ -67,6 +74,7 @@ pub struct Model {
     outbox: Option<OutboxView>,
     last_heartbeat_ms: u64,
     file_changes: u64,
+    fleet_changes: u64,
     event_count: u64,
 }
 
@@ -90,7 +98,9 @@ impl Model {
 
     fn apply_frame(&mut self, frame: StreamFrame) -> Result<(), ApplyError> {
         match frame {
-            StreamFrame::Snapshot { format, .. } if format != VERSION => Err(ApplyError::Format { found: format }),
+            StreamFrame::Snapshot { format, .. } if !is_supported_format(format) => {
+                Err(ApplyError::Format { found: format })
+            }
             StreamFrame::Snapshot { format: _, began_ms, missed: _, mut overview } => {
                 // Sequence numbers start from 1 again after a server restart.
                 let known = self.overview.as_ref().map_or(0, |known| known.seq);
@@ -131,6 +141,12 @@ impl Model {
         self.overview.as_ref().is_some_and(|overview| !overview.has_peers())
     }
 
+    /// Returns whether this is a server without machines, local or remote.
+    pub fn is_unlinked(&self) -> bool {
+        let is_empty = |overview: &Overview| !overview.has_local_peers() && overview.machines().next().is_none();
+        !self.is_a_peers() && self.overview().is_some_and(is_empty)
+    }
+
     /// Returns the file most recently stored on this server, ignoring deleted files.
     pub fn latest_file(&self) -> Option<&FileId> {
         let files = self.overview.iter().flat_map(|overview| &overview.files);
@@ -150,6 +166,11 @@ impl Model {
     /// Returns a counter that increases whenever the file list may have changed.
     pub fn file_changes(&self) -> u64 {
         self.file_changes
+    }
+
+    /// Returns a counter that increases whenever the roster or a rollout may have changed.
+    pub fn fleet_changes(&self) -> u64 {
+        self.fleet_changes
     }
 
     /// Returns the outbox counts from the latest heartbeat, if any.
@@ -179,7 +200,7 @@ impl Model {
         self.frames
     }
 
-    /// Returns the peers sorted by address, the display order throughout the dashboard.
+    /// Returns the peers in display order: by address, except that remote machines come last, by name.
     pub fn peers_by_address(&self) -> &[PeerId] {
         &self.by_address
     }
@@ -190,10 +211,9 @@ impl Model {
         if peers.len() <= limit {
             return peers.clone();
         }
-        let state = |peer| self.overview.as_ref()?.peers.get(peer).map(|view| view.state);
-        let rank = |peer| match state(peer) {
+        let rank = |peer| match self.overview().and_then(|overview| overview.peers.get(peer)) {
             _ if selected.contains(peer) => 0,
-            Some(PeerState::Killed | PeerState::Frozen | PeerState::StandsBy) => 1,
+            Some(view) if is_unhealthy(view) => 1,
             _ => 2,
         };
         let mut foremost = BTreeSet::new();
@@ -213,18 +233,22 @@ impl Model {
     }
 
     fn reindex_peers(&mut self) {
-        let mut found = SmallMap::<(SocketAddr, PeerId), ()>::new();
+        let mut found = SmallMap::<(Option<&str>, SocketAddr, PeerId), ()>::new();
         for (peer, view) in self.overview.iter().flat_map(|overview| &overview.peers) {
-            found.put((view.addr, *peer), ());
+            found.put((remote_name(view), view.addr, *peer), ());
         }
-        self.by_address = found.entries().iter().map(|((_, peer), ())| *peer).collect();
+        self.by_address = found.entries().iter().map(|((_, _, peer), ())| *peer).collect();
         self.peer_changes += 1;
     }
 
-    /// Returns a peer's display name: `server` for the origin, `:PORT` for a loopback peer, otherwise its address
-    /// without the default port. An unknown peer gets its short ID.
+    /// Returns a peer's display name: a remote machine's name, `server` for the origin, `:PORT` for a loopback peer,
+    /// otherwise its address without the default port. An unknown peer gets its short ID.
     pub fn peer_label(&self, peer: &PeerId) -> String {
-        match self.overview.as_ref().and_then(|overview| overview.peers.get(peer)) {
+        let view = self.overview().and_then(|overview| overview.peers.get(peer));
+        if let Some(name) = view.and_then(remote_name) {
+            return shared::format::printable(name);
+        }
+        match view {
             Some(view) if view.state == PeerState::Origin => "server".to_owned(),
             Some(view) if view.addr.ip().is_loopback() => format!(":{}", view.addr.port()),
             Some(view) if view.addr.port() == DEFAULT_PEER_PORT => view.addr.ip().to_string(),
@@ -241,6 +265,7 @@ impl Model {
         self.hops.clear();
         self.outbox = None;
         self.file_changes += 1;
+        self.fleet_changes += 1;
         self.overview = Some(overview);
         self.reindex_peers();
     }
@@ -277,9 +302,10 @@ impl Model {
         Ok(())
     }
 
-    /// Updates the state kept outside the overview: the lab, the file change counter and the hop queue.
+    /// Updates the state kept outside the overview: the lab, the change counters and the hop queue.
     fn update_derived_state(&mut self, entry: &Entry) {
         self.lab.apply(entry);
+        self.fleet_changes += u64::from(changes_fleet(&entry.event));
         match &entry.event {
             Event::FileStored { .. } | Event::ConditionCleared { condition: Condition::CatalogueBehind } => {
                 self.file_changes += 1;
@@ -294,6 +320,41 @@ impl Model {
             _ => {}
         }
     }
+}
+
+/// Returns whether the dashboard can read streams and recordings in `format`.
+pub fn is_supported_format(format: u32) -> bool {
+    matches!(format, VERSION | FLEET_VERSION)
+}
+
+/// Returns whether counts come from a server's roster. They do not in the simulator, in format 8 recordings and on a
+/// standalone peer's dashboard.
+pub fn has_roster(overview: &Overview) -> bool {
+    overview.machines().next().is_some() || (overview.broker.is_some() && !overview.has_peers())
+}
+
+fn remote_name(view: &PeerView) -> Option<&str> {
+    view.machine.as_ref().filter(|_| !view.state.is_ours()).map(|machine| machine.name.as_str())
+}
+
+fn is_unhealthy(view: &PeerView) -> bool {
+    matches!(view.state, PeerState::Killed | PeerState::Frozen | PeerState::StandsBy)
+        || view
+            .machine
+            .as_ref()
+            .is_some_and(|machine| machine.state != MachineState::Online || machine.files_failed > 0)
+}
+
+fn changes_fleet(event: &Event) -> bool {
+    event.topic() == "content"
+        || matches!(
+            event,
+            Event::MachineChanged { .. }
+                | Event::MachineForgotten { .. }
+                | Event::RolloutChanged { .. }
+                | Event::FileStored { .. }
+                | Event::UpdateApplied { .. }
+        )
 }
 
 /// Returns whether `event` may change the set of peers, their states or their links.
@@ -433,8 +494,8 @@ mod tests {
         let mut model = Model::default();
         assert_eq!(model.apply(batch([stored(1)]), true), Err(ApplyError::NoSnapshot));
         let overview = Box::new(Overview::new(1, false));
-        let other = StreamFrame::Snapshot { format: VERSION + 1, began_ms: 0, missed: 0, overview };
-        assert_eq!(model.apply(other, true), Err(ApplyError::Format { found: VERSION + 1 }));
+        let other = StreamFrame::Snapshot { format: FLEET_VERSION + 1, began_ms: 0, missed: 0, overview };
+        assert_eq!(model.apply(other, true), Err(ApplyError::Format { found: FLEET_VERSION + 1 }));
     }
 
     #[test]
@@ -487,5 +548,25 @@ mod tests {
         assert_eq!(model.apply(beat(5), true), Err(ApplyError::Gap { expected: 4, found: 5 }));
         model.apply(snapshot(9), true).unwrap();
         assert_eq!(model.outbox(), None, "a snapshot clears stale outbox counts");
+    }
+
+    #[test]
+    fn remote_machines_are_listed_by_name_and_offline_ones_are_preferred() {
+        let mut fleet = fixture::Fleet::of(3);
+        let labels: Vec<_> = fleet.model.peers_by_address().iter().map(|peer| fleet.model.peer_label(peer)).collect();
+        assert_eq!(labels, ["server", "web-1", "web-2", "web-3"]);
+        fleet.set_state(3, MachineState::Offline);
+        assert_eq!(fleet.model.foremost(1, &BTreeSet::new()), [fixture::peer(3)]);
+    }
+
+    #[test]
+    fn fleet_counter_ignores_unrelated_events() {
+        let mut fleet = fixture::Fleet::of(1);
+        let before = fleet.model.fleet_changes();
+        fleet.emit(Event::FaultHealed { number: 1 });
+        assert_eq!(fleet.model.fleet_changes(), before);
+        fleet.set_state(1, MachineState::Stopped);
+        fleet.set_rollout(&[]);
+        assert_eq!(fleet.model.fleet_changes(), before + 2);
     }
 }

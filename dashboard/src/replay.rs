@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use shared::wire::event::{Entry, Event};
 use shared::wire::overview::{LOG_LIMIT, Overview};
-use shared::wire::stream::{StreamFrame, VERSION};
+use shared::wire::stream::StreamFrame;
 
 use crate::json;
-use crate::model::Model;
+use crate::model::{Model, is_supported_format};
 use crate::playback::Playback;
 
 #[derive(Debug, thiserror::Error)]
@@ -46,9 +46,9 @@ pub struct Replay {
 struct TimedFrame {
     /// The playback position at which this frame is shown.
     shown_at: Duration,
-    /// When the frame was recorded, in Unix milliseconds.
+    /// When the frame was recorded, in Unix milliseconds. Never decreases, although machines' events are backdated.
     at_ms: u64,
-    /// The recorded data: a state snapshot or a single event.
+    /// The recorded data: a state snapshot, or a single event after any placeholders.
     frame: StreamFrame,
 }
 
@@ -58,7 +58,7 @@ impl Replay {
     /// # Errors
     /// Fails if the recording is malformed, has gaps or uses another format version.
     pub fn read(text: &str) -> Result<Self, ReplayError> {
-        if format_version(text).is_some_and(|format| format != VERSION) {
+        if format_version(text).is_some_and(|format| !is_supported_format(format)) {
             return Err(ReplayError::Format);
         }
         let recorded: Vec<StreamFrame> = json::read(text)?;
@@ -83,7 +83,7 @@ impl Replay {
     /// Starts a recording from `overview`, including the recent entries in its log.
     pub fn after_state(overview: Overview) -> Self {
         let mut replay = Self { seq: overview.seq, ..Self::default() };
-        replay.push(overview.log.back().map(|last| last.at_ms), StreamFrame::snapshot(overview));
+        replay.push(overview.log.iter().map(|entry| entry.at_ms).max(), StreamFrame::snapshot(overview));
         replay
     }
 
@@ -101,12 +101,18 @@ impl Replay {
                     let is_full = self.frames.iter().filter(is_snapshot).count() > MAX_SNAPSHOTS;
                     let first = overview.log.front().filter(|_| overview.log.len() == LOG_LIMIT);
                     let known = self.seq;
-                    let is_gap = first.is_some_and(|first| first.seq > known + 1);
+                    let is_gap = first.is_some_and(|first| first.seq > known + 1)
+                        || overview.seq.saturating_sub(known) > RETAINED_FRAMES as u64;
                     if began_ms != self.began_ms || is_full || is_gap {
                         return Err(ReplayError::Gap);
                     }
                     for entry in overview.log.iter().filter(|entry| entry.seq > known) {
-                        self.push(Some(entry.at_ms), StreamFrame::Batch { entries: vec![entry.clone()] });
+                        // The log omits routine and hidden events, but the model rejects gaps.
+                        let placeholder =
+                            |seq| Entry { seq, event: Event::Hidden { peer: None, files: None }, ..*entry };
+                        let entries = (self.seq + 1..entry.seq).map(placeholder).chain([entry.clone()]).collect();
+                        self.seq = entry.seq;
+                        self.push(Some(entry.at_ms), StreamFrame::Batch { entries });
                     }
                     self.seq = overview.seq;
                     self.push(None, frame);
@@ -173,7 +179,7 @@ impl Replay {
     /// Appends a frame. Without `at_ms`, it takes the previous frame's timestamp.
     fn push(&mut self, at_ms: Option<u64>, frame: StreamFrame) {
         let before = self.frames.last().map_or((Duration::ZERO, 0), |last| (last.shown_at, last.at_ms));
-        let at_ms = at_ms.unwrap_or(before.1);
+        let at_ms = at_ms.unwrap_or(0).max(before.1);
         let passed_ms = if before.1 == 0 { 0 } else { at_ms.saturating_sub(before.1).min(LONGEST_PAUSE_MS) };
         self.frames.push(TimedFrame { shown_at: before.0 + Duration::from_millis(passed_ms), at_ms, frame });
     }
@@ -186,7 +192,10 @@ impl Replay {
     /// Converts Unix milliseconds to a playback position. Returns `None` for a time before the recording.
     pub fn moment(&self, at_ms: u64) -> Option<Duration> {
         let entries = self.frames.iter().filter(|timed| timed.entry().is_some());
-        entries.take_while(|timed| timed.at_ms <= at_ms).last().map(|timed| timed.shown_at)
+        // A link to a backdated event leads to the position at which the event was reported.
+        let exact = entries.clone().rfind(|timed| timed.entry().is_some_and(|entry| entry.at_ms == at_ms));
+        let last = entries.take_while(|timed| timed.at_ms <= at_ms).last();
+        exact.or(last).map(|timed| timed.shown_at)
     }
 
     /// Returns the time of the last frame, in Unix milliseconds.
@@ -197,7 +206,10 @@ impl Replay {
     /// Returns a histogram of matching events over playback time.
     pub fn counts(&self, buckets: usize, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
         let mut counts = vec![0_usize; buckets];
-        let wanted = self.frames.iter().filter(|timed| timed.entry().is_some_and(|entry| is_wanted(&entry.event)));
+        let wanted = self
+            .frames
+            .iter()
+            .filter(|timed| timed.entry().is_some_and(|entry| !entry.event.is_routine() && is_wanted(&entry.event)));
         for timed in wanted {
             let bucket = timed.shown_at.as_millis() * buckets as u128 / (self.end().as_millis() + 1);
             if let Some(count) = usize::try_from(bucket).ok().and_then(|bucket| counts.get_mut(bucket)) {
@@ -218,14 +230,14 @@ impl Replay {
             .rev()
             .filter_map(TimedFrame::entry)
             .chain(before)
-            .filter(move |entry| !entry.event.is_hidden() && is_wanted(&entry.event))
+            .filter(move |entry| !entry.event.is_hidden() && !entry.event.is_routine() && is_wanted(&entry.event))
     }
 }
 
 impl TimedFrame {
     fn entry(&self) -> Option<&Entry> {
         match &self.frame {
-            StreamFrame::Batch { entries } => entries.first(),
+            StreamFrame::Batch { entries } => entries.last(),
             StreamFrame::Snapshot { .. } | StreamFrame::Kept(_) | StreamFrame::Heartbeat { .. } => None,
         }
     }
@@ -267,7 +279,8 @@ fn format_version(recording: &str) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use shared::ids::PeerId;
+    use shared::ids::{PeerId, Version};
+    use shared::wire::stream::{FLEET_VERSION, VERSION};
 
     use super::*;
 
@@ -376,5 +389,40 @@ mod tests {
         assert!(matches!(Replay::read(&older), Err(ReplayError::Format)));
         let gap = recording().replacen("\"seq\":2", "\"seq\":3", 1);
         assert!(matches!(Replay::read(&gap), Err(ReplayError::Gap)), "{gap}");
+    }
+
+    fn routine(seq: u64, at_ms: u64) -> Entry {
+        Entry {
+            seq,
+            at_ms,
+            event: Event::RolloutChanged { file: "f".parse().unwrap(), version: Version(1), counts: None },
+        }
+    }
+
+    #[test]
+    fn backdated_events_do_not_move_the_clock_and_routine_ones_are_not_listed() {
+        let overview = Box::new(Overview::new(10, true));
+        let snapshot = StreamFrame::Snapshot { format: FLEET_VERSION, began_ms: 0, missed: 0, overview };
+        let entries = vec![started(1, 5000), routine(2, 5100), started(3, 5010), started(4, 5110), started(5, 5020)];
+        let mut replay =
+            Replay::read(&serde_json::to_string(&[snapshot, StreamFrame::Batch { entries }]).unwrap()).unwrap();
+        assert_eq!((replay.end(), replay.last_ms()), (Duration::from_millis(110), 5110));
+        assert_eq!(replay.moment(5010), Some(Duration::from_millis(100)));
+        replay.advance(replay.end(), &|| true);
+        replay.tell(&mut Model::default(), false);
+        assert_eq!(replay.newest_first(|_| true).map(|entry| entry.seq).collect::<Vec<_>>(), [5, 4, 3, 1]);
+    }
+
+    #[test]
+    fn snapshot_log_replays_across_omitted_events() {
+        let mut overview = Overview::new(10, true);
+        let mut replay = Replay::after_state(overview.clone());
+        for entry in [routine(1, 5000), started(2, 5000), started(3, 5010)] {
+            overview.apply(entry);
+        }
+        replay.hear(&serde_json::to_string(&StreamFrame::snapshot(overview)).unwrap()).unwrap();
+        let mut model = Model::default();
+        replay.tell(&mut model, false);
+        assert_eq!(model.overview().unwrap().peers.len(), 1);
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use shared::ids::PeerId;
 use shared::wire::file_view::FileView;
+use shared::wire::fleet::{RolloutOut, RolloutState};
 use shared::wire::peer_view::PeerView;
 use shared::wire::replica_view::CopyState;
 
@@ -34,23 +35,38 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// Returns the timeline of a file's latest version, or `None` if the time it was stored is unknown.
+    /// Returns the timeline of a file's latest version, or `None` if the time it was stored is unknown or the event
+    /// stream no longer follows its rollout.
     pub fn of(view: &FileView, peers: &BTreeMap<PeerId, PeerView>) -> Option<Self> {
         let stored_ms = view.stored_ms?;
         let after = |at_ms: u64| at_ms.saturating_sub(stored_ms);
-        let part = |at_ms: Option<u64>, name| at_ms.map(|at_ms| (after(at_ms), name));
-        let parts = [
-            part(Some(stored_ms), "stored"),
-            part(view.published_ms, "broker"),
-            part(view.forwarded_ms, "entry peer confirmed"),
-        ];
+        let members = match (view.rollout, peers.values().filter(|peer| peer.machine.is_some()).count()) {
+            (Some(counts), _) => usize::try_from(counts.expected).ok()?,
+            (None, 0) => usize::try_from(view.reach(peers).members()).ok()?,
+            (None, machines) if view.forwarded_ms.is_none() => machines,
+            (None, _) => return None,
+        };
         let knows = view.holders.values().filter(|held| held.version == view.version);
         let holds = view.copies.values().filter(|copy| copy.state == CopyState::Whole);
         Some(Self {
-            parts: parts.into_iter().flatten().collect(),
+            parts: stages(view),
             knows: sorted(knows.filter_map(|held| held.since_ms.map(after))),
             holds: sorted(holds.filter_map(|copy| copy.at_ms.map(after))),
-            members: usize::try_from(view.reach(peers).members()).unwrap_or(usize::MAX),
+            members,
+        })
+    }
+
+    /// Returns the timeline of a rollout, with the server stages from `view`, or `None` if no times are known.
+    pub(crate) fn of_rollout(rollout: &RolloutOut, view: Option<&FileView>) -> Option<Self> {
+        let expected = || rollout.machines.iter().filter(|machine| machine.state != RolloutState::Skipped);
+        let knows = sorted(expected().filter_map(|machine| machine.announced_ms));
+        let holds = sorted(expected().filter_map(|machine| machine.stored_ms));
+        let has_times = !knows.is_empty() || !holds.is_empty();
+        has_times.then(|| Self {
+            parts: view.map(stages).unwrap_or_default(),
+            knows,
+            holds,
+            members: expected().count(),
         })
     }
 
@@ -73,7 +89,9 @@ impl Timeline {
             let columns: Vec<usize> = times.iter().map(|ms| column(axis, *ms)).collect();
             let level = |at: usize| {
                 let count = columns.partition_point(|column| *column <= at);
-                LEVELS.get((count * 8).div_ceil(members)).copied().unwrap_or_default()
+                // A full bar means every member.
+                let eighths = if count < members { (count * 8).div_ceil(members).min(7) } else { 8 };
+                LEVELS.get(eighths).copied().unwrap_or_default()
             };
             let curve: String = (0..=column(axis, u64::MAX)).map(level).collect();
             writeln!(text, "{name:<LABEL_WIDTH$}{curve}").unwrap_or_default();
@@ -88,6 +106,11 @@ impl Timeline {
         }
         text + "\n"
     }
+}
+
+fn stages(view: &FileView) -> Vec<(u64, &'static str)> {
+    let stages = [(view.stored_ms, "stored"), (view.published_ms, "broker"), (view.forwarded_ms, "entry peer")];
+    stages.into_iter().filter_map(|(at_ms, name)| Some((at_ms?.saturating_sub(view.stored_ms?), name))).collect()
 }
 
 fn sorted(times: impl Iterator<Item = u64>) -> Vec<u64> {
@@ -153,5 +176,16 @@ mod tests {
             format!("{:27}1 ms{:15}10 ms{:21}100 ms", "", "", ""),
         ];
         assert_eq!(timeline.text().lines().collect::<Vec<_>>(), lines);
+    }
+
+    #[test]
+    fn chart_is_not_full_while_a_machine_is_missing() {
+        let mut fleet = crate::model::fixture::Fleet::of(14);
+        fleet.upload("f");
+        fleet.set_rollout(&[RolloutState::Pending; 14]);
+        (1..=13).for_each(|n| fleet.deliver(n));
+        let timeline = Timeline::of(&fleet.overview().files[&fleet.file], &fleet.overview().peers).unwrap();
+        assert_eq!((timeline.knows.len(), timeline.holds.len(), timeline.members), (13, 13, 14));
+        assert!(timeline.text().contains('▇') && !timeline.text().contains('█'));
     }
 }

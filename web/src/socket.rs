@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dashboard::json;
-use dashboard::model::ApplyError;
 use dashboard::model::connection::Connection;
+use dashboard::model::{ApplyError, is_supported_format};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use gloo_net::websocket::futures::WebSocket;
@@ -14,7 +14,7 @@ use js_sys::{Array, Uint8Array};
 use serde::Deserialize;
 use shared::backoff::Backoff;
 use shared::rng::Rng;
-use shared::wire::stream::{HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition};
+use shared::wire::stream::{FLEET_VERSION, HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition};
 use wasm_bindgen::prelude::wasm_bindgen;
 use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
@@ -104,7 +104,7 @@ async fn attempt(url: &str, listener: &impl Listener) -> Disconnect {
 fn address(url: &str, position: Option<StreamPosition>) -> String {
     let position =
         position.map(|position| format!("&began_ms={}&after={}", position.began_ms, position.seq)).unwrap_or_default();
-    format!("{url}?compressed=true{position}")
+    format!("{url}?compressed=true&format={FLEET_VERSION}{position}")
 }
 
 #[wasm_bindgen]
@@ -141,7 +141,7 @@ fn classify_parse_error(text: &str, error: &serde_json::Error, connected: bool) 
     }
     leptos::logging::warn!("failed to parse a stream frame: {error}");
     match json::read::<Head>(text) {
-        Ok(head) if head.format != shared::wire::stream::VERSION => Disconnect::Outdated(head.format),
+        Ok(head) if !is_supported_format(head.format) => Disconnect::Outdated(head.format),
         Ok(_) | Err(_) if connected => Disconnect::AfterFrames,
         Ok(_) | Err(_) => Disconnect::BeforeFrames,
     }

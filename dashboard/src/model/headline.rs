@@ -1,13 +1,14 @@
 //! One-line system status, with problems listed first.
 
 use shared::ids::PeerId;
+use shared::wire::condition::Condition;
 use shared::wire::event::{PartState, PeerState};
+use shared::wire::fleet::MachineState;
 use shared::wire::overview::Overview;
 use shared::wire::peer_view::PeerView;
 
 use crate::format::{self, counted};
-use crate::model::Model;
-use crate::model::is_isolated;
+use crate::model::{Model, has_roster, is_isolated, is_unhealthy};
 
 /// The status line at the top of the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,53 +20,83 @@ pub struct Headline {
 impl Headline {
     /// Summarises the model. Returns `None` before the first snapshot.
     pub fn of(model: &Model) -> Option<Self> {
+        let (problems, counts) = Self::parts(model)?;
+        let is_alarm = !problems.is_empty() || !model.overview()?.faults.is_empty();
+        Some(Self { words: joined([Some(problems), Some(counts)]), is_alarm })
+    }
+
+    /// Returns the line's problems, which may be empty, and its counts. A narrow header truncates the problems first.
+    pub fn parts(model: &Model) -> Option<(String, String)> {
         let overview = model.overview()?;
         let injected = u64::try_from(overview.faults.len()).unwrap_or(u64::MAX);
         let injected = (injected > 0).then(|| format!("{} injected", counted(injected, "fault")));
-        let alarm = |words: String| {
-            let words = [Some(words), injected.clone()].into_iter().flatten().collect::<Vec<_>>().join(" · ");
-            Self { words, is_alarm: true }
+        let unavailable = unavailable_peers(model, overview);
+        // The description of the machines is more specific than the conditions that they cause.
+        let condition =
+            overview.conditions.keys().find(|condition| unavailable.is_none() || !is_about_machines(**condition));
+        let server = outage(model, overview).or_else(|| condition.map(|condition| capitalised(&condition.to_string())));
+        let counts = if model.is_unlinked() {
+            "Not linked to any machines".to_owned()
+        } else if has_roster(overview) {
+            machines(overview)
+        } else {
+            peers(overview)
         };
-        let waiting = model.outbox().map_or(0, |outbox| outbox.waiting);
-        Some(match (unavailable_component(overview), overview.conditions.keys().next()) {
-            (Some(part), _) => {
-                let time =
-                    model.away_s().filter(|count| *count > 0).map(|count| format!(" for {}", format::seconds(count)));
-                let outage = format!("{part} unreachable{}", time.unwrap_or_default());
-                alarm(match waiting {
-                    0 => format!("{outage}; uploads are still accepted"),
-                    count => format!("{outage}; {} safe in the outbox", changes_are(count)),
-                })
-            }
-            (None, Some(condition)) => alarm(capitalised(&condition.to_string())),
-            (None, None) => match unavailable_peers(model, overview) {
-                Some(unavailable) => alarm(format!("{unavailable} · {}", peers(overview).words)),
-                None if injected.is_some() => alarm(peers(overview).words),
-                None => peers(overview),
-            },
-        })
+        Some((joined([server, unavailable]), joined([Some(counts), injected])))
     }
 }
 
-/// Describes killed, frozen and isolated peers: by name if there is one, otherwise as counts.
+/// Returns whether the Machines view has a problem to show.
+pub fn has_machine_problems(model: &Model) -> bool {
+    model.overview().is_some_and(|overview| {
+        overview.peers.values().any(|view| view.machine.is_some() && is_unhealthy(view))
+            || overview.conditions.keys().copied().any(is_about_machines)
+    })
+}
+
+fn is_about_machines(condition: Condition) -> bool {
+    matches!(condition, Condition::RolloutFailed | Condition::MachinesOffline | Condition::MachinesUnhealthy)
+}
+
+fn joined(parts: [Option<String>; 2]) -> String {
+    parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" · ")
+}
+
+fn outage(model: &Model, overview: &Overview) -> Option<String> {
+    let time = model.away_s().filter(|count| *count > 0).map(|count| format!(" for {}", format::seconds(count)));
+    let outage = format!("{} unreachable{}", unavailable_component(overview)?, time.unwrap_or_default());
+    Some(match model.outbox().map_or(0, |outbox| outbox.waiting) {
+        0 => format!("{outage}; uploads are still accepted"),
+        count => format!("{outage}; {} safe in the outbox", changes_are(count)),
+    })
+}
+
+/// Describes failing and unavailable peers: by name if there is one, otherwise as counts.
 fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
-    let status = |(peer, view): (&PeerId, &PeerView)| match view.state {
-        PeerState::Killed => Some((*peer, "down")),
-        PeerState::Frozen => Some((*peer, "frozen")),
-        _ if is_isolated(overview, peer) => Some((*peer, "isolated")),
-        _ => None,
+    let noun = if has_roster(overview) { "machine" } else { "peer" };
+    let status = |(peer, view): (&PeerId, &PeerView)| {
+        let status = match (view.state, view.machine.as_ref().map(|machine| (machine.state, machine.files_failed))) {
+            (PeerState::Frozen, _) => "frozen",
+            (_, Some((MachineState::Offline, _))) => "offline",
+            (_, Some((MachineState::Stopped, _))) => "stopped",
+            (PeerState::Killed, _) => "down",
+            _ if is_isolated(overview, peer) => "isolated",
+            (_, Some((_, 1..))) => "failing",
+            _ => return None,
+        };
+        Some((*peer, status))
     };
     let unavailable: Vec<(PeerId, &str)> = overview.peers.iter().filter_map(status).collect();
     if let [(only, status)] = unavailable.as_slice() {
         return Some(format!("{} is {status}", model.peer_label(only)));
     }
     let mut words = String::new();
-    for status in ["down", "frozen", "isolated"] {
+    for status in ["failing", "offline", "stopped", "down", "frozen", "isolated"] {
         match unavailable.iter().filter(|(_, other)| *other == status).count() {
             0 => {}
             count if !words.is_empty() => words = format!("{words}, {count} {status}"),
-            1 => words = format!("1 peer is {status}"),
-            count => words = format!("{count} peers are {status}"),
+            1 => words = format!("1 {noun} is {status}"),
+            count => words = format!("{count} {noun}s are {status}"),
         }
     }
     Some(words).filter(|words| !words.is_empty())
@@ -82,12 +113,19 @@ fn unavailable_component(overview: &Overview) -> Option<&'static str> {
     parts.into_iter().find(|(state, _)| state.is_some_and(is_down)).map(|(_, name)| name)
 }
 
-fn peers(overview: &Overview) -> Headline {
+fn machines(overview: &Overview) -> String {
+    let counts = overview.machine_counts();
+    let online = overview.machines().filter(|(_, machine)| machine.state == MachineState::Online && !machine.legacy);
+    let files = online.map(|(_, machine)| machine.files).max().map(|files| counted(files.into(), "file"));
+    joined([Some(format!("{} of {} online", counts.online, counted(counts.total().into(), "machine"))), files])
+}
+
+fn peers(overview: &Overview) -> String {
     let count = |state| overview.peers.values().filter(|view| view.state == state).count();
     let remote = count(PeerState::Remote) + count(PeerState::Unknown);
     let (up, down) = (count(PeerState::Up), count(PeerState::Killed) + count(PeerState::Frozen));
     if up + down + remote == 0 {
-        return Headline { words: "No peers yet".to_owned(), is_alarm: false };
+        return "No peers yet".to_owned();
     }
     // Killed and frozen peers may still count deleted files.
     let running = overview.peers.values().filter(|view| view.state == PeerState::Up);
@@ -98,7 +136,7 @@ fn peers(overview: &Overview) -> Headline {
     if remote > 0 {
         words = format!("{words}, {remote} remote");
     }
-    Headline { words: format!("{words}{files}"), is_alarm: down > 0 }
+    format!("{words}{files}")
 }
 
 fn capitalised(words: &str) -> String {
@@ -108,12 +146,12 @@ fn capitalised(words: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use shared::wire::condition::Condition;
     use shared::wire::event::{Entry, Event};
     use shared::wire::fault::{Fault, FaultKind};
     use shared::wire::stream::{OutboxView, StreamFrame};
 
     use super::*;
+    use crate::model::fixture::Fleet;
 
     fn headline_after(events: impl IntoIterator<Item = Event>, waiting: u64) -> (String, bool) {
         let mut model = Model::default();
@@ -147,7 +185,7 @@ mod tests {
         let freeze = || Event::FaultMade { number: 1, fault: freeze() };
         let outage = || Event::Broker { state: PartState::Down { reason: String::new() } };
         let expected = |words: &str, is_alarm| (words.to_owned(), is_alarm);
-        assert_eq!(headline_after([], 0), expected("No peers yet", false));
+        assert_eq!(headline_after([], 0), expected("Not linked to any machines", false));
         assert_eq!(headline_after([started(1), started(2)], 0), expected("2 of 2 peers up · 3 files", false));
         assert_eq!(
             headline_after([started(1), started(2), killed()], 0),
@@ -178,16 +216,36 @@ mod tests {
         assert!(both.starts_with("1 peer is down, 1 isolated · 2 of 3 peers up"), "{both}");
         let frozen = expected(":9002 is frozen · 1 of 2 peers up · 3 files · 1 fault injected", true);
         assert_eq!(headline_after([started(1), started(2), freeze()], 0), frozen);
-        assert_eq!(headline_after([killed(), fault()], 0), expected("Disk full", true));
-        assert_eq!(headline_after([freeze(), fault()], 0), expected("Disk full · 1 fault injected", true));
-        assert_eq!(
-            headline_after([fault(), outage()], 0),
-            expected("Broker unreachable for 11 s; uploads are still accepted", true)
-        );
-        assert_eq!(
-            headline_after([outage()], 2),
-            expected("Broker unreachable for 11 s; 2 changes are safe in the outbox", true)
-        );
+        for (events, waiting, problem) in [
+            ([fault(), fault()], 0, "Disk full"),
+            ([fault(), outage()], 0, "Broker unreachable for 11 s; uploads are still accepted"),
+            ([fault(), outage()], 2, "Broker unreachable for 11 s; 2 changes are safe in the outbox"),
+        ] {
+            let headline = headline_after(events.into_iter().chain([started(1)]), waiting);
+            assert_eq!(headline, (format!("{problem} · 1 of 1 peer up · 3 files"), true));
+        }
         assert_eq!(Headline::of(&Model::default()), None);
+    }
+
+    #[test]
+    fn counts_come_from_the_roster() {
+        let fleet = Fleet::of(14);
+        let words = "14 of 14 machines online · 1 file".to_owned();
+        assert_eq!(Headline::of(&fleet.model), Some(Headline { words, is_alarm: false }));
+        assert!(!has_machine_problems(&fleet.model));
+    }
+
+    #[test]
+    fn machine_problems_raise_an_alarm_and_keep_the_counts() {
+        let alarm = |words: &str| Some(Headline { words: words.to_owned(), is_alarm: true });
+        let mut fleet = Fleet::of(5);
+        fleet.set_state(1, MachineState::Stopped);
+        assert_eq!(Headline::of(&fleet.model), alarm("web-1 is stopped · 4 of 5 machines online · 1 file"));
+        assert!(has_machine_problems(&fleet.model));
+        fleet.set_state(2, MachineState::Offline);
+        (3..=4).for_each(|n| fleet.report(n, |machine| machine.files_failed = 1));
+        fleet.emit(Event::ConditionRaised { condition: Condition::RolloutFailed, detail: String::new() });
+        let expected = alarm("2 machines are failing, 1 offline, 1 stopped · 3 of 5 machines online · 1 file");
+        assert_eq!(Headline::of(&fleet.model), expected);
     }
 }

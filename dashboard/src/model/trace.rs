@@ -1,14 +1,19 @@
 //! Propagation trace of a file version: stored, published, persisted by the entry peer, delivered to peers.
 //!
-//! A stage without events is unknown. A completed stage keeps its original result.
+//! A stage without events is unknown. A completed stage keeps its original result, except that a roster's counts are
+//! always current.
 
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::file_view::{FileView, Reach, Reached};
+use shared::wire::fleet::RolloutCounts;
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 use shared::wire::replica_view::{CopyState, CopyView};
 
 use crate::format;
+use crate::model::has_roster;
+use crate::model::rollout::Progress;
+pub use crate::model::rollout::Rollout;
 
 /// Status of one stage in a propagation trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -55,34 +60,45 @@ pub struct Trace {
     pub successor: Option<Version>,
     /// Whether `successor` deletes the file.
     pub is_deleted: bool,
+    /// The status on all machines, if there is a roster. It takes precedence over `arrival`, `reach`, `held` and
+    /// `copies`, which cover only local peers.
+    pub rollout: Option<Rollout>,
 }
 
 impl Trace {
     /// Builds the trace of a file version that the server has acknowledged.
     pub fn of(overview: &Overview, file: &FileId, version: Version) -> Self {
         let stored = Step::Done { after_ms: None };
+        let unknown = Self { stored, rollout: has_roster(overview).then_some(Rollout::Unknown), ..Self::default() };
         match overview.files.get(file) {
             Some(view) if view.version == version => {
                 let (reach, copies) = (overview.reach(file), Some(view.spread(&overview.peers)));
-                Self { stored, reach, copies, ..Self::from_view(view, overview.bridge.is_some()) }
+                let reports_entry = overview.bridge.is_some() || overview.machines().next().is_some();
+                Self {
+                    stored,
+                    reach,
+                    copies,
+                    rollout: Rollout::of(overview, view),
+                    ..Self::from_view(view, reports_entry)
+                }
             }
             Some(view) if view.version > version => {
                 let is_deleted = view.change == Some(ChangeKind::Deleted);
-                Self { stored, successor: Some(view.version), is_deleted, ..Self::default() }
+                Self { successor: Some(view.version), is_deleted, ..unknown }
             }
             // The version is not in the overview yet, or has been evicted.
-            Some(_) | None => Self { stored, ..Self::default() },
+            Some(_) | None => unknown,
         }
     }
 
-    fn from_view(view: &FileView, bridge: bool) -> Self {
+    fn from_view(view: &FileView, reports_entry: bool) -> Self {
         let after = |at_ms: u64| view.stored_ms.map(|stored_ms| at_ms.saturating_sub(stored_ms));
         let arrival = |Reached { peers, members, at_ms }| Arrival { peers, members, after_ms: after(at_ms) };
         let done = |at_ms: Option<u64>| at_ms.map(|at_ms| Step::Done { after_ms: after(at_ms) });
-        // A stream that reported the store also reports later stages, except those of a bridge in another process.
+        // A stream that reported the store also reports later stages. Only machines report for an external bridge.
         let open =
             |is_reported: bool| if is_reported && view.stored_ms.is_some() { Step::NotYet } else { Step::Unknown };
-        let entered = done(view.forwarded_ms).unwrap_or(open(bridge));
+        let entered = done(view.forwarded_ms).unwrap_or(open(reports_entry));
         // The bridge consumes from the broker, so forwarded implies published.
         let published = match entered {
             Step::Done { .. } => Step::Done { after_ms: None },
@@ -106,7 +122,10 @@ impl Trace {
         let step = |now: Step, before: Step| {
             if let Step::Done { after_ms: Some(_) } = before { before } else { now.max(before) }
         };
+        // The counts of an unfinished rollout would go stale, so only a final result is kept.
+        let is_final = before.counts().is_some_and(|counts| counts.is_complete() || self.successor.is_some());
         Self {
+            rollout: if is_final && self.counts().is_none() { before.rollout } else { self.rollout },
             stored: step(self.stored, before.stored),
             published: step(self.published, before.published),
             entered: step(self.entered, before.entered),
@@ -117,19 +136,56 @@ impl Trace {
         }
     }
 
-    /// Describes delivery of the update: the final result, or the progress so far.
+    /// Uses `counts` from the REST API if the event stream has none.
+    #[must_use]
+    pub fn with_counts(self, overview: &Overview, counts: RolloutCounts) -> Self {
+        let progress = self.progress().unwrap_or_else(|| Progress::new(overview, counts, &[], &[]));
+        Self { rollout: Some(Rollout::Counted(progress)), ..self }
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        self.rollout?.progress()
+    }
+
+    /// Returns the roster's counts, if known.
+    pub fn counts(&self) -> Option<RolloutCounts> {
+        Some(self.progress()?.counts)
+    }
+
+    /// Returns whether an expected machine has failed or is offline.
+    pub fn is_alarm(&self) -> bool {
+        self.counts().is_some_and(|counts| counts.is_alarm())
+    }
+
+    /// Describes the rollout or, without a roster, delivery of the update.
     pub fn result(&self) -> String {
-        delivery_summary(self.arrival, self.reach)
+        self.rollout.map_or_else(|| self.known(), Rollout::summary)
+    }
+
+    /// Describes delivery of the update, to follow "known to".
+    pub fn known(&self) -> String {
+        match self.rollout {
+            Some(Rollout::Counted(progress)) => progress.announcement("machine"),
+            Some(Rollout::Queued) => "no machines yet".to_owned(),
+            Some(Rollout::Unknown) => "an unknown number of machines".to_owned(),
+            None => delivery_summary(self.arrival, self.reach),
+        }
     }
 
     /// Describes replication of the content: the final result, or the progress so far.
     pub fn bytes(&self) -> String {
-        format!("content: {}", delivery_summary(self.held, self.copies))
+        let summary = match self.rollout {
+            Some(Rollout::Counted(progress)) => progress.content("machine"),
+            Some(Rollout::Queued) => "waiting".to_owned(),
+            Some(Rollout::Unknown) => "unknown".to_owned(),
+            None => delivery_summary(self.held, self.copies),
+        };
+        format!("content: {summary}")
     }
 
-    /// Returns the status of the content replication stage.
+    /// Returns the status of the content replication stage or, with a roster, of the rollout.
     pub fn bytes_step(&self) -> Step {
-        step_of(self.held, self.copies)
+        self.rollout.map_or_else(|| step_of(self.held, self.copies), rollout_step)
     }
 
     /// Describes any change since delivery completed: a deletion, a newer version or different peer counts.
@@ -142,20 +198,32 @@ impl Trace {
         }
         let (arrival, reach) = (self.arrival?, self.reach?);
         let same = (reach.have, reach.members()) == (arrival.peers, arrival.members);
-        (!same).then(|| format!("now {}", reach_summary(&reach)))
+        (!same && self.rollout.is_none()).then(|| format!("now {}", reach_summary(&reach)))
     }
 
-    /// Returns whether every peer, including offline ones, had the update when delivery completed or has it now.
+    /// Returns whether the rollout is complete. Without a roster, returns whether every peer, including offline ones,
+    /// had the update when delivery completed or has it now.
     pub fn is_whole(&self) -> bool {
+        if self.rollout.is_some() {
+            return self.counts().is_some_and(|counts| counts.is_complete());
+        }
         match (self.arrival, self.reach) {
             (Some(arrival), reach) => arrival.peers == arrival.members || reach.is_some_and(|reach| reach.is_whole()),
             (None, reach) => reach.is_some_and(|reach| reach.is_whole()),
         }
     }
 
-    /// Returns the status of the gossip stage, which completes when all reachable peers have the update.
+    /// Returns the status of the rollout. Without a roster, it is done when all reachable peers have the update.
     pub fn spread(&self) -> Step {
-        step_of(self.arrival, self.reach)
+        self.rollout.map_or_else(|| step_of(self.arrival, self.reach), rollout_step)
+    }
+}
+
+fn rollout_step(rollout: Rollout) -> Step {
+    match rollout {
+        Rollout::Counted(progress) if progress.counts.is_complete() => Step::Done { after_ms: None },
+        Rollout::Counted(_) | Rollout::Queued => Step::NotYet,
+        Rollout::Unknown => Step::Unknown,
     }
 }
 
@@ -190,7 +258,8 @@ pub fn pending_downloads(view: &FileView, name: impl Fn(&PeerId) -> String) -> V
                 size_bytes => format!("{} %", format::percent(*held_bytes, size_bytes)),
             };
             let speed = format::bytes(*bytes_per_second);
-            Some(format!("{} has {share}, {speed}/s from {}", name(peer), from.join(", ")))
+            let from = if from.is_empty() { String::new() } else { format!(" from {}", from.join(", ")) };
+            Some(format!("{} has {share}, {speed}/s{from}", name(peer)))
         }
         CopyState::Waits { reason } => Some(format!("{} is waiting: {reason}", name(peer))),
     };
@@ -215,8 +284,10 @@ pub use self::{Trace as Way, pending_downloads as copies_on_their_way, reach_sum
 #[cfg(test)]
 mod tests {
     use shared::wire::event::{Audience, Entry, Event, PeerState};
+    use shared::wire::fleet::RolloutState::{Done, Failed, Fetching, Legacy, Offline, Pending, Skipped};
 
     use super::*;
+    use crate::model::fixture::{Fleet, counts};
 
     const V1: Version = Version(1);
 
@@ -286,7 +357,7 @@ mod tests {
     fn upload_is_stored_without_peers() {
         let trace = trace_of(&after([(10, stored()), (12, published())]));
         assert_eq!((trace.stored, trace.published), (STORED, Step::Done { after_ms: Some(2) }));
-        assert_eq!((trace.spread(), trace.result().as_str()), (Step::NotYet, "no local peers"));
+        assert_eq!((trace.spread(), trace.result().as_str()), (Step::NotYet, "not on any machine yet"));
     }
 
     #[test]
@@ -294,7 +365,7 @@ mod tests {
         let mut overview = Overview::new(10, true);
         assert_eq!(
             trace_of(&overview),
-            Trace { stored: STORED, ..Trace::default() },
+            Trace { stored: STORED, rollout: Some(Rollout::Unknown), ..Trace::default() },
             "the overview has no entry for the file"
         );
         overview.load_catalogue(peer(1), [(file(), V1)]);
@@ -373,7 +444,7 @@ mod tests {
     #[test]
     fn trace_survives_server_restart() {
         let seen = trace_of(&after([(1, started(1)), (10, stored()), (11, published()), (12, applied(1))]));
-        let restarted = trace_of(&Overview::new(10, true)).after(Some(&seen));
+        let restarted = trace_of(&after([(1, started(1))])).after(Some(&seen));
         assert_eq!(restarted.published, Step::Done { after_ms: Some(1) });
         assert_eq!(restarted.result(), "1 of 1 peer, 2 ms after it was stored");
     }
@@ -388,5 +459,59 @@ mod tests {
         assert_eq!(replaced.since().as_deref(), Some("superseded by v2"));
         feed(&mut overview, [(60, changed(Version(3), ChangeKind::Deleted))]);
         assert_eq!(trace_of(&overview).after(Some(&replaced)).since().as_deref(), Some("since deleted"));
+    }
+
+    #[test]
+    fn remote_machines_are_counted_and_timed() {
+        let mut fleet = Fleet::of(8);
+        fleet.upload("f");
+        assert_eq!(trace_of(fleet.overview()).rollout, Some(Rollout::Queued));
+        fleet.set_rollout(&[Pending; 8]);
+        (1..=8).for_each(|n| fleet.deliver(n));
+        fleet.set_rollout(&[Done; 8]);
+        let trace = trace_of(fleet.overview());
+        assert_eq!((trace.result().as_str(), trace.is_whole()), ("8 of 8 machines done", true));
+        assert_eq!(trace.known(), "8 of 8 machines, 24 ms after it was stored");
+        assert_eq!(trace.bytes(), "content: 8 of 8 machines, 25 ms after it was stored");
+    }
+
+    #[test]
+    fn delivery_to_all_local_peers_is_not_success() {
+        let mut fleet = Fleet::of(2);
+        fleet.emit(started(1));
+        fleet.upload("f");
+        fleet.deliver(1);
+        for states in [[Done, Offline], [Done, Failed], [Done, Fetching], [Done, Legacy], [Skipped; 2]] {
+            fleet.set_rollout(&states);
+            let trace = trace_of(fleet.overview());
+            assert_eq!((trace.is_whole(), trace.spread(), trace.bytes_step()), (false, Step::NotYet, Step::NotYet));
+            assert_eq!(trace.is_alarm(), matches!(states[1], Offline | Failed));
+        }
+    }
+
+    #[test]
+    fn machine_without_data_directory_is_done_without_content() {
+        let mut fleet = Fleet::of(0);
+        fleet.report(1, |machine| machine.stores_content = false);
+        fleet.upload("f");
+        fleet.set_rollout(&[Done]);
+        let trace = trace_of(fleet.overview());
+        assert!(trace.is_whole());
+        assert_eq!(trace.bytes(), "content: 0 of 1 machine; 1 without a data directory");
+    }
+
+    #[test]
+    fn unfollowed_rollout_keeps_only_a_final_result() {
+        for (state, expected) in [(Done, "1 of 1 machine done"), (Fetching, "status unknown")] {
+            let mut fleet = Fleet::of(1);
+            fleet.upload("f");
+            fleet.emit(forwarded());
+            fleet.set_rollout(&[state]);
+            let before = trace_of(fleet.overview());
+            fleet.emit(Event::RolloutChanged { file: file(), version: V1, counts: None });
+            let now = trace_of(fleet.overview());
+            assert_eq!(now.after(Some(&before)).result(), expected);
+            assert!(now.with_counts(fleet.overview(), counts(&[Failed])).is_alarm());
+        }
     }
 }

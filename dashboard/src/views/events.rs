@@ -31,7 +31,7 @@ pub fn log<'a>(
     has_links: bool,
 ) -> AnyView {
     let names = DisplayNames { peer: &|peer| model.peer_label(peer), file: file_name };
-    let rows = entries.map(|entry| Row {
+    let rows = entries.filter(|entry| !entry.event.is_routine()).map(|entry| Row {
         seq: entry.seq,
         time: format::clock(entry.at_ms, utc_offset_min),
         href: has_links.then(|| Tab::moment(entry.at_ms, entry.event.file())),

@@ -3,6 +3,7 @@
 use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
+use shared::wire::fleet::{MachineState, MachineView};
 use shared::wire::overview::DeliveryCounters;
 
 use super::list;
@@ -22,19 +23,50 @@ pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
         PeerState::Frozen => ("‖", "wait"),
         PeerState::Killed => ("✕", "bad"),
     };
-    // Remote peers report their file count too rarely for it to be accurate.
-    let files = view.files.filter(|_| !matches!(view.state, PeerState::Remote | PeerState::Unknown));
+    let remote = view.machine.as_ref().filter(|_| !view.state.is_ours());
+    let (glyph, tone, label) = remote.map_or((glyph, tone, state_label(view.state)), machine_state);
+    // File counts from the census are too old to be accurate.
+    let files = view.files.filter(|_| view.state.is_ours() || remote.is_some_and(|machine| !machine.legacy));
+    let failed = view.machine.as_ref().map(|machine| machine.files_failed).filter(|count| *count > 0);
     let files = files.map(|files| format!(", {}", format::counted(files.into(), "file")));
     let neighbours: Vec<String> = view.neighbours.iter().map(|neighbour| model.peer_label(neighbour)).collect();
     let linked = if neighbours.is_empty() { "no neighbours".to_owned() } else { neighbours.join(" ") };
     let summary = view! {
         <strong>{model.peer_label(peer)}</strong>
         " "
-        <span data-tone=tone><span aria-hidden="true">{glyph}</span>" "{state_label(view.state)}</span>
+        <span data-tone=tone><span aria-hidden="true">{glyph}</span>" "{label}</span>
         {files}
+        {failed.map(|count| view! { ", "<span data-tone="bad">{format!("{count} failed")}</span> })}
         <small class="muted">{linked}</small>
     };
     Some(summary.into_any())
+}
+
+/// Returns a remote machine's glyph, tone and label.
+fn machine_state(machine: &MachineView) -> (&'static str, &'static str, &'static str) {
+    match machine.state {
+        MachineState::Online if machine.legacy => ("◇", "idle", "legacy"),
+        MachineState::Online => ("◆", "ink", "online"),
+        MachineState::Stopped => ("○", "wait", "stopped"),
+        MachineState::Offline => ("✕", "bad", "offline"),
+    }
+}
+
+/// Renders the commands that link a server to machines, or `None` if it has machines.
+pub fn link_help(model: &Model) -> Option<AnyView> {
+    let overview = model.overview().filter(|_| model.is_unlinked())?;
+    let addr = match overview.peers.values().find(|view| view.state == PeerState::Origin).map(|view| view.addr) {
+        Some(addr) if addr.ip().is_unspecified() => format!("SERVER:{}", addr.port()),
+        Some(addr) => addr.to_string(),
+        None => "SERVER:PORT".to_owned(),
+    };
+    let help = view! {
+        <p class="link-help" data-testid="link-help">
+            "Run "<code>{format!("grapevine peer --peer {addr}")}</code>", or join running peers with "
+            <code>"grapevine serve --peer HOST:PORT"</code>
+        </p>
+    };
+    Some(help.into_any())
 }
 
 pub fn state_label(state: PeerState) -> &'static str {
@@ -61,11 +93,13 @@ pub fn ledger(model: &Model) -> String {
     let overview = model.overview().filter(|overview| overview.ledger.acknowledged > 0);
     let Some(overview) = overview else { return String::new() };
     let DeliveryCounters { acknowledged, delivered, repeated, .. } = overview.ledger;
+    let scope = if overview.machines().all(|(_, machine)| machine.local) { "" } else { " locally" };
     let counts = [
         Some(format!("{} acknowledged", format::counted(acknowledged, "change"))),
-        // An external bridge does not report its deliveries.
-        overview.bridge.is_some().then(|| format!("{} delivered", format::grouped(delivered))),
-        Some(format!("{} dropped", format::counted(repeated, "duplicate"))),
+        // Only machines report the deliveries of an external bridge.
+        (overview.bridge.is_some() || delivered > 0).then(|| format!("{} delivered", format::grouped(delivered))),
+        // Remote machines do not report duplicates.
+        overview.has_local_peers().then(|| format!("{} dropped{scope}", format::counted(repeated, "duplicate"))),
     ];
     counts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
 }
@@ -90,6 +124,7 @@ mod tests {
     use shared::wire::stream::{OutboxView, StreamFrame};
 
     use super::*;
+    use crate::model::fixture::{self, Fleet};
     use crate::route::Ripple;
     use crate::views::{events, render, trace};
 
@@ -124,7 +159,7 @@ mod tests {
         model.apply(StreamFrame::Batch { entries: entries.clone() }, true).unwrap();
         let text = "&lt;img src=\"x\" onerror=a&amp;b&gt;";
         let summary = render(trace::summary(&model, &file, evil, true));
-        assert!(summary.starts_with(&format!("<h2>{text} v1</h2><p class=\"knows\"><strong>Known to no")), "{summary}");
+        assert!(summary.starts_with(&format!("<h2>{text} v1</h2>")), "{summary}");
         let item = format!("<li tabindex=\"0\"><strong>disk full</strong> since 01:02:03: {text}</li>");
         assert_eq!(render(conditions(&model, 0)), item);
         let log = render(events::log(&model, entries.iter(), &|_| evil.to_owned(), 0, true));
@@ -134,5 +169,21 @@ mod tests {
         let notice =
             |id: &str| trace::unavailable_notice(&model, &Ripple { file: id.parse().unwrap(), is_by_hops: true });
         assert!(notice("f").is_empty() && notice("g").contains("no longer available"));
+    }
+
+    #[test]
+    fn remote_machine_shows_its_escaped_name_and_state() {
+        let mut fleet = Fleet::of(0);
+        fleet.report(1, |machine| (machine.name, machine.files_failed) = ("<b>".to_owned(), 1));
+        let html = render(peer(&fleet.model, &fixture::peer(1)));
+        assert!(["&lt;b&gt;", "online", "1 failed"].iter().all(|text| html.contains(text)), "{html}");
+        fleet.set_state(1, MachineState::Offline);
+        assert!(render(peer(&fleet.model, &fixture::peer(1))).contains("offline"));
+    }
+
+    #[test]
+    fn unlinked_server_shows_its_peer_address() {
+        assert!(render(link_help(&Fleet::of(0).model)).contains("grapevine peer --peer 127.0.0.1:9000"));
+        assert!(link_help(&Fleet::of(1).model).is_none());
     }
 }

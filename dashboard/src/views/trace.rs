@@ -9,7 +9,7 @@ use shared::wire::queue::ChangeKind;
 
 use super::list;
 use crate::model::Model;
-use crate::model::trace::Trace;
+use crate::model::trace::{Rollout, Trace};
 use crate::route::Ripple;
 use crate::timeline::{Timeline, WIDTH, x_position};
 use crate::{format, topology};
@@ -31,14 +31,30 @@ pub fn summary(model: &Model, file: &FileId, name: &str, has_content: bool) -> O
     let trace = Trace::of(overview, file, state.version);
     let chart = Timeline::of(state, &overview.peers).as_ref().map(timeline);
     let is_deleted = state.change == Some(ChangeKind::Deleted);
-    let reach = format!("{} to {}", if is_deleted { "Deletion known" } else { "Known" }, trace.result());
+    let reach = format!("{} to {}", if is_deleted { "Deletion known" } else { "Known" }, trace.known());
+    let heading = view! { <h2>{format!("{name} v{}", state.version)}</h2> };
+    if trace.rollout == Some(Rollout::Unknown) {
+        let note = "Only recent changes are traced. The Files view has the status of every file.";
+        return Some(view! { {heading}<p class="muted">{note}</p> }.into_any());
+    }
     let view = view! {
-        <h2>{format!("{name} v{}", state.version)}</h2>
+        {heading}
+        {trace.rollout.map(|_| verdict(&trace))}
         <p class="knows"><strong>{reach}</strong>{trace.since().map(|since| format!("; {since}"))}</p>
         {(has_content && !is_deleted).then(|| view! { <p class="holds">{trace.bytes()}</p> })}
         <div class="lane" aria-hidden="true">{chart}</div>
     };
     Some(view.into_any())
+}
+
+/// Renders a rollout's counts, with a tick only if it is complete.
+fn verdict(trace: &Trace) -> AnyView {
+    let (state, glyph) = match (trace.is_whole(), trace.is_alarm()) {
+        (true, _) => ("complete", "✓"),
+        (false, true) => ("alarm", "✕"),
+        (false, false) => ("open", "○"),
+    };
+    view! { <p class="verdict" data-state=state><span aria-hidden="true">{glyph}</span><strong>{trace.result()}</strong></p> }.into_any()
 }
 
 /// Returns the timeline of `version`, or `None` if the event stream no longer covers it.
@@ -52,7 +68,11 @@ pub fn timeline(data: &Timeline) -> AnyView {
     let axis = data.axis();
     let left = |ms| format!("{}%", x_position(axis, ms) / 10);
     let mark = |ms| view! { <i style:left=left(ms)>{format::millis(ms)}</i> }.into_any();
-    let stage = |&(ms, name): &(u64, &'static str)| view! { <b style:left=left(ms)><span>{name}</span></b> }.into_any();
+    let stage = |&(ms, name): &(u64, &'static str)| view! { <b data-stage=name style:left=left(ms)></b> }.into_any();
+    // Stages can be arbitrarily close to each other and to the curves, so their labels go in a legend.
+    let label = |&(ms, name): &(u64, &'static str)| {
+        view! { <span data-stage=name>{format!("{name} {}", format::millis(ms))}</span> }.into_any()
+    };
     view! {
         <svg viewBox=format!("0 0 {WIDTH} {HEIGHT}") preserveAspectRatio="none">
             <path class="holds" d=format!("{}V{HEIGHT}Z", curve(data, &data.holds)) />
@@ -60,6 +80,8 @@ pub fn timeline(data: &Timeline) -> AnyView {
         </svg>
         {list(axis.marks().into_iter().map(mark))}
         {list(data.parts.iter().map(stage))}
+        <span class="lane-top">{(data.members > 0).then(|| format!("all {}", data.members))}</span>
+        <span class="lane-stages">{list(data.parts.iter().map(label))}</span>
     }
     .into_any()
 }
@@ -93,7 +115,10 @@ pub fn unavailable_notice(model: &Model, ripple: &Ripple) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use shared::wire::fleet::RolloutState::{Done, Failed, Fetching};
+
     use super::*;
+    use crate::model::fixture::Fleet;
     use crate::views::render;
 
     #[test]
@@ -108,5 +133,18 @@ mod tests {
     #[test]
     fn empty_timeline_has_a_flat_curve() {
         assert!(render(timeline(&Timeline::default())).contains("d=\"M0 100H1000\""));
+    }
+
+    #[test]
+    fn tick_requires_a_complete_rollout_even_if_all_content_arrived() {
+        let mut fleet = Fleet::of(1);
+        fleet.upload("f");
+        for (state, expected) in [(Fetching, "open"), (Failed, "alarm"), (Done, "complete")] {
+            fleet.set_rollout(&[state]);
+            fleet.deliver(1);
+            let html = render(summary(&fleet.model, &fleet.file, "f", true));
+            assert!(html.contains(&format!("data-state=\"{expected}\"")), "{html}");
+            assert_eq!(html.contains('✓'), state == Done);
+        }
     }
 }

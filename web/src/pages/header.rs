@@ -2,7 +2,7 @@
 
 use dashboard::model::Model;
 use dashboard::model::connection::Connection;
-use dashboard::model::headline::Headline;
+use dashboard::model::headline::{Headline, has_machine_problems};
 use dashboard::route::Tab;
 use dashboard::{format, views};
 use leptos::callback::Callback;
@@ -26,15 +26,8 @@ pub fn Header(session: Session) -> impl IntoView {
         Some(Headline { is_alarm: true, .. }) => "alarm",
         Some(_) | None => "calm",
     });
-    let message = text(move || {
-        let prefix = match session.view().place {
-            Tab::Simulator => "Live network: ",
-            Tab::Time => "Now: ",
-            Tab::Live | Tab::Files | Tab::Lab => "",
-        };
-        let age = if session.stale.get() { "Last known: " } else { "" };
-        headline().map_or_else(|| "Grapevine".to_owned(), |line| format!("{prefix}{age}{}", line.words))
-    });
+    let has_problems = memo(move || session.model.with(has_machine_problems));
+    let machines_link = || view! { <a href=Tab::Machines.address() data-testid="machines-link">"View machines"</a> };
     let conditions =
         dynamic(move || session.model.with(|model| views::status::conditions(model, session::utc_offset_min())));
     let ledger = text(move || session.model.with(views::status::ledger));
@@ -55,20 +48,24 @@ pub fn Header(session: Session) -> impl IntoView {
         <header data-tone=tone>
             <div class="top">
                 <div class="says">
-                    <h1 data-testid="headline">{message}</h1>
-                    <ConnectionBadge connection=session.connection.into() />
-                    <small class="muted" data-testid="age">{text(move || age().unwrap_or_default())}</small>
-                    <small class="muted" data-testid="ledger">{ledger}</small>
-                    {remedies(session)}
-                    <ul
-                        class="conditions"
-                        role="list"
-                        aria-label="Active conditions"
-                        aria-live="polite"
-                        data-testid="conditions"
-                    >
-                        {conditions}
-                    </ul>
+                    {heading(session)}
+                    <div class="status-line">
+                        <ConnectionBadge connection=session.connection.into() />
+                        <small class="muted" data-testid="age">{text(move || age().unwrap_or_default())}</small>
+                        {part(move || has_problems.get().then(machines_link))}
+                        {remedies(session)}
+                        <small class="muted" data-testid="ledger">{ledger}</small>
+                        {part(move || session.model.with(views::status::link_help))}
+                        <ul
+                            class="conditions"
+                            role="list"
+                            aria-label="Active conditions"
+                            aria-live="polite"
+                            data-testid="conditions"
+                        >
+                            {conditions}
+                        </ul>
+                    </div>
                 </div>
                 <a href="../docs">"API"</a>
                 {user::is_signed_in().then(|| view! { <a href="../signout">"Sign out"</a> })}
@@ -81,6 +78,29 @@ pub fn Header(session: Session) -> impl IntoView {
                 view! { <p class:error=notice.is_error data-testid="notice">{notice.text}</p> }
             })}
         </div>
+    }
+}
+
+/// Renders the headline in two parts, so that long problems cannot push the counts out of view.
+fn heading(session: Session) -> impl IntoView {
+    let parts = move || session.model.with(Headline::parts);
+    let lead = move || {
+        let Some((problems, _)) = parts() else { return String::new() };
+        let prefix = match session.view().place {
+            Tab::Simulator => "Live network: ",
+            Tab::Time => "Now: ",
+            Tab::Live | Tab::Machines | Tab::Files | Tab::Lab => "",
+        };
+        let age = if session.stale.get() { "Last known: " } else { "" };
+        let separator = if problems.is_empty() { "" } else { " · " };
+        format!("{prefix}{age}{problems}{separator}")
+    };
+    let counts = text(move || parts().map_or_else(|| "Grapevine".to_owned(), |(_, counts)| counts));
+    view! {
+        <h1 data-testid="headline" title=text(move || parts().unwrap_or_default().0)>
+            <span>{text(lead)}</span>
+            <span>{counts}</span>
+        </h1>
     }
 }
 
@@ -142,8 +162,7 @@ fn remedies(session: Session) -> impl IntoView {
         };
         part(move || {
             let curl = format!("curl -X POST {}{path}", server_url::api());
-            let button =
-                || view! { <button type="button" title=curl data-testid=path on:click=click(repair)>{name}</button> };
+            let button = || view! { <button type="button" class="needs-admin" title=curl data-testid=path on:click=click(repair)>{name}</button> };
             is_needed.get().then(button)
         })
     };

@@ -2,11 +2,14 @@
 
 use std::cmp::Ordering;
 
-use dashboard::lessons::{LESSONS, Lesson, LessonContext, Progress, Step, restart_hint};
+use dashboard::format;
+use dashboard::lessons::{LESSONS, Lesson, LessonContext, Progress, Step, missing_peers, restart_hint};
 use leptos::prelude::*;
 
 use crate::components::focus;
-use crate::components::reactive::{click, effect, part, text};
+use crate::components::reactive::{click, effect, flag, memo, part, text};
+use crate::pages::requests::RequestScope;
+use crate::rest;
 use crate::session::Session;
 
 #[component]
@@ -56,9 +59,45 @@ pub fn Lessons(session: Session) -> impl IntoView {
             <button type="button" class="quiet" on:click=click(move |_| session.learns.set(false))>"Close"</button>
         </div>
         <ul class="choices">{LESSONS.iter().enumerate().map(choice).collect_view()}</ul>
+        {peer_offer(session, selected, progress)}
         {steps}
         <p data-tone="wait">{hint}</p>
     }
+}
+
+/// Offers to start the local peers that the selected lesson lacks.
+fn peer_offer(session: Session, selected: RwSignal<usize>, progress: RwSignal<Progress>) -> impl IntoView {
+    let (requests, is_starting) = (RequestScope::new(), RwSignal::new(false));
+    let missing =
+        memo(move || session.model.with(|model| missing_peers(progress.get(), LESSONS.get(selected.get())?, model)));
+    let start = move |count: u32| {
+        if !session.may_act() {
+            return;
+        }
+        is_starting.set(true);
+        // The button is about to disappear.
+        focus::by_id("lessons").as_ref().map(focus::focus);
+        requests.run(async move {
+            for started in 1..=count {
+                let done = format!("Started {}.", format::counted(started.into(), "temporary peer"));
+                if session.report(rest::start_peer(&session.user.get_untracked()).await, done).is_none() {
+                    break;
+                }
+            }
+            is_starting.set(false);
+        });
+    };
+    part(move || {
+        let (count, reason) = missing.get()?;
+        Some(view! {
+            <p class="lesson-offer">
+                {reason}
+                <button type="button" class="needs-admin" disabled=flag(move || is_starting.get()) on:click=click(move |_| start(count))>
+                    {format!("Start {}", format::counted(count.into(), "local peer"))}
+                </button>
+            </p>
+        })
+    })
 }
 
 fn item(step: &Step, number: usize, done: usize) -> impl IntoView {

@@ -14,6 +14,8 @@ use leptos::callback::Callback;
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::{Event, PartState, PeerState, TOPICS};
+use shared::wire::fleet::MachineState;
+use shared::wire::stream::FLEET_VERSION;
 use web_sys::HtmlInputElement;
 
 use crate::components::dropdown::Choice;
@@ -152,8 +154,8 @@ impl History {
                 at_ms => day(at_ms),
             }
         });
-        let recording = format!("{}/recording", server_url::api());
-        let lines = vec![format!("curl --compressed -o recording.json {recording}")];
+        let recording = format!("{}/recording?format={FLEET_VERSION}", server_url::api());
+        let lines = vec![format!("curl --compressed -o recording.json {}", format::quoted(&recording))];
         view! {
             <span class="muted" data-testid="past-day">{day}</span>
             <a
@@ -168,7 +170,7 @@ impl History {
             <a class="button quiet" href=address data-testid="moment-link" hidden=flag(move || !self.is_from_server.get())>
                 "Link to this moment"
             </a>
-            <a class="button quiet" href=recording download="recording.json">"Save"</a>
+            <a class="button quiet needs-read-all" href=recording download="recording.json">"Save"</a>
             <label class="button quiet">
                 "Open recording"
                 <input type="file" class="hidden" accept=".json" data-testid="recording" on:change=open />
@@ -229,6 +231,8 @@ fn is_failure(event: &Event) -> bool {
     match event {
         Event::PeerStopped { state, .. } => *state == PeerState::Killed,
         Event::Broker { state } => matches!(state, PartState::Down { .. }),
+        Event::MachineChanged { machine, .. } => machine.state == MachineState::Offline,
+        Event::MachineFinished { error, .. } => error.is_some(),
         Event::ConditionRaised { .. } => true,
         _ => false,
     }

@@ -10,7 +10,7 @@ async fn queued_uploads_resume_and_failed_ones_can_be_retried() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
-    browser.wait_for_text("headline", "5 of 5 peers").await;
+    browser.wait_for_text("headline", "5 of 5 machines").await;
     browser.throttle_uploads(Some(50_000)).await;
     let choose = format!(
         "const data = new DataTransfer();

@@ -35,7 +35,7 @@ async fn peer_dashboard_shows_overlay_and_files_read_only() {
     let offered = "return [...document.querySelectorAll('.menu:popover-open button, .menu:popover-open label')].filter(button => button.checkVisibility()).map(button => button.innerText)";
     assert_eq!(browser.eval(offered).await.unwrap(), serde_json::json!(["Download"]));
     browser.click_button("Download").await;
-    browser.wait_for_text("notice", "Downloaded song.ogg").await;
+    browser.wait_for_text("notice", "Downloading song.ogg").await;
     let listed: Vec<FileOut> =
         Client::new().get(format!("http://{address}/files")).send().await.unwrap().json().await.unwrap();
     let url = format!("http://{address}/files/{}", listed[0].id);

@@ -103,10 +103,10 @@ async fn recording_replays_from_a_link_and_from_a_file() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
-    browser.wait_for_text("headline", "5 of 5 peers up").await;
+    browser.wait_for_text("headline", "5 of 5 machines online").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_for_text("file-way", "content: 5 of 5 peers").await;
+    browser.wait_for_text("file-way", "content: 5 of 5 machines").await;
     browser.click("[data-testid='peer-kill']").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='killed']", 1).await;
 

@@ -1,0 +1,118 @@
+//! A file version's progress across the machines in the server's roster.
+
+use shared::wire::file_view::FileView;
+use shared::wire::fleet::RolloutCounts;
+use shared::wire::overview::Overview;
+
+use crate::format;
+use crate::model::has_roster;
+
+/// The status of a file version on a server that has a roster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rollout {
+    /// The version is stored but has not entered the overlay.
+    Queued,
+    /// The event stream does not follow this version. The REST API still has its status.
+    Unknown,
+    Counted(Progress),
+}
+
+/// Machine counts and latencies of a rollout. Times are milliseconds since the version was stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    pub counts: RolloutCounts,
+    /// Machines that completed the download, including those that have gone offline since.
+    stored: u32,
+    /// Machines that download no content.
+    without_storage: u32,
+    last_announced_ms: Option<u64>,
+    last_stored_ms: Option<u64>,
+}
+
+impl Rollout {
+    /// Returns the status of a file's latest version, or `None` where there is no roster.
+    pub(crate) fn of(overview: &Overview, view: &FileView) -> Option<Self> {
+        let Some(counts) = view.rollout else {
+            let is_queued = view.stored_ms.is_some() && view.forwarded_ms.is_none();
+            return has_roster(overview).then_some(if is_queued { Self::Queued } else { Self::Unknown });
+        };
+        let after = |at_ms: Option<u64>| Some(at_ms?.saturating_sub(view.stored_ms?));
+        let announced = view.holders.values().filter(|held| held.version == view.version);
+        let announced: Vec<_> = announced.map(|held| after(held.since_ms)).collect();
+        let stored = overview.machines().filter(|(peer, _)| view.is_whole_at(peer));
+        let stored: Vec<_> = stored.map(|(peer, _)| after(view.copies.get(&peer)?.at_ms)).collect();
+        Some(Self::Counted(Progress::new(overview, counts, &announced, &stored)))
+    }
+
+    pub(crate) fn progress(self) -> Option<Progress> {
+        match self {
+            Self::Counted(progress) => Some(progress),
+            Self::Queued | Self::Unknown => None,
+        }
+    }
+
+    pub(crate) fn summary(self) -> String {
+        match self {
+            Self::Queued => "not on any machine yet".to_owned(),
+            Self::Unknown => "status unknown".to_owned(),
+            Self::Counted(progress) => progress.counts.to_string(),
+        }
+    }
+}
+
+impl Progress {
+    /// `announced` and `stored` have one item per machine known to have passed that stage: its time, if known.
+    pub(crate) fn new(
+        overview: &Overview,
+        counts: RolloutCounts,
+        announced: &[Option<u64>],
+        stored: &[Option<u64>],
+    ) -> Self {
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        // The latest time is the stage's latency only if every machine that passed the stage has a time.
+        let last = |times: &[Option<u64>], machines: u32| {
+            let known = times.iter().flatten().copied();
+            known.clone().max().filter(|_| machines > 0 && count(known.count()) >= machines)
+        };
+        let without_storage = overview
+            .machines()
+            .filter(|(_, machine)| !machine.stores_content && !machine.legacy && machine.addr.is_some());
+        let holding = counts.holding.max(count(stored.len())).min(counts.expected);
+        let is_downloading = holding < counts.expected && (counts.pending > 0 || counts.fetching > 0);
+        Self {
+            counts,
+            stored: holding,
+            without_storage: count(without_storage.count()).min(counts.expected - holding),
+            last_announced_ms: last(announced, announced_count(&counts)).filter(|_| counts.pending == 0),
+            last_stored_ms: last(stored, holding).filter(|_| !is_downloading),
+        }
+    }
+
+    /// Describes delivery of the announcement, such as `3 of 5 machines, 7 ms after it was stored`.
+    pub(crate) fn announcement(&self, noun: &str) -> String {
+        self.stage(announced_count(&self.counts), self.last_announced_ms, noun)
+    }
+
+    /// Describes replication of the content.
+    pub(crate) fn content(&self, noun: &str) -> String {
+        let stage = self.stage(self.stored, self.last_stored_ms, noun);
+        match self.without_storage {
+            0 => stage,
+            count => format!("{stage}; {count} without a data directory"),
+        }
+    }
+
+    fn stage(&self, count: u32, last_ms: Option<u64>, noun: &str) -> String {
+        let time = last_ms.map(|ms| format!(", {} after it was stored", format::millis(ms))).unwrap_or_default();
+        match self.counts.expected {
+            0 => format!("no {noun}s"),
+            expected => format!("{count} of {}{time}", format::counted(expected.into(), noun)),
+        }
+    }
+}
+
+/// Counts the expected machines known to have the announcement. Unlike `reached`, this includes machines that finished
+/// and then went offline.
+pub(crate) fn announced_count(counts: &RolloutCounts) -> u32 {
+    counts.done.saturating_add(counts.fetching).saturating_add(counts.failed)
+}
