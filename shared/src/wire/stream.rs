@@ -10,8 +10,11 @@ use serde::{Deserialize, Serialize};
 use crate::wire::event::Entry;
 use crate::wire::overview::{Overview, RestoredFiles};
 
-/// The stream format version. The dashboard reloads if the server's version differs from its own.
+/// The default stream format, which clients of release 0.1.0 can decode.
 pub const VERSION: u32 = 8;
+/// The format that adds machines and rollouts. Clients opt in with `?format=9`, because clients of [`VERSION`] fail on
+/// unknown event kinds and conditions.
+pub const FLEET_VERSION: u32 = 9;
 /// Interval between server heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Time without a frame after which a subscriber considers the connection lost: three heartbeat intervals.
@@ -32,7 +35,7 @@ pub struct StreamPosition {
 pub enum StreamFrame {
     /// The full state. Sent first, and again if the subscriber falls behind.
     Snapshot {
-        /// The stream format [`VERSION`].
+        /// The stream format: [`VERSION`] or [`FLEET_VERSION`].
         format: u32,
         /// When the server started this stream, in milliseconds since the Unix epoch. Needed to resume after
         /// reconnecting.

@@ -1,10 +1,12 @@
 //! The in-process event hub. Maintains the [`Overview`] and recent history, and fans events out in frames that are
 //! encoded once for all subscribers.
 
+pub mod format;
 pub mod frame;
 mod recording;
 pub mod subscription;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,6 +22,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::clock;
+use crate::events::format::StreamFormat;
 use crate::events::recording::Recording;
 use crate::events::subscription::Subscription;
 
@@ -51,8 +54,8 @@ struct Inner {
     began_ms: u64,
     /// Locked briefly, never across an await.
     state: Mutex<HubState>,
-    /// The cached JSON recording and its creation time.
-    cached_recording: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
+    /// The cached JSON recording in each format, and its creation time.
+    cached_recording: tokio::sync::Mutex<BTreeMap<StreamFormat, (Instant, Bytes)>>,
     /// Wakes subscribers when there is something to send.
     wakeup: watch::Sender<()>,
 }
@@ -78,11 +81,20 @@ impl Hub {
 
     /// Publishes an event with the current time.
     pub fn emit(&self, event: Event) {
+        self.publish(event, clock::now_ms);
+    }
+
+    /// Publishes an event that happened on another machine at `at_ms`, by this machine's clock.
+    pub fn emit_at(&self, at_ms: u64, event: Event) {
+        self.publish(event, || at_ms);
+    }
+
+    fn publish(&self, event: Event, at_ms: impl FnOnce() -> u64) {
         let mut state = self.lock();
         if state.is_closed {
             return;
         }
-        let entry = Entry { seq: state.overview.seq + 1, at_ms: clock::now_ms(), event };
+        let entry = Entry { seq: state.overview.seq + 1, at_ms: at_ms(), event };
         state.overview.apply(entry.clone());
         let is_first = state.recording.record(entry);
         drop(state);
@@ -150,21 +162,30 @@ impl Hub {
         self.inner.wakeup.send_replace(());
     }
 
-    /// Returns recent history as a JSON array of frames. The result is large, so it is cached briefly.
+    /// Like [`Hub::recording_in`], in the default format.
     ///
     /// # Errors
     /// Fails if serialisation fails.
     pub async fn recording(&self) -> io::Result<Bytes> {
+        self.recording_in(StreamFormat::default()).await
+    }
+
+    /// Returns recent history as a JSON array of frames. The result is large, so it is cached briefly.
+    ///
+    /// # Errors
+    /// Fails if serialisation fails.
+    pub async fn recording_in(&self, format: StreamFormat) -> io::Result<Bytes> {
         // Hold the lock while encoding, so that concurrent callers share the result.
         let mut cached = self.inner.cached_recording.lock().await;
-        if let Some((at, json)) = &*cached
+        if let Some((at, json)) = cached.get(&format)
             && at.elapsed() < RECORDING_CACHE_TTL
         {
             return Ok(json.clone());
         }
         let recording = self.recent_history();
-        let json = spawn_blocking(move || recording.json()).await??;
-        Ok(cached.insert((Instant::now(), json.into())).1.clone())
+        let json = Bytes::from(spawn_blocking(move || recording.json(format)).await??);
+        cached.insert(format, (Instant::now(), json.clone()));
+        Ok(json)
     }
 
     /// Returns up to `limit` matching entries with sequence numbers below `before`, newest first.

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use shared::wire::event::Entry;
 use shared::wire::overview::{Overview, RestoredFiles, SNAPSHOT_FILES};
-use shared::wire::stream::StreamFrame;
+use shared::wire::stream::{FLEET_VERSION, StreamFrame};
 use tokio::time::Instant;
 
+use crate::events::format::StreamFormat;
 use crate::events::frame::Frame;
 
 /// Maximum number of recorded events and restored file versions. About 12 MB: an estimated few minutes of a busy
@@ -113,12 +114,14 @@ impl Recording {
     }
 
     /// Encodes the recording as a JSON array: the initial snapshot, then the frames.
-    pub(super) fn json(&self) -> io::Result<Vec<u8>> {
-        let mut json = serde_json::to_vec(&[StreamFrame::snapshot(Overview::clone(&self.before))])?;
+    pub(super) fn json(&self, format: StreamFormat) -> io::Result<Vec<u8>> {
+        let overview = Box::new(Overview::clone(&self.before));
+        let snapshot = Frame::new(StreamFrame::Snapshot { format: FLEET_VERSION, began_ms: 0, missed: 0, overview });
+        let mut json = serde_json::to_vec(&[Arc::new(snapshot).in_format(format).content()])?;
         json.pop(); // the closing bracket
         for recorded in &self.frames {
             json.push(b',');
-            json.extend_from_slice(recorded.frame.json()?.as_bytes());
+            json.extend_from_slice(recorded.frame.in_format(format).json()?.as_bytes());
         }
         json.push(b']');
         Ok(json)
@@ -154,7 +157,7 @@ mod tests {
     }
 
     fn frames(recording: &Recording) -> Vec<StreamFrame> {
-        serde_json::from_slice(&recording.json().unwrap()).unwrap()
+        serde_json::from_slice(&recording.json(StreamFormat::Fleet).unwrap()).unwrap()
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shared::wire::overview::SNAPSHOT_FILES;
-use shared::wire::stream::{HEARTBEAT, OutboxView, StreamFrame, StreamPosition, VERSION};
+use shared::wire::stream::{FLEET_VERSION, HEARTBEAT, OutboxView, StreamFrame, StreamPosition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -108,7 +108,7 @@ impl Subscription {
         let overview = state.overview.recent(SNAPSHOT_FILES);
         (self.seen, self.loaded, self.heartbeat_at) = (overview.seq, Some(state.loads), Instant::now());
         let (began_ms, overview) = (self.hub.inner.began_ms, Box::new(overview));
-        Due::Now(Arc::new(Frame::new(StreamFrame::Snapshot { format: VERSION, began_ms, missed, overview })))
+        Due::Now(Arc::new(Frame::new(StreamFrame::Snapshot { format: FLEET_VERSION, began_ms, missed, overview })))
     }
 
     fn heartbeat(&mut self, state: &HubState) -> Due {
