@@ -11,6 +11,7 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_storage::store::Store;
 use shared::wire::condition::Condition;
+use shared::wire::event::Event;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -126,7 +127,7 @@ impl QueueMonitor {
             let Err(error) = self.poll_queues().await;
             // The relay already reports broker outages.
             debug!("failed to inspect the queues: {}", explain(&error));
-            self.depths.send_replace(None);
+            self.publish_depths(None);
             self.unread_since = None;
             sleep(self.config.look_every).await;
         }
@@ -138,7 +139,7 @@ impl QueueMonitor {
         let mut search_at = Instant::now();
         loop {
             let depths = inspector.depths().await?;
-            self.depths.send_replace(Some(depths));
+            self.publish_depths(Some(depths));
             self.check_depths(depths);
             self.check_other_consumers(depths.bridge);
             let is_due = Instant::now() >= search_at;
@@ -150,6 +151,15 @@ impl QueueMonitor {
                 self.check_abandoned_queues(&mut inspector, &mut abandoned).await?;
             }
             sleep(self.config.look_every).await;
+        }
+    }
+
+    /// Publishes the depths and, on a server without a bridge of its own, changes in the number of consumers.
+    fn publish_depths(&self, depths: Option<Depths>) {
+        self.depths.send_replace(depths);
+        let count = depths.map(|depths| depths.bridge.consumers);
+        if self.hub.read(|overview| overview.bridge.is_none() && overview.external_bridges != count) {
+            self.hub.emit(Event::ExternalBridges { count });
         }
     }
 
