@@ -23,7 +23,7 @@ use crate::support::app::{App, TIMEOUT, assert_problem, form};
 use crate::support::browser::Browser;
 
 /// Adds a user and returns a new token for that user.
-fn add_user_with_token(dir: &Path, name: &str, role: UserRole) -> String {
+pub(crate) fn add_user_with_token(dir: &Path, name: &str, role: UserRole) -> String {
     let name = name.parse().unwrap();
     // The first user must be an admin.
     drop(add_user(dir, &"root".parse().unwrap(), UserRole::Admin));
@@ -38,7 +38,7 @@ pub(crate) fn secret_of(token: &str) -> &str {
 
 /// The documented permissions of each role.
 fn is_allowed(role: UserRole, method: &str, path: &str) -> bool {
-    let (is_health, reads) = (path == "/health" || path == "/ready", method == "get");
+    let (is_health, reads) = (["/health", "/ready", "/me"].contains(&path), method == "get");
     match role {
         UserRole::Admin => true,
         _ if path.starts_with("/users") || path.starts_with("/tokens") => false,
@@ -126,6 +126,30 @@ async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
     assert!(refused.headers().contains_key("retry-after"));
     assert_problem(refused, 429, "too-many-attempts").await;
     assert_eq!(get(&bob).send().await.unwrap().status(), 200, "the rate limit must not affect valid tokens");
+}
+
+#[tokio::test]
+async fn download_link_names_a_user_but_grants_nothing() {
+    let app = App::start().await;
+    let link = format!("/files/{}?user=a%26b", app.upload("a&b", "a", "content").await.id);
+    let get = || app.request(Method::GET, &link);
+    let response = get().header("sec-fetch-site", "same-origin").send().await.unwrap();
+    assert_eq!(response.text().await.unwrap(), "content");
+    assert_problem(get().header("x-user-id", "bob").send().await.unwrap(), 404, "not-found").await;
+    for request in [
+        get().header("sec-fetch-site", "cross-site"),
+        get().header("sec-fetch-site", "same-site"),
+        app.request(Method::DELETE, &link).header("if-match", "*"),
+        app.request(Method::GET, &link.replace('?', "/meta?")),
+    ] {
+        assert_problem(request.send().await.unwrap(), 401, "missing-user").await;
+    }
+
+    let [admin, viewer] =
+        [UserRole::Admin, UserRole::Viewer].map(|role| add_user_with_token(&app.dir, &role.to_string(), role));
+    assert_problem(get().send().await.unwrap(), 401, "no-token").await;
+    assert_problem(get().bearer_auth(viewer).send().await.unwrap(), 403, "somebody-else").await;
+    assert_eq!(get().bearer_auth(admin).send().await.unwrap().status(), 200);
 }
 
 #[tokio::test]

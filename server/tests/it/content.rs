@@ -279,6 +279,7 @@ async fn holders_are_listed_and_serve_downloads() {
     let bytes = random_bytes(9, 3 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
     peer.wait_for_file(&file, &bytes);
+    wait_for_replicas(&server, 1, &file.id).await;
     let report: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
     assert_eq!((report.asked, report.silent, report.size_bytes), (3, 0, file.size_bytes));
     assert_eq!(report.holders.len(), 2, "expected the origin peer and the remote peer: {report:?}");
@@ -296,6 +297,7 @@ async fn holders_are_listed_and_serve_downloads() {
     // The status depends on whether the server has noticed the crash yet.
     let gone = server.get_response(&format!("/peers/{}/files/{}", elsewhere.peer_id, file.id)).await;
     assert!([404, 502].contains(&gone.status().as_u16()), "{gone:?}");
+    wait_for_replicas(&server, 0, &file.id).await;
     let report: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
     assert_eq!(report.holders.len(), 1, "{report:?}");
 }

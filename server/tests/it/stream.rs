@@ -8,6 +8,7 @@ use grapevine_client::watch;
 use grapevine_pipeline::outbox_depth;
 use serde_json::Value;
 use shared::ids::PeerId;
+use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event};
 use shared::wire::stream::{HEARTBEAT_TIMEOUT, OutboxView, StreamFrame};
 use tokio::io::{AsyncBufReadExt as _, BufReader, copy_bidirectional};
@@ -211,4 +212,42 @@ async fn watch_resumes_after_a_lost_connection() {
     assert_eq!(snapshots, 1, "{frames:?}");
     let follow = |one: &&Value, next: &&Value| one.as_u64().unwrap() + 1 == next.as_u64().unwrap();
     assert!(numbers.len() >= 2 && numbers.is_sorted_by(follow), "{numbers:?}");
+}
+
+#[tokio::test]
+async fn fleet_events_and_conditions_require_format_9() {
+    let app = App::start().await;
+    let emit = || {
+        app.state.hub.emit(Event::ExternalBridges { count: Some(1) });
+        app.state.hub.emit(Event::ConditionRaised { condition: Condition::MachinesOffline, detail: String::new() });
+        app.state.hub.emit(Event::MachineForgotten { peer: PeerId([1; 32]), name: "web".to_owned() });
+        app.state.hub.emit(Event::LabFinished { run: "run".to_owned() });
+    };
+    emit();
+    for (query, expected) in [("", 8), ("?format=9", 9), ("?format=8", 8)] {
+        let check = |json: String| {
+            assert!(json.contains("lab_finished"), "{json}");
+            for name in ["external_bridges", "machines_offline", "machine_forgotten"] {
+                assert_eq!(json.contains(name), expected == 9, "{name} in format {expected}: {json}");
+            }
+        };
+        let (mut socket, _) = connect_async(format!("ws://{}/ws{query}", app.address)).await.unwrap();
+        let StreamFrame::Snapshot { format, overview, .. } = frame(&mut socket).await else { panic!("no snapshot") };
+        assert_eq!(format, expected);
+        check(serde_json::to_string(&overview).unwrap());
+        emit();
+        let mut received: Vec<Entry> = Vec::new();
+        while !received.iter().any(|entry| entry.event.topic() == "lab") {
+            let StreamFrame::Batch { entries } = frame(&mut socket).await else { panic!("no batch") };
+            received.extend(entries);
+        }
+        assert!(received.iter().zip(overview.seq + 1..).all(|(entry, seq)| entry.seq == seq), "{received:?}");
+        check(serde_json::to_string(&received).unwrap());
+        check(app.get("alice", &format!("/events{query}")).await.text().await.unwrap());
+        let recording: Value = app.get("alice", &format!("/recording{query}")).await.json().await.unwrap();
+        assert_eq!(recording[0]["format"], expected);
+        check(recording.to_string());
+    }
+    let page = app.get("alice", "/events?format=9&limit=1").await;
+    assert!(page.headers()["link"].to_str().unwrap().contains("format=9"));
 }

@@ -1,4 +1,4 @@
-//! Caching, redirects and size of the dashboard's static assets.
+//! Caching, redirects and size of the dashboard's static assets, and the Content-Security-Policy of all pages.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -7,6 +7,7 @@ use std::io::Write as _;
 use reqwest::Method;
 
 use crate::support::app::{App, assert_problem};
+use crate::support::browser::Browser;
 
 /// Size budget for the first page load, in compressed bytes.
 const FIRST_LOAD: usize = 350 * 1024;
@@ -79,4 +80,33 @@ async fn first_load_fits_size_budget() {
     // Bypass output capture so that passing runs also show the report.
     std::io::stderr().write_all(report.as_bytes()).unwrap();
     assert!(sum <= FIRST_LOAD, "{report}");
+}
+
+#[tokio::test]
+async fn revalidation_keeps_the_content_security_policy() {
+    let app = App::start().await;
+    let download = format!("/files/{}", app.upload("alice", "a.html", "<p>").await.id);
+    for (path, directive) in [("/ui/", "default-src 'none'"), (&download, "sandbox")] {
+        let headers = app.get("alice", path).await.headers().clone();
+        let policy = &headers["content-security-policy"];
+        assert!(policy.to_str().unwrap().contains(directive), "{path}: {policy:?}");
+        let request = app.request_as("alice", Method::GET, path).header("if-none-match", &headers["etag"]);
+        let cached = request.send().await.unwrap();
+        assert_eq!((cached.status().as_u16(), &cached.headers()["content-security-policy"]), (304, policy));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_load_under_their_policy_and_block_inline_handlers() {
+    let app = App::start().await;
+    for (path, text) in [("/signin", "API token"), ("/docs/", "/machines"), ("/ui/", "Connected")] {
+        let browser = Browser::open(&app.url(path)).await;
+        browser.wait_until(&format!("return document.body.innerText.includes('{text}')")).await;
+        let errors = browser.console_errors().await;
+        assert!(!errors.iter().any(|error| error.contains("Content Security Policy")), "{path}: {errors:?}");
+        let click = r#"document.body.insertAdjacentHTML('beforeend', '<p onclick="window.ran = true"></p>');
+            document.body.lastElementChild.click();
+            return window.ran === true"#;
+        assert_eq!(browser.eval(click).await.unwrap(), false, "{path}");
+    }
 }

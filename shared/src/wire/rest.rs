@@ -6,9 +6,11 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::wire::accounts::UserRole;
 use crate::wire::condition::Condition;
 use crate::wire::event::{PartState, PeerState};
 use crate::wire::fault::Fault;
+use crate::wire::fleet::{MachineCounts, MachineState, RolloutCounts};
 
 /// The request header that identifies the user.
 pub const USER_HEADER: &str = "x-user-id";
@@ -34,12 +36,15 @@ pub struct FileOut {
     pub created_at: String,
     /// When this version was uploaded.
     pub updated_at: String,
-    /// Number of running local peers that have this version's metadata. `null` if the server has no local peers or no
-    /// longer tracks the file's replication.
+    /// Number of online machines that have this version's metadata. `null` for an older version, or if the server knows
+    /// no machines.
     pub peers_reached: Option<u32>,
-    /// Number of running local peers that have the complete, verified content. `null` in the same cases as
+    /// Number of online machines that have the complete, verified content. `null` in the same cases as
     /// `peers_reached`.
     pub peers_holding: Option<u32>,
+    /// Numbers of machines by their progress. Present for the latest version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutCounts>,
 }
 
 /// The sort order of a file listing.
@@ -86,6 +91,10 @@ pub struct PeerOut {
     pub files: Option<u32>,
     /// IDs of the peer's neighbours, or `null` if unknown.
     pub neighbours: Option<Vec<String>>,
+    /// The machine's name. `null` for a peer that is not in the roster, such as an origin peer.
+    pub name: Option<String>,
+    /// The machine's state, as in `GET /machines`. `null` for a peer that is not in the roster.
+    pub machine_state: Option<MachineState>,
 }
 
 /// Response to `GET /peers/{id}`.
@@ -128,9 +137,9 @@ pub struct HoldersOut {
     pub size_bytes: u64,
     /// The peers that have all or part of the content.
     pub holders: Vec<HolderOut>,
-    /// Number of peers queried. The server queries every peer it knows.
+    /// Number of peers covered, by status report or probe. Excludes stopped machines.
     pub asked: usize,
-    /// Number of peers that did not respond in time.
+    /// Number of those peers that are offline or did not respond in time.
     pub silent: usize,
 }
 
@@ -144,6 +153,8 @@ pub struct HolderOut {
     pub addr: SocketAddr,
     /// Number of verified bytes that the peer has.
     pub held_bytes: u64,
+    /// The machine's name. `null` for a peer that is not in the roster, such as an origin peer.
+    pub name: Option<String>,
 }
 
 /// An action to perform on a local peer.
@@ -197,6 +208,19 @@ pub struct Problem {
     pub detail: String,
 }
 
+/// Response to `GET /me`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MeOut {
+    /// The user that the request runs as. `null` on a server without accounts if the request names no user.
+    pub user: Option<String>,
+    /// The caller's role. A server without accounts treats every caller as an admin.
+    pub role: UserRole,
+    /// Whether the token is read-only, regardless of the role.
+    pub reads_only: bool,
+    /// Whether a token or a trusted proxy authenticated the caller.
+    pub authenticated: bool,
+}
+
 /// Response to `GET /health`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HealthOut {
@@ -228,6 +252,12 @@ pub struct ReadyOut {
     pub dead_letters: Option<u64>,
     /// Number of running local peers, excluding those on standby because of a duplicate identity.
     pub peers: u32,
+    /// Numbers of local and remote machines by state.
+    #[serde(default)]
+    pub machines: MachineCounts,
+    /// Number of malformed, oversized or impersonating status reports since the server started.
+    #[serde(default)]
+    pub refused_reports: u64,
     /// Active health problems.
     pub conditions: Vec<ConditionOut>,
 }

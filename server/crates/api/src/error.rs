@@ -8,6 +8,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use axum::response::IntoResponse;
 use grapevine_base::error_chain::explain;
+use grapevine_fleet::ForgetError;
 use grapevine_lab::concurrency::LabError;
 use grapevine_p2p::fault_injection::InjectionError;
 use grapevine_p2p::supervisor::SupervisorError;
@@ -322,6 +323,16 @@ impl From<SupervisorError> for ApiError {
             | SupervisorError::ShuttingDown => Self::Conflict(error.to_string()),
             SupervisorError::Start(error) if error.is_disk_full() => Self::DiskFull,
             SupervisorError::Start(_) | SupervisorError::Forget { .. } => Self::Internal(error.into()),
+        }
+    }
+}
+
+impl From<ForgetError> for ApiError {
+    fn from(error: ForgetError) -> Self {
+        match error {
+            ForgetError::NotFound => Self::NotFound,
+            ForgetError::Online => Self::Conflict(error.to_string()),
+            ForgetError::Store(_) => Self::Internal(error.into()),
         }
     }
 }

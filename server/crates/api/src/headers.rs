@@ -1,5 +1,6 @@
 //! Parsing and generation of HTTP headers.
 
+pub(crate) mod csp;
 pub mod disposition;
 pub mod forwarded;
 pub mod idempotency;

@@ -9,6 +9,7 @@ pub mod listener;
 pub mod middleware;
 pub mod min_rate;
 pub mod peer_ui;
+mod probe;
 pub mod public_url;
 pub mod routes;
 mod visibility;
@@ -49,12 +50,14 @@ use crate::middleware::{base_path, cache, origin_check};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
-    accounts, download, events, faults, files, health, history, lab, openapi, peers, recover, replicas, republish,
-    shares, signin, stream,
+    accounts, download, events, faults, files, health, history, lab, machines, openapi, peers, recover, replicas,
+    republish, rollouts, shares, signin, stream,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
+/// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
+const UNRESERVED_ROUTES: [&str; 4] = ["/machines", "/machines/{id}", "/me", "/rollouts"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpConfig {
@@ -181,10 +184,12 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
     base_path::serve_under(base_path, routes)
 }
 
+/// Returns a route that rules out `base_path`, if any.
 pub fn conflicting_route(base_path: &BasePath) -> Option<String> {
     let api = api().into_openapi();
     let others = ["/ui", "/docs", "/openapi.json"].map(str::to_owned);
-    api.paths.paths.into_keys().chain(others).find(|path| base_path.is_taken_by(path))
+    let reserved = api.paths.paths.into_keys().filter(|path| !UNRESERVED_ROUTES.contains(&path.as_str()));
+    reserved.chain(others).find(|path| base_path.is_taken_by(path))
 }
 
 /// Restricts compression to JSON, because entity tags and ranges of file content refer to the uploaded bytes.
@@ -204,6 +209,10 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(history::history))
         .routes(routes!(history::trace))
         .routes(routes!(history::way))
+        .routes(routes!(rollouts::rollout))
+        .routes(routes!(rollouts::rollouts))
+        .routes(routes!(machines::list))
+        .routes(routes!(machines::detail, machines::forget))
         .routes(routes!(recover::recover))
         .routes(routes!(republish::republish))
         .routes(routes!(republish::requeue))
@@ -216,6 +225,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(faults::heal))
         .routes(routes!(lab::start))
         .routes(routes!(lab::get, lab::cancel))
+        .routes(routes!(accounts::me))
         .routes(routes!(accounts::users, accounts::add))
         .routes(routes!(accounts::remove))
         .routes(routes!(accounts::tokens, accounts::create))
@@ -241,6 +251,11 @@ where
 fn file_id(text: &str) -> Result<FileId, ApiError> {
     let id = Uuid::parse_str(text).map_err(|_not_an_id| ApiError::NotFound)?;
     id.to_string().parse().map_err(|_too_long| ApiError::NotFound)
+}
+
+/// Parses the `after` parameter of a list of files.
+fn file_cursor(after: Option<&str>) -> Result<Option<FileId>, ApiError> {
+    after.map(file_id).transpose().map_err(|_not_an_id| ApiError::Invalid("`after` must be a file ID".to_owned()))
 }
 
 #[cfg(test)]

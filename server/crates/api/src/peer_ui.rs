@@ -21,7 +21,8 @@ use grapevine_storage::blobs::damage::BlobFault;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::reader::BlobRange;
 use grapevine_storage::store::metadata::FileRecord;
-use shared::wire::rest::{FileOrder, FileOut};
+use shared::wire::accounts::UserRole;
+use shared::wire::rest::{FileOrder, FileOut, MeOut};
 use shared::wire::update::FileUpdate;
 use tracing::warn;
 
@@ -55,6 +56,7 @@ pub fn router(ui: PeerUi, config: HttpConfig, assets: &'static [Asset]) -> Route
     let (routes, _description) = monitor_routes::<PeerUi>().split_for_parts();
     let routes = routes
         .route("/health", get(health::health))
+        .route("/me", get(me))
         .route("/files", get(files))
         .route("/files/{id}", get(download))
         .route("/files/{id}/history", get(history));
@@ -64,6 +66,10 @@ pub fn router(ui: PeerUi, config: HttpConfig, assets: &'static [Asset]) -> Route
         config,
         Authenticator::new(AccountRegistry::none(), false, Proxies::default()),
     )
+}
+
+async fn me() -> Json<MeOut> {
+    Json(MeOut { user: None, role: UserRole::Viewer, reads_only: true, authenticated: false })
 }
 
 /// Lists files like the server's `GET /files`, but for all owners.
@@ -148,6 +154,7 @@ impl PeerUi {
             updated_at: clock::rfc3339(update.stamp.wall_ms()),
             peers_reached,
             peers_holding,
+            rollout: None,
         }
     }
 }

@@ -18,6 +18,7 @@ pub mod precondition;
 mod recovery;
 pub mod schema;
 pub mod startup;
+pub mod status;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -3,6 +3,7 @@
 //! With accounts, clients send a token in the `Authorization` header or in the cookie set by `/signin`. Without
 //! accounts, the server trusts `X-User-Id` and grants full access, so it should listen only on loopback.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Redirect};
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_storage::accounts::{AccountRegistry, AccountsError, SignedIn};
+use grapevine_storage::store::status::FileScope;
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
 use shared::wire::rest::USER_HEADER;
@@ -32,11 +34,11 @@ const FAILURE_WINDOW: Duration = Duration::from_mins(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Permission {
     Public,
-    /// Check server readiness.
+    /// Check server readiness and the caller's own role.
     Health,
     /// Read server state, and files that the user owns or that are shared with them.
     Read,
-    /// Read events about all users' files.
+    /// Read the events and rollout status of all users' files, but not their content.
     ReadAll,
     /// Upload, change and share the user's own files.
     WriteFiles,
@@ -44,7 +46,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 31] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 36] = [
     ("/events", Permission::Read, Permission::Admin),
     ("/faults", Permission::Read, Permission::Admin),
     ("/faults/{number}", Permission::Read, Permission::Admin),
@@ -54,11 +56,15 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 31] = [
     ("/files/{id}/holders", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/meta", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/receipts", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/rollout", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/trace", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/way", Permission::Read, Permission::WriteFiles),
     ("/health", Permission::Public, Permission::Public),
     ("/lab/runs", Permission::Read, Permission::Admin),
     ("/lab/runs/{id}", Permission::Read, Permission::Admin),
+    ("/machines", Permission::Read, Permission::Admin),
+    ("/machines/{id}", Permission::Read, Permission::Admin),
+    ("/me", Permission::Health, Permission::Health),
     ("/peers", Permission::Read, Permission::Admin),
     ("/peers/{id}", Permission::Read, Permission::Admin),
     ("/peers/{id}/actions", Permission::Read, Permission::Admin),
@@ -68,6 +74,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 31] = [
     ("/recover", Permission::Read, Permission::Admin),
     ("/republish", Permission::Read, Permission::Admin),
     ("/requeue", Permission::Read, Permission::Admin),
+    ("/rollouts", Permission::Read, Permission::Admin),
     ("/shares/{id}", Permission::Read, Permission::WriteFiles),
     ("/shares/{id}/{user}", Permission::Read, Permission::WriteFiles),
     ("/tokens", Permission::Admin, Permission::Admin),
@@ -80,6 +87,8 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 31] = [
 
 /// Path prefixes served without authentication. These pages contain no secrets.
 const PUBLIC_PATHS: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json", "/signin", "/signout"];
+/// Downloads accept the query parameter `user` in place of `X-User-Id`, because a link cannot set headers.
+const DOWNLOAD_ROUTES: [&str; 2] = ["/files/{id}", "/peers/{id}/files/{file_id}"];
 /// Unauthenticated requests for this path are redirected to the sign-in page.
 const DASHBOARD: &str = "/ui/";
 /// Name of the cookie that holds a browser's token.
@@ -161,7 +170,7 @@ impl Authenticator {
         let token = token(&parts.headers)?.ok_or(ApiError::NoToken)?;
         let mut signed_in = self.verify_token(&token, self.address(parts))?;
         // Admins may act as any user.
-        if let Some(user) = requested_user(&parts.headers)?
+        if let Some(user) = requested_user(parts)?
             && user != signed_in.user
         {
             if signed_in.role != UserRole::Admin {
@@ -231,8 +240,42 @@ fn cookie(headers: &HeaderMap) -> Option<String> {
     cookies.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
 }
 
-fn requested_user(headers: &HeaderMap) -> Result<Option<UserId>, ApiError> {
-    Ok(header_text(headers, &HeaderName::from_static(USER_HEADER))?.map(str::parse).transpose()?)
+/// Returns the user that the request names, unverified. The header takes precedence because a proxy may have set it.
+pub(crate) fn requested_user(parts: &Parts) -> Result<Option<UserId>, ApiError> {
+    let linked = linked_user(parts);
+    let user = header_text(&parts.headers, &HeaderName::from_static(USER_HEADER))?.or(linked.as_deref());
+    Ok(user.map(str::parse).transpose()?)
+}
+
+/// Returns the user named in a download link. Other sites can trigger such a request without a CORS preflight, so the
+/// link is ignored if the browser reports another origin.
+fn linked_user(parts: &Parts) -> Option<Cow<'_, str>> {
+    let is_download =
+        is_read(&parts.method) && DOWNLOAD_ROUTES.contains(&parts.extensions.get::<MatchedPath>()?.as_str());
+    let is_foreign = parts.headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
+    let query = parts.uri.query().filter(|_| is_download && !is_foreign)?;
+    url::form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "user").map(|(_, user)| user)
+}
+
+/// Returns whether the caller may see the status of every file. `None` means a server without accounts.
+pub(crate) fn sees_all_files(identity: Option<&SignedIn>) -> bool {
+    identity.is_none_or(|identity| Permission::ReadAll.is_granted_to(identity.role))
+}
+
+/// Extractor for the files whose status the caller may read. Access to content requires [`Caller`] instead.
+#[derive(Debug)]
+pub(crate) struct StatusScope(pub(crate) FileScope);
+
+impl<S: Sync> FromRequestParts<S> for StatusScope {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
+        Ok(Self(match parts.extensions.get::<SignedIn>() {
+            Some(identity) if sees_all_files(Some(identity)) => FileScope::All,
+            Some(identity) => FileScope::User(identity.user.clone()),
+            None => requested_user(parts)?.map_or(FileScope::All, FileScope::User),
+        }))
+    }
 }
 
 /// Extractor for the user on whose behalf the request runs.
@@ -245,7 +288,7 @@ impl<S: Sync> FromRequestParts<S> for Caller {
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
         let user = match parts.extensions.get::<SignedIn>() {
             Some(signed_in) => Some(signed_in.user.clone()),
-            None => requested_user(&parts.headers)?,
+            None => requested_user(parts)?,
         };
         user.map(Self).ok_or(ApiError::MissingUser)
     }

@@ -59,7 +59,10 @@ enum CacheScope {
 impl CacheScope {
     fn of(path: &str) -> Self {
         match path.trim_start_matches('/').split('/').next().unwrap_or_default() {
-            "files" | "shares" => Self::Private,
+            "events" | "files" | "machines" | "me" | "recording" | "rollouts" | "shares" | "tokens" | "users" => {
+                Self::Private
+            }
+            "peers" if path.contains("/files/") => Self::Private,
             "health" | "ready" => Self::Uncached,
             "ui" | "docs" => Self::Asset,
             _ => Self::Shared,

@@ -1,4 +1,4 @@
-//! Admin routes for users and tokens.
+//! Routes for the caller's identity, and admin routes for users and tokens.
 //!
 //! The first user must be added with the CLI. Until then the API is unauthenticated, so any client could lock out the
 //! others.
@@ -10,18 +10,37 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use grapevine_base::clock;
-use grapevine_storage::accounts::{AccountsError, add_user, create_token, remove_user, revoke_token};
+use grapevine_storage::accounts::{AccountsError, SignedIn, add_user, create_token, remove_user, revoke_token};
 use shared::ids::UserId;
-use shared::wire::accounts::{Accounts, NewTokenOut, TokenIn, TokenOut, UserIn, UserOut};
+use shared::wire::accounts::{Accounts, NewTokenOut, TokenIn, TokenOut, UserIn, UserOut, UserRole};
+use shared::wire::rest::MeOut;
 use tokio::task::spawn_blocking;
 
 use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
+use crate::middleware::auth::requested_user;
 
 const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add NAME --role admin` on its machine";
+
+/// Get your user name and role
+#[utoipa::path(get, path = "/me", tag = "accounts",
+    responses(
+        (status = 200, description = "The caller's identity", body = MeOut),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+    ))]
+pub(crate) async fn me(request: Parts) -> Result<Json<MeOut>, ApiError> {
+    let identity = request.extensions.get::<SignedIn>();
+    let (user, role, reads_only) = match identity {
+        Some(identity) => (Some(identity.user.clone()), identity.role, identity.reads_only),
+        None => (requested_user(&request)?, UserRole::Admin, false),
+    };
+    Ok(Json(MeOut { user: user.map(|user| user.to_string()), role, reads_only, authenticated: identity.is_some() }))
+}
 
 /// List users
 #[utoipa::path(get, path = "/users", tag = "accounts",

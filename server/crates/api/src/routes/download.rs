@@ -20,7 +20,7 @@ use utoipa::IntoParams;
 
 use crate::error::ApiError;
 use crate::extract::path::Path;
-use crate::headers::{disposition, preconditions, range};
+use crate::headers::{csp, disposition, preconditions, range};
 use crate::middleware::auth::Caller;
 use crate::routes::files::insert_header;
 use crate::{AppState, etag, file_id};
@@ -32,6 +32,9 @@ use crate::{AppState, etag, file_id};
 pub struct VersionQuery {
     /// Version to download. Defaults to the latest.
     version: Option<u64>,
+    /// Alternative to `X-User-Id`, for links.
+    #[expect(dead_code, reason = "read during authentication")]
+    user: Option<String>,
 }
 
 /// Download a file
@@ -84,7 +87,9 @@ pub(crate) async fn respond(
 ) -> Result<Response<Body>, ApiError> {
     let headers = &request.headers;
     if preconditions::is_not_modified(headers, file)? {
-        return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, etag::of(file.version))]).into_response());
+        // These headers replace the cached ones, so the default policy would lift the sandbox.
+        let policy = [(header::CONTENT_SECURITY_POLICY, csp::DOWNLOAD)];
+        return Ok((StatusCode::NOT_MODIFIED, policy, [(header::ETAG, etag::of(file.version))]).into_response());
     }
     let may_have_range = request.method == Method::GET && preconditions::if_range_matches(headers, file.version);
     let part = if may_have_range { range::requested(headers, file.size_bytes)? } else { None };
@@ -110,7 +115,7 @@ pub(crate) fn content_headers(file: &FileRecord) -> HeaderMap {
     insert_header(&mut headers, header::CONTENT_TYPE, disposition::safe_type(&file.content_type).to_owned());
     insert_header(&mut headers, header::CONTENT_DISPOSITION, disposition::attachment(&file.name));
     insert_header(&mut headers, header::ACCEPT_RANGES, "bytes".to_owned());
-    insert_header(&mut headers, header::CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'".to_owned());
+    insert_header(&mut headers, header::CONTENT_SECURITY_POLICY, csp::DOWNLOAD.to_owned());
     if let Some(sha256) = file.sha256 {
         let digest = format!("sha-256=:{}:", STANDARD.encode(sha256));
         insert_header(&mut headers, HeaderName::from_static("repr-digest"), digest);

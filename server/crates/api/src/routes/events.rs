@@ -6,6 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
 use axum::http::Response;
 use axum::response::IntoResponse as _;
+use grapevine_base::events::format::StreamFormat;
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
 use shared::ids::{FileId, PeerId};
@@ -32,12 +33,16 @@ pub struct EventsQuery {
     peer: Option<String>,
     /// Filter by file ID.
     file: Option<String>,
+    /// Stream format: 8 (default), or 9 to include machines and rollouts.
+    #[serde(default)]
+    #[param(value_type = Option<u32>)]
+    format: StreamFormat,
 }
 
 /// List recent events
 ///
-/// Returns event stream entries, newest first. The server retains up to 20,000. The `Link` header points to the next
-/// page.
+/// Returns event stream entries by descending sequence number. The server retains up to 20,000. The `Link` header
+/// points to the next page.
 #[utoipa::path(get, path = "/events", tag = "stream", params(EventsQuery),
     responses(
         (status = 200, description = "An array of entries, as in a `batch` of `/ws`", content_type = "application/json",
@@ -67,6 +72,7 @@ struct EventFilter {
     topic: Option<&'static str>,
     peer: Option<PeerId>,
     file: Option<FileId>,
+    format: StreamFormat,
 }
 
 impl EventFilter {
@@ -80,13 +86,15 @@ impl EventFilter {
         let file = query.file.as_ref().map(|file| file.parse()).transpose();
         Ok(Self {
             topic,
+            format: query.format,
             peer: peer.map_err(|_not_an_id| invalid("`peer` must be a peer ID"))?,
             file: file.map_err(|_not_an_id| invalid("`file` must be a file ID"))?,
         })
     }
 
     fn matches(&self, event: &Event) -> bool {
-        self.topic.is_none_or(|topic| event.topic() == topic)
+        self.format.includes(event)
+            && self.topic.is_none_or(|topic| event.topic() == topic)
             && self.peer.is_none_or(|peer| event.is_about(&peer))
             && self.file.as_ref().is_none_or(|file| event.file() == Some(file))
     }
@@ -94,7 +102,8 @@ impl EventFilter {
     fn parameters(&self) -> String {
         let peer = self.peer.map(|peer| peer.to_string());
         let file = self.file.as_ref().map(FileId::as_str);
-        [("topic", self.topic), ("peer", peer.as_deref()), ("file", file)]
+        let format = (self.format != StreamFormat::default()).then(|| self.format.version().to_string());
+        [("topic", self.topic), ("peer", peer.as_deref()), ("file", file), ("format", format.as_deref())]
             .map(|(name, value)| pagination::parameter(name, value))
             .concat()
     }

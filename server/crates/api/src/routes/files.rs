@@ -7,13 +7,12 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use axum::response::IntoResponse;
 use grapevine_base::clock;
-use grapevine_base::events::Hub;
+use grapevine_fleet::Fleet;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::{Created, NewContent};
 use serde::Deserialize;
 use shared::ids::UserId;
-use shared::wire::overview::Overview;
 use shared::wire::rest::{FileOrder, FileOut};
 use utoipa::{IntoParams, ToSchema};
 
@@ -23,7 +22,7 @@ use crate::extract::path::Path;
 use crate::headers::idempotency::{self, KeyGuard};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::Caller;
-use crate::{AppState, etag, file_id};
+use crate::{AppState, etag, file_cursor, file_id};
 
 /// The multipart body of an upload.
 #[derive(Debug, ToSchema)]
@@ -93,7 +92,7 @@ pub(crate) async fn upload(
     if is_repeated {
         insert_header(&mut head, HeaderName::from_static(idempotency::REPLAYED_HEADER), "true".to_owned());
     }
-    Ok((StatusCode::CREATED, head, Json(describe_latest(&state.hub, &file))).into_response())
+    Ok((StatusCode::CREATED, head, Json(describe_latest(state.swarm.fleet(), &file))).into_response())
 }
 
 /// Creates the file, or returns the one already created with this idempotency key.
@@ -121,8 +120,7 @@ pub(crate) async fn list(
 ) -> Result<Response<Body>, ApiError> {
     let Query(ListQuery { limit, after, name, sort }) = query?;
     let limit = pagination::limit(limit)?;
-    let after = after.map(|id| file_id(&id)).transpose();
-    let after = after.map_err(|_not_an_id| ApiError::Invalid("`after` must be a file ID".to_owned()))?;
+    let after = file_cursor(after.as_deref())?;
     let mut files = if name.is_none() && sort == FileOrder::Newest {
         state.store.list(user, after, limit + 1).await?
     } else {
@@ -130,7 +128,7 @@ pub(crate) async fn list(
     };
     let rest = pagination::parameter("name", name.as_deref()) + pagination::order(sort);
     let link = pagination::paginate(&mut files, limit, |last| format!("/files?limit={limit}{rest}&after={}", last.id));
-    let files: Vec<FileOut> = files.iter().map(|file| describe_latest(&state.hub, file)).collect();
+    let files: Vec<FileOut> = files.iter().map(|file| describe_latest(state.swarm.fleet(), file)).collect();
     Ok((link, Json(files)).into_response())
 }
 
@@ -176,7 +174,7 @@ pub(crate) async fn replace(
     let new = multipart::receive(&state, &headers, body).await?;
     let store = state.store.clone();
     let file = run_to_completion(&state, async move { store.replace(file.id, user, precondition, new).await }).await?;
-    Ok(([(header::ETAG, etag::of(file.version))], Json(describe_latest(&state.hub, &file))).into_response())
+    Ok(([(header::ETAG, etag::of(file.version))], Json(describe_latest(state.swarm.fleet(), &file))).into_response())
 }
 
 /// Delete a file
@@ -231,14 +229,18 @@ pub(crate) fn insert_header(headers: &mut HeaderMap, name: HeaderName, value: St
 }
 
 /// Describes a file's latest version, including its replication progress.
-pub(crate) fn describe_latest(hub: &Hub, file: &FileRecord) -> FileOut {
-    let read =
-        |overview: &Overview| (overview.reached(&file.id, file.version), overview.holding(&file.id, file.version));
-    let (peers_reached, peers_holding) = hub.read(read);
-    describe(file, peers_reached, peers_holding)
+pub(crate) fn describe_latest(fleet: &Fleet, file: &FileRecord) -> FileOut {
+    let counts = fleet.counts(file);
+    let has_machines = counts.expected > 0 || counts.skipped > 0;
+    FileOut {
+        peers_reached: has_machines.then_some(counts.reached),
+        peers_holding: has_machines.then_some(counts.holding),
+        rollout: Some(counts),
+        ..describe(file)
+    }
 }
 
-pub(crate) fn describe(file: &FileRecord, peers_reached: Option<u32>, peers_holding: Option<u32>) -> FileOut {
+pub(crate) fn describe(file: &FileRecord) -> FileOut {
     FileOut {
         id: file.id.to_string(),
         filename: file.name.clone(),
@@ -249,7 +251,8 @@ pub(crate) fn describe(file: &FileRecord, peers_reached: Option<u32>, peers_hold
         content_hash: file.content.map(|hash| hash.to_string()).unwrap_or_default(),
         created_at: clock::rfc3339(file.created_ms),
         updated_at: clock::rfc3339(file.stored_ms),
-        peers_reached,
-        peers_holding,
+        peers_reached: None,
+        peers_holding: None,
+        rollout: None,
     }
 }

@@ -16,9 +16,9 @@ use utoipa::IntoParams;
 use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::headers::pagination;
-use crate::middleware::auth::Caller;
+use crate::middleware::auth::{Caller, StatusScope};
 use crate::routes::files::{describe, describe_latest};
-use crate::{AppState, file_id};
+use crate::{AppState, file_id, probe};
 
 /// Query parameters for listing versions.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -33,7 +33,7 @@ pub struct HistoryQuery {
 
 /// Get a file's metadata
 ///
-/// The `ETag` identifies this response and also changes with `peers_reached`. To replace or delete the file, send the
+/// The `ETag` identifies this response and also changes with the rollout. To replace or delete the file, send the
 /// quoted `version` in `If-Match` instead.
 #[utoipa::path(get, path = "/files/{id}/meta", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID")),
@@ -50,13 +50,12 @@ pub(crate) async fn meta(
     Path(id): Path<String>,
 ) -> Result<Json<FileOut>, ApiError> {
     let file = state.store.file(file_id(&id)?, user, None).await?;
-    Ok(Json(describe_latest(&state.hub, &file)))
+    Ok(Json(describe_latest(state.swarm.fleet(), &file)))
 }
 
 /// Trace a file's propagation
 ///
-/// Returns plain text for a terminal: how many peers know of the latest version, how many hold its content, and a
-/// timeline.
+/// Returns the rollout of the latest version as plain text for a terminal, with a timeline.
 #[utoipa::path(get, path = "/files/{id}/trace", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID")),
     responses(
@@ -66,11 +65,14 @@ pub(crate) async fn meta(
     ))]
 pub(crate) async fn trace(
     State(state): State<AppState>,
-    Caller(user): Caller,
+    StatusScope(scope): StatusScope,
+    _required: Caller,
     Path(id): Path<String>,
 ) -> Result<String, ApiError> {
-    let file = state.store.file(file_id(&id)?, user, None).await?;
-    Ok(state.hub.read(|overview| terminal::render_trace(overview, &file.id, file.version, &file.name)))
+    let (file, latest) = state.store.file_in(scope, file_id(&id)?, None).await?;
+    let legacy = probe::legacy(&state, &file, false).await?;
+    let rollout = state.swarm.fleet().rollout(&file, latest, &legacy);
+    Ok(state.hub.read(|overview| terminal::render_rollout(overview, &rollout)))
 }
 
 /// Trace a file's propagation (alias)
@@ -83,8 +85,13 @@ pub(crate) async fn trace(
         (status = 401, description = "Authentication required"),
         (status = 404, description = "The file does not exist, or you do not have access"),
     ))]
-pub(crate) async fn way(state: State<AppState>, caller: Caller, id: Path<String>) -> Result<String, ApiError> {
-    trace(state, caller, id).await
+pub(crate) async fn way(
+    state: State<AppState>,
+    scope: StatusScope,
+    caller: Caller,
+    id: Path<String>,
+) -> Result<String, ApiError> {
+    trace(state, scope, caller, id).await
 }
 
 /// List a file's versions
@@ -114,7 +121,7 @@ pub(crate) async fn history(
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
     let describe = |file: &FileRecord| {
-        if file.version == newest { describe_latest(&state.hub, file) } else { describe(file, None, None) }
+        if file.version == newest { describe_latest(state.swarm.fleet(), file) } else { describe(file) }
     };
     let versions: Vec<FileOut> = versions.iter().map(describe).collect();
     Ok((link, Json(versions)).into_response())

@@ -9,6 +9,7 @@ use utoipa::{PartialSchema as _, ToSchema as _};
 use utoipa_swagger_ui::{Config, SwaggerUi};
 
 use crate::error::PROBLEM_JSON;
+use crate::headers::csp;
 use crate::public_url::BasePath;
 
 /// Returns the document's metadata and shared components, without any paths.
@@ -55,5 +56,6 @@ fn add_problem(response: &mut Response) {
 /// Serves `/openapi.json` and the Swagger UI at `/docs`.
 pub fn pages<S: Clone + Send + Sync + 'static>(api: OpenApi) -> Router<S> {
     // A relative URL works under any base path.
-    SwaggerUi::new("/docs").url("/openapi.json", api).config(Config::from("../openapi.json")).into()
+    let config = Config::from("../openapi.json").validator_url("none");
+    csp::apply(csp::api_docs(), SwaggerUi::new("/docs").url("/openapi.json", api).config(config).into())
 }

@@ -147,6 +147,7 @@ pub(crate) async fn act(
 /// Get the overlay topology
 ///
 /// Returns the current state of local peers, including the origin peer, and the last reported state of remote peers.
+/// Members that have never started appear only in `GET /machines`.
 #[utoipa::path(get, path = "/topology", tag = "peers",
     responses(
         (status = 200, description = "Peers and links", body = TopologyOut),
@@ -154,7 +155,8 @@ pub(crate) async fn act(
     ))]
 pub(crate) async fn topology(State(state): State<MonitorState>) -> Json<TopologyOut> {
     Json(state.hub.read(|overview: &Overview| TopologyOut {
-        peers: overview.peers.iter().map(|(id, view)| describe(*id, view)).collect(),
+        peers:
+            overview.peers.iter().filter(|(_, view)| view.has_addr()).map(|(id, view)| describe(*id, view)).collect(),
         links: overview.links().iter().map(|(a, b)| (a.to_string(), b.to_string())).collect(),
     }))
 }
@@ -165,12 +167,23 @@ pub(crate) fn peer_id(text: &str) -> Result<PeerId, ApiError> {
 
 /// Returns a peer's last reported state.
 fn find_peer(state: &AppState, id: PeerId) -> Result<PeerOut, ApiError> {
-    let peer = state.hub.read(|overview| overview.peers.get(&id).map(|view| describe(id, view)));
+    let peer = state
+        .hub
+        .read(|overview| overview.peers.get(&id).filter(|view| view.has_addr()).map(|view| describe(id, view)));
     peer.ok_or(ApiError::NotFound)
 }
 
 fn describe(id: PeerId, view: &PeerView) -> PeerOut {
     // Peers report their file count and neighbours together, so without a count the neighbours are unknown.
     let neighbours = view.files.map(|_count| view.neighbours.iter().map(ToString::to_string).collect());
-    PeerOut { id: id.to_string(), addr: view.addr, state: view.state, files: view.files, neighbours }
+    let (name, machine_state) = view.machine.as_ref().map(|machine| (machine.name.clone(), machine.state)).unzip();
+    PeerOut {
+        id: id.to_string(),
+        addr: view.addr,
+        state: view.state,
+        files: view.files,
+        neighbours,
+        name,
+        machine_state,
+    }
 }

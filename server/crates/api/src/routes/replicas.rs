@@ -1,37 +1,36 @@
-//! Routes that query peers directly for replicas, signed receipts and file content.
+//! Routes for the copies of a file on peers: holders, signed receipts and downloads.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, header};
 use axum::response::IntoResponse as _;
-use futures_util::{StreamExt as _, stream};
+use grapevine_fleet::LegacyProbes;
 use grapevine_net::pki::receipts;
-use grapevine_p2p::transfer::blob_client::{self, BlobClient, BlobClientError};
+use grapevine_p2p::transfer::blob_client::{self, BlobClient};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::content::manifest::Manifest;
 use shared::ids::PeerId;
+use shared::wire::fleet::{MachineOut, MachineState, RolloutMachine};
 use shared::wire::receipts::ReceiptsOut;
 use shared::wire::rest::{HolderOut, HoldersOut};
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::ApiError;
 use crate::extract::path::Path;
-use crate::middleware::auth::Caller;
+use crate::middleware::auth::{Caller, StatusScope};
+use crate::probe::{self, PeerResponses};
 use crate::routes::download::content_headers;
 use crate::routes::peers::peer_id;
 use crate::{AppState, file_id};
 
-/// Peers that do not respond within this time are reported as `silent`.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_CONCURRENT_QUERIES: usize = 256;
-
 /// List the peers that hold a file
 ///
-/// Asks every known peer how many bytes of the latest version it holds. Waits up to one second.
+/// Returns how many bytes of the latest version each running peer holds, from status reports. Peers that do not report,
+/// such as the origin peer, are probed for up to one second.
 #[utoipa::path(get, path = "/files/{id}/holders", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID")),
     responses(
@@ -42,22 +41,44 @@ const MAX_CONCURRENT_QUERIES: usize = 256;
     ))]
 pub(crate) async fn holders(
     State(state): State<AppState>,
-    Caller(user): Caller,
+    StatusScope(scope): StatusScope,
+    _required: Caller,
     Path(id): Path<String>,
 ) -> Result<Json<HoldersOut>, ApiError> {
-    let file = state.store.file(file_id(&id)?, user, None).await?;
-    let manifest = manifest(&state, &file).await?;
-    let manifest = &manifest;
-    let PeerResponses { responses: answers, asked, silent } =
-        query_all(&state, |mut client| async move { client.held_bytes(manifest).await }).await?;
-    let holder = |(peer, addr, held_bytes): (PeerId, _, Option<u64>)| {
-        let held_bytes = held_bytes.unwrap_or(0);
-        HolderOut { peer_id: peer.to_string(), addr, held_bytes }
-    };
-    let holders = answers.into_iter().map(holder);
+    let (file, latest) = state.store.file_in(scope, file_id(&id)?, None).await?;
+    let (fleet, manifest) = (state.swarm.fleet(), manifest(&state, &file).await?);
+    let roster: BTreeMap<_, _> = fleet.machines().into_iter().map(|machine| (machine.id, machine)).collect();
+    let PeerResponses { mut responses, mut asked, mut silent } =
+        probe::held_bytes(&state, peers_without_reports(&state, &roster), &manifest).await?;
+    for RolloutMachine { id, held_bytes, .. } in fleet.rollout(&file, latest, &LegacyProbes::default()).machines {
+        let Some(machine) = roster.get(&id) else { continue };
+        match machine.state {
+            MachineState::Online if !machine.legacy => {
+                responses.extend(machine.addr.map(|addr| (id, addr, held_bytes)));
+            }
+            MachineState::Offline => silent += 1,
+            MachineState::Online | MachineState::Stopped => continue,
+        }
+        asked += 1;
+    }
+    let holders = responses.into_iter().map(|(peer, addr, held_bytes)| HolderOut {
+        peer_id: peer.to_string(),
+        addr,
+        held_bytes: held_bytes.unwrap_or(0),
+        name: roster.get(&peer).map(|machine| machine.name.clone()),
+    });
     let mut holders: Vec<_> = holders.filter(|holder| holder.held_bytes > 0 || file.size_bytes == 0).collect();
     holders.sort_by(|one, other| one.peer_id.cmp(&other.peer_id));
     Ok(Json(HoldersOut { version: file.version.0, size_bytes: file.size_bytes, holders, asked, silent }))
+}
+
+/// Returns the online legacy machines and the peers outside the roster.
+fn peers_without_reports(state: &AppState, roster: &BTreeMap<PeerId, MachineOut>) -> Vec<(PeerId, SocketAddr)> {
+    let legacy = roster.values().filter(|machine| machine.legacy && machine.state == MachineState::Online);
+    let legacy = legacy.filter_map(|machine| Some((machine.id, machine.addr?)));
+    state
+        .hub
+        .read(|overview| overview.reachable().filter(|(peer, _)| !roster.contains_key(peer)).chain(legacy).collect())
 }
 
 /// Collect signed receipts for a file
@@ -83,43 +104,11 @@ pub(crate) async fn receipts(
         return Err(ApiError::Conflict(reason.to_owned()));
     }
     let name = manifest(&state, &file).await?.name();
+    let peers = state.hub.read(|overview| overview.reachable().collect());
     let PeerResponses { responses: answers, asked, silent } =
-        query_all(&state, |mut client| async move { client.receipt(name).await }).await?;
+        probe::query_all(&state, peers, |mut client| async move { client.receipt(name).await }).await?;
     let receipts = answers.iter().filter_map(|(_, _, receipt)| receipts::encode(receipt.as_ref()?)).collect();
     Ok(Json(ReceiptsOut { version: file.version.0, receipts, asked, silent }))
-}
-
-struct PeerResponses<T> {
-    /// Responses received in time. The value is `None` if the peer lacks the blob.
-    responses: Vec<(PeerId, SocketAddr, Option<T>)>,
-    /// Number of peers queried.
-    asked: usize,
-    /// Number of peers that failed or timed out.
-    silent: usize,
-}
-
-/// Queries all reachable peers concurrently.
-async fn query_all<T, Answer>(
-    state: &AppState,
-    query: impl Fn(BlobClient) -> Answer,
-) -> Result<PeerResponses<T>, ApiError>
-where
-    Answer: Future<Output = Result<T, BlobClientError>>,
-{
-    let peers: Vec<_> = state.hub.read(|overview| overview.reachable().collect());
-    let deadline = Instant::now() + QUERY_TIMEOUT;
-    let (asked, identity) = (peers.len(), blob_client::client_identity(state.swarm.cluster())?);
-    let responses = stream::iter(peers).map(async |(peer, addr)| {
-        let response = async { query(BlobClient::open(addr, peer, &identity).await?).await };
-        match timeout_at(deadline, response).await.ok()? {
-            Err(BlobClientError::Lacks) => Some((peer, addr, None)),
-            response => Some((peer, addr, Some(response.ok()?))),
-        }
-    });
-    let responses: Vec<_> =
-        responses.buffer_unordered(MAX_CONCURRENT_QUERIES).filter_map(async |response| response).collect().await;
-    let silent = asked - responses.len();
-    Ok(PeerResponses { responses, asked, silent })
 }
 
 /// Download a file from a peer
@@ -127,7 +116,8 @@ where
 /// Streams the latest version from the given local or remote peer, verifying each chunk. The connection is aborted if
 /// the peer disconnects.
 #[utoipa::path(get, path = "/peers/{id}/files/{file_id}", tag = "peers", security(("user" = [])),
-    params(("id" = String, Path, description = "Peer ID"), ("file_id" = String, Path, description = "File ID")),
+    params(("id" = String, Path, description = "Peer ID"), ("file_id" = String, Path, description = "File ID"),
+        ("user" = Option<String>, Query, description = "Alternative to `X-User-Id`, for links")),
     responses(
         (status = 200, description = "The file content", body = Vec<u8>, content_type = "application/octet-stream",
             headers(("etag" = String, description = "The version in quotes"))),
@@ -144,7 +134,9 @@ pub(crate) async fn from_peer(
     let peer = peer_id(&peer)?;
     let file = state.store.file(file_id(&file)?, user, None).await?;
     let manifest = manifest(&state, &file).await?;
-    let addr = state.hub.read(|overview| overview.peers.get(&peer).map(|view| view.addr)).ok_or(ApiError::NotFound)?;
+    let addr =
+        state.hub.read(|overview| overview.peers.get(&peer).filter(|view| view.has_addr()).map(|view| view.addr));
+    let addr = addr.ok_or(ApiError::NotFound)?;
     let identity = blob_client::client_identity(state.swarm.cluster())?;
     let asked = async {
         let mut client = BlobClient::open(addr, peer, &identity).await?;
@@ -152,7 +144,7 @@ pub(crate) async fn from_peer(
         Ok::<_, ApiError>((client, held_bytes))
     };
     let silent = |_elapsed| ApiError::PeerSilent("the peer did not respond in time".to_owned());
-    let (client, held_bytes) = timeout_at(Instant::now() + QUERY_TIMEOUT, asked).await.map_err(silent)??;
+    let (client, held_bytes) = timeout_at(Instant::now() + probe::TIMEOUT, asked).await.map_err(silent)??;
     if held_bytes < file.size_bytes {
         let reason = format!("the peer's copy is incomplete: {held_bytes} of {} bytes", file.size_bytes);
         return Err(ApiError::Conflict(reason));

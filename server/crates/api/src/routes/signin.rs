@@ -11,6 +11,7 @@ use axum::{Form, Router};
 use serde::Deserialize;
 
 use crate::error::ApiError;
+use crate::headers::csp;
 use crate::middleware::audit::AuditEntry;
 use crate::middleware::auth::{Authenticator, COOKIE};
 
@@ -18,7 +19,7 @@ const PAGE: &str = include_str!("signin.html");
 const ERROR_PLACEHOLDER: &str = "<!--error-->";
 /// Page that saves the user name in local storage and redirects to the dashboard.
 const WELCOME: &str = include_str!("welcome.html");
-const USER_PLACEHOLDER: &str = "\"USER\"";
+const USER_PLACEHOLDER: &str = "USER";
 
 #[derive(Debug, Deserialize)]
 struct SignInForm {
@@ -27,7 +28,7 @@ struct SignInForm {
 
 pub(crate) fn pages<S: Clone + Send + Sync + 'static>(authenticator: Authenticator) -> Router<S> {
     let routes = Router::new().route("/signin", get(async || page("")).post(sign_in)).route("/signout", get(sign_out));
-    routes.with_state(authenticator)
+    csp::apply(csp::self_contained(&[PAGE, WELCOME].concat()), routes).with_state(authenticator)
 }
 
 async fn sign_in(
@@ -39,8 +40,8 @@ async fn sign_in(
     let token = token.trim();
     match authenticator.verify_token(token, authenticator.address(&parts)) {
         Ok(signed_in) => {
-            // A JSON string is a valid JavaScript literal. Escape `<` so that the name cannot close the script tag.
-            let user = serde_json::to_string(signed_in.user.as_str()).unwrap_or_default().replace('<', "\\u003c");
+            // URL encoding leaves no character that could end the HTML attribute.
+            let user: String = url::form_urlencoded::byte_serialize(signed_in.user.as_str().as_bytes()).collect();
             let origin = parts.headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes);
             let is_secure = authenticator.uses_tls || origin.starts_with(b"https:");
             let secure = if is_secure { "; Secure" } else { "" };

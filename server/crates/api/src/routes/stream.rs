@@ -15,6 +15,7 @@ use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use futures_util::stream::SplitSink;
 use futures_util::{SinkExt as _, StreamExt as _};
+use grapevine_base::events::format::StreamFormat;
 use grapevine_base::events::frame::Frame;
 use grapevine_base::events::subscription::Subscription;
 use grapevine_storage::accounts::{AccountRegistry, SignedIn};
@@ -51,6 +52,20 @@ pub struct StreamQuery {
     /// Send messages of 1 KiB or more as compressed binary messages (raw deflate, RFC 1951).
     #[serde(default)]
     compressed: bool,
+    /// Stream format: 8 (default), or 9 to include machines and rollouts.
+    #[serde(default)]
+    #[param(value_type = Option<u32>)]
+    format: StreamFormat,
+}
+
+/// Query parameters for a recording. Unknown parameters are ignored, as in release 0.1.0.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RecordingQuery {
+    /// Stream format: 8 (default), or 9 to include machines and rollouts.
+    #[serde(default)]
+    #[param(value_type = Option<u32>)]
+    format: StreamFormat,
 }
 
 /// Stream events over a WebSocket
@@ -72,7 +87,7 @@ pub(crate) async fn stream(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = upgrade.map_err(|_not_a_handshake| ApiError::NotAWebSocket)?;
-    let Query(StreamQuery { began_ms, after, compressed }) = query?;
+    let Query(StreamQuery { began_ms, after, compressed, format }) = query?;
     let position = began_ms.zip(after).map(|(began_ms, seq)| StreamPosition { began_ms, seq });
     let identity = identity.map(|Extension(identity)| identity);
     let subscriber = Subscriber {
@@ -80,6 +95,7 @@ pub(crate) async fn stream(
         identity,
         accounts: state.accounts,
         compressed,
+        format,
     };
     let (tasks, hub) = (state.tasks, state.hub);
     Ok(upgrade.max_message_size(MAX_MESSAGE_BYTES).max_frame_size(MAX_MESSAGE_BYTES).on_upgrade(async move |socket| {
@@ -93,10 +109,16 @@ pub(crate) async fn stream(
 ///
 /// Returns event stream frames: an initial snapshot and up to 20,000 events. The dashboard can replay a saved
 /// recording.
-#[utoipa::path(get, path = "/recording", tag = "stream",
-    responses((status = 200, description = "An array of frames, as in `/ws`", content_type = "application/json")))]
-pub(crate) async fn recording(State(state): State<MonitorState>) -> Result<Response<Body>, ApiError> {
-    let json = state.hub.recording().await.map_err(|error| ApiError::Internal(error.into()))?;
+#[utoipa::path(get, path = "/recording", tag = "stream", params(RecordingQuery),
+    responses(
+        (status = 200, description = "An array of frames, as in `/ws`", content_type = "application/json"),
+        (status = 422, description = "A parameter is invalid"),
+    ))]
+pub(crate) async fn recording(
+    State(state): State<MonitorState>,
+    query: Result<Query<RecordingQuery>, QueryRejection>,
+) -> Result<Response<Body>, ApiError> {
+    let json = state.hub.recording_in(query?.format).await.map_err(|error| ApiError::Internal(error.into()))?;
     Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
 }
 
@@ -107,6 +129,7 @@ struct Subscriber {
     accounts: AccountRegistry,
     visibility: Visibility,
     compressed: bool,
+    format: StreamFormat,
 }
 
 enum End {
@@ -167,7 +190,7 @@ impl Subscriber {
             return Err(End::Unauthorised);
         }
         let visible = self.visibility.filter_frame(frame).await.map_err(io::Error::other);
-        match visible.and_then(|frame| message(&frame, self.compressed)) {
+        match visible.and_then(|frame| message(&frame.in_format(self.format), self.compressed)) {
             Ok(message) => send(sink, message).await,
             Err(error) => {
                 warn!(%error, "failed to filter or encode an event stream frame");

@@ -13,6 +13,7 @@ use axum::routing::get;
 
 use crate::error::ApiError;
 use crate::etag::Tags;
+use crate::headers::csp;
 
 /// Number of hex digits in the content hash that `scripts/web-build.sh` adds to file names.
 const HASH_DIGITS: usize = 16;
@@ -41,7 +42,9 @@ pub fn pages<S: Clone + Send + Sync + 'static>(assets: &'static [Asset]) -> Rout
                 respond(assets, &path, &headers, &uri)
             }),
         );
-    Router::new().route("/ui", get(async || Redirect::temporary("/ui/"))).nest("/ui/", files)
+    Router::new()
+        .route("/ui", get(async || Redirect::temporary("/ui/")))
+        .nest("/ui/", csp::apply(csp::dashboard(), files))
 }
 
 fn respond(assets: &[Asset], name: &str, headers: &HeaderMap, uri: &Uri) -> Response {

@@ -312,6 +312,26 @@ pub(super) fn list(
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
+/// Like [`list`], but `user` and the exact `name` are optional filters, which scan the catalogue.
+pub(super) fn list_matching(
+    connection: &Connection,
+    user: Option<&UserId>,
+    name: Option<&str>,
+    after: Option<&FileId>,
+    limit: u32,
+) -> Result<Vec<FileRecord>, DbError> {
+    let select = select_versions!(
+        "AND v.version = f.version
+         WHERE f.deleted = 0 AND f.id < :after AND (:name IS NULL OR v.name = :name)
+           AND (:user IS NULL OR f.owner = :user OR f.id IN (SELECT file FROM shares WHERE target = :user))
+         ORDER BY f.id DESC LIMIT :limit"
+    );
+    let (user, after) = (user.map(UserId::as_str), after.map_or("~", FileId::as_str));
+    let parameters = named_params! { ":user": user, ":name": name, ":after": after, ":limit": limit };
+    let mut select = connection.prepare_cached(select)?;
+    Ok(select.query_map(parameters, record)?.collect::<Result<_, _>>()?)
+}
+
 /// Searches the files visible to `user` for names containing `name`. Results start after the cursor file `after`, which
 /// keeps its sort position even if it has been deleted.
 pub(super) fn find(

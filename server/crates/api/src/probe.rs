@@ -1,0 +1,78 @@
+//! Queries peers over content connections, for the facts that status reports do not provide.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use grapevine_fleet::LegacyProbes;
+use grapevine_p2p::transfer::blob_client::{self, BlobClient, BlobClientError};
+use grapevine_storage::store::metadata::FileRecord;
+use shared::content::manifest::Manifest;
+use shared::ids::PeerId;
+use tokio::time::{Instant, timeout_at};
+
+use crate::AppState;
+use crate::error::ApiError;
+
+/// Peers that do not respond within this time are reported as `silent`.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_QUERIES: usize = 256;
+
+pub(crate) struct PeerResponses<T> {
+    /// Responses received in time. The value is `None` if the peer lacks the blob.
+    pub(crate) responses: Vec<(PeerId, SocketAddr, Option<T>)>,
+    /// Number of peers queried.
+    pub(crate) asked: usize,
+    /// Number of peers that failed or timed out.
+    pub(crate) silent: usize,
+}
+
+/// Queries `peers` concurrently.
+pub(crate) async fn query_all<T, Answer>(
+    state: &AppState,
+    peers: Vec<(PeerId, SocketAddr)>,
+    query: impl Fn(BlobClient) -> Answer,
+) -> Result<PeerResponses<T>, ApiError>
+where
+    Answer: Future<Output = Result<T, BlobClientError>>,
+{
+    let deadline = Instant::now() + TIMEOUT;
+    let (asked, identity) = (peers.len(), blob_client::client_identity(state.swarm.cluster())?);
+    let responses = stream::iter(peers).map(async |(peer, addr)| {
+        let response = async { query(BlobClient::open(addr, peer, &identity).await?).await };
+        match timeout_at(deadline, response).await.ok()? {
+            Err(BlobClientError::Lacks) => Some((peer, addr, None)),
+            response => Some((peer, addr, Some(response.ok()?))),
+        }
+    });
+    let responses: Vec<_> =
+        responses.buffer_unordered(MAX_CONCURRENT_QUERIES).filter_map(async |response| response).collect().await;
+    let silent = asked - responses.len();
+    Ok(PeerResponses { responses, asked, silent })
+}
+
+/// Queries how many verified bytes of a blob each of `peers` has.
+pub(crate) async fn held_bytes(
+    state: &AppState,
+    peers: Vec<(PeerId, SocketAddr)>,
+    manifest: &Manifest,
+) -> Result<PeerResponses<u64>, ApiError> {
+    query_all(state, peers, |mut client| async move { client.held_bytes(manifest).await }).await
+}
+
+/// Probes the online machines that are too old to report. A pruned or unchunked version cannot be probed, so their
+/// progress then stays unknown.
+pub(crate) async fn legacy(state: &AppState, file: &FileRecord, accept: bool) -> Result<LegacyProbes, ApiError> {
+    let mut probes = LegacyProbes { accept, ..LegacyProbes::default() };
+    let peers = state.swarm.fleet().legacy_peers();
+    if !peers.is_empty()
+        && file.content.is_some()
+        && let Some(manifest) = state.store.manifest(file).await?
+    {
+        // For an empty file, zero bytes would mean a complete copy.
+        let lacking = (file.size_bytes > 0).then_some(0);
+        let responses = held_bytes(state, peers, &manifest).await?.responses.into_iter();
+        probes.held_bytes = responses.filter_map(|(peer, _, held)| Some((peer, held.or(lacking)?))).collect();
+    }
+    Ok(probes)
+}

@@ -1,0 +1,124 @@
+//! Routes to list and forget the machines in the roster.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Extension, Query, State};
+use axum::http::{Response, StatusCode};
+use axum::response::IntoResponse as _;
+use grapevine_storage::accounts::SignedIn;
+use serde::Deserialize;
+use shared::wire::fleet::{MachineOut, MachineState};
+use utoipa::IntoParams;
+
+use crate::AppState;
+use crate::error::ApiError;
+use crate::extract::path::Path;
+use crate::headers::pagination;
+use crate::middleware::auth::sees_all_files;
+use crate::routes::peers::peer_id;
+
+/// Query parameters for listing machines.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MachinesQuery {
+    /// Page size, from 1 to 500. Defaults to 100.
+    limit: Option<u32>,
+    /// Start the page after this machine name.
+    after: Option<String>,
+    /// Return only machines whose name or address contains this text, ignoring case. Eight or more characters also
+    /// match the start of an ID.
+    q: Option<String>,
+    /// Return only machines in this state.
+    #[param(inline)]
+    state: Option<MachineState>,
+}
+
+/// Shorter searches, such as `db`, would match unrelated hexadecimal IDs.
+const MIN_ID_PREFIX: usize = 8;
+
+/// List machines
+///
+/// Returns the roster, including stopped and offline machines, sorted by name. The `Link` header points to the next page.
+#[utoipa::path(get, path = "/machines", tag = "machines", params(MachinesQuery),
+    responses(
+        (status = 200, description = "A page of machines", body = Vec<MachineOut>,
+            headers(("link" = String, description = "URL of the next page, if any"))),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 422, description = "A parameter is invalid"),
+    ))]
+pub(crate) async fn list(
+    State(state): State<AppState>,
+    identity: Option<Extension<SignedIn>>,
+    query: Result<Query<MachinesQuery>, QueryRejection>,
+) -> Result<Response<Body>, ApiError> {
+    let Query(query) = query?;
+    let limit = pagination::limit(query.limit)?;
+    let search = query.q.as_deref().map(str::to_lowercase);
+    let mut machines = state.swarm.fleet().machines();
+    machines.retain(|machine| {
+        query.after.as_ref().is_none_or(|after| machine.name > *after)
+            && query.state.is_none_or(|state| machine.state == state)
+            && search.as_ref().is_none_or(|search| matches(machine, search))
+    });
+    let link = pagination::paginate(&mut machines, limit, |last| {
+        let state = query.state.map(|state| state.to_string());
+        let rest = [("q", query.q.as_deref()), ("state", state.as_deref()), ("after", Some(last.name.as_str()))];
+        format!("/machines?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
+    });
+    let machines: Vec<_> = machines.into_iter().map(|machine| redact(machine, identity.as_deref())).collect();
+    Ok((link, Json(machines)).into_response())
+}
+
+/// Get a machine
+#[utoipa::path(get, path = "/machines/{id}", tag = "machines",
+    params(("id" = String, Path, description = "Peer ID")),
+    responses(
+        (status = 200, description = "The machine", body = MachineOut),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 404, description = "Machine not found"),
+    ))]
+pub(crate) async fn detail(
+    State(state): State<AppState>,
+    identity: Option<Extension<SignedIn>>,
+    Path(id): Path<String>,
+) -> Result<Json<MachineOut>, ApiError> {
+    let id = peer_id(&id)?;
+    let machine = state.swarm.fleet().machines().into_iter().find(|machine| machine.id == id);
+    Ok(Json(redact(machine.ok_or(ApiError::NotFound)?, identity.as_deref())))
+}
+
+/// Forget a machine
+///
+/// Removes a stopped or offline machine from the roster, so that rollouts no longer expect it. The machine is listed
+/// again if it reports later. To lock it out, run `grapevine cluster revoke`.
+#[utoipa::path(delete, path = "/machines/{id}", tag = "machines",
+    params(("id" = String, Path, description = "Peer ID")),
+    responses(
+        (status = 204, description = "Machine forgotten"),
+        (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
+        (status = 404, description = "Machine not found"),
+        (status = 409, description = "The machine is online"),
+    ))]
+pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
+    let (fleet, id) = (state.swarm.fleet().clone(), peer_id(&id)?);
+    // Use a task so that a client disconnect cannot interrupt the write.
+    state.tasks.spawn(async move { fleet.forget(id).await }).await??;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `search` must be in lower case.
+fn matches(machine: &MachineOut, search: &str) -> bool {
+    machine.name.to_lowercase().contains(search)
+        || machine.addr.is_some_and(|addr| addr.to_string().contains(search))
+        || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(search))
+}
+
+/// Removes condition details, which can name any file, unless the caller may see all files.
+fn redact(mut machine: MachineOut, identity: Option<&SignedIn>) -> MachineOut {
+    if !sees_all_files(identity) {
+        machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
+    }
+    machine
+}

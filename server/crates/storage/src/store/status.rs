@@ -1,0 +1,63 @@
+//! Looks up files for rollout status, which some callers may read for every owner.
+
+use rusqlite::Connection;
+use shared::ids::{FileId, UserId, Version};
+
+use crate::store::error::StoreError;
+use crate::store::metadata::{self, FileRecord};
+use crate::store::{Store, latest_if_visible};
+
+/// The files whose status a caller may read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FileScope {
+    All,
+    /// Files owned by or shared with this user.
+    User(UserId),
+}
+
+impl Store {
+    /// Returns a version of a file, by default the latest, together with the latest version number.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotFound`] if the version does not exist, or the file is deleted or outside `scope`.
+    pub async fn file_in(
+        &self,
+        scope: FileScope,
+        file: FileId,
+        version: Option<Version>,
+    ) -> Result<(FileRecord, Version), StoreError> {
+        let find = move |connection: &Connection| {
+            let mut record = match &scope {
+                FileScope::All => metadata::latest(connection, &file)?.ok_or(StoreError::NotFound)?,
+                FileScope::User(user) => latest_if_visible(connection, &file, user)?,
+            };
+            let latest = record.version;
+            if let Some(version) = version.filter(|version| *version != latest) {
+                record = metadata::version(connection, &file, version)?.ok_or(StoreError::NotFound)?;
+            }
+            Ok((record, latest))
+        };
+        self.db.read(find).await
+    }
+
+    /// Returns the latest versions of up to `limit` files older than `after`, newest first. `name` must match exactly.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn list_in(
+        &self,
+        scope: FileScope,
+        name: Option<String>,
+        after: Option<FileId>,
+        limit: u32,
+    ) -> Result<Vec<FileRecord>, StoreError> {
+        let list = move |connection: &Connection| {
+            let user = match &scope {
+                FileScope::All => None,
+                FileScope::User(user) => Some(user),
+            };
+            Ok(metadata::list_matching(connection, user, name.as_deref(), after.as_ref(), limit)?)
+        };
+        self.db.read(list).await
+    }
+}
