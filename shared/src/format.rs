@@ -1,4 +1,4 @@
-//! Human-readable formatting of sizes and counts.
+//! Human-readable formatting of sizes, counts, ages and untrusted text.
 
 /// Formats a size in decimal units: `999 B`, `1.2 kB`, `34 MB`.
 pub fn bytes(count: u64) -> String {
@@ -15,6 +15,33 @@ pub fn bytes(count: u64) -> String {
     }
     let whole = count / scale;
     if whole >= 10 { format!("{whole} {unit}") } else { format!("{whole}.{} {unit}", count % scale / (scale / 10)) }
+}
+
+/// Formats an elapsed time in its largest whole unit: `8s`, `4m`, `3h`, `12d`.
+pub fn age(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{seconds}s"),
+        60..3600 => format!("{}m", seconds / 60),
+        3600..86_400 => format!("{}h", seconds / 3600),
+        _ => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// Makes untrusted text safe to print on one line. Whitespace becomes a space; other control characters and
+/// bidirectional overrides become U+FFFD.
+pub fn printable(text: &str) -> String {
+    let replace = |c: char| match c {
+        '\t' | '\n' | '\r' | '\u{2028}' | '\u{2029}' => ' ',
+        '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}' => char::REPLACEMENT_CHARACTER,
+        c if c.is_control() => char::REPLACEMENT_CHARACTER,
+        c => c,
+    };
+    text.chars().map(replace).collect()
+}
+
+/// Returns the longest prefix of `text` that fits in `max_bytes`.
+pub fn truncated(text: &str, max_bytes: usize) -> &str {
+    text.get(..text.floor_char_boundary(max_bytes)).unwrap_or_default()
 }
 
 /// Formats a count with a pluralized noun: `1 file`, `2 files`.

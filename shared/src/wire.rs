@@ -12,6 +12,7 @@ pub mod enrolment;
 pub mod event;
 pub mod fault;
 pub mod file_view;
+pub mod fleet;
 pub mod frame;
 pub mod json_lines;
 pub mod lab;
@@ -24,6 +25,8 @@ pub mod receipts;
 pub mod replica_view;
 pub mod rest;
 pub mod revocations;
+pub mod roster;
+pub mod status;
 pub mod stream;
 pub mod update;
 

@@ -56,6 +56,12 @@ pub enum Condition {
     AuthoritySuperseded,
     /// Other machines present untrusted certificates, and the CA cannot be reached to check for a key rotation.
     AuthorityUnheard,
+    /// The download, export or hook of a file's latest version failed on some machines.
+    RolloutFailed,
+    /// Machines in the roster are not reporting and did not shut down gracefully.
+    MachinesOffline,
+    /// Other machines report conditions of their own.
+    MachinesUnhealthy,
 }
 
 /// The start time and latest description of an active condition.
@@ -92,7 +98,10 @@ impl Condition {
             | Self::ClockWrong
             | Self::Revoked
             | Self::AuthoritySuperseded
-            | Self::AuthorityUnheard => false,
+            | Self::AuthorityUnheard
+            | Self::RolloutFailed
+            | Self::MachinesOffline
+            | Self::MachinesUnhealthy => false,
         }
     }
 }
@@ -123,6 +132,9 @@ impl fmt::Display for Condition {
             Self::Revoked => "machine revoked",
             Self::AuthoritySuperseded => "CA key superseded",
             Self::AuthorityUnheard => "CA unreachable",
+            Self::RolloutFailed => "rollout failed",
+            Self::MachinesOffline => "machines offline",
+            Self::MachinesUnhealthy => "machines unhealthy",
         })
     }
 }

@@ -5,6 +5,7 @@
 //! event. For subscribers other than the owner, the server therefore checks access in the catalogue, as it does for
 //! downloads.
 
+mod description;
 mod filter;
 
 use std::collections::BTreeSet;
@@ -14,10 +15,10 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::format;
 use crate::ids::{FileId, PeerId, UserId, Version};
 use crate::wire::condition::Condition;
 use crate::wire::fault::Fault;
+use crate::wire::fleet::{MachineView, RolloutCounts};
 use crate::wire::lab::{LabStep, LabThread, RaceOut};
 use crate::wire::queue::ChangeKind;
 
@@ -47,9 +48,9 @@ pub enum PeerState {
     StandsBy,
     /// Paused by fault injection.
     Frozen,
-    /// Runs elsewhere and is connected to one of this server's peers.
+    /// Runs elsewhere and is online.
     Remote,
-    /// Runs elsewhere and is not connected to this server's peers. Its last status report may be stale.
+    /// Runs elsewhere and is not known to be online.
     Unknown,
 }
 
@@ -268,6 +269,21 @@ pub enum Event {
     LabRace { run: String, result: RaceOut },
     /// A concurrency lab run finished.
     LabFinished { run: String },
+    /// A machine was added to the roster, or its entry changed.
+    MachineChanged {
+        peer: PeerId,
+        machine: Box<MachineView>,
+        /// Whether the machine is new or its state differs from the previous event.
+        state_changed: bool,
+    },
+    /// A machine was removed from the roster: forgotten, revoked or expired.
+    MachineForgotten { peer: PeerId, name: String },
+    /// The counts of a recent rollout changed. `None` means that the stream no longer follows this file's rollout.
+    RolloutChanged { file: FileId, version: Version, counts: Option<RolloutCounts> },
+    /// A machine finished a file version, or failed with `error`. A failed machine usually retries.
+    MachineFinished { peer: PeerId, file: FileId, version: Version, error: Option<String> },
+    /// The number of bridges in other processes changed. `None` while the broker is unreachable.
+    ExternalBridges { count: Option<u32> },
 }
 
 /// The event categories that [`Event::topic`] can return.
@@ -289,11 +305,16 @@ impl Event {
     /// Returns the event's category, one of [`TOPICS`]. The dashboard colours events by category.
     pub fn topic(&self) -> &'static str {
         match self {
-            Self::FileStored { .. } | Self::FilePublished { .. } | Self::FileForwarded { .. } | Self::Hidden { .. } => {
-                "file"
-            }
+            Self::FileStored { .. }
+            | Self::FilePublished { .. }
+            | Self::FileForwarded { .. }
+            | Self::Hidden { .. }
+            | Self::RolloutChanged { .. } => "file",
             Self::UpdateReceived { .. } | Self::UpdateApplied { .. } => "gossip",
-            Self::ContentCame { .. } | Self::ContentHeld { .. } | Self::ContentWaits { .. } => "content",
+            Self::ContentCame { .. }
+            | Self::ContentHeld { .. }
+            | Self::ContentWaits { .. }
+            | Self::MachineFinished { .. } => "content",
             Self::OriginStarted { .. }
             | Self::PeerStarted { .. }
             | Self::PeerStopped { .. }
@@ -301,105 +322,19 @@ impl Event {
             | Self::PeerTold { .. }
             | Self::SameIdentity { .. }
             | Self::PeerBack { .. }
-            | Self::PeerLearned { .. } => "peer",
+            | Self::PeerLearned { .. }
+            | Self::MachineChanged { .. }
+            | Self::MachineForgotten { .. } => "peer",
             Self::LinkUp { .. } | Self::LinkDown { .. } => "link",
-            Self::Broker { .. } | Self::Bridge { .. } | Self::DeadLettered { .. } => "broker",
+            Self::Broker { .. } | Self::Bridge { .. } | Self::DeadLettered { .. } | Self::ExternalBridges { .. } => {
+                "broker"
+            }
             Self::ConditionRaised { .. }
             | Self::ConditionCleared { .. }
             | Self::FaultMade { .. }
             | Self::FaultHealed { .. } => "condition",
             Self::Lab { .. } | Self::LabRace { .. } | Self::LabFinished { .. } => "lab",
         }
-    }
-
-    /// Describes the event for the dashboard log and `grapevine watch`.
-    pub fn sentence(&self, names: &DisplayNames<'_>) -> String {
-        let (peer_name, file_name) = (names.peer, names.file);
-        match self {
-            Self::FileStored { file, version, change, size_bytes, audience: _ } => {
-                format!("{} {} v{version} ({})", file_name(file), verb(*change), format::bytes(*size_bytes))
-            }
-            Self::FilePublished { file, version, .. } => format!("broker confirmed {} v{version}", file_name(file)),
-            Self::FileForwarded { file, version, entry, owner: _ } => {
-                format!("bridge delivered {} v{version} to {entry}", file_name(file))
-            }
-            Self::Hidden { .. } => "event hidden (no access)".to_owned(),
-            Self::DeadLettered { message_id, reason } => format!("message {message_id} dead-lettered: {reason}"),
-            Self::UpdateReceived { peer, from, file, version, hops, fresh, owner: _ } => {
-                let (peer, from, file) = (peer_name(peer), peer_name(from), file_name(file));
-                let route = hops.map_or_else(|| "anti-entropy".to_owned(), |hops| format::counted(hops.into(), "hop"));
-                let duplicate = if *fresh { "" } else { ", duplicate" };
-                format!("{peer} received {file} v{version} from {from} ({route}{duplicate})")
-            }
-            Self::UpdateApplied { peer, file, version, deleted, files: _, owner: _ } => {
-                let suffix = if *deleted { " (deletion)" } else { "" };
-                format!("{} applied {} v{version}{suffix}", peer_name(peer), file_name(file))
-            }
-            Self::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner: _ } => {
-                let (held, rate) = (format::bytes(*held_bytes), format::bytes(*bytes_per_second));
-                let from = from.iter().map(peer_name).collect::<Vec<_>>().join(", ");
-                let (peer, file) = (peer_name(peer), file_name(file));
-                format!("{peer} downloaded {held} of {file} v{version} at {rate}/s from {from}")
-            }
-            Self::ContentHeld { peer, file, version, took_ms, owner: _ } => {
-                let took = took_ms.map(|ms| format!(" (downloaded in {ms} ms)")).unwrap_or_default();
-                format!("{} stored {} v{version}{took}", peer_name(peer), file_name(file))
-            }
-            Self::ContentWaits { peer, file, version, reason, owner: _ } => {
-                format!("{} cannot download {} v{version}: {reason}", peer_name(peer), file_name(file))
-            }
-            Self::OriginStarted { peer, addr } => {
-                format!("origin peer {} started at {addr}", peer_name(peer))
-            }
-            Self::PeerStarted { peer, addr, files } => {
-                format!("peer {} started at {addr} with {}", peer_name(peer), format::counted((*files).into(), "file"))
-            }
-            Self::PeerStopped { peer, state: PeerState::Left } => format!("peer {} left", peer_name(peer)),
-            Self::PeerStopped { peer, state: _ } => format!("peer {} was killed", peer_name(peer)),
-            Self::PeerForgotten { peer } => format!("peer {} was removed", peer_name(peer)),
-            Self::PeerTold { peer, addr, files, neighbours: _ } => {
-                format!("peer {} at {addr} has {}", peer_name(peer), format::counted((*files).into(), "file"))
-            }
-            Self::SameIdentity { peer, addr, stands_by } => {
-                let standby = if *stands_by { "; the local peer is on standby" } else { "" };
-                format!("duplicate identity: peer {} is also running at {addr}{standby}", peer_name(peer))
-            }
-            Self::PeerBack { peer } => format!("peer {} returned from standby", peer_name(peer)),
-            Self::PeerLearned { peer, addr } => format!("{} discovered {addr}", peer_name(peer)),
-            Self::LinkUp { peer, neighbour, addr: _ } => {
-                format!("{} connected to {}", peer_name(peer), peer_name(neighbour))
-            }
-            Self::LinkDown { peer, neighbour, reason } => {
-                format!("{} disconnected from {}: {reason}", peer_name(peer), peer_name(neighbour))
-            }
-            Self::Broker { state } => format!("the broker is {state}"),
-            Self::Bridge { state } => format!("the bridge is {state}"),
-            Self::ConditionRaised { condition, detail } => format!("{condition}: {detail}"),
-            Self::ConditionCleared { condition } => format!("resolved: {condition}"),
-            Self::FaultMade { number: _, fault } => format!("fault injected: {}", fault.words(peer_name)),
-            Self::FaultHealed { number } => format!("injected fault {number} removed"),
-            Self::Lab { thread, step, run: _ } => format!("lab: {thread} {step}"),
-            Self::LabRace { result, run: _ } => {
-                format!("lab: race with {}: {} of {} increments lost", result.method, result.lost, result.expected)
-            }
-            Self::LabFinished { run: _ } => "lab: run finished".to_owned(),
-        }
-    }
-}
-
-fn verb(change: ChangeKind) -> &'static str {
-    match change {
-        ChangeKind::Uploaded => "uploaded as",
-        ChangeKind::Updated => "updated to",
-        ChangeKind::Shared => "sharing changed at",
-        ChangeKind::Deleted => "deleted at",
-    }
-}
-
-impl fmt::Display for Event {
-    /// Describes the event, using IDs as display names.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sentence(&DisplayNames { peer: &PeerId::short, file: &FileId::to_string }))
     }
 }
 
@@ -422,6 +357,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use crate::wire::fault::FaultKind;
+    use crate::wire::fleet::MachineState;
     use crate::wire::stream::StreamFrame;
 
     use super::*;
@@ -490,8 +426,30 @@ mod tests {
             }
             Event::Lab { .. } => Event::LabRace { run: text, result: race() },
             Event::LabRace { .. } => Event::LabFinished { run: text },
-            Event::LabFinished { .. } => return None,
+            Event::LabFinished { .. } => Event::MachineChanged { peer, machine: machine().into(), state_changed: true },
+            Event::MachineChanged { .. } => Event::MachineForgotten { peer, name: text },
+            Event::MachineForgotten { .. } => {
+                Event::RolloutChanged { file, version, counts: Some(RolloutCounts::default()) }
+            }
+            Event::RolloutChanged { .. } => Event::MachineFinished { peer, file, version, error: Some(text) },
+            Event::MachineFinished { .. } => Event::ExternalBridges { count: Some(1) },
+            Event::ExternalBridges { .. } => return None,
         })
+    }
+
+    fn machine() -> MachineView {
+        MachineView {
+            name: "web-1".to_owned(),
+            state: MachineState::Online,
+            addr: None,
+            local: false,
+            legacy: false,
+            stores_content: true,
+            files: 3,
+            files_behind: Some(2),
+            files_failed: 1,
+            neighbours: [PEER].into(),
+        }
     }
 
     fn race() -> RaceOut {

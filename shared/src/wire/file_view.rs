@@ -1,11 +1,12 @@
 //! The replication status of a file, derived from the event stream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{PeerId, Version};
 use crate::wire::event::PeerState;
+use crate::wire::fleet::RolloutCounts;
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
 use crate::wire::replica_view::{CopyState, CopyView};
@@ -40,6 +41,13 @@ pub struct FileView {
     pub copies: BTreeMap<PeerId, CopyView>,
     /// When all running peers first had the complete content. Set only once.
     pub held: Option<Reached>,
+    /// The roster's counts for this version. Present only for recently changed files; `holders` and `copies` then
+    /// include remote machines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutCounts>,
+    /// The machines on which this version has failed. Tracked only while `rollout` is present.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub failures: BTreeSet<PeerId>,
 }
 
 /// The version of a file in one peer's catalogue.
@@ -102,6 +110,8 @@ impl FileView {
             current: 0,
             copies: BTreeMap::new(),
             held: None,
+            rollout: None,
+            failures: BTreeSet::new(),
         }
     }
 
@@ -160,7 +170,16 @@ impl FileView {
             copy.at_ms = copy.at_ms.or(previous.copies.get(peer).and_then(|before| before.at_ms));
         }
         let (holders, copies) = (std::mem::take(&mut self.holders), std::mem::take(&mut self.copies));
-        *self = Self { holders, copies, current: self.current, touched_seq: self.touched_seq, ..*previous };
+        let (rollout, failures) = (self.rollout, std::mem::take(&mut self.failures));
+        *self = Self {
+            holders,
+            copies,
+            rollout,
+            failures,
+            current: self.current,
+            touched_seq: self.touched_seq,
+            ..*previous
+        };
     }
 
     /// Records that `peer` has `version` in its catalogue.
@@ -178,6 +197,7 @@ impl FileView {
         }
         self.holders.remove(peer);
         self.copies.remove(peer);
+        self.failures.remove(peer);
     }
 
     /// Records the download progress of `peer`. A repeated completion report keeps the first timestamp.

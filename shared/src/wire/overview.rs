@@ -1,5 +1,6 @@
 //! The system state that results from applying the event stream.
 
+mod fleet;
 mod peers;
 mod traces;
 
@@ -34,6 +35,9 @@ pub struct Overview {
     pub broker: Option<PartState>,
     /// The bridge's state, or `None` if this server runs no bridge.
     pub bridge: Option<PartState>,
+    /// Number of bridges in other processes that consume the server's RabbitMQ queue. `None` if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_bridges: Option<u32>,
     /// When the broker and the bridge, respectively, went down, in milliseconds since the Unix epoch. `None` unless
     /// down.
     pub away_since_ms: [Option<u64>; 2],
@@ -97,6 +101,7 @@ impl Overview {
             file_limit,
             broker: Some(PartState::Starting),
             bridge: bridge.then_some(PartState::Starting),
+            external_bridges: None,
             away_since_ms: [None; 2],
             conditions: BTreeMap::new(),
             faults: BTreeMap::new(),
@@ -113,9 +118,11 @@ impl Overview {
         }
         self.seq = entry.seq;
         self.count(&entry.event);
-        self.apply_event(entry.at_ms, &entry.event);
+        if !self.ignores(&entry.event) {
+            self.apply_event(entry.at_ms, &entry.event);
+        }
         self.record_outages(entry.at_ms);
-        if entry.event.is_hidden() {
+        if entry.event.is_hidden() || entry.event.is_routine() {
             return;
         }
         if self.log.len() == LOG_LIMIT {
@@ -257,7 +264,7 @@ impl Overview {
 
     /// Returns the IDs and addresses of all running local peers and all remote peers.
     pub fn reachable(&self) -> impl Iterator<Item = (PeerId, SocketAddr)> {
-        let is_reachable = |view: &PeerView| view.state.runs() || !view.state.is_ours();
+        let is_reachable = |view: &PeerView| view.state.runs() || (!view.state.is_ours() && view.has_addr());
         self.peers.iter().filter(move |(_, view)| is_reachable(view)).map(|(peer, view)| (*peer, view.addr))
     }
 
@@ -276,6 +283,7 @@ impl Overview {
             file_limit: self.file_limit,
             broker: self.broker.clone(),
             bridge: self.bridge.clone(),
+            external_bridges: self.external_bridges,
             away_since_ms: self.away_since_ms,
             conditions: self.conditions.clone(),
             faults: self.faults.clone(),
@@ -314,14 +322,10 @@ impl Overview {
             Event::FilePublished { file, version, owner: _ } => {
                 self.record_stage(file, *version, |view| view.published_ms = view.published_ms.or(Some(at_ms)));
             }
-            Event::FileForwarded { file, version, entry, owner: _ } => {
-                self.record_stage(file, *version, |view| view.forwarded_ms = view.forwarded_ms.or(Some(at_ms)));
-                if let Some(peer) = self.peers.iter().find(|(_, view)| view.addr == *entry).map(|(peer, _)| *peer) {
-                    self.record_hop(file, *version, peer, None);
-                }
-            }
-            Event::UpdateReceived { peer, from, file, version, fresh: true, .. } => {
+            Event::FileForwarded { file, version, entry, owner: _ } => self.forwarded(file, *version, *entry, at_ms),
+            Event::UpdateReceived { peer, from, file, version, hops, fresh: true, .. } => {
                 self.record_hop(file, *version, *peer, Some(*from));
+                self.record_hop_count(file, *version, *peer, *hops);
             }
             Event::UpdateApplied { peer, file, version, deleted, files, owner: _ } => {
                 self.record_version(*peer, file.clone(), *version, Some(at_ms));
@@ -353,13 +357,16 @@ impl Overview {
             Event::PeerBack { peer } => self.resumed(*peer),
             Event::LinkUp { peer, neighbour, addr } => self.linked(*peer, *neighbour, *addr),
             Event::LinkDown { peer, neighbour, reason: _ } => self.unlinked(*peer, *neighbour),
+            Event::MachineChanged { peer, machine, state_changed: _ } => self.machine_changed(*peer, machine),
+            Event::MachineForgotten { peer, name: _ } => self.machine_forgotten(*peer),
+            Event::RolloutChanged { file, version, counts } => self.rollout_changed(file, *version, *counts),
+            Event::MachineFinished { peer, file, version, error } => {
+                self.record_outcome(*peer, file, *version, error.as_ref());
+            }
+            Event::ExternalBridges { count } => self.external_bridges = *count,
             Event::Broker { state } => self.broker = Some(state.clone()),
             Event::Bridge { state } => self.bridge = Some(state.clone()),
-            Event::ConditionRaised { condition, detail } => {
-                let active = self.conditions.entry(*condition);
-                let active = active.or_insert_with(|| ActiveCondition { since_ms: at_ms, detail: String::new() });
-                active.detail.clone_from(detail);
-            }
+            Event::ConditionRaised { condition, detail } => self.raised(*condition, detail.clone(), at_ms),
             Event::ConditionCleared { condition } => drop(self.conditions.remove(condition)),
             Event::FaultMade { number, fault } => self.set_fault(*number, Some(fault)),
             Event::FaultHealed { number } => self.set_fault(*number, None),
@@ -375,6 +382,18 @@ impl Overview {
             | Event::LabRace { .. }
             | Event::LabFinished { .. } => {}
         }
+    }
+
+    fn forwarded(&mut self, file: &FileId, version: Version, entry: SocketAddr, at_ms: u64) {
+        self.record_stage(file, version, |view| view.forwarded_ms = view.forwarded_ms.or(Some(at_ms)));
+        if let Some(peer) = self.peers.iter().find(|(_, view)| view.addr == entry).map(|(peer, _)| *peer) {
+            self.record_hop(file, version, peer, None);
+        }
+    }
+
+    fn raised(&mut self, condition: Condition, detail: String, at_ms: u64) {
+        let since_ms = self.conditions.get(&condition).map_or(at_ms, |active| active.since_ms);
+        self.conditions.insert(condition, ActiveCondition { since_ms, detail });
     }
 
     fn record_outages(&mut self, at_ms: u64) {

@@ -36,7 +36,7 @@ fn should_regenerate() -> bool {
 }
 
 /// Asserts that a corpus file equals `input`, rewriting it first if `GRAPEVINE_RENEW` is set.
-fn check(target: &str, name: &str, input: &[u8]) {
+pub(crate) fn check(target: &str, name: &str, input: &[u8]) {
     let path = folder(target).join(name);
     if should_regenerate() {
         fs::create_dir_all(folder(target)).unwrap();

@@ -15,4 +15,5 @@ mod json_lines;
 mod overlay;
 mod replay;
 mod seeds;
+mod status;
 mod wire;

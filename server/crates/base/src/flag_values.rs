@@ -25,6 +25,19 @@ pub fn size(text: &str) -> Result<u64, String> {
     number.checked_mul(1 << shift).ok_or_else(|| "size is too large".to_owned())
 }
 
+/// Parses a duration such as `90s`, `2m` or `1h30m`. A bare number is in seconds.
+///
+/// # Errors
+/// Fails on a negative value, an unknown unit or overflow.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let parsed = match text.trim().parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        // Lower case, because `humantime` reads `M` as months.
+        Err(_has_unit) => humantime::parse_duration(&text.trim().to_lowercase()).ok(),
+    };
+    parsed.ok_or_else(|| "expected a duration such as 30s, 2m or 1h30m".to_owned())
+}
+
 /// Parses a duration in whole or fractional seconds.
 ///
 /// # Errors

@@ -14,8 +14,13 @@ impl Event {
             | Self::UpdateApplied { file, .. }
             | Self::ContentCame { file, .. }
             | Self::ContentHeld { file, .. }
-            | Self::ContentWaits { file, .. } => Some(file),
+            | Self::ContentWaits { file, .. }
+            | Self::RolloutChanged { file, .. }
+            | Self::MachineFinished { file, .. } => Some(file),
             Self::Hidden { .. }
+            | Self::MachineChanged { .. }
+            | Self::MachineForgotten { .. }
+            | Self::ExternalBridges { .. }
             | Self::DeadLettered { .. }
             | Self::OriginStarted { .. }
             | Self::PeerStarted { .. }
@@ -57,6 +62,11 @@ impl Event {
         matches!(self, Self::FileStored { change: ChangeKind::Shared, audience, .. } if audience.shared_with.contains(user))
     }
 
+    /// Returns whether the event only refreshes counts, and is too frequent for logs.
+    pub fn is_routine(&self) -> bool {
+        matches!(self, Self::MachineChanged { state_changed: false, .. } | Self::RolloutChanged { .. })
+    }
+
     pub fn is_hidden(&self) -> bool {
         matches!(self, Self::Hidden { .. })
     }
@@ -94,6 +104,9 @@ impl Event {
             | Self::PeerTold { peer, .. }
             | Self::SameIdentity { peer, .. }
             | Self::PeerBack { peer }
+            | Self::MachineChanged { peer, .. }
+            | Self::MachineForgotten { peer, .. }
+            | Self::MachineFinished { peer, .. }
             | Self::PeerLearned { peer, .. } => peer == wanted,
             Self::FaultMade { fault, .. } => {
                 fault.peers.contains(wanted) || fault.others.as_ref().is_some_and(|others| others.contains(wanted))
@@ -110,6 +123,8 @@ impl Event {
             | Self::FaultHealed { .. }
             | Self::Lab { .. }
             | Self::LabRace { .. }
+            | Self::RolloutChanged { .. }
+            | Self::ExternalBridges { .. }
             | Self::LabFinished { .. } => false,
         }
     }

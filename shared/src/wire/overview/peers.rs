@@ -12,20 +12,27 @@ use crate::wire::peer_view::PeerView;
 
 impl Overview {
     pub(super) fn started(&mut self, peer: PeerId, addr: SocketAddr, files: u32) {
-        let replaced: Vec<PeerId> =
-            self.peers.iter().filter(|(id, view)| view.addr == addr && **id != peer).map(|(id, _)| *id).collect();
+        let replaced: Vec<PeerId> = self
+            .peers
+            .iter()
+            .filter(|(id, view)| view.addr == addr && **id != peer && (view.state.is_ours() || view.machine.is_none()))
+            .map(|(id, _)| *id)
+            .collect();
         for former in replaced {
             self.remove(former);
         }
         let (files, slot) = (Some(files), self.slot(&peer));
-        self.peers.insert(peer, PeerView { addr, state: PeerState::Up, files, neighbours: BTreeSet::new(), slot });
+        let machine = self.peers.remove(&peer).and_then(|view| view.machine);
+        self.peers
+            .insert(peer, PeerView { addr, state: PeerState::Up, files, neighbours: BTreeSet::new(), slot, machine });
         self.refresh_paused_peers();
         self.recount_running();
     }
 
     pub(super) fn origin_started(&mut self, peer: PeerId, addr: SocketAddr) {
         let (neighbours, slot) = (BTreeSet::new(), self.slot(&peer));
-        self.peers.insert(peer, PeerView { addr, state: PeerState::Origin, files: None, neighbours, slot });
+        self.peers
+            .insert(peer, PeerView { addr, state: PeerState::Origin, files: None, neighbours, slot, machine: None });
     }
 
     pub(super) fn stopped(&mut self, peer: PeerId, state: PeerState) {
@@ -58,7 +65,7 @@ impl Overview {
         let slot = self.slot(&neighbour);
         let view = self.peers.entry(neighbour).or_insert_with(|| PeerView::remote(addr, slot));
         if !view.state.is_ours() {
-            view.state = PeerState::Remote;
+            view.state = view.remote_state(true);
             view.neighbours.insert(peer);
         }
         self.set_link(peer, neighbour, true);
@@ -118,12 +125,12 @@ impl Overview {
         self.refresh_remote_peers();
     }
 
-    fn is_remote(&self, peer: &PeerId) -> bool {
+    pub(super) fn is_remote(&self, peer: &PeerId) -> bool {
         self.peers.get(peer).is_some_and(|view| !view.state.is_ours())
     }
 
-    /// Updates the state of remote peers and removes stale ones. A remote peer is kept while it is linked to a local
-    /// peer, or while it has a status report and any local peer is running.
+    /// Updates the state of remote peers and removes stale ones. A remote peer is kept while it is in the roster or
+    /// linked to a local peer, or while it has a status report and any local peer is running.
     fn refresh_remote_peers(&mut self) {
         let any_local_running = self.peers.values().any(|view| view.state.runs());
         let mut linked = BTreeSet::new();
@@ -131,8 +138,11 @@ impl Overview {
         linked.extend(local.flat_map(|view| &view.neighbours).copied());
         let mut gone = Vec::new();
         for (id, view) in self.peers.iter_mut().filter(|(_, view)| !view.state.is_ours()) {
-            view.state = if linked.contains(id) { PeerState::Remote } else { PeerState::Unknown };
-            if view.state == PeerState::Unknown && !(any_local_running && view.files.is_some()) {
+            view.state = view.remote_state(linked.contains(id));
+            if view.state == PeerState::Unknown
+                && view.machine.is_none()
+                && !(any_local_running && view.files.is_some())
+            {
                 gone.push(*id);
             }
         }
@@ -142,7 +152,7 @@ impl Overview {
     }
 
     /// Returns the peer's slot in the topology graph, or the first free slot for a new peer.
-    fn slot(&self, peer: &PeerId) -> u32 {
+    pub(super) fn slot(&self, peer: &PeerId) -> u32 {
         if let Some(view) = self.peers.get(peer) {
             return view.slot;
         }

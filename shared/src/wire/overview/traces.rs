@@ -1,6 +1,7 @@
 //! Propagation traces: which neighbour delivered each recent update to each peer. Stored separately because the event
 //! log rolls over quickly.
 
+use std::collections::BTreeMap;
 use std::iter::successors;
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,9 @@ pub struct PropagationTrace {
     pub links: Vec<(PeerId, PeerId)>,
     /// The first peer that received the update from the bridge.
     pub entry: Option<PeerId>,
+    /// The hop counts that receivers reported. `links` has gaps where a peer that does not report relayed the update.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hop_counts: BTreeMap<PeerId, u16>,
 }
 
 impl PropagationTrace {
@@ -31,6 +35,10 @@ impl PropagationTrace {
             let index = self.links.binary_search_by_key(receiver, |(_, receiver)| *receiver).ok()?;
             self.links.get(index).map(|(sender, _)| *sender)
         };
+        let mut path = successors(Some(peer), sender).take(self.links.len()).zip(0..);
+        if let Some(hops) = path.find_map(|(peer, steps)| Some(u64::from(*self.hop_counts.get(&peer)?) + steps)) {
+            return Some(hops);
+        }
         let hops = successors(sender(&peer), sender).take(self.links.len()).count();
         // Without a bridge, as in the simulator, the root is the peer that sent the update without receiving it.
         let passed_on = || self.links.iter().any(|(sender, _)| *sender == peer);
@@ -45,6 +53,13 @@ impl Overview {
         self.trails.iter().find(|trace| trace.file == *file && trace.version == version)
     }
 
+    pub(super) fn record_hop_count(&mut self, file: &FileId, version: Version, peer: PeerId, hops: Option<u16>) {
+        let trace = self.trails.iter_mut().find(|trace| trace.file == *file && trace.version == version);
+        if let Some((trace, hops)) = trace.zip(hops) {
+            trace.hop_counts.entry(peer).or_insert(hops);
+        }
+    }
+
     /// Records that `peer` first received a version from `from`, or from the bridge if `None`. Only each file's latest
     /// version is traced.
     pub(super) fn record_hop(&mut self, file: &FileId, version: Version, peer: PeerId, from: Option<PeerId>) {
@@ -57,7 +72,8 @@ impl Overview {
                 if self.trails.len() == MAX_TRACES {
                     self.trails.remove(0);
                 }
-                self.trails.push(PropagationTrace { file: file.clone(), version, links: Vec::new(), entry: None });
+                let (links, hop_counts) = (Vec::new(), BTreeMap::new());
+                self.trails.push(PropagationTrace { file: file.clone(), version, links, entry: None, hop_counts });
                 let Some(trace) = self.trails.last_mut() else { return };
                 trace
             }
@@ -65,6 +81,7 @@ impl Overview {
         if trace.version < version {
             (trace.version, trace.entry) = (version, None);
             trace.links.clear();
+            trace.hop_counts.clear();
         }
         match from {
             Some(from) => {
@@ -104,7 +121,7 @@ mod tests {
     fn hops_are_counted_from_the_entry_peer() {
         let [a, b, c] = [1, 2, 3].map(|n| PeerId([n; 32]));
         let (file, links) = ("f".parse().unwrap(), vec![(a, b), (b, c)]);
-        let trace = PropagationTrace { file, version: Version(1), links, entry: None };
+        let trace = PropagationTrace { file, version: Version(1), links, entry: None, hop_counts: BTreeMap::new() };
         assert_eq!([a, b, c].map(|peer| trace.hops(peer)), [Some(0), Some(1), Some(2)]);
         let trace = PropagationTrace { entry: Some(c), ..trace };
         assert_eq!(trace.hops(a), None, "a peer with no recorded sender should have no hop count");

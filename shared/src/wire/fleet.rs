@@ -1,0 +1,279 @@
+//! Machines and rollouts in the REST API and the event stream. Names, versions, errors and details come from other
+//! machines and are untrusted text.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::format::counted;
+use crate::ids::PeerId;
+
+/// Whether a machine is running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MachineState {
+    /// Not reporting, and did not shut down gracefully.
+    Offline,
+    /// Shut down gracefully.
+    Stopped,
+    /// Running and connected.
+    Online,
+}
+
+/// A machine's progress with one file version. Ordered with the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RolloutState {
+    /// The download, export or hook failed.
+    Failed,
+    /// The machine is offline or stopped, and had not finished.
+    Offline,
+    /// The machine is too old to report, so its export and hook results are unknown.
+    Legacy,
+    /// The machine has not received the announcement.
+    Pending,
+    /// The machine is downloading, exporting or running its hook.
+    Fetching,
+    /// Every step that the machine is configured for succeeded.
+    Done,
+    /// The machine's filter excludes the file, so it is not expected.
+    Skipped,
+}
+
+/// A machine in the roster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties of a JSON object")]
+pub struct MachineOut {
+    /// Peer ID, as 64 hexadecimal digits.
+    #[schema(value_type = String)]
+    pub id: PeerId,
+    /// The machine's name, with its port or short ID if other machines share it.
+    pub name: String,
+    pub state: MachineState,
+    /// When the server last received a report or probe response (RFC 3339). `null` if it never has.
+    pub last_seen: Option<String>,
+    /// Peer address. `null` for a member that has never started.
+    #[schema(value_type = Option<String>)]
+    pub addr: Option<SocketAddr>,
+    /// Software version.
+    pub version: Option<String>,
+    /// Whether the peer runs in the server's process.
+    pub local: bool,
+    /// Whether the peer is too old to report.
+    pub legacy: bool,
+    /// Whether the machine is forgotten automatically after it disappears.
+    pub ephemeral: bool,
+    /// Whether the machine downloads content. `false` without a data directory.
+    pub stores_content: bool,
+    /// Free space on the disk of the data directory.
+    pub free_bytes: Option<u64>,
+    /// Number of selected files whose latest version is not done. `null` for a legacy machine.
+    pub files_behind: Option<u32>,
+    /// Number of files whose latest version failed.
+    pub files_failed: u32,
+    /// Peer IDs of the machine's neighbours.
+    #[schema(value_type = Vec<String>)]
+    pub neighbours: Vec<PeerId>,
+    /// Health problems that the machine reported.
+    pub conditions: Vec<MachineCondition>,
+}
+
+/// A health problem on a machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MachineCondition {
+    /// The condition's code, as in `/ready`. A newer machine may use codes unknown to the server.
+    pub name: String,
+    pub detail: String,
+}
+
+/// A machine in the event stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineView {
+    pub name: String,
+    pub state: MachineState,
+    pub addr: Option<SocketAddr>,
+    pub local: bool,
+    pub legacy: bool,
+    pub stores_content: bool,
+    /// Number of files whose latest version the machine knows, excluding deleted files.
+    pub files: u32,
+    pub files_behind: Option<u32>,
+    pub files_failed: u32,
+    pub neighbours: BTreeSet<PeerId>,
+}
+
+/// Numbers of machines by state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+pub struct MachineCounts {
+    pub online: u32,
+    pub stopped: u32,
+    pub offline: u32,
+}
+
+impl MachineCounts {
+    pub fn total(&self) -> u32 {
+        self.online.saturating_add(self.stopped).saturating_add(self.offline)
+    }
+}
+
+impl FromIterator<MachineState> for MachineCounts {
+    fn from_iter<I: IntoIterator<Item = MachineState>>(states: I) -> Self {
+        let mut counts = Self::default();
+        for state in states {
+            match state {
+                MachineState::Online => counts.online += 1,
+                MachineState::Stopped => counts.stopped += 1,
+                MachineState::Offline => counts.offline += 1,
+            }
+        }
+        counts
+    }
+}
+
+/// Numbers of machines by their progress with one file version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+pub struct RolloutCounts {
+    /// Machines that should receive the file: all but the skipped ones.
+    pub expected: u32,
+    pub done: u32,
+    pub pending: u32,
+    pub fetching: u32,
+    pub failed: u32,
+    /// Offline or stopped machines that had not finished.
+    pub offline: u32,
+    pub legacy: u32,
+    pub skipped: u32,
+    /// Online machines that have the version's metadata.
+    pub reached: u32,
+    /// Online machines that have the complete, verified content.
+    pub holding: u32,
+}
+
+impl RolloutCounts {
+    /// Counts one more machine.
+    pub fn add(&mut self, state: RolloutState) {
+        self.expected += u32::from(state != RolloutState::Skipped);
+        match state {
+            RolloutState::Failed => self.failed += 1,
+            RolloutState::Offline => self.offline += 1,
+            RolloutState::Legacy => self.legacy += 1,
+            RolloutState::Pending => self.pending += 1,
+            RolloutState::Fetching => self.fetching += 1,
+            RolloutState::Done => self.done += 1,
+            RolloutState::Skipped => self.skipped += 1,
+        }
+    }
+
+    /// Returns whether machines are expected and all of them are done.
+    pub fn is_complete(&self) -> bool {
+        self.expected > 0 && self.done == self.expected
+    }
+
+    /// Returns whether an expected machine has failed or is offline.
+    pub fn is_alarm(&self) -> bool {
+        self.failed > 0 || self.offline > 0
+    }
+}
+
+/// The status of one file version on every machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RolloutOut {
+    /// File ID.
+    pub id: String,
+    pub filename: String,
+    pub owner_id: String,
+    pub version: u64,
+    pub size_bytes: u64,
+    /// Number of machines that should receive the file, including offline and stopped ones.
+    pub expected: u32,
+    /// Number of machines on which every configured step succeeded.
+    pub done: u32,
+    /// Whether at least one machine is expected and all expected machines are done.
+    pub complete: bool,
+    /// Whether a newer version exists. Machines may then never receive this one.
+    pub superseded: bool,
+    pub counts: RolloutCounts,
+    /// Sorted by state, failures first, and then by name. Empty in `GET /rollouts`.
+    pub machines: Vec<RolloutMachine>,
+}
+
+/// One machine in a rollout. Times are milliseconds since the server stored the version, and are kept only for recent
+/// versions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RolloutMachine {
+    /// Peer ID, as 64 hexadecimal digits.
+    #[schema(value_type = String)]
+    pub id: PeerId,
+    pub name: String,
+    pub state: RolloutState,
+    /// Why the machine failed, followed by the end of the hook's standard error, if any.
+    pub error: Option<String>,
+    /// One line that explains the state.
+    pub detail: String,
+    pub machine_state: MachineState,
+    /// When the server last received a report or probe response (RFC 3339).
+    pub last_seen: Option<String>,
+    /// The newest version of this file that the machine has finished.
+    pub current_version: Option<u64>,
+    /// Verified bytes of this version on the machine. `null` if unknown.
+    pub held_bytes: Option<u64>,
+    /// Current download rate.
+    pub bytes_per_second: Option<u64>,
+    /// When the announcement arrived.
+    pub announced_ms: Option<u64>,
+    /// When the content was complete and verified.
+    pub stored_ms: Option<u64>,
+    /// When the last step succeeded.
+    pub done_ms: Option<u64>,
+    /// Peer ID of the neighbour that delivered the announcement.
+    #[schema(value_type = Option<String>)]
+    pub from: Option<PeerId>,
+    /// Number of links that the announcement crossed.
+    pub hops: Option<u16>,
+}
+
+impl fmt::Display for MachineState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Offline => "offline",
+            Self::Stopped => "stopped",
+            Self::Online => "online",
+        })
+    }
+}
+
+impl fmt::Display for RolloutState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Failed => "failed",
+            Self::Offline => "offline",
+            Self::Legacy => "legacy",
+            Self::Pending => "pending",
+            Self::Fetching => "fetching",
+            Self::Done => "done",
+            Self::Skipped => "skipped",
+        })
+    }
+}
+
+impl fmt::Display for RolloutCounts {
+    /// Writes a summary such as `1 of 9 machines done, 8 offline`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.expected {
+            0 => f.write_str("no machines expected")?,
+            expected => write!(f, "{} of {} done", self.done, counted(expected.into(), "machine"))?,
+        }
+        let others = [
+            (self.failed, RolloutState::Failed),
+            (self.offline, RolloutState::Offline),
+            (self.legacy, RolloutState::Legacy),
+            (self.pending, RolloutState::Pending),
+            (self.fetching, RolloutState::Fetching),
+            (self.skipped, RolloutState::Skipped),
+        ];
+        others.iter().filter(|(count, _)| *count > 0).try_for_each(|(count, state)| write!(f, ", {count} {state}"))
+    }
+}

@@ -1,0 +1,45 @@
+//! The stored form of a machine in a server's roster, encoded as JSON so that fields can be added.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::PeerId;
+use crate::wire::status::{Arrival, MachineInfo};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredMachine {
+    pub source: MachineSource,
+    pub info: MachineInfo,
+    /// The cluster member that issued the peer's certificate.
+    pub member: Option<PeerId>,
+    /// Whether the machine shut down gracefully.
+    pub stopped: bool,
+    pub last_seen_ms: Option<u64>,
+    /// Timings of recent versions, by catalogue position.
+    pub timings: BTreeMap<u32, Timing>,
+    /// Failure reasons, by catalogue position.
+    pub errors: BTreeMap<u32, String>,
+}
+
+/// Where the server's information about a machine comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MachineSource {
+    /// A peer in the server's process.
+    Local,
+    /// A peer in another process that has reported.
+    Remote,
+    /// The census and probes, for a peer that is too old to report.
+    Legacy,
+    /// The census or the member registry, for a machine that has not reported yet.
+    Unreported,
+}
+
+/// An [`Arrival`] anchored to the server's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timing {
+    /// When the machine received the announcement, in milliseconds since the Unix epoch.
+    pub announced_ms: u64,
+    pub arrival: Arrival,
+}

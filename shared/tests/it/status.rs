@@ -1,0 +1,95 @@
+//! The encoding and limits of the status protocol. The fuzz corpus doubles as its snapshot.
+
+use shared::ids::{PeerId, Version};
+use shared::wire::fleet::MachineCondition;
+use shared::wire::status::{
+    Arrival, DigestKey, FileReport, Hello, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo,
+    Message, Phase, Progress, Report, Revision, ServerMessage, StatusError, pages,
+};
+
+use crate::corpus::check;
+
+const PEER: PeerId = PeerId([7; 32]);
+
+fn info() -> MachineInfo {
+    MachineInfo {
+        name: "web-1".to_owned(),
+        version: "0.2.0".to_owned(),
+        addr: "192.0.2.1:9001".parse().unwrap(),
+        ephemeral: false,
+        stores_content: true,
+        patterns: Some(vec!["*.conf".to_owned()]),
+        download_limit: Some(1000),
+        free_bytes: Some(2000),
+        neighbours: vec![PEER],
+        conditions: vec![MachineCondition { name: "peer_alone".to_owned(), detail: "no neighbour".to_owned() }],
+    }
+}
+
+/// A report in which every number has its longest encoding.
+fn file(sources: usize, error_bytes: usize) -> FileReport {
+    let (stored_after_ms, done_after_ms) = (Some(u32::MAX - 1), Some(u32::MAX));
+    FileReport {
+        file: "f".parse().unwrap(),
+        revision: Revision { version: Version::MAX, content: [3; 8] },
+        phase: Phase::ExportFailed,
+        arrival: Some(Arrival {
+            age_ms: u64::MAX,
+            from: Some(PEER),
+            hops: Some(u16::MAX),
+            stored_after_ms,
+            done_after_ms,
+        }),
+        progress: Some(Progress { held_bytes: u64::MAX - 1, bytes_per_second: u64::MAX, sources: vec![PEER; sources] }),
+        error: Some("e".repeat(error_bytes)),
+    }
+}
+
+fn check_all<M: Message + PartialEq + std::fmt::Debug>(direction: &str, messages: Vec<M>) {
+    assert_eq!(messages.len(), usize::from(M::KINDS));
+    for message in messages {
+        let frame = message.encode().unwrap();
+        check("status", &format!("{direction}-{}", frame[0]), &frame);
+        assert_eq!(M::decode(&[&frame[..], b"later fields"].concat()), Ok(Some(message)));
+        assert!(M::decode(&frame[..frame.len() - 1]).is_err());
+    }
+    assert_eq!(M::decode(&[M::KINDS, 1, 2]), Ok(None));
+}
+
+#[test]
+fn corpus_has_every_status_message() {
+    let hello = Report::Hello(Hello { cluster: "prod".parse().unwrap(), peer: PEER, incarnation: 9, info: info() });
+    let (file, synced) = (file(1, 4), Report::Synced { buckets: 5 });
+    let digests = [(DigestKey::new(&file.file, file.revision), file.phase)].into_iter().collect();
+    let files = Report::Files(vec![file]);
+    check_all("report", vec![hello, Report::Info(info()), files, synced, Report::Heartbeat, Report::Goodbye]);
+    let refused = ServerMessage::Refused { reason: "full".to_owned() };
+    check_all("server", vec![ServerMessage::Welcome { server: PEER }, ServerMessage::Sync(digests), refused]);
+}
+
+#[test]
+fn oversized_fields_are_rejected() {
+    let reports = [
+        Report::Info(MachineInfo { name: "n".repeat(MAX_NAME_BYTES + 1), ..info() }),
+        Report::Info(MachineInfo { neighbours: vec![PEER; MAX_ITEMS + 1], ..info() }),
+        Report::Files(vec![file(MAX_ITEMS + 1, 0)]),
+        Report::Files(vec![file(0, MAX_TEXT_BYTES + 1)]),
+    ];
+    for report in reports {
+        let decoded = Report::decode(&postcard::to_stdvec(&report).unwrap());
+        assert!(matches!(decoded, Err(StatusError::Limit { .. })), "{decoded:?}");
+    }
+}
+
+#[test]
+fn pages_fit_in_frames_and_lose_nothing() {
+    for report in [file(0, 0), file(MAX_ITEMS, MAX_TEXT_BYTES)] {
+        let mut count = 0;
+        for page in pages(vec![report; 2000]) {
+            assert!(page.encode().unwrap().len() <= MAX_FRAME_BYTES);
+            let Report::Files(files) = page else { panic!("{page:?}") };
+            count += files.len();
+        }
+        assert_eq!(count, 2000);
+    }
+}
