@@ -1,0 +1,235 @@
+//! The server's view of its fleet: which machines exist, and how far each has got with every file.
+
+mod background;
+mod file_states;
+pub mod link;
+mod machine;
+mod names;
+mod rollout;
+mod roster;
+pub mod session;
+pub mod store;
+mod versions;
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_net::connection::Connection;
+use grapevine_net::pki::Cluster;
+use grapevine_storage::store::metadata::FileRecord;
+use shared::gossip::catalogue::Catalogue;
+use shared::gossip::io::NodeEvent;
+use shared::ids::{PeerId, Version};
+use shared::wire::fleet::{MachineCounts, MachineOut, MachineState, RolloutCounts, RolloutOut};
+use shared::wire::roster::MachineSource;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::spawn_blocking;
+
+pub use crate::rollout::LegacyProbes;
+use crate::roster::{MAX_MACHINES, Roster};
+use crate::store::{Loaded, Store, StoreError};
+
+#[derive(Debug, Clone)]
+pub struct FleetConfig {
+    /// The ID of the server's origin peer.
+    pub server: PeerId,
+    pub cluster: Cluster,
+    /// How long an ephemeral machine stays listed after it disappears.
+    pub expiry: Duration,
+    /// Maximum number of status connections.
+    pub max_connections: usize,
+}
+
+impl FleetConfig {
+    pub fn new(server: PeerId, cluster: Cluster) -> Self {
+        Self { server, cluster, expiry: Duration::from_mins(5), max_connections: MAX_MACHINES }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ForgetError {
+    #[error("the machine is not in the roster")]
+    NotFound,
+    #[error("the machine is online; stop or revoke it first")]
+    Online,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The roster of a server. Clones share state. Do not call it from inside [`Hub::read`]: it locks the hub itself.
+#[derive(Debug, Clone)]
+pub struct Fleet(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    config: FleetConfig,
+    roster: Mutex<Roster>,
+    /// Locked before `roster`, so that changes are committed in order.
+    store: Option<Mutex<Store>>,
+    /// Wakes the publishing task.
+    changed: Notify,
+    changes: watch::Sender<()>,
+    connections: Semaphore,
+    refused_reports: AtomicU64,
+    tasks: Tasks,
+}
+
+impl Fleet {
+    /// Loads the roster stored in `data_dir` and maintains it until `tasks` is cancelled.
+    ///
+    /// # Errors
+    /// Fails if the database is unreadable or from a newer version. A damaged one is quarantined instead.
+    pub async fn open(config: FleetConfig, data_dir: PathBuf, hub: Hub, tasks: &Tasks) -> Result<Self, StoreError> {
+        let (store, loaded) = spawn_blocking(move || Store::open(&data_dir)).await.map_err(io::Error::other)??;
+        let fleet = Self::start(config, Some(store), loaded, hub, tasks);
+        background::read_registry(&fleet, &mut None).await;
+        tasks.spawn(background::save(fleet.clone()));
+        Ok(fleet)
+    }
+
+    /// Starts an empty roster that is not stored.
+    pub fn in_memory(config: FleetConfig, hub: Hub, tasks: &Tasks) -> Self {
+        Self::start(config, None, Loaded::default(), hub, tasks)
+    }
+
+    fn start(config: FleetConfig, store: Option<Store>, loaded: Loaded, hub: Hub, tasks: &Tasks) -> Self {
+        let fleet = Self(Arc::new(Inner {
+            roster: Mutex::new(Roster::new(hub, config.server, loaded)),
+            store: store.map(Mutex::new),
+            changed: Notify::new(),
+            changes: watch::Sender::new(()),
+            connections: Semaphore::new(config.max_connections.min(MAX_MACHINES)),
+            refused_reports: AtomicU64::new(0),
+            tasks: tasks.clone(),
+            config,
+        }));
+        fleet.spawn(background::publish(fleet.clone()));
+        fleet.spawn(background::maintain(fleet.clone()));
+        fleet
+    }
+
+    /// Returns the ID of the server's origin peer.
+    pub fn server(&self) -> PeerId {
+        self.0.config.server
+    }
+
+    /// Returns all machines, sorted by their unique names.
+    pub fn machines(&self) -> Vec<MachineOut> {
+        let mut machines = self.lock().list();
+        machines.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        machines
+    }
+
+    pub fn machine_counts(&self) -> MachineCounts {
+        self.lock().machines().values().map(|machine| machine.state).collect()
+    }
+
+    /// Returns the number of malformed, oversized, impersonating or excess reports since the server started.
+    pub fn refused_reports(&self) -> u64 {
+        self.0.refused_reports.load(Ordering::Relaxed)
+    }
+
+    /// Removes a machine durably. It is listed again if it reports.
+    ///
+    /// # Errors
+    /// Fails if the machine is unknown or online, or the roster cannot be saved.
+    pub async fn forget(&self, id: PeerId) -> Result<(), ForgetError> {
+        self.update(|roster| {
+            if roster.machines().get(&id).ok_or(ForgetError::NotFound)?.is_online() {
+                return Err(ForgetError::Online);
+            }
+            roster.forget(id);
+            Ok(())
+        })?;
+        Ok(self.save().await?)
+    }
+
+    /// Counts the machines by their progress with a file's latest version.
+    pub fn counts(&self, file: &FileRecord) -> RolloutCounts {
+        self.lock().counts(file)
+    }
+
+    /// Returns every machine's progress with a version of a file whose newest version is `latest`.
+    pub fn rollout(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> RolloutOut {
+        let mut rollout = self.lock().rollout(file, latest, legacy);
+        rollout.machines.sort_unstable_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
+        rollout
+    }
+
+    /// Returns the online machines that are too old to report.
+    pub fn legacy_peers(&self) -> Vec<(PeerId, SocketAddr)> {
+        self.legacy_peers_in(MachineState::Online)
+    }
+
+    /// Returns the machines in `state` that are too old to report.
+    pub fn legacy_peers_in(&self, state: MachineState) -> Vec<(PeerId, SocketAddr)> {
+        let roster = self.lock();
+        let legacy = roster.machines().iter().filter(|(_, machine)| machine.source == MachineSource::Legacy);
+        legacy.filter(|(_, machine)| machine.state == state).map(|(id, machine)| (*id, machine.info.addr)).collect()
+    }
+
+    /// Records a liveness probe of a legacy peer. `stores_content` is `None` if the peer did not respond.
+    pub fn probed(&self, id: PeerId, stores_content: Option<bool>) {
+        self.update(|roster| roster.probed(id, stores_content));
+    }
+
+    /// Returns a receiver that is notified after each batch of changes.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.0.changes.subscribe()
+    }
+
+    /// Indexes the catalogue with which a peer in this process started.
+    pub fn load_catalogue(&self, catalogue: &Catalogue) {
+        self.update(|roster| catalogue.iter().for_each(|update| roster.register(update, false)));
+    }
+
+    /// Learns of file versions from any peer in this process, and of other peers from the origin peer.
+    pub fn learn(&self, local_peer: PeerId, event: &NodeEvent) {
+        match event {
+            NodeEvent::Applied { update, .. } => self.update(|roster| roster.register(update, true)),
+            _ if local_peer != self.server() => {}
+            NodeEvent::Recorded { record } => self.update(|roster| roster.recorded(record)),
+            NodeEvent::Unrecorded { peer } => self.lock().unrecorded(*peer),
+            NodeEvent::NeighbourUp { peer, addr, .. } => self.lock().set_neighbour(*peer, Some(*addr)),
+            NodeEvent::NeighbourDown { peer, .. } => self.lock().set_neighbour(*peer, None),
+            _ => {}
+        }
+    }
+
+    /// Serves an inbound status connection.
+    pub fn accept(&self, connection: Connection) {
+        self.spawn(session::serve(self.clone(), connection));
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.tasks.spawn(self.0.tasks.token().clone().run_until_cancelled_owned(Box::pin(task)));
+    }
+
+    async fn save(&self) -> Result<(), StoreError> {
+        let fleet = self.clone();
+        let commit = move || {
+            let Some(store) = &fleet.0.store else { return Ok(()) };
+            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
+            fleet.lock().take_changes(&mut store.pending);
+            store.commit()
+        };
+        spawn_blocking(commit).await.map_err(io::Error::other)?
+    }
+
+    /// Changes the roster and schedules publication.
+    fn update<T>(&self, change: impl FnOnce(&mut Roster) -> T) -> T {
+        let result = change(&mut self.lock());
+        self.0.changed.notify_one();
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Roster> {
+        self.0.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

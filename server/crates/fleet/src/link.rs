@@ -1,0 +1,110 @@
+//! A status connection: length-delimited messages over a peer connection.
+
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use grapevine_net::connection::bulk::Bulk;
+use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
+use grapevine_net::dial::{HostPort, Resolver};
+use grapevine_net::pki::credentials::Credentials;
+use shared::format::printable;
+use shared::ids::PeerId;
+use shared::wire::status::{FIRST_BYTE, MAX_FRAME_BYTES, Message, OFFLINE_AFTER, ServerMessage, StatusError};
+use tokio::time::timeout;
+use tokio_util::codec::{Decoder as _, Encoder as _, LengthDelimitedCodec};
+
+/// Size of one read. Small, because every idle connection holds a buffer of this size.
+const READ_BYTES: usize = 4096;
+
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the connection was closed")]
+    Closed,
+    #[error("status message exceeds the limit of {MAX_FRAME_BYTES} bytes")]
+    TooLarge,
+    #[error(transparent)]
+    Invalid(#[from] StatusError),
+    #[error("the peer at this address does not accept status reports; it is not a server, or runs release 0.1.0")]
+    NotAServer,
+    #[error("the server refused the connection: {}", printable(.0))]
+    Refused(String),
+}
+
+#[derive(Debug)]
+pub struct Link {
+    connection: Bulk,
+    codec: LengthDelimitedCodec,
+    received: BytesMut,
+}
+
+impl Link {
+    fn new(connection: Connection) -> io::Result<Self> {
+        let codec = LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME_BYTES).new_codec();
+        Ok(Self { connection: connection.detach()?.attach()?, codec, received: BytesMut::new() })
+    }
+
+    /// Connects to a server and returns its ID. In a cluster, only a member with the `api` role is a server.
+    ///
+    /// # Errors
+    /// Fails if the address is unreachable or does not belong to a server.
+    pub async fn dial(to: &HostPort, credentials: &Credentials) -> Result<(Self, PeerId), LinkError> {
+        let mut connection = Connection::dial(to, &Resolver::System, credentials).await?;
+        if credentials.uses_tls() && !connection.is_api_member() {
+            return Err(LinkError::NotAServer);
+        }
+        // Servers do not respond to heartbeats, so TCP must detect one that has vanished.
+        connection.limit_unacknowledged(OFFLINE_AFTER);
+        connection.write_all(&[FIRST_BYTE]).await?;
+        let mut link = Self::new(connection)?;
+        match timeout(HELLO_TIMEOUT, link.receive()).await.map_err(io::Error::from)? {
+            Ok(ServerMessage::Welcome { server }) => Ok((link, server)),
+            Ok(ServerMessage::Refused { reason }) => Err(LinkError::Refused(reason)),
+            Ok(ServerMessage::Sync(_)) | Err(_) => Err(LinkError::NotAServer),
+        }
+    }
+
+    /// Takes over an inbound connection whose next byte is [`FIRST_BYTE`].
+    pub(crate) async fn accept(connection: Connection) -> io::Result<Self> {
+        let link = Self::new(connection)?;
+        link.connection.read(&mut [0]).await?;
+        Ok(link)
+    }
+
+    /// Sends one message. Not cancel safe: discard the link if the future is dropped.
+    ///
+    /// # Errors
+    /// Fails if the message exceeds a limit, or the connection is broken or stalled.
+    pub async fn send(&mut self, message: &impl Message) -> Result<(), LinkError> {
+        let mut frame = BytesMut::new();
+        self.codec.encode(Bytes::from(message.encode()?), &mut frame).map_err(|_length| LinkError::TooLarge)?;
+        Ok(self.connection.write_all(&frame).await?)
+    }
+
+    /// Receives the next message of a known kind. Cancel safe.
+    ///
+    /// # Errors
+    /// Fails if the message is invalid or the connection ends.
+    pub async fn receive<M: Message>(&mut self) -> Result<M, LinkError> {
+        let mut buffer = [0; READ_BYTES];
+        loop {
+            // Socket reads that never block would otherwise monopolise the thread.
+            tokio::task::coop::consume_budget().await;
+            if let Some(frame) = self.codec.decode(&mut self.received).map_err(|_length| LinkError::TooLarge)? {
+                if self.received.is_empty() {
+                    // Release the space of large frames.
+                    self.received = BytesMut::new();
+                }
+                match M::decode(&frame)? {
+                    Some(message) => return Ok(message),
+                    None => continue,
+                }
+            }
+            match self.connection.read(&mut buffer).await? {
+                0 => return Err(LinkError::Closed),
+                count => self.received.extend_from_slice(buffer.get(..count).unwrap_or_default()),
+            }
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! One entry of the roster, and its forms in the API, the event stream and the database.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use glob::Pattern;
+use grapevine_base::clock;
+use roaring::RoaringBitmap;
+use shared::format::printable;
+use shared::ids::PeerId;
+use shared::wire::fleet::{MachineOut, MachineState, MachineView};
+use shared::wire::roster::{MachineSource, StoredMachine};
+use shared::wire::status::{MachineInfo, Phase};
+use tokio::time::Instant;
+
+use crate::file_states::FileStates;
+use crate::versions::VersionIndex;
+
+/// Number of most recent timings per machine that survive a restart.
+const STORED_TIMINGS: usize = 32;
+
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub(crate) source: MachineSource,
+    pub(crate) info: MachineInfo,
+    /// The compiled `info.patterns`.
+    patterns: Option<Vec<Pattern>>,
+    /// The unique display name.
+    pub(crate) name: String,
+    /// The cluster member that issued the peer's certificate.
+    pub(crate) member: Option<PeerId>,
+    pub(crate) state: MachineState,
+    /// When the machine entered its state, or was loaded from the database.
+    pub(crate) state_since: Instant,
+    /// Whether the machine has been online since the server started.
+    pub(crate) was_online: bool,
+    pub(crate) in_census: bool,
+    pub(crate) last_seen_ms: Option<u64>,
+    pub(crate) connection: Option<Connected>,
+    pub(crate) files: FileStates,
+    /// The entry most recently sent to the event stream.
+    pub(crate) published: Option<MachineView>,
+}
+
+/// The state of a machine's status connection.
+#[derive(Debug)]
+pub(crate) struct Connected {
+    pub(crate) number: u64,
+    pub(crate) incarnation: u64,
+    /// During a synchronisation, the positions reported so far.
+    pub(crate) syncing: Option<RoaringBitmap>,
+    /// If a report was dropped because its version had no position, the index's next position at that time.
+    pub(crate) dropped_at: Option<u32>,
+}
+
+impl Machine {
+    /// Creates an offline machine that is assumed to want every file.
+    pub(crate) fn unreported() -> Self {
+        let info = MachineInfo {
+            name: String::new(),
+            version: String::new(),
+            addr: (Ipv4Addr::UNSPECIFIED, 0).into(),
+            ephemeral: true,
+            stores_content: true,
+            patterns: None,
+            download_limit: None,
+            free_bytes: None,
+            neighbours: Vec::new(),
+            conditions: Vec::new(),
+        };
+        Self {
+            source: MachineSource::Unreported,
+            info,
+            patterns: None,
+            name: String::new(),
+            member: None,
+            state: MachineState::Offline,
+            state_since: Instant::now(),
+            was_online: false,
+            in_census: false,
+            last_seen_ms: None,
+            connection: None,
+            files: FileStates::default(),
+            published: None,
+        }
+    }
+
+    pub(crate) fn restore(stored: StoredMachine, mut files: FileStates) -> Self {
+        let StoredMachine { source, info, member, stopped, last_seen_ms, timings, errors } = stored;
+        (files.timings, files.errors) = (timings, errors);
+        let state = if stopped { MachineState::Stopped } else { MachineState::Offline };
+        let mut machine = Self { source, member, state, last_seen_ms, files, ..Self::unreported() };
+        machine.set_info(MachineInfo { neighbours: Vec::new(), conditions: Vec::new(), ..info });
+        machine
+    }
+
+    pub(crate) fn stored(&self) -> StoredMachine {
+        let timings = self.files.timings.iter().rev().take(STORED_TIMINGS);
+        StoredMachine {
+            source: self.source,
+            info: self.info.clone(),
+            member: self.member,
+            stopped: self.state == MachineState::Stopped,
+            last_seen_ms: self.last_seen_ms,
+            timings: timings.map(|(position, timing)| (*position, *timing)).collect(),
+            errors: self.files.errors.clone(),
+        }
+    }
+
+    pub(crate) fn set_info(&mut self, info: MachineInfo) {
+        // With an unreadable pattern the machine is expected to have every file, until it reports otherwise.
+        let compile = |patterns: &Vec<String>| patterns.iter().map(|pattern| Pattern::new(pattern).ok()).collect();
+        self.patterns = info.patterns.as_ref().and_then(compile);
+        self.info = info;
+    }
+
+    pub(crate) fn set_state(&mut self, state: MachineState) {
+        if self.state != state {
+            (self.state, self.state_since) = (state, Instant::now());
+        }
+        if self.is_online() {
+            (self.was_online, self.last_seen_ms) = (true, Some(clock::now_ms()));
+        } else {
+            self.connection = None;
+            self.info.neighbours.clear();
+            self.info.conditions.clear();
+        }
+    }
+
+    pub(crate) fn is_online(&self) -> bool {
+        self.state == MachineState::Online
+    }
+
+    /// Returns whether the machine's last known filter selects a file name.
+    pub(crate) fn selects(&self, name: &str) -> bool {
+        self.patterns.as_ref().is_none_or(|patterns| patterns.iter().any(|pattern| pattern.matches(name)))
+    }
+
+    fn addr(&self) -> Option<SocketAddr> {
+        Some(self.info.addr).filter(|addr| addr.port() != 0)
+    }
+
+    pub(crate) fn files_failed(&self, index: &VersionIndex) -> u32 {
+        self.files.count(index, Phase::is_failure)
+    }
+
+    fn files_behind(&self, index: &VersionIndex) -> Option<u32> {
+        let unreported = self.files.unreported(index);
+        let unreported = if self.patterns.is_some() {
+            let names = unreported.iter().filter_map(|position| index.live_name(position));
+            u32::try_from(names.filter(|name| self.selects(name)).count())
+        } else {
+            u32::try_from(unreported.len())
+        };
+        let unfinished = self.files.count(index, |phase| !matches!(phase, Phase::Done | Phase::Skipped));
+        (self.source != MachineSource::Legacy).then(|| unfinished.saturating_add(unreported.unwrap_or(u32::MAX)))
+    }
+
+    pub(crate) fn view(&self, index: &VersionIndex) -> MachineView {
+        MachineView {
+            name: self.name.clone(),
+            state: self.state,
+            addr: self.addr(),
+            local: self.source == MachineSource::Local,
+            legacy: self.source == MachineSource::Legacy,
+            stores_content: self.info.stores_content,
+            files: self.files.count(index, |_| true),
+            files_behind: self.files_behind(index),
+            files_failed: self.files_failed(index),
+            neighbours: self.info.neighbours.iter().copied().collect(),
+        }
+    }
+
+    pub(crate) fn out(&self, id: PeerId, ephemeral: bool, index: &VersionIndex) -> MachineOut {
+        MachineOut {
+            id,
+            name: self.name.clone(),
+            state: self.state,
+            last_seen: self.last_seen_ms.map(clock::rfc3339),
+            addr: self.addr(),
+            version: Some(printable(&self.info.version)).filter(|version| !version.is_empty()),
+            local: self.source == MachineSource::Local,
+            legacy: self.source == MachineSource::Legacy,
+            ephemeral,
+            stores_content: self.info.stores_content,
+            free_bytes: self.info.free_bytes,
+            files_behind: self.files_behind(index),
+            files_failed: self.files_failed(index),
+            neighbours: self.info.neighbours.clone(),
+            conditions: self.info.conditions.clone(),
+        }
+    }
+
+    /// Returns whether the machine has the verified content of a version in `phase`.
+    pub(crate) fn holds(&self, phase: Phase) -> bool {
+        self.info.stores_content && matches!(phase, Phase::Stored | Phase::Done | Phase::ExportFailed)
+    }
+}

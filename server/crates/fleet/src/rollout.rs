@@ -1,0 +1,178 @@
+//! Decides each machine's state in the rollout of one file version. Every rollout count comes from here.
+
+use std::collections::BTreeMap;
+
+use grapevine_base::clock;
+use shared::format::{self, printable};
+use shared::ids::{FileId, PeerId};
+use shared::wire::fleet::{MachineState, RolloutCounts, RolloutMachine, RolloutState};
+use shared::wire::roster::MachineSource;
+use shared::wire::status::{Phase, Revision};
+
+use crate::file_states::FileState;
+use crate::machine::Machine;
+use crate::versions::Slot;
+
+/// What peers that are too old to report hold of a version.
+#[derive(Debug, Default)]
+pub struct LegacyProbes {
+    /// Verified bytes on each peer that responded.
+    pub held_bytes: BTreeMap<PeerId, u64>,
+    /// Whether a complete copy counts as done, although the export and hook results are unknown.
+    pub accept: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Rollout<'a> {
+    pub(crate) file: &'a FileId,
+    pub(crate) name: &'a str,
+    pub(crate) revision: Revision,
+    pub(crate) size_bytes: u64,
+    pub(crate) slots: &'a [Slot],
+    /// Whether the overlay has a newer version that this server did not issue.
+    pub(crate) is_overtaken: bool,
+    pub(crate) legacy: &'a LegacyProbes,
+}
+
+/// One machine's state in a rollout, and the evidence for it.
+struct Assessment<'a> {
+    state: RolloutState,
+    reported: Option<FileState<'a>>,
+    /// A version on the machine that prevents it from accepting this one.
+    other: Option<Revision>,
+    is_conflict: bool,
+    /// Whether the machine currently has the complete content.
+    holds: bool,
+}
+
+impl Rollout<'_> {
+    pub(crate) fn counts(&self, machines: &BTreeMap<PeerId, Machine>) -> RolloutCounts {
+        let mut counts = RolloutCounts::default();
+        for (id, machine) in machines {
+            let Assessment { state, reported, other, is_conflict, holds } = self.assess(id, machine);
+            counts.add(state);
+            if machine.is_online() && !is_conflict {
+                counts.reached += u32::from(reported.is_some() || other.is_some() || holds);
+                counts.holding += u32::from(holds);
+            }
+        }
+        counts
+    }
+
+    fn assess<'m>(&self, id: &PeerId, machine: &'m Machine) -> Assessment<'m> {
+        let reported = machine.files.get(self.file, self.slots, self.revision);
+        let newest = machine.files.history(self.file, self.slots).next().map(|(revision, _)| revision);
+        let other = newest.filter(|newest| *newest != self.revision && newest.version >= self.revision.version);
+        let is_conflict = other.is_some_and(|other| self.is_overtaken || other.version == self.revision.version);
+        let phase = reported.map(|reported| reported.phase);
+        let probed = self.legacy.held_bytes.get(id);
+        let holds = match probed {
+            Some(held_bytes) => machine.info.stores_content && *held_bytes == self.size_bytes,
+            None => other.is_none() && phase.is_some_and(|phase| machine.holds(phase)),
+        };
+        let state = match phase {
+            Some(Phase::Skipped) => RolloutState::Skipped,
+            None if !machine.selects(self.name) => RolloutState::Skipped,
+            Some(Phase::Done) if !is_conflict => RolloutState::Done,
+            _ if !machine.is_online() => RolloutState::Offline,
+            _ if is_conflict => RolloutState::Failed,
+            Some(Phase::DownloadFailed | Phase::ExportFailed) => RolloutState::Failed,
+            Some(Phase::Announced | Phase::Stored) if other.is_none() => RolloutState::Fetching,
+            None if self.legacy.accept && holds => RolloutState::Done,
+            None if machine.source == MachineSource::Legacy => RolloutState::Legacy,
+            _ => RolloutState::Pending,
+        };
+        Assessment { state, reported, other, is_conflict, holds }
+    }
+
+    /// Describes one machine, with times relative to `stored_ms`.
+    pub(crate) fn row(&self, id: PeerId, machine: &Machine, stored_ms: u64) -> RolloutMachine {
+        let assessment = self.assess(&id, machine);
+        let Assessment { state, reported, holds, .. } = assessment;
+        let progress = reported.and_then(|reported| reported.progress);
+        let timing = reported.and_then(|reported| reported.timing);
+        let announced_ms = timing.map(|timing| timing.announced_ms.saturating_sub(stored_ms));
+        let arrival = timing.map(|timing| timing.arrival).unwrap_or_default();
+        let after = |ms: Option<u32>| Some(announced_ms?.saturating_add(ms?.into()));
+        let held_bytes = match progress {
+            _ if holds => Some(self.size_bytes),
+            _ if machine.source == MachineSource::Legacy => self.legacy.held_bytes.get(&id).copied(),
+            Some(progress) => Some(progress.held_bytes.min(self.size_bytes)),
+            None => machine.is_online().then_some(0),
+        };
+        let finished = machine.files.history(self.file, self.slots).find(|(_, phase)| *phase == Phase::Done);
+        RolloutMachine {
+            id,
+            name: machine.name.clone(),
+            state,
+            error: error(&assessment),
+            detail: printable(&self.detail(machine, &assessment, held_bytes)),
+            machine_state: machine.state,
+            last_seen: machine.last_seen_ms.map(clock::rfc3339),
+            current_version: finished.map(|(revision, _)| revision.version.0),
+            held_bytes,
+            bytes_per_second: progress.filter(|_| state == RolloutState::Fetching).map(|now| now.bytes_per_second),
+            announced_ms,
+            stored_ms: after(arrival.stored_after_ms),
+            done_ms: after(arrival.done_after_ms).filter(|_| state == RolloutState::Done),
+            from: arrival.from,
+            hops: arrival.hops,
+        }
+    }
+
+    fn detail(&self, machine: &Machine, assessment: &Assessment<'_>, held_bytes: Option<u64>) -> String {
+        let share = |held_bytes| format!("{} of {}", format::bytes(held_bytes), format::bytes(self.size_bytes));
+        match assessment.state {
+            RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
+            RolloutState::Offline => absence(machine),
+            RolloutState::Skipped => "excluded by --content".to_owned(),
+            _ if machine.source == MachineSource::Legacy => match held_bytes {
+                Some(held_bytes) => format!("holds {}; too old to report its export and hook", share(held_bytes)),
+                None => "too old to report, and did not respond to a probe".to_owned(),
+            },
+            RolloutState::Pending | RolloutState::Legacy => match assessment.other {
+                Some(newer) => format!("moved on to v{}", newer.version),
+                None => "waiting for the announcement".to_owned(),
+            },
+            RolloutState::Fetching if assessment.holds => "downloaded; syncing, exporting or running the hook".into(),
+            RolloutState::Fetching => {
+                let activity = match assessment.reported {
+                    Some(FileState { error: Some(reason), .. }) => format!(", stalled: {reason}"),
+                    Some(FileState { progress: Some(now), .. }) => {
+                        format!(" at {}/s", format::bytes(now.bytes_per_second))
+                    }
+                    _ => String::new(),
+                };
+                let limit = machine.info.download_limit.map(|rate| format!(" (limited to {}/s)", format::bytes(rate)));
+                format!("{}{activity}{}", share(held_bytes.unwrap_or(0)), limit.unwrap_or_default())
+            }
+            RolloutState::Done if !machine.is_online() => format!("finished earlier; {}", absence(machine)),
+            RolloutState::Done if machine.info.stores_content => "stored and verified".to_owned(),
+            RolloutState::Done => "announcement only; holds no bytes without a data directory".to_owned(),
+        }
+    }
+}
+
+fn error(assessment: &Assessment<'_>) -> Option<String> {
+    if let Some(other) = assessment.other.filter(|_| assessment.is_conflict) {
+        return Some(format!("has a conflicting v{} that is not in this server's catalogue", other.version));
+    }
+    let reported = assessment.reported.filter(|reported| reported.phase.is_failure())?;
+    Some(reported.error.cloned().unwrap_or_else(|| unspecified_failure(reported.phase)))
+}
+
+/// Describes a failure whose reason was not reported or not kept.
+pub(crate) fn unspecified_failure(phase: Phase) -> String {
+    let step = if phase == Phase::DownloadFailed { "download" } else { "export or hook" };
+    format!("the {step} failed; see the machine's log")
+}
+
+fn absence(machine: &Machine) -> String {
+    let age = machine.last_seen_ms.map(|ms| format::age(clock::now_ms().saturating_sub(ms) / 1000));
+    match (machine.state, age) {
+        (MachineState::Stopped, Some(age)) => format!("stopped {age} ago"),
+        (_, Some(age)) => format!("last seen {age} ago"),
+        (_, None) if machine.in_census => "joined the overlay but has never reported; see --report-to".to_owned(),
+        (_, None) => "has never reported".to_owned(),
+    }
+}

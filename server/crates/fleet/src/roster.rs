@@ -1,0 +1,188 @@
+//! The roster: every known machine and its file states. Does no I/O besides publishing to the event hub.
+
+mod discovery;
+mod publishing;
+pub(crate) mod reports;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use grapevine_base::clock;
+use grapevine_base::events::Hub;
+use grapevine_storage::store::metadata::FileRecord;
+use shared::ids::{PeerId, Version};
+use shared::wire::event::Event;
+use shared::wire::fleet::{MachineOut, RolloutCounts, RolloutOut};
+use shared::wire::roster::MachineSource;
+use shared::wire::status::Revision;
+use shared::wire::update::FileUpdate;
+
+use crate::machine::Machine;
+use crate::rollout::{LegacyProbes, Rollout};
+use crate::roster::publishing::Followed;
+use crate::store::{Changes, Loaded};
+use crate::versions::VersionIndex;
+
+/// Maximum number of machines in the roster.
+pub(crate) const MAX_MACHINES: usize = 16_384;
+/// Maximum number of forgotten machines that are remembered. The oldest are dropped.
+const MAX_FORGOTTEN: usize = 100_000;
+
+#[derive(Debug)]
+pub(crate) struct Roster {
+    hub: Hub,
+    /// The ID of the server's origin peer.
+    server: PeerId,
+    index: VersionIndex,
+    machines: BTreeMap<PeerId, Machine>,
+    /// When each machine was forgotten. Stops the census and the member registry from adding it again.
+    forgotten: BTreeMap<PeerId, u64>,
+    /// Whether each member in the CA's registry was invited as ephemeral.
+    enrolled: BTreeMap<PeerId, bool>,
+    /// The origin peer's neighbours.
+    neighbours: BTreeMap<PeerId, SocketAddr>,
+    /// The rollouts that the event stream follows, oldest first.
+    followed: VecDeque<Followed>,
+    /// Machines whose state or description has not been published.
+    unpublished: BTreeSet<PeerId>,
+    /// Machines whose database rows are out of date.
+    unsaved: BTreeSet<PeerId>,
+    names_changed: bool,
+    files_changed: bool,
+    last_connection: u64,
+}
+
+impl Roster {
+    pub(crate) fn new(hub: Hub, server: PeerId, Loaded { index, machines, forgotten }: Loaded) -> Self {
+        Self {
+            hub,
+            server,
+            index,
+            unpublished: machines.keys().copied().collect(),
+            machines,
+            forgotten,
+            enrolled: BTreeMap::new(),
+            neighbours: BTreeMap::new(),
+            followed: VecDeque::new(),
+            unsaved: BTreeSet::new(),
+            names_changed: true,
+            files_changed: false,
+            last_connection: 0,
+        }
+    }
+
+    /// Indexes a version that a peer in this process has. If `is_new`, the event stream follows its rollout.
+    pub(crate) fn register(&mut self, update: &Arc<FileUpdate>, is_new: bool) {
+        let Some(registered) = self.index.register(update) else { return };
+        self.files_changed = true;
+        let mut early = Vec::new();
+        for (id, machine) in &mut self.machines {
+            if let Some(position) = registered.evicted {
+                machine.files.remove(position);
+            }
+            early.extend(machine.files.take_unindexed(&update.file, Revision::of(update)).map(|report| (*id, report)));
+        }
+        if is_new {
+            self.follow(&update.file);
+        }
+        for (id, (report, at_ms)) in early {
+            self.apply_files(id, vec![report], at_ms);
+        }
+    }
+
+    pub(crate) fn machines(&self) -> &BTreeMap<PeerId, Machine> {
+        &self.machines
+    }
+
+    pub(crate) fn list(&mut self) -> Vec<MachineOut> {
+        self.refresh_names();
+        let out = |(id, machine): (&PeerId, &Machine)| machine.out(*id, self.is_ephemeral(id, machine), &self.index);
+        self.machines.iter().map(out).collect()
+    }
+
+    fn is_ephemeral(&self, id: &PeerId, machine: &Machine) -> bool {
+        machine.source != MachineSource::Local && self.enrolled.get(id).copied().unwrap_or(machine.info.ephemeral)
+    }
+
+    pub(crate) fn counts(&self, file: &FileRecord) -> RolloutCounts {
+        self.rollout_of(file, file.version, &LegacyProbes::default()).counts(&self.machines)
+    }
+
+    pub(crate) fn rollout(&mut self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> RolloutOut {
+        self.refresh_names();
+        let rollout = self.rollout_of(file, latest, legacy);
+        let counts = rollout.counts(&self.machines);
+        RolloutOut {
+            id: file.id.to_string(),
+            filename: file.name.clone(),
+            owner_id: file.owner.to_string(),
+            version: file.version.0,
+            size_bytes: file.size_bytes,
+            expected: counts.expected,
+            done: counts.done,
+            complete: counts.is_complete(),
+            superseded: latest > file.version,
+            counts,
+            machines: self.machines.iter().map(|(id, machine)| rollout.row(*id, machine, file.stored_ms)).collect(),
+        }
+    }
+
+    fn rollout_of<'a>(&'a self, file: &'a FileRecord, latest: Version, legacy: &'a LegacyProbes) -> Rollout<'a> {
+        let slots = self.index.slots(&file.id);
+        // The catalogue drops the hash of a pruned version.
+        let pruned = slots.iter().rev().find(|slot| file.content.is_none() && slot.revision.version == file.version);
+        let is_overtaken = latest == file.version
+            && self.hub.read(|overview| overview.files.get(&file.id).is_some_and(|view| view.is_foreign(latest)));
+        let revision = pruned.map_or_else(|| Revision::new(file.version, file.content), |slot| slot.revision);
+        Rollout { file: &file.id, name: &file.name, revision, size_bytes: file.size_bytes, slots, is_overtaken, legacy }
+    }
+
+    /// Removes a machine. It returns if it reports again.
+    pub(crate) fn forget(&mut self, id: PeerId) {
+        let Some(machine) = self.machines.remove(&id) else { return };
+        self.hub.emit(Event::MachineForgotten { peer: id, name: machine.name });
+        self.forgotten.insert(id, clock::now_ms());
+        if self.forgotten.len() > MAX_FORGOTTEN
+            && let Some((&oldest, _)) = self.forgotten.iter().min_by_key(|(_, at_ms)| **at_ms)
+        {
+            self.forgotten.remove(&oldest);
+            self.unsaved.insert(oldest);
+        }
+        self.names_changed = true;
+        self.touch(id);
+    }
+
+    /// Schedules a machine to be published and saved.
+    fn touch(&mut self, id: PeerId) {
+        self.unpublished.insert(id);
+        self.mark_unsaved(id);
+    }
+
+    /// Local peers are not stored, because the next server process may start a different number of them.
+    fn mark_unsaved(&mut self, id: PeerId) {
+        if self.machines.get(&id).is_none_or(|machine| machine.source != MachineSource::Local) {
+            self.unsaved.insert(id);
+        }
+    }
+
+    /// Schedules the online machines to be saved, so that their `last_seen` times are exact after a restart.
+    pub(crate) fn mark_online_unsaved(&mut self) {
+        let remote = self.machines.iter().filter(|(_, machine)| machine.source != MachineSource::Local);
+        self.unsaved.extend(remote.filter(|(_, machine)| machine.is_online()).map(|(id, _)| *id));
+    }
+
+    /// Adds everything that changed since the previous call to `changes`.
+    pub(crate) fn take_changes(&mut self, changes: &mut Changes) {
+        // Positions only matter to the stored machines that refer to them.
+        if !self.unsaved.is_empty() {
+            changes.files.extend(self.index.take_unsaved());
+        }
+        for id in std::mem::take(&mut self.unsaved) {
+            let machine = self.machines.get(&id).filter(|machine| machine.source != MachineSource::Local);
+            changes.set_machine(id, machine, self.forgotten.get(&id).copied());
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Adds machines that do not report, from the census and the member registry, and removes expired and revoked ones.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use grapevine_net::pki::member_registry::EnrolledPeer;
+use shared::gossip::census::short_id;
+use shared::ids::PeerId;
+use shared::wire::census::Record;
+use shared::wire::fleet::MachineState;
+use shared::wire::roster::MachineSource;
+use shared::wire::status::{MachineInfo, SERVER_SUFFIX};
+
+use crate::file_states::FileStates;
+use crate::machine::Machine;
+use crate::roster::{MAX_MACHINES, Roster};
+
+/// Software versions with this prefix do not send status reports.
+const LEGACY_VERSIONS: &str = "0.1.";
+
+impl Roster {
+    /// Applies a census record. It never overrides a machine's own reports.
+    pub(crate) fn recorded(&mut self, record: &Record) {
+        let (id, is_legacy) = (record.peer, record.version.starts_with(LEGACY_VERSIONS));
+        if record.version.ends_with(SERVER_SUFFIX) {
+            // In release 0.1.0, another server's origin peer looked like a machine.
+            if self.machines.get(&id).is_some_and(|machine| machine.source == MachineSource::Legacy) {
+                self.forget(id);
+            }
+            return;
+        }
+        let is_forgotten = self.forgotten.get(&id).is_some_and(|at_ms| !is_legacy || record.started <= *at_ms);
+        if !self.machines.contains_key(&id) && (record.left || is_forgotten || self.machines.len() >= MAX_MACHINES) {
+            return;
+        }
+        self.forgotten.remove(&id);
+        let neighbours = if is_legacy { self.resolve(&record.active) } else { Vec::new() };
+        let machine = self.machines.entry(id).or_insert_with(Machine::unreported);
+        machine.in_census = !record.left;
+        let is_downgrade = is_legacy && !machine.is_online() && machine.last_seen_ms < Some(record.started);
+        match machine.source {
+            MachineSource::Remote if is_downgrade => machine.files = FileStates::default(),
+            MachineSource::Local | MachineSource::Remote => return,
+            MachineSource::Legacy | MachineSource::Unreported => {}
+        }
+        // A record may come from a clone, so a legacy peer keeps its address for as long as it responds there.
+        let kept = machine.is_online().then_some(machine.info.addr);
+        let addr = self.neighbours.get(&id).copied().or(kept).unwrap_or(record.addr);
+        self.names_changed |= machine.info.addr != addr;
+        let version = record.version.to_string();
+        machine.set_info(MachineInfo { version, addr, neighbours, patterns: None, ..machine.info.clone() });
+        machine.source = if is_legacy { MachineSource::Legacy } else { MachineSource::Unreported };
+        machine.set_state(match (record.left, is_legacy) {
+            (true, _) => MachineState::Stopped,
+            (false, true) => MachineState::Online,
+            (false, false) => MachineState::Offline,
+        });
+        self.touch(id);
+    }
+
+    /// Expands the abbreviated peer IDs of a census record.
+    fn resolve(&self, short_ids: &[u64]) -> Vec<PeerId> {
+        self.machines.keys().chain([&self.server]).copied().filter(|id| short_ids.contains(&short_id(*id))).collect()
+    }
+
+    pub(crate) fn unrecorded(&mut self, id: PeerId) {
+        if let Some(machine) = self.machines.get_mut(&id) {
+            machine.in_census = false;
+        }
+    }
+
+    /// Records a neighbour of the origin peer, or its loss if `addr` is `None`.
+    pub(crate) fn set_neighbour(&mut self, id: PeerId, addr: Option<SocketAddr>) {
+        match addr {
+            Some(addr) => self.neighbours.insert(id, addr),
+            None => self.neighbours.remove(&id),
+        };
+    }
+
+    /// Applies a liveness probe of a legacy peer. `stores_content` is `None` if the peer did not respond.
+    pub(crate) fn probed(&mut self, id: PeerId, stores_content: Option<bool>) {
+        // A peer behind NAT cannot be probed, but its neighbours monitor it.
+        let is_linked = || {
+            let mut reporting = self.machines.values().filter(|machine| machine.connection.is_some());
+            self.neighbours.contains_key(&id) || reporting.any(|machine| machine.info.neighbours.contains(&id))
+        };
+        let is_alive = stores_content.is_some() || is_linked();
+        let Some(machine) = self.machines.get_mut(&id).filter(|known| known.source == MachineSource::Legacy) else {
+            return;
+        };
+        let before = (machine.state, machine.info.ephemeral, machine.info.stores_content);
+        if let Some(stores_content) = stores_content {
+            (machine.info.stores_content, machine.info.ephemeral) = (stores_content, !stores_content);
+        }
+        match machine.state {
+            MachineState::Stopped => {}
+            _ if is_alive => machine.set_state(MachineState::Online),
+            _ => machine.set_state(MachineState::Offline),
+        }
+        if before != (machine.state, machine.info.ephemeral, machine.info.stores_content) {
+            self.touch(id);
+        }
+    }
+
+    /// Adds the members of the CA's registry, which are expected even if they have never started.
+    pub(crate) fn set_enrolled(&mut self, members: Vec<EnrolledPeer>) {
+        self.enrolled = members.iter().map(|member| (member.machine, member.ephemeral)).collect();
+        for EnrolledPeer { machine: id, name, ephemeral: _ } in members {
+            if self.forgotten.contains_key(&id) || self.machines.len() >= MAX_MACHINES {
+                continue;
+            }
+            let machine = self.machines.entry(id).or_insert_with(Machine::unreported);
+            if machine.member.replace(id).is_none() && machine.info.name.is_empty() {
+                machine.info.name = name;
+                self.names_changed = true;
+                self.touch(id);
+            }
+        }
+    }
+
+    /// Forgets revoked machines, and ephemeral ones that have been absent for `expiry`. Returns whether there were any.
+    pub(crate) fn expire(&mut self, expiry: Duration, is_revoked: impl Fn(&PeerId) -> bool) -> bool {
+        let is_gone = |(id, machine): &(&PeerId, &Machine)| {
+            // A peer in the census that has never reported may be running but unable to reach the server.
+            let may_run = machine.is_online() || (machine.source == MachineSource::Unreported && machine.in_census);
+            let has_expired = !may_run && self.is_ephemeral(id, machine) && machine.state_since.elapsed() >= expiry;
+            has_expired || is_revoked(machine.member.as_ref().unwrap_or(id))
+        };
+        let gone: Vec<PeerId> = self.machines.iter().filter(is_gone).map(|(id, _)| *id).collect();
+        for id in &gone {
+            self.forget(*id);
+        }
+        !gone.is_empty()
+    }
+}

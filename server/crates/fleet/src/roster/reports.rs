@@ -1,0 +1,160 @@
+//! Applies status reports to the roster.
+
+use std::net::IpAddr;
+
+use grapevine_base::clock;
+use roaring::RoaringBitmap;
+use shared::ids::PeerId;
+use shared::wire::fleet::MachineState;
+use shared::wire::roster::MachineSource;
+use shared::wire::status::{Digests, FileReport, Hello, MachineInfo, Report};
+
+use crate::machine::{Connected, Machine};
+use crate::roster::{MAX_MACHINES, Roster};
+
+/// Precision of a stored `last_seen` time after a server crash. Heartbeats cause one write per interval.
+const LAST_SEEN_INTERVAL_MS: u64 = 600_000;
+
+/// Why the roster rejects a machine's connection.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error("another running peer has the same identity")]
+    Duplicate,
+    #[error("the roster is full ({MAX_MACHINES} machines); forget the machines that no longer exist")]
+    Full,
+    #[error("the machine has reconnected or was removed from the roster")]
+    Replaced,
+    #[error("status message out of sequence")]
+    OutOfSequence,
+}
+
+/// Identifies one status connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ticket {
+    peer: PeerId,
+    number: u64,
+    /// The connection's source address. `None` for a local peer.
+    remote: Option<IpAddr>,
+}
+
+impl Roster {
+    /// Marks a machine as online and returns the digests that start its synchronisation.
+    pub(crate) fn connect(
+        &mut self,
+        Hello { peer, incarnation, info, cluster: _ }: Hello,
+        remote: Option<IpAddr>,
+        member: Option<PeerId>,
+    ) -> Result<(Ticket, Digests), Refusal> {
+        let is_taken = |machine: &Machine| {
+            machine.source == MachineSource::Local
+                || machine.connection.as_ref().is_some_and(|open| open.incarnation != incarnation)
+        };
+        match self.machines.get(&peer) {
+            _ if peer == self.server => return Err(Refusal::Duplicate),
+            Some(machine) if remote.is_some() && is_taken(machine) => return Err(Refusal::Duplicate),
+            None if remote.is_some() && self.machines.len() >= MAX_MACHINES => return Err(Refusal::Full),
+            Some(_) => self.mark_unsaved(peer),
+            None => {}
+        }
+        self.forgotten.remove(&peer);
+        self.last_connection += 1;
+        let ticket = Ticket { peer, number: self.last_connection, remote };
+        let machine = self.machines.entry(peer).or_insert_with(Machine::unreported);
+        let is_new = machine.source == MachineSource::Unreported;
+        machine.source = if remote.is_some() { MachineSource::Remote } else { MachineSource::Local };
+        machine.member = member;
+        machine.set_state(MachineState::Online);
+        let syncing = Some(RoaringBitmap::new());
+        machine.connection = Some(Connected { number: ticket.number, incarnation, syncing, dropped_at: None });
+        let digests = machine.files.begin_sync(&self.index);
+        self.set_info(ticket, info);
+        if is_new {
+            self.names_changed = true;
+            self.forget_predecessor(peer);
+        }
+        Ok((ticket, digests))
+    }
+
+    /// A peer without a data directory gets a new identity at each start. Removes the entry of its previous run.
+    fn forget_predecessor(&mut self, peer: PeerId) {
+        let Some(new) = self.machines.get(&peer) else { return };
+        let is_predecessor = |old: &Machine| {
+            let is_same = (old.source, old.member, old.info.addr) == (new.source, new.member, new.info.addr);
+            is_same && old.info.name == new.info.name && old.info.ephemeral && !old.is_online()
+        };
+        if let Some((&old, _)) = self.machines.iter().find(|(_, machine)| is_predecessor(machine)) {
+            self.forget(old);
+        }
+    }
+
+    /// Applies a report. Returns digests if the machine must synchronise again.
+    pub(crate) fn report(&mut self, ticket: Ticket, report: Report) -> Result<Option<Digests>, Refusal> {
+        let (peer, now_ms) = (ticket.peer, clock::now_ms());
+        let machine = self.machines.get_mut(&peer).ok_or(Refusal::Replaced)?;
+        let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
+        let previous_ms = machine.last_seen_ms.replace(now_ms).unwrap_or(0);
+        match report {
+            Report::Hello(_) => return Err(Refusal::OutOfSequence),
+            Report::Info(info) => self.set_info(ticket, info),
+            Report::Files(files) => self.apply_files(peer, files, now_ms),
+            Report::Synced { buckets } => {
+                let reported = open.syncing.take().ok_or(Refusal::OutOfSequence)?;
+                if buckets != 0 {
+                    machine.files.end_sync(&self.index, buckets, &reported);
+                    self.touch(peer);
+                }
+            }
+            Report::Heartbeat => {
+                // Dropped reports may concern versions that have been indexed since.
+                let next = self.index.next_position();
+                if open.syncing.is_none() && open.dropped_at.take_if(|then| *then != next).is_some() {
+                    open.syncing = Some(RoaringBitmap::new());
+                    return Ok(Some(machine.files.begin_sync(&self.index)));
+                }
+                if previous_ms / LAST_SEEN_INTERVAL_MS != now_ms / LAST_SEEN_INTERVAL_MS {
+                    self.mark_unsaved(peer);
+                }
+            }
+            Report::Goodbye => self.disconnect(ticket, MachineState::Stopped),
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn disconnect(&mut self, ticket: Ticket, state: MachineState) {
+        let Some(machine) = self.machines.get_mut(&ticket.peer) else { return };
+        if machine.connection.as_ref().is_some_and(|open| open.number == ticket.number) {
+            machine.set_state(state);
+            self.touch(ticket.peer);
+        }
+    }
+
+    fn set_info(&mut self, ticket: Ticket, mut info: MachineInfo) {
+        let Some(machine) = self.machines.get_mut(&ticket.peer) else { return };
+        if let Some(observed) = ticket.remote.filter(|_| info.addr.ip().is_unspecified()) {
+            info.addr.set_ip(observed);
+        }
+        self.names_changed |= (&machine.info.name, machine.info.addr) != (&info.name, info.addr);
+        machine.set_info(info);
+        self.touch(ticket.peer);
+    }
+
+    pub(super) fn apply_files(&mut self, peer: PeerId, files: Vec<FileReport>, at_ms: u64) {
+        for report in files {
+            let position = self.index.position(&report.file, report.revision);
+            if let Some(position) = position.filter(|position| self.index.is_recent(*position)) {
+                self.publish_report(peer, position, &report, at_ms);
+            }
+            let Some(machine) = self.machines.get_mut(&peer) else { return };
+            let is_kept = machine.files.set(&self.index, report, at_ms);
+            let Some(open) = &mut machine.connection else { continue };
+            if let Some(reported) = &mut open.syncing {
+                reported.extend(position);
+            }
+            if !is_kept {
+                open.dropped_at.get_or_insert(self.index.next_position());
+            }
+        }
+        self.files_changed = true;
+        self.mark_unsaved(peer);
+    }
+}

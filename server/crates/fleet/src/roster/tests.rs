@@ -1,0 +1,243 @@
+//! Drives the roster with reports, without sockets.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use shared::hybrid_clock::Stamp;
+use shared::ids::{ClusterName, ContentHash};
+use shared::rng::Rng;
+use shared::wire::broadcast::Source;
+use shared::wire::census::Record;
+use shared::wire::fleet::{MachineState, RolloutMachine, RolloutState};
+use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, MachineInfo, Phase, Report};
+
+use super::*;
+use crate::roster::reports::{Refusal, Ticket};
+use crate::store::{ROSTER_FILE, Store};
+
+const SERVER: PeerId = PeerId([0; 32]);
+const PEER: PeerId = PeerId([1; 32]);
+
+fn roster(loaded: Loaded) -> Roster {
+    Roster::new(Hub::new(1000, true), SERVER, loaded)
+}
+
+fn update(file: u64, version: u64) -> Arc<FileUpdate> {
+    let update = FileUpdate::injected(format!("f{file}").parse().unwrap(), Version(version), Stamp(1), SERVER);
+    let (owner, content) = ("alice".parse().ok(), Some(ContentHash([9; 32])));
+    Arc::new(FileUpdate { owner, content, size_bytes: 10, ..update })
+}
+
+fn report(update: &FileUpdate, phase: Phase) -> FileReport {
+    let (file, revision, arrival) = (update.file.clone(), Revision::of(update), Some(Arrival::default()));
+    FileReport { file, revision, phase, arrival, progress: None, error: None }
+}
+
+fn hello(peer: PeerId, name: &str, port: u16) -> Hello {
+    let addr = (Ipv4Addr::UNSPECIFIED, port).into();
+    let info = MachineInfo { name: name.to_owned(), addr, ephemeral: false, ..Machine::unreported().info };
+    Hello { cluster: ClusterName::default(), peer, incarnation: 1, info }
+}
+
+fn connect(roster: &mut Roster, hello: Hello) -> Result<(Ticket, Digests), Refusal> {
+    roster.connect(hello, Some(Ipv4Addr::LOCALHOST.into()), None)
+}
+
+/// Responds to `theirs` as a machine with `files` would. Returns the number of files sent.
+fn synchronise(roster: &mut Roster, ticket: Ticket, theirs: &Digests, mut files: Vec<FileReport>) -> usize {
+    let key = |report: &FileReport| DigestKey::new(&report.file, report.revision);
+    let buckets = theirs.difference(&files.iter().map(|report| (key(report), report.phase)).collect());
+    files.retain(|report| key(report).is_in(buckets));
+    let sent = files.len();
+    roster.report(ticket, Report::Files(files)).unwrap();
+    roster.report(ticket, Report::Synced { buckets }).unwrap();
+    sent
+}
+
+fn join(roster: &mut Roster, files: Vec<FileReport>) -> (Ticket, usize) {
+    let (ticket, digests) = connect(roster, hello(PEER, "web", 1)).unwrap();
+    (ticket, synchronise(roster, ticket, &digests, files))
+}
+
+fn row(roster: &mut Roster, update: &FileUpdate) -> RolloutMachine {
+    let record = FileRecord::told(update, 0).unwrap();
+    roster.rollout(&record, update.version, &LegacyProbes::default()).machines.remove(0)
+}
+
+fn save(roster: &mut Roster, store: &mut Store) {
+    roster.take_changes(&mut store.pending);
+    store.commit().unwrap();
+}
+
+#[test]
+fn rollouts_match_the_machine_after_random_changes_restarts_and_data_loss() {
+    let phases = [
+        (Phase::Done, RolloutState::Done),
+        (Phase::Stored, RolloutState::Fetching),
+        (Phase::Skipped, RolloutState::Skipped),
+        (Phase::ExportFailed, RolloutState::Failed),
+    ];
+    for seed in 0..8 {
+        let (mut rng, dir) = (Rng::from_seed(seed), tempfile::tempdir().unwrap());
+        let (mut store, loaded) = Store::open(dir.path()).unwrap();
+        let (mut server, mut latest) = (roster(loaded), BTreeMap::new());
+        let mut held = BTreeMap::<u64, (FileReport, RolloutState)>::new();
+        let mut ticket = join(&mut server, Vec::new()).0;
+        for _ in 0..400 {
+            let (file, action) = (rng.below(4), rng.below(40));
+            let version = latest.entry(file).or_insert(1);
+            *version += u64::from(rng.chance(1, 3));
+            match action {
+                0 => save(&mut server, &mut store),
+                1 => server = roster(Store::open(dir.path()).unwrap().1),
+                2 => drop(held.remove(&file)),
+                3..20 => {
+                    let (phase, state) = rng.pick(phases).unwrap();
+                    let report = report(&update(file, (*version - rng.below(2)).max(1)), phase);
+                    server.report(ticket, Report::Files(vec![report.clone()])).unwrap();
+                    held.insert(file, (report, state));
+                }
+                _ => {}
+            }
+            for (file, version) in &latest {
+                server.register(&update(*file, *version), true);
+            }
+            if matches!(action, 1 | 2) {
+                ticket = join(&mut server, held.values().map(|(report, _)| report.clone()).collect()).0;
+            }
+            for (file, version) in &latest {
+                let current = held.get(file).filter(|(report, _)| report.revision.version.0 == *version);
+                let expected = current.map_or(RolloutState::Pending, |(_, state)| *state);
+                assert_eq!(row(&mut server, &update(*file, *version)).state, expected, "seed {seed}");
+            }
+        }
+    }
+}
+
+#[test]
+fn restart_resends_only_the_changed_bucket() {
+    let (dir, updates) = (tempfile::tempdir().unwrap(), (0..2000).map(|file| update(file, 1)).collect::<Vec<_>>());
+    let mut files: Vec<_> = updates.iter().map(|update| report(update, Phase::Done)).collect();
+    let restart = |files: &[FileReport]| {
+        let (mut store, loaded) = Store::open(dir.path()).unwrap();
+        let mut server = roster(loaded);
+        for update in &updates {
+            server.register(update, false);
+        }
+        let sent = join(&mut server, files.to_vec()).1;
+        save(&mut server, &mut store);
+        assert!(server.machines[&PEER].files.encode_phases().len() < 100);
+        (sent, server.list()[0].files_behind)
+    };
+    assert_eq!(restart(&files), (2000, Some(0)));
+    assert_eq!(restart(&files), (0, Some(0)));
+    files[7].phase = Phase::ExportFailed;
+    assert!(matches!(restart(&files), (1..60, Some(1))));
+}
+
+#[test]
+fn reports_far_ahead_of_the_server_are_requested_again() {
+    let (mut server, updates) = (roster(Loaded::default()), (0..300).map(|file| update(file, 1)).collect::<Vec<_>>());
+    let files: Vec<_> = updates.iter().map(|update| report(update, Phase::Done)).collect();
+    let ticket = join(&mut server, files.clone()).0;
+    assert_eq!(server.report(ticket, Report::Heartbeat), Ok(None));
+    for update in &updates {
+        server.register(update, true);
+    }
+    let digests = server.report(ticket, Report::Heartbeat).unwrap().unwrap();
+    synchronise(&mut server, ticket, &digests, files);
+    assert_eq!(server.list()[0].files_behind, Some(0));
+}
+
+#[test]
+fn same_version_with_other_content_is_a_failure() {
+    let (mut server, ours) = (roster(Loaded::default()), update(1, 2));
+    server.register(&ours, true);
+    let theirs = FileUpdate { content: Some(ContentHash([8; 32])), ..(*ours).clone() };
+    join(&mut server, vec![report(&theirs, Phase::Done)]);
+    let row = row(&mut server, &ours);
+    assert_eq!((row.state, row.held_bytes), (RolloutState::Failed, Some(0)));
+    assert!(row.detail.contains("conflicting v2"), "{}", row.detail);
+}
+
+#[test]
+fn reconnection_replaces_a_connection_but_a_clone_does_not() {
+    let mut server = roster(Loaded::default());
+    let (old, new) = (join(&mut server, Vec::new()).0, join(&mut server, Vec::new()).0);
+    assert_eq!(server.report(old, Report::Heartbeat), Err(Refusal::Replaced));
+    server.disconnect(old, MachineState::Offline);
+    let clone = Hello { incarnation: 2, ..hello(PEER, "clone", 2) };
+    assert_eq!(connect(&mut server, clone).unwrap_err(), Refusal::Duplicate);
+    assert_eq!(server.report(new, Report::Heartbeat), Ok(None));
+    assert_eq!(server.list()[0].addr, "127.0.0.1:1".parse().ok());
+}
+
+#[test]
+fn names_are_unique_and_printable() {
+    let mut server = roster(Loaded::default());
+    for (id, name, port) in [(1, "a", 1), (2, "b", 1), (3, "b", 2), (4, "b", 2), (5, "c\x1b[2J", 1), (6, " ", 1)] {
+        connect(&mut server, hello(PeerId([id; 32]), name, port)).unwrap();
+    }
+    let names: Vec<_> = server.list().into_iter().map(|machine| machine.name).collect();
+    assert_eq!(names, ["a", "b:1", "b:2#0303030303", "b:2#0404040404", "c\u{FFFD}[2J", "127.0.0.1"]);
+}
+
+#[test]
+fn legacy_peer_is_done_only_on_request_and_stays_forgotten() {
+    let (mut server, file) = (roster(Loaded::default()), update(1, 1));
+    let record = Record {
+        peer: PEER,
+        source: Source(1),
+        started: 1,
+        serial: 1,
+        addr: (Ipv4Addr::LOCALHOST, 1).into(),
+        left: false,
+        active: [].into(),
+        passive: 0,
+        files: 0,
+        applied: 0,
+        duplicates: 0,
+        load: 0,
+        version: "0.1.0".into(),
+    };
+    server.recorded(&record);
+    server.probed(PEER, Some(true));
+    for (bytes, accept, complete) in [(10, false, false), (9, true, false), (10, true, true)] {
+        let probes = LegacyProbes { held_bytes: [(PEER, bytes)].into(), accept };
+        let rollout = server.rollout(&FileRecord::told(&file, 0).unwrap(), file.version, &probes);
+        assert_eq!((rollout.complete, rollout.counts.legacy), (complete, u32::from(!complete)));
+    }
+    server.probed(PEER, None);
+    assert!(!server.expire(Duration::ZERO, |_| false));
+    assert_eq!(row(&mut server, &file).state, RolloutState::Offline);
+    server.forget(PEER);
+    server.recorded(&record);
+    assert_eq!(server.list(), []);
+}
+
+#[test]
+fn overview_keeps_remote_progress_for_recent_files_only() {
+    let mut server = roster(Loaded::default());
+    let ticket = join(&mut server, Vec::new()).0;
+    for update in (0..100).map(|file| update(file, 1)) {
+        server.register(&update, true);
+        server.report(ticket, Report::Files(vec![report(&update, Phase::Done)])).unwrap();
+    }
+    server.publish();
+    let files = server.hub.read(|overview| overview.files.clone());
+    let detailed: Vec<_> = files.values().filter(|view| view.is_current_at(&PEER) || view.rollout.is_some()).collect();
+    assert_eq!(detailed.len(), 32);
+    assert!(detailed.iter().all(|view| view.is_whole_at(&PEER) && view.rollout.unwrap().is_complete()));
+}
+
+#[test]
+fn damaged_database_is_quarantined() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join(ROSTER_FILE), [7; 4096]).unwrap();
+    let (mut store, loaded) = Store::open(dir.path()).unwrap();
+    let mut server = roster(loaded);
+    join(&mut server, Vec::new());
+    save(&mut server, &mut store);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+    assert_eq!(roster(Store::open(dir.path()).unwrap().1).list()[0].state, MachineState::Offline);
+}

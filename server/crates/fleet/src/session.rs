@@ -1,0 +1,140 @@
+//! The server's side of a machine's status connection, remote or in process.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
+use grapevine_net::pki::certificates::{LeafKind, Member};
+use shared::ids::PeerId;
+use shared::wire::fleet::MachineState;
+use shared::wire::status::{Digests, Hello, OFFLINE_AFTER, Report, ServerMessage};
+use tokio::time::timeout;
+use tracing::{debug, warn};
+
+use crate::Fleet;
+use crate::link::{Link, LinkError};
+pub use crate::roster::reports::Refusal;
+use crate::roster::reports::Ticket;
+
+/// Extra time after a timeout, so that a server that was suspended first reads the reports that arrived meanwhile.
+const RESUME_GRACE: Duration = Duration::from_millis(100);
+
+/// A machine's connection to the roster. Dropping it without a goodbye marks the machine as offline.
+#[derive(Debug)]
+pub struct Session {
+    fleet: Fleet,
+    ticket: Ticket,
+}
+
+impl Session {
+    /// Connects a peer in this process. Returns the digests that it must synchronise with.
+    ///
+    /// # Errors
+    /// Fails if the peer has the server's own identity.
+    pub fn local(fleet: &Fleet, hello: Hello) -> Result<(Self, Digests), Refusal> {
+        Self::open(fleet, hello, None, None)
+    }
+
+    fn open(
+        fleet: &Fleet,
+        hello: Hello,
+        remote: Option<IpAddr>,
+        member: Option<PeerId>,
+    ) -> Result<(Self, Digests), Refusal> {
+        let (ticket, digests) = fleet.update(|roster| roster.connect(hello, remote, member))?;
+        Ok((Self { fleet: fleet.clone(), ticket }, digests))
+    }
+
+    /// Applies a report. Returns digests if the machine must synchronise again.
+    ///
+    /// # Errors
+    /// Fails if the session has been replaced or the report is out of sequence.
+    pub fn report(&self, report: Report) -> Result<Option<Digests>, Refusal> {
+        match report {
+            Report::Heartbeat => self.fleet.lock().report(self.ticket, report),
+            report => self.fleet.update(|roster| roster.report(self.ticket, report)),
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.fleet.update(|roster| roster.disconnect(self.ticket, MachineState::Offline));
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum SessionError {
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error("{0}")]
+    Identity(&'static str),
+    #[error("timed out waiting for a status report")]
+    Timeout,
+    #[error("too many status connections; raise the server's open file limit")]
+    Busy,
+}
+
+/// Receives a remote machine's reports until the connection ends.
+pub(crate) async fn serve(fleet: Fleet, connection: Connection) {
+    let (remote, member) = (connection.remote(), connection.member());
+    let Ok(mut link) = Link::accept(connection).await else { return };
+    let Err(error) = receive_reports(&fleet, &mut link, remote, member).await else { return };
+    let reason = explain(&error);
+    match error {
+        SessionError::Link(LinkError::TooLarge | LinkError::Invalid(_))
+        | SessionError::Refused(Refusal::OutOfSequence | Refusal::Full)
+        | SessionError::Identity(_)
+        | SessionError::Busy => {
+            let count = fleet.0.refused_reports.fetch_add(1, Ordering::Relaxed) + 1;
+            if count < 16 || count.is_power_of_two() {
+                warn!("[Fleet] refused a status report from {remote} ({count} so far): {reason}");
+            }
+        }
+        _ => debug!("[Fleet] status connection from {remote} ended: {reason}"),
+    }
+    // The machine may have disconnected.
+    drop(link.send(&ServerMessage::Refused { reason }).await);
+}
+
+async fn receive_reports(
+    fleet: &Fleet,
+    link: &mut Link,
+    remote: SocketAddr,
+    member: Option<Member>,
+) -> Result<(), SessionError> {
+    let _permit = fleet.0.connections.try_acquire().map_err(|_exhausted| SessionError::Busy)?;
+    link.send(&ServerMessage::Welcome { server: fleet.server() }).await?;
+    let Report::Hello(hello) = receive(link, HELLO_TIMEOUT).await? else { return Err(Refusal::OutOfSequence.into()) };
+    if let Some(mismatch) = member.and_then(|member| member.disagrees(hello.peer, LeafKind::Peer)) {
+        return Err(SessionError::Identity(mismatch));
+    }
+    if hello.cluster != *fleet.0.config.cluster.name() {
+        return Err(SessionError::Identity("the machine belongs to a different cluster"));
+    }
+    let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member.map(|member| member.machine))?;
+    link.send(&ServerMessage::Sync(digests)).await?;
+    loop {
+        let report = receive(link, OFFLINE_AFTER).await?;
+        let is_last = report == Report::Goodbye;
+        if let Some(digests) = session.report(report)? {
+            link.send(&ServerMessage::Sync(digests)).await?;
+        }
+        if is_last {
+            return Ok(());
+        }
+    }
+}
+
+async fn receive(link: &mut Link, limit: Duration) -> Result<Report, SessionError> {
+    for limit in [limit, RESUME_GRACE] {
+        if let Ok(report) = timeout(limit, link.receive()).await {
+            return Ok(report?);
+        }
+    }
+    Err(SessionError::Timeout)
+}

@@ -1,0 +1,122 @@
+//! Assigns each file version in the overlay a position, so that a machine's state fits in a few compressed bitmaps.
+//! Only the server's own peers add versions: reports cannot grow or evict them.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use roaring::RoaringBitmap;
+use shared::ids::FileId;
+use shared::wire::status::{DigestKey, Revision};
+use shared::wire::update::FileUpdate;
+
+/// Versions per file whose rollout status is kept.
+const MAX_REVISIONS: usize = 16;
+/// Number of most recent positions for which timings are kept and events are published.
+pub(crate) const RECENT_POSITIONS: u32 = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct VersionIndex {
+    files: HashMap<FileId, IndexedFile>,
+    /// The position of each file's latest version, excluding deleted files.
+    live: RoaringBitmap,
+    /// The update at each position in `live`.
+    live_updates: HashMap<u32, Arc<FileUpdate>>,
+    next: u32,
+    unsaved: HashSet<FileId>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct IndexedFile {
+    /// Sorted by version.
+    pub(crate) slots: Vec<Slot>,
+    /// The overlay's current version and its position. Not stored: the peers supply it at each start.
+    latest: Option<(Arc<FileUpdate>, u32)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Slot {
+    pub(crate) position: u32,
+    pub(crate) revision: Revision,
+    pub(crate) key: DigestKey,
+}
+
+/// The effect of [`VersionIndex::register`].
+#[derive(Debug)]
+pub(crate) struct Registered {
+    /// The position of an old version that was dropped to make space.
+    pub(crate) evicted: Option<u32>,
+}
+
+impl VersionIndex {
+    /// Makes `update` the file's latest version. Returns `None` if it already is or a newer one is known.
+    pub(crate) fn register(&mut self, update: &Arc<FileUpdate>) -> Option<Registered> {
+        if self.latest(&update.file).is_some_and(|latest| latest.rank() >= update.rank()) {
+            return None;
+        }
+        let revision = Revision::of(update);
+        let position = self.position(&update.file, revision).unwrap_or_else(|| {
+            let position = self.next;
+            self.insert(&update.file, revision, position);
+            self.unsaved.insert(update.file.clone());
+            position
+        });
+        let file = self.files.get_mut(&update.file)?;
+        if let Some((_, previous)) = file.latest.replace((Arc::clone(update), position)) {
+            self.live.remove(previous);
+            self.live_updates.remove(&previous);
+        }
+        if !update.deleted {
+            self.live.insert(position);
+            self.live_updates.insert(position, Arc::clone(update));
+        }
+        let oldest = file.slots.iter().position(|slot| slot.position != position);
+        let evicted = oldest.filter(|_| file.slots.len() > MAX_REVISIONS);
+        Some(Registered { evicted: evicted.map(|index| file.slots.remove(index).position) })
+    }
+
+    pub(crate) fn insert(&mut self, file: &FileId, revision: Revision, position: u32) {
+        let slots = &mut self.files.entry(file.clone()).or_default().slots;
+        let index = slots.partition_point(|slot| slot.revision.version <= revision.version);
+        slots.reserve_exact(1);
+        slots.insert(index, Slot { position, revision, key: DigestKey::new(file, revision) });
+        self.next = self.next.max(position.saturating_add(1));
+    }
+
+    pub(crate) fn slots(&self, file: &FileId) -> &[Slot] {
+        self.files.get(file).map_or(&[], |file| &file.slots)
+    }
+
+    pub(crate) fn position(&self, file: &FileId, revision: Revision) -> Option<u32> {
+        self.slots(file).iter().find(|slot| slot.revision == revision).map(|slot| slot.position)
+    }
+
+    pub(crate) fn latest(&self, file: &FileId) -> Option<&Arc<FileUpdate>> {
+        self.files.get(file)?.latest.as_ref().map(|(update, _)| update)
+    }
+
+    pub(crate) fn files(&self) -> impl Iterator<Item = (&FileId, &IndexedFile)> {
+        self.files.iter()
+    }
+
+    pub(crate) fn live(&self) -> &RoaringBitmap {
+        &self.live
+    }
+
+    pub(crate) fn live_name(&self, position: u32) -> Option<&str> {
+        self.live_updates.get(&position).map(|update| &*update.name)
+    }
+
+    pub(crate) fn next_position(&self) -> u32 {
+        self.next
+    }
+
+    pub(crate) fn is_recent(&self, position: u32) -> bool {
+        position.saturating_add(RECENT_POSITIONS) >= self.next
+    }
+
+    /// Returns the files whose versions changed since the previous call.
+    pub(crate) fn take_unsaved(&mut self) -> HashMap<FileId, Vec<Slot>> {
+        let unsaved = std::mem::take(&mut self.unsaved);
+        unsaved.into_iter().map(|file| (file.clone(), self.slots(&file).to_vec())).collect()
+    }
+}
