@@ -8,8 +8,9 @@ use grapevine_net::dial::HostPort;
 use shared::ids::{FileId, Version};
 
 use crate::cli::OverlayFlags;
+use crate::cli::cluster::JoinFlags;
 use crate::cli::contents::{ContentFlags, ContentSelection};
-use crate::cli::values::{dialable, injection};
+use crate::cli::values::{dialable, injection, machine_name};
 
 /// Arguments of `grapevine peer`.
 #[derive(Debug, Args)]
@@ -49,6 +50,15 @@ pub struct Peer {
     /// unless the peer is a cluster member. A non-loopback address requires `--allow-unauthenticated`.
     #[arg(long, value_name = "IP:PORT", env = "GRAPEVINE_UI_LISTEN", help_heading = "Dashboard")]
     pub ui_listen: Option<SocketAddr>,
+    /// Name of this machine in status output. Defaults to the host name. Servers add the port if machines share a name.
+    #[arg(long, value_name = "NAME", value_parser = machine_name, env = "GRAPEVINE_MACHINE_NAME", help_heading = "Status")]
+    pub machine_name: Option<String>,
+    /// Peer address of a server to send status reports to (repeatable). Needed only if the server is unreachable at the
+    /// cluster's address and at the address it announces in the overlay.
+    #[arg(long, value_name = "HOST:PORT", env = "GRAPEVINE_REPORT_TO", value_delimiter = ',', help_heading = "Status")]
+    pub report_to: Vec<HostPort>,
+    #[command(flatten, next_help_heading = "Cluster")]
+    pub join: JoinFlags,
     #[command(flatten, next_help_heading = "File transfer and export")]
     pub contents: ContentFlags,
     #[command(flatten, next_help_heading = "Network")]

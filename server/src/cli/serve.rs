@@ -2,17 +2,19 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use axum::http::HeaderName;
 use clap::{Args, value_parser};
 use grapevine_api::public_url::{AllowedHost, BasePath};
+use grapevine_base::flag_values::duration;
 use grapevine_net::dial::HostPort;
 use ipnet::IpNet;
 
 use crate::cli::cluster::DATA_DIR;
 use crate::cli::contents::ContentFlags;
 use crate::cli::limits::LimitFlags;
-use crate::cli::values::{amqp_url, net, queue};
+use crate::cli::values::{amqp_url, machine_name, net, queue};
 use crate::cli::{CaFlags, OverlayFlags};
 
 /// Upper bound for `--peers` and `--max-peers`. Measurements cover up to 1,000 peers in one process.
@@ -129,6 +131,13 @@ pub struct Serve {
     /// are rejected. Requires `--trusted-proxy`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER_HEADER", help_heading = "Reverse proxy")]
     pub user_header: Option<HeaderName>,
+    /// Name of the local peers in status output, followed by their ports. Defaults to the host name.
+    #[arg(long, value_name = "NAME", value_parser = machine_name, env = "GRAPEVINE_MACHINE_NAME", help_heading = "Status")]
+    pub machine_name: Option<String>,
+    /// Time after which an absent ephemeral machine is forgotten. Applies to peers without a data directory and to
+    /// members invited with `--ephemeral`.
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_MACHINE_EXPIRY", help_heading = "Status")]
+    pub machine_expiry: Duration,
     #[command(flatten, next_help_heading = "File transfer and export")]
     pub contents: ContentFlags,
     #[command(flatten, next_help_heading = "RabbitMQ")]

@@ -10,11 +10,13 @@ use grapevine_api::{HttpConfig, listener};
 use grapevine_base::events::Hub;
 use grapevine_base::log_lines::Line;
 use grapevine_base::shutdown::{StopSignals, Tasks};
+use grapevine_net::pki::host_name;
 use grapevine_p2p::peer::event_publisher::EventPublisher;
 use grapevine_p2p::peer::known_files::KnownFiles;
 use grapevine_p2p::peer::log::PeerLoggers;
 use grapevine_p2p::peer::metrics::EventCounters;
 use grapevine_p2p::peer::observer::Observers;
+use grapevine_p2p::peer::status::StatusConfig;
 use grapevine_p2p::peer::{self, PeerConfig};
 use grapevine_p2p::transfer::TransferConfig;
 use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
@@ -37,6 +39,11 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     let (tasks, data_dir) = (Tasks::default(), flags.data_dir.as_deref());
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
         return Err(BadInput::Servers(dir.display().to_string()).into());
+    }
+    tokio::select! {
+        biased;
+        joined = membership::join_if_invited(&flags.join, data_dir, flags.machine_name.as_deref()) => joined?,
+        () = signals.asked_to_stop() => return Ok(()),
     }
     let cluster = membership::load(&flags.overlay.cluster, data_dir, Role::Peer).await?;
     membership::refuse_new_identity(flags.new_identity, &cluster)?;
@@ -76,10 +83,18 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     if let Some(address) = flags.ui_listen {
         observers = start_dashboard(listen(address).await?, contents, observers, &tasks)?;
     }
+    let status = StatusConfig {
+        name: Some(
+            flags.machine_name.as_deref().or(config.cluster.machine_name()).map_or_else(host_name, str::to_owned),
+        ),
+        servers: flags.report_to,
+        exports: exporter.as_ref().map(|exporter| exporter.results()),
+        fleet: None,
+    };
     if let Some(exporter) = exporter {
         observers = observers.and(exporter);
     }
-    let peer = peer::spawn(listener, config, observers, &tasks).await?;
+    let peer = peer::spawn_reporting(listener, config, status, observers, &tasks).await?;
     signals.asked_to_stop().await;
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;

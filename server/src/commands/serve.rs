@@ -13,8 +13,9 @@ use grapevine_base::events::Hub;
 use grapevine_base::log_lines::Line;
 use grapevine_base::rlimit;
 use grapevine_base::shutdown::{StopSignals, Tasks};
+use grapevine_fleet::{Fleet, FleetConfig};
 use grapevine_lab::concurrency::Lab;
-use grapevine_net::pki::Cluster;
+use grapevine_net::pki::{Cluster, host_name};
 use grapevine_net::tls::{ServerCertificate, self_signed};
 use grapevine_p2p::repair;
 use grapevine_p2p::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
@@ -75,9 +76,8 @@ pub(super) async fn run(
     store.start_upkeep(&tasks);
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
-    let exporter = start_exporter(&flags.contents, &flags.data_dir, &tasks).await?;
-    let supervisor =
-        Supervisor::new(supervisor_config(&flags, cluster, &store, transfers), exporter, hub.clone(), &tasks);
+    let config = supervisor_config(&flags, cluster, &store, transfers);
+    let supervisor = start_supervisor(&flags, config, &store, open_files, &hub, &tasks).await?;
     let started = unless_stopped(&mut signals, supervisor.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
@@ -235,6 +235,28 @@ fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
         );
     }
     Limits { connections, ..limits }
+}
+
+/// Starts the exporter, the roster and the supervisor of the peers that use them.
+async fn start_supervisor(
+    flags: &Serve,
+    config: SupervisorConfig,
+    store: &Store,
+    open_files: u64,
+    hub: &Hub,
+    tasks: &Tasks,
+) -> anyhow::Result<Supervisor> {
+    let exporter = start_exporter(&flags.contents, &flags.data_dir, tasks).await?;
+    let fleet = FleetConfig {
+        server: store.key().peer(),
+        cluster: config.cluster.clone(),
+        expiry: flags.machine_expiry,
+        // Leave descriptors for the API and for transfers.
+        max_connections: usize::try_from(open_files / 2).unwrap_or(usize::MAX),
+    };
+    let fleet = Fleet::open(fleet, flags.data_dir.clone(), hub.clone(), tasks).await?;
+    let name = flags.machine_name.as_deref().or(config.cluster.machine_name()).map_or_else(host_name, str::to_owned);
+    Ok(Supervisor::with_fleet(config, exporter, hub.clone(), fleet, name, tasks))
 }
 
 fn supervisor_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SupervisorConfig {

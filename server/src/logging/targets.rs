@@ -22,6 +22,7 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_base::identity", "server::cluster::key"),
     ("grapevine_base::rlimit", "server::open_files"),
     ("grapevine_client", "server"),
+    ("grapevine_fleet", "server::fleet"),
     ("grapevine_lab", "server"),
     ("grapevine_net", "server"),
     ("grapevine_net::pki", "server::cluster"),

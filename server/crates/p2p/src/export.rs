@@ -33,6 +33,7 @@ use crate::export::directory::ExportDir;
 use crate::export::hook::{Hook, HookArgs};
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint};
+use crate::peer::status::ExportResults;
 use crate::transfer::events::ContentEvent;
 
 mod atomic_replace;
@@ -40,6 +41,7 @@ mod directory;
 pub mod hook;
 mod names;
 mod state;
+mod stderr_tail;
 
 /// Maximum concurrent hooks. Hooks are expected to be short.
 const MAX_HOOKS: usize = 4;
@@ -76,6 +78,7 @@ pub struct ExportConfig {
 pub struct Exporter {
     pending: Mutex<BTreeMap<FileId, ExportItem>>,
     notify: Notify,
+    results: ExportResults,
 }
 
 /// A file version to export and the directory that holds its blob, if any.
@@ -93,6 +96,11 @@ impl ExportItem {
 }
 
 impl Exporter {
+    /// Returns the handle through which peers learn whether each export and hook succeeded.
+    pub fn results(&self) -> ExportResults {
+        self.results.clone()
+    }
+
     fn put(&self, updates: &[Arc<FileUpdate>], blob_dir: Option<&Arc<Path>>) {
         let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         for update in updates {
@@ -203,7 +211,7 @@ impl Scheduler {
                 Some(ended) = self.running.join_next() => {
                     // The runtime has already reported any panic.
                     if let Ok((file, done)) = ended {
-                        self.on_finished(&file, done);
+                        self.on_finished(&file, done, &exporter.results);
                     }
                 }
                 () = at(wake_at) => {}
@@ -250,12 +258,17 @@ impl Scheduler {
         }
     }
 
-    fn on_finished(&mut self, file: &FileId, done: Result<(), String>) {
+    fn on_finished(&mut self, file: &FileId, done: Result<(), String>, results: &ExportResults) {
         let Some(mut job) = self.jobs.remove(file) else { return };
+        if job.item.blob_dir.is_some() || job.item.update.deleted {
+            results.publish(&job.item.update, done.as_ref().copied().map_err(String::as_str));
+        }
         if let Some(item) = job.next.take() {
             return self.enqueue(item);
         }
         let Err(reason) = done else { return };
+        // Further lines repeat the hook's standard error, which is already in the log.
+        let reason = reason.lines().next().unwrap_or_default();
         let delay = BACKOFF.delay(job.failures, &mut self.rng);
         warn!("[Export] {file} v{}: {reason}; retrying in {delay:?}", job.item.update.version);
         job.failures = job.failures.saturating_add(1);

@@ -2,6 +2,7 @@
 
 pub mod export;
 pub mod fault_injection;
+mod fleet_feed;
 pub mod peer;
 pub mod repair;
 pub mod supervisor;

@@ -27,6 +27,8 @@ use crate::peer::conn::Traffic;
 use crate::peer::interner::Interner;
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::state::{Identity, PersistedState};
+use crate::peer::status::StatusConfig;
+use crate::peer::status::tracker::Tracker;
 use crate::transfer::TransferConfig;
 
 pub mod actor;
@@ -43,6 +45,7 @@ pub mod metrics;
 pub mod observer;
 pub mod send_buffers;
 pub mod state;
+pub mod status;
 
 /// Time allowed for a graceful shutdown: notifying neighbours and flushing the journal.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -124,6 +127,8 @@ pub struct PeerHandle {
     actor: JoinHandle<()>,
     /// The blob transfer task. Completes after its last disk write.
     transfer: Option<JoinHandle<()>>,
+    /// The status reporting task. Completes after its goodbyes.
+    reporter: Option<JoinHandle<()>>,
     /// Last persisted journal sequence number. The channel closes with the journal.
     stored: Option<watch::Receiver<JournalSeq>>,
 }
@@ -168,8 +173,9 @@ impl PeerHandle {
         if ended.is_err() {
             return self.kill().await;
         }
+        join(self.reporter).await;
         self.tasks.cancel();
-        join_transfer(self.transfer).await;
+        join(self.transfer).await;
     }
 
     /// Stops the peer without notifying neighbours. Unwritten changes are lost.
@@ -179,16 +185,17 @@ impl PeerHandle {
         self.tasks.cancel();
         // The runtime has already reported any panic.
         drop(self.actor.await);
-        join_transfer(self.transfer).await;
+        join(self.reporter).await;
+        join(self.transfer).await;
         if let Some(stored) = self.stored {
             drop(tokio::time::timeout(LEAVE_TIMEOUT, actor::flushed(stored)).await);
         }
     }
 }
 
-async fn join_transfer(transfer: Option<JoinHandle<()>>) {
-    if let Some(transfer) = transfer {
-        drop(tokio::time::timeout(LEAVE_TIMEOUT, transfer).await);
+async fn join(task: Option<JoinHandle<()>>) {
+    if let Some(task) = task {
+        drop(tokio::time::timeout(LEAVE_TIMEOUT, task).await);
     }
 }
 
@@ -202,6 +209,25 @@ pub async fn spawn(
     observers: Observers,
     tasks: &Tasks,
 ) -> Result<PeerHandle, PeerError> {
+    spawn_reporting(listener, config, StatusConfig::default(), observers, tasks).await
+}
+
+/// Like [`spawn`], for a peer that sends or accepts status reports.
+///
+/// # Errors
+/// See [`spawn`].
+pub async fn spawn_reporting(
+    listener: TcpListener,
+    config: PeerConfig,
+    status: StatusConfig,
+    mut observers: Observers,
+    tasks: &Tasks,
+) -> Result<PeerHandle, PeerError> {
+    let bound = listener.local_addr().map_err(PeerError::Listen)?;
+    let tracker = status.name.as_ref().map(|name| Tracker::new(name, bound, &config, &status)).transpose()?;
+    if let Some(tracker) = &tracker {
+        observers = observers.and(tracker.clone());
+    }
     let tasks = tasks.child();
     let identity = match config.key.clone() {
         Some(key) => Identity::Given(key),
@@ -212,7 +238,12 @@ pub async fn spawn(
     if let Some((quarantined, error)) = &persisted.set_aside {
         observers.state_was_damaged(quarantined, error);
     }
-    start(listener, config, persisted, observers, tasks)
+    let faults = config.faults.clone();
+    let actor = Actor::with_fleet(listener, config, persisted, observers, tasks.clone(), status.fleet.clone())?;
+    let credentials = actor.credentials();
+    let handle = run(Box::new(actor), tasks.clone())?;
+    let reporter = tracker.map(|tracker| status::start(tracker, status, credentials, faults, &tasks));
+    Ok(PeerHandle { reporter, ..handle })
 }
 
 /// Starts a peer from already loaded state. It runs until `tasks` is cancelled.
@@ -226,12 +257,15 @@ pub fn start(
     observers: Observers,
     tasks: Tasks,
 ) -> Result<PeerHandle, PeerError> {
+    run(Box::new(Actor::new(listener, config, persisted, observers, tasks.clone())?), tasks)
+}
+
+/// Takes a box because a future reserves space for every move of the actor: four times 4 KiB.
+fn run(mut actor: Box<Actor>, tasks: Tasks) -> Result<PeerHandle, PeerError> {
     let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
-    let stored = persisted.journal.as_ref().map(|journal| journal.stored.clone());
-    // Boxed because a future reserves space for every move of the actor: four times 4 KiB.
-    let mut actor = Box::new(Actor::new(listener, config, persisted, observers, tasks.clone())?);
+    let stored = actor.watch_journal();
     let transfer = actor.begin_transfers()?;
     let PeerEndpoint { peer: id, addr, bound: _ } = actor.place();
     let actor = tasks.spawn(actor.run(inbox));
-    Ok(PeerHandle { id, addr, commands, tasks, actor, transfer, stored })
+    Ok(PeerHandle { id, addr, commands, tasks, actor, transfer, reporter: None, stored })
 }

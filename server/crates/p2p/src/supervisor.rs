@@ -10,8 +10,9 @@ use std::{fs, io};
 
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
+use grapevine_fleet::{Fleet, FleetConfig};
 use grapevine_net::dial::{HostPort, wildcard_to_loopback};
-use grapevine_net::pki::Cluster;
+use grapevine_net::pki::{Cluster, host_name};
 use grapevine_storage::store::Store;
 use shared::gossip::config::Config;
 use shared::ids::PeerId;
@@ -26,11 +27,13 @@ use tracing::warn;
 
 use crate::export::Exporter;
 use crate::fault_injection::FaultInjection;
+use crate::fleet_feed::probe_legacy_peers;
 use crate::peer::event_publisher::{EventPublisher, OriginEventPublisher};
 use crate::peer::interner::Interner;
 use crate::peer::log::PeerLoggers;
 use crate::peer::metrics::EventCounters;
 use crate::peer::observer::{Observer, Observers};
+use crate::peer::status::StatusConfig;
 use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
 use crate::transfer::shared_blobs::SharedBlobs;
 use crate::transfer::{Follow, TransferConfig, TransferPolicy};
@@ -110,6 +113,7 @@ pub struct Supervisor {
     content_at: watch::Receiver<Option<SocketAddr>>,
     cluster: Cluster,
     faults: FaultInjection,
+    fleet: Fleet,
 }
 
 type Reply<T> = oneshot::Sender<Result<T, SupervisorError>>;
@@ -130,6 +134,22 @@ enum Command {
 impl Supervisor {
     /// Starts a supervisor with no peers. `exporter` is notified of the files that its peers store.
     pub fn new(config: SupervisorConfig, exporter: Option<Arc<Exporter>>, hub: Hub, tasks: &Tasks) -> Self {
+        let server = config.contents.as_ref().map_or(PeerId([0; 32]), |contents| contents.store.key().peer());
+        let fleet = Fleet::in_memory(FleetConfig::new(server, config.cluster.clone()), hub.clone(), tasks);
+        Self::with_fleet(config, exporter, hub, fleet, host_name(), tasks)
+    }
+
+    /// Like [`Supervisor::new`], with peers that report to `fleet` under `machine_name`.
+    pub fn with_fleet(
+        config: SupervisorConfig,
+        exporter: Option<Arc<Exporter>>,
+        hub: Hub,
+        fleet: Fleet,
+        machine_name: String,
+        tasks: &Tasks,
+    ) -> Self {
+        let probes = probe_legacy_peers(fleet.clone(), config.cluster.clone());
+        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(probes));
         let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
         let (running, entries) = watch::channel(Vec::new());
         let (origin_at, content_at) = watch::channel(None);
@@ -145,6 +165,8 @@ impl Supervisor {
             config,
             exporter,
             faults: faults.clone(),
+            fleet: fleet.clone(),
+            machine_name,
             hub,
             logs,
             publisher,
@@ -158,7 +180,11 @@ impl Supervisor {
             shared_blobs,
         };
         tasks.spawn(actor.run(inbox));
-        Self { commands, entries, content_at, cluster, faults }
+        Self { commands, entries, content_at, cluster, faults, fleet }
+    }
+
+    pub fn fleet(&self) -> &Fleet {
+        &self.fleet
     }
 
     pub fn cluster(&self) -> &Cluster {
@@ -267,6 +293,8 @@ struct Actor {
     config: SupervisorConfig,
     exporter: Option<Arc<Exporter>>,
     faults: FaultInjection,
+    fleet: Fleet,
+    machine_name: String,
     hub: Hub,
     logs: PeerLoggers,
     publisher: Arc<EventPublisher>,
@@ -385,7 +413,8 @@ impl Actor {
             ..self.peer_config("origin")
         };
         let observers = self.observers(Arc::new(OriginEventPublisher(self.publisher.clone(), store)));
-        let started = peer::spawn(listener, config, observers, &self.tasks).await;
+        let status = StatusConfig { fleet: Some(self.fleet.clone()), ..StatusConfig::default() };
+        let started = peer::spawn_reporting(listener, config, status, observers, &self.tasks).await;
         if started.is_err() {
             self.next_port = first;
         }
@@ -427,7 +456,14 @@ impl Actor {
         let addr = listener.local_addr().map_err(PeerError::Listen)?;
         let name = number.to_string();
         let config = PeerConfig { new_identity, transfer: self.transfer(&name), ..self.peer_config(&name) };
-        let handle = peer::spawn(listener, config, self.observers(self.publisher.clone()), &self.tasks).await?;
+        let status = StatusConfig {
+            name: Some(self.machine_name.clone()),
+            servers: Vec::new(),
+            exports: self.exporter.as_deref().map(Exporter::results),
+            fleet: Some(self.fleet.clone()),
+        };
+        let observers = self.observers(self.publisher.clone());
+        let handle = peer::spawn_reporting(listener, config, status, observers, &self.tasks).await?;
         let id = handle.id();
         self.peers.retain(|_, slot| slot.number != number);
         self.peers.insert(id, Slot { number, addr, handle: Some(handle) });
@@ -437,6 +473,7 @@ impl Actor {
     fn observers(&self, publisher: Arc<dyn Observer>) -> Observers {
         let observers =
             Observers::default().and(self.logs.of_a_peer()).and(publisher).and(Arc::new(EventCounters::default()));
+        let observers = observers.and(Arc::new(self.fleet.clone()));
         match &self.exporter {
             Some(exporter) => observers.and(exporter.clone()),
             None => observers,
@@ -469,6 +506,8 @@ impl Actor {
             gone.map_err(io::Error::other).flatten().map_err(|source| SupervisorError::Forget { dir, source })?;
         }
         self.peers.remove(&peer);
+        // The machine may be forgotten already, and a failed save is retried.
+        drop(self.fleet.forget(peer).await);
         self.hub.emit(Event::PeerForgotten { peer });
         Ok(())
     }

@@ -89,7 +89,16 @@ pub enum Follow {
 }
 
 impl Follow {
-    fn wants(&self, name: &str) -> bool {
+    /// Returns the file name patterns to download, or `None` for all files.
+    pub(crate) fn patterns(&self) -> Option<Vec<String>> {
+        match self {
+            Self::All => None,
+            Self::Matching(pattern) => Some(vec![pattern.to_string()]),
+            Self::Nothing | Self::Origin => Some(Vec::new()),
+        }
+    }
+
+    pub(crate) fn wants(&self, name: &str) -> bool {
         match self {
             Self::All => true,
             Self::Matching(pattern) => pattern.matches(name),

@@ -10,6 +10,8 @@ use shared::wire::update::FileUpdate;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::export::stderr_tail::StderrTail;
+
 /// A program to run for each exported version.
 #[derive(Debug, Clone)]
 pub struct Hook {
@@ -62,17 +64,23 @@ impl Hook {
         ];
         let mut command = Command::new(&self.path);
         command.args(variables.iter().map(|(_, value)| value)).envs(variables).stdin(Stdio::null()).process_group(0);
+        command.stderr(Stdio::piped());
         let mut child = command.spawn().map_err(|error| format!("failed to start the hook: {error}"))?;
         let mut group = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        let stderr = child.stderr.take().map(StderrTail::capture).transpose();
+        let stderr = stderr.map_err(|error| format!("failed to read the hook's output: {error}"))?;
         let ended = timeout(self.limit, child.wait()).await;
         if ended.is_ok() {
             group.0 = None;
         }
-        match ended {
-            Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(format!("the hook failed with {status}")),
-            Ok(Err(error)) => Err(format!("failed to wait for the hook: {error}")),
-            Err(_elapsed) => Err(format!("the hook timed out and was killed after {:?}", self.limit)),
-        }
+        drop(group);
+        let reason = match ended {
+            Ok(Ok(status)) if status.success() => return Ok(()),
+            Ok(Ok(status)) => format!("the hook failed with {status}"),
+            Ok(Err(error)) => format!("failed to wait for the hook: {error}"),
+            Err(_elapsed) => format!("the hook timed out and was killed after {:?}", self.limit),
+        };
+        let Some(stderr) = stderr else { return Err(reason) };
+        Err(format!("{reason}\n{}", stderr.text().await).trim_end().to_owned())
     }
 }

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use grapevine_base::clock;
 use grapevine_base::shutdown::Tasks;
+use grapevine_fleet::Fleet;
 use grapevine_net::connection::Connection;
 use grapevine_net::connection::codec::Codec;
 use grapevine_net::dial::{HostPort, wildcard_to_loopback};
 use grapevine_net::pki::certificates::LeafKind;
+use grapevine_net::pki::credentials::Credentials;
 use shared::gossip::config::Config;
 use shared::gossip::io::{HostName, Identity, Input, JournalSeq, LinkId, NodeEvent, Output};
 use shared::gossip::node::Node;
@@ -26,6 +28,7 @@ use shared::wire::json_lines::Line;
 use shared::wire::peer::PeerMessage;
 use shared::wire::rest::{LinkOut, PeerSaysOut};
 use shared::wire::revocations::RevocationList;
+use shared::wire::status::SERVER_SUFFIX;
 use shared::wire::update::FileUpdate;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -126,18 +129,31 @@ impl Actor {
         observers: Observers,
         tasks: Tasks,
     ) -> Result<Self, PeerError> {
+        Self::with_fleet(listener, config, persisted, observers, tasks, None)
+    }
+
+    /// Creates an actor that passes inbound status connections to `fleet`.
+    pub(super) fn with_fleet(
+        listener: TcpListener,
+        config: PeerConfig,
+        persisted: PersistedState,
+        observers: Observers,
+        tasks: Tasks,
+        fleet: Option<Fleet>,
+    ) -> Result<Self, PeerError> {
         let bound = listener.local_addr().map_err(PeerError::Listen)?;
         let listen = config.advertise.unwrap_or(bound);
         let me = config.cluster.credentials(&persisted.key, LeafKind::Peer)?;
         let endpoint = PeerEndpoint { peer: me.peer(), addr: wildcard_to_loopback(listen), bound };
         observers.started(endpoint, &persisted.catalogue);
+        let is_origin = fleet.as_ref().is_some_and(|fleet| fleet.server() == endpoint.peer);
         let identity = Identity {
             peer: endpoint.peer,
             listen,
             durable: persisted.journal.is_some(),
             content: config.transfer.is_some(),
             began_ms: clock::now_ms(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: [env!("CARGO_PKG_VERSION"), if is_origin { SERVER_SUFFIX } else { "" }].concat(),
         };
         let gossip = Config { cluster: config.cluster.name().clone(), ..config.gossip.clone() };
         let original = gossip.original && !me.uses_tls();
@@ -157,7 +173,7 @@ impl Actor {
             node,
             started_at,
             listener,
-            acceptor: PeerAcceptor::default(),
+            acceptor: PeerAcceptor::new(fleet),
             accept_after: None,
             names: BTreeMap::new(),
             links,
@@ -192,6 +208,15 @@ impl Actor {
         let (transfer, end) = Transfer::start((me, cluster, faults), config, known, reporter, &self.tasks)?;
         self.context.transfer = Some(transfer);
         Ok(Some(end))
+    }
+
+    /// Watches the last persisted sequence number. `None` without a journal.
+    pub(super) fn watch_journal(&self) -> Option<watch::Receiver<JournalSeq>> {
+        self.journal.as_ref().map(|journal| journal.stored.clone())
+    }
+
+    pub(super) fn credentials(&self) -> Credentials {
+        self.context.me.clone()
     }
 
     /// Returns the peer's ID and addresses.

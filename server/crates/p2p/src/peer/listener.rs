@@ -3,6 +3,7 @@
 //! - `22`: TLS. A member authenticates and detection restarts, or a machine asks to enrol.
 //! - `0`: binary frames. The connection becomes a gossip link.
 //! - `C`: blob transfer. The connection goes to the transfer task, bypassing the node.
+//! - `S`: status reports. The connection goes to the server's roster; a standalone peer closes it.
 //! - `{` or whitespace: legacy JSON lines, delivered as they arrive. Becomes a link only if it stays open.
 //! - Anything else is rejected with a reason.
 //!
@@ -17,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_fleet::Fleet;
 use grapevine_net::connection::codec::{Codec, Decoded};
 use grapevine_net::connection::{Arrival, Connection, HELLO_TIMEOUT, TLS_HANDSHAKE_BYTE};
 use grapevine_net::dial::network;
@@ -25,6 +27,7 @@ use grapevine_net::pki::enrolment::Applicant;
 use grapevine_net::rate_limit::RateLimiter;
 use shared::wire::content::FIRST_BYTE;
 use shared::wire::json_lines::Line;
+use shared::wire::status;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -76,6 +79,7 @@ pub struct PeerAcceptor {
     /// Whether all handshake slots are taken.
     saturated: watch::Sender<bool>,
     history: Arc<HandshakeHistory>,
+    fleet: Option<Fleet>,
 }
 
 /// Recent handshake outcomes per remote address.
@@ -149,6 +153,7 @@ impl Default for PeerAcceptor {
             slots: Arc::new(Semaphore::new(MAX_PENDING)),
             pending_by_addr: Arc::default(),
             saturated: watch::channel(false).0,
+            fleet: None,
             history: Arc::new(HandshakeHistory {
                 failures: RateLimiter::new(MAX_FAILURES, FAILURE_WINDOW),
                 members: RateLimiter::new(1, MEMBER_EXEMPTION),
@@ -158,6 +163,11 @@ impl Default for PeerAcceptor {
 }
 
 impl PeerAcceptor {
+    /// Creates an acceptor that passes status connections to `fleet`.
+    pub(super) fn new(fleet: Option<Fleet>) -> Self {
+        Self { fleet, ..Self::default() }
+    }
+
     /// Waits for a free handshake slot and accepts a connection. Cancel safe.
     ///
     /// # Errors
@@ -184,6 +194,7 @@ impl PeerAcceptor {
             me: context.me.clone(),
             allow_legacy: context.original,
             transfer: context.transfer.clone(),
+            fleet: self.fleet.clone(),
             events: context.events.clone(),
             saturated: self.saturated.subscribe(),
             history: Arc::clone(&self.history),
@@ -199,6 +210,8 @@ struct DetectionContext {
     allow_legacy: bool,
     /// Receives blob transfer connections.
     transfer: Option<Transfer>,
+    /// Receives status connections.
+    fleet: Option<Fleet>,
     events: mpsc::Sender<ConnEvent>,
     saturated: watch::Receiver<bool>,
     history: Arc<HandshakeHistory>,
@@ -206,7 +219,7 @@ struct DetectionContext {
 
 async fn detect_protocol(pending: PendingConnection, detection_context: DetectionContext) {
     let PendingConnection { connection, slot } = pending;
-    let DetectionContext { me, allow_legacy, transfer, events, saturated, history } = detection_context;
+    let DetectionContext { me, allow_legacy, transfer, fleet, events, saturated, history } = detection_context;
     let remote = connection.remote();
     let mut deadline = pin!(handshake_timeout(saturated, &slot));
     let identified = tokio::select! {
@@ -233,6 +246,9 @@ async fn detect_protocol(pending: PendingConnection, detection_context: Detectio
         // The peer may have stopped.
         Err(reason) => return drop(events.send(ConnEvent::TurnedAway { remote, reason }).await),
     };
+    if first == Some(status::FIRST_BYTE) {
+        return fleet.map_or((), |fleet| fleet.accept(connection));
+    }
     if first == Some(FIRST_BYTE) {
         return match transfer {
             Some(transfer) => transfer.take(connection),
@@ -382,6 +398,7 @@ mod tests {
         let detection_context = || DetectionContext {
             me: Credentials::of_nobody(PeerId([1; 32])),
             allow_legacy: true,
+            fleet: None,
             transfer: None,
             events: events.clone(),
             saturated: acceptor.saturated.subscribe(),

@@ -27,7 +27,7 @@ use crate::transfer::announce::{self, Announcer};
 use crate::transfer::blob_dir::BlobDir;
 use crate::transfer::blob_refs::BlobRefs;
 use crate::transfer::connecting::{Contacts, Context};
-use crate::transfer::events::{ContentEvent, Progress, Reporter};
+use crate::transfer::events::{ContentEvent, NO_SPACE, Progress, Reporter, is_disk_problem};
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::mailbox::{Mailbox, PendingChanges};
 use crate::transfer::session::{Event, Link};
@@ -479,7 +479,7 @@ impl Actor {
         let now = tokio::time::Instant::now();
         let reason = match state {
             State::Waiting | State::Checking | State::Fetching => None,
-            State::NoRoom => Some("not enough disk space or quota".to_owned()),
+            State::NoRoom => Some(NO_SPACE.to_owned()),
             State::NoSource(lack) => Some(lack.to_string()),
             State::Done => return self.on_complete(manifest),
             State::Failed(failure) => return self.on_failed(manifest, &explain(&failure)),
@@ -487,7 +487,13 @@ impl Actor {
         match reason {
             None => drop(self.stalled.remove(&manifest)),
             Some(reason) => match self.stalled.get_mut(&manifest) {
-                Some((_, known)) => *known = reason,
+                // Report a stall again when its cause moves to or from the disk.
+                Some((since, known)) => {
+                    if is_disk_problem(known) != is_disk_problem(&reason) {
+                        since.get_or_insert(now);
+                    }
+                    *known = reason;
+                }
                 None => drop(self.stalled.insert(manifest, (Some(now), reason))),
             },
         }

@@ -15,6 +15,14 @@ use tokio::time::Instant;
 /// Minimum interval between progress events for one blob.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
+pub(super) const NO_SPACE: &str = "not enough disk space or quota";
+pub(super) const WRITE_FAILED: &str = "failed to write to disk";
+
+/// Returns whether the reason of a [`ContentEvent::Waits`] is this machine's disk, which no other peer can resolve.
+pub(crate) fn is_disk_problem(reason: &str) -> bool {
+    reason == NO_SPACE || reason.starts_with(WRITE_FAILED)
+}
+
 #[derive(Debug, Clone)]
 pub enum ContentEvent {
     /// A download made progress.

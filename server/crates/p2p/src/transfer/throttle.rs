@@ -27,6 +27,11 @@ impl Throttle {
         Self { bytes_per_second, ..Self::default() }
     }
 
+    /// Returns the limit in bytes per second.
+    pub(crate) fn limit(&self) -> Option<u64> {
+        self.bytes_per_second
+    }
+
     pub(super) fn is_limited(&self) -> bool {
         self.bytes_per_second.is_some()
     }

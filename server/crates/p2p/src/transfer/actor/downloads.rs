@@ -17,7 +17,7 @@ use crate::transfer::Follow;
 use crate::transfer::actor::{Actor, MAINTENANCE_INTERVAL};
 use crate::transfer::blob_dir::{BlobDir, CompleteBlob, PreviousVersions};
 use crate::transfer::blob_refs::RefChange;
-use crate::transfer::events::ContentEvent;
+use crate::transfer::events::{ContentEvent, WRITE_FAILED};
 use crate::transfer::local_blob::LocalBlob;
 
 /// Maximum complete blobs waiting to be committed. Bounds open files while still allowing batched syncs.
@@ -358,7 +358,7 @@ impl Actor {
         if self.retry_at.contains_key(&name) || self.files.referring_to(name).next().is_none() {
             return;
         }
-        let reason = format!("failed to write to disk: {error}");
+        let reason = format!("{WRITE_FAILED}: {error}");
         self.feed(Input::Forget { manifest: name });
         if self.inventory.partial(name).is_some_and(|blob| blob.file.check_usable().is_err()) {
             self.inventory.remove(name);

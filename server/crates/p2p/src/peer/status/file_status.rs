@@ -1,0 +1,111 @@
+//! A peer's progress with the newest version of one file.
+
+use shared::format::truncated;
+use shared::ids::{FileId, PeerId};
+use shared::wire::status::{Arrival, FileReport, MAX_TEXT_BYTES, Phase, Progress, Revision};
+use tokio::time::Instant;
+
+#[derive(Debug)]
+pub(super) struct FileStatus {
+    pub(super) revision: Revision,
+    /// The tracker's change number of the last modification.
+    pub(super) changed: u64,
+    download: Download,
+    /// The result of the export and hook. `None` while it is outstanding.
+    export: Option<Result<(), Box<str>>>,
+    /// `None` for a version known at startup.
+    arrival: Option<Box<(Instant, Arrival)>>,
+}
+
+#[derive(Debug)]
+pub(super) enum Download {
+    /// The peer's filter excludes the file.
+    Skipped,
+    Queued,
+    Active(Box<Activity>),
+    /// Complete and verified, but not yet synced to disk.
+    Verified,
+    /// Durable, or there is nothing to download.
+    Finished,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    progress: Option<Progress>,
+    /// Why the download has stopped.
+    error: Option<String>,
+    has_failed: bool,
+}
+
+impl FileStatus {
+    pub(super) fn new(revision: Revision, download: Download, needs_export: bool) -> Self {
+        Self { revision, changed: 0, download, export: (!needs_export).then_some(Ok(())), arrival: None }
+    }
+
+    pub(super) fn arrived(&mut self, from: Option<PeerId>, hops: Option<u16>) {
+        self.arrival = Some(Box::new((Instant::now(), Arrival { from, hops, ..Arrival::default() })));
+        self.record_times(false);
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        match (&self.download, &self.export) {
+            (Download::Skipped, _) => Phase::Skipped,
+            (Download::Active(activity), _) if activity.has_failed => Phase::DownloadFailed,
+            (Download::Queued | Download::Active(_), _) => Phase::Announced,
+            (Download::Verified, _) | (Download::Finished, None) => Phase::Stored,
+            (Download::Finished, Some(Ok(()))) => Phase::Done,
+            (Download::Finished, Some(Err(_))) => Phase::ExportFailed,
+        }
+    }
+
+    pub(super) fn progressed(&mut self, progress: Progress) {
+        self.download = Download::Active(Box::new(Activity { progress: Some(progress), ..Activity::default() }));
+    }
+
+    pub(super) fn interrupted(&mut self, reason: &str, has_failed: bool) {
+        let held_bytes = self.activity().and_then(|activity| activity.progress.as_ref()).map(|last| last.held_bytes);
+        let progress = held_bytes.map(|held_bytes| Progress { held_bytes, bytes_per_second: 0, sources: Vec::new() });
+        let error = Some(truncated(reason, MAX_TEXT_BYTES).to_owned());
+        self.download = Download::Active(Box::new(Activity { progress, error, has_failed }));
+    }
+
+    pub(super) fn downloaded(&mut self, is_durable: bool) {
+        self.download = if is_durable { Download::Finished } else { Download::Verified };
+        self.record_times(true);
+    }
+
+    pub(super) fn exported(&mut self, result: Result<(), &str>) {
+        self.export = Some(result.map_err(|reason| truncated(reason, MAX_TEXT_BYTES).into()));
+        self.record_times(false);
+    }
+
+    fn record_times(&mut self, is_stored: bool) {
+        let is_done = self.phase() == Phase::Done;
+        let Some((at, arrival)) = self.arrival.as_deref_mut() else { return };
+        let elapsed_ms = u32::try_from(at.elapsed().as_millis()).unwrap_or(u32::MAX);
+        arrival.stored_after_ms = arrival.stored_after_ms.or(is_stored.then_some(elapsed_ms));
+        arrival.done_after_ms = arrival.done_after_ms.or(is_done.then_some(elapsed_ms));
+    }
+
+    fn activity(&self) -> Option<&Activity> {
+        if let Download::Active(activity) = &self.download { Some(activity) } else { None }
+    }
+
+    /// Returns whether the report has progress or an error, which digests do not cover.
+    pub(super) fn has_details(&self) -> bool {
+        self.activity().is_some() || self.phase().is_failure()
+    }
+
+    pub(super) fn report(&self, file: &FileId) -> FileReport {
+        let arrival = self.arrival.as_deref().map(|(at, arrival)| Arrival {
+            age_ms: u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX),
+            ..*arrival
+        });
+        let (progress, error) = match (&self.download, &self.export) {
+            (Download::Active(activity), _) => (activity.progress.clone(), activity.error.clone()),
+            (Download::Finished, Some(Err(reason))) => (None, Some(reason.to_string())),
+            _ => (None, None),
+        };
+        FileReport { file: file.clone(), revision: self.revision, phase: self.phase(), arrival, progress, error }
+    }
+}

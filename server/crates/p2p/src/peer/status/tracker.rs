@@ -1,0 +1,290 @@
+//! Derives a peer's status from its events. Changes are numbered, so a reader needs a cursor instead of a queue.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use grapevine_net::pki::Cluster;
+use shared::format::truncated;
+use shared::gossip::catalogue::Catalogue;
+use shared::gossip::io::NodeEvent;
+use shared::gossip::stats::Stats;
+use shared::ids::{FileId, PeerId};
+use shared::wire::condition::Condition;
+use shared::wire::event::PeerState;
+use shared::wire::fleet::MachineCondition;
+use shared::wire::status::{
+    DigestKey, Digests, FileReport, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, Phase, Progress, Revision,
+    SERVER_SUFFIX,
+};
+use shared::wire::update::FileUpdate;
+use tokio::sync::watch;
+
+use crate::peer::conditions::{self, ConditionChange};
+use crate::peer::observer::{Observer, PeerEndpoint};
+use crate::peer::status::StatusConfig;
+use crate::peer::status::file_status::{Download, FileStatus};
+use crate::peer::{PeerConfig, PeerError};
+use crate::transfer::Follow;
+use crate::transfer::events::{ContentEvent, is_disk_problem};
+
+/// Maximum number of announced servers that a peer reports to.
+const MAX_SERVERS: usize = 16;
+/// Maximum number of files read under the lock at once, so that the peer never waits long for it.
+const READ_BATCH: usize = 1024;
+
+#[derive(Debug)]
+pub(crate) struct Tracker {
+    pub(super) cluster: Cluster,
+    pub(super) incarnation: u64,
+    pub(super) data_dir: Option<PathBuf>,
+    /// The part of the description that never changes.
+    description: MachineInfo,
+    /// The download filter. `None` if the peer stores no content.
+    follow: Option<Follow>,
+    exports: bool,
+    state: Mutex<State>,
+    pub(super) changed: watch::Sender<()>,
+    pub(super) lifecycle: watch::Sender<Lifecycle>,
+    /// The origin peers announced in the census, least recently announced first. They stay listed when their records
+    /// expire, because a restarted server may not know any peer.
+    pub(super) servers: watch::Sender<Vec<(PeerId, SocketAddr)>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lifecycle {
+    Running,
+    /// Another peer has this identity and reports for it.
+    Standby,
+    Left,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    files: HashMap<FileId, FileStatus>,
+    /// Each file under its latest change number.
+    by_change: BTreeMap<u64, FileId>,
+    last_change: u64,
+    /// The sender and hop count of the update that is about to be applied.
+    received: Option<(PeerId, Option<u16>)>,
+    neighbours: BTreeMap<PeerId, SocketAddr>,
+    conditions: BTreeMap<Condition, String>,
+}
+
+impl Tracker {
+    pub(crate) fn new(
+        name: &str,
+        bound: SocketAddr,
+        peer: &PeerConfig,
+        status: &StatusConfig,
+    ) -> Result<Arc<Self>, getrandom::Error> {
+        let policy = peer.transfer.as_ref().map(|transfer| &transfer.rules);
+        let description = MachineInfo {
+            name: truncated(name, MAX_NAME_BYTES).to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            addr: peer.advertise.unwrap_or(bound),
+            // A server's local peers come and go with its configuration.
+            ephemeral: peer.data_dir.is_none() || status.fleet.is_some(),
+            stores_content: policy.is_some(),
+            patterns: policy.and_then(|policy| policy.follow.patterns()).filter(|patterns| {
+                patterns.len() <= MAX_ITEMS && patterns.iter().all(|pattern| pattern.len() <= MAX_TEXT_BYTES)
+            }),
+            download_limit: policy.and_then(|policy| policy.down.limit()),
+            free_bytes: None,
+            neighbours: Vec::new(),
+            conditions: Vec::new(),
+        };
+        let tracker = Arc::new(Self {
+            cluster: peer.cluster.clone(),
+            incarnation: getrandom::u64()?,
+            data_dir: peer.data_dir.clone(),
+            description,
+            follow: policy.map(|policy| policy.follow.clone()),
+            exports: policy.is_some() && status.exports.is_some(),
+            state: Mutex::default(),
+            changed: watch::Sender::new(()),
+            lifecycle: watch::Sender::new(Lifecycle::Running),
+            servers: watch::Sender::default(),
+        });
+        if let Some(exports) = &status.exports {
+            exports.trackers().push(Arc::downgrade(&tracker));
+        }
+        Ok(tracker)
+    }
+
+    pub(super) fn info(&self, free_bytes: Option<u64>) -> MachineInfo {
+        let condition = |(condition, detail): (&Condition, &String)| {
+            let name = serde_json::to_value(condition).ok()?.as_str()?.to_owned();
+            Some(MachineCondition { name, detail: truncated(detail, MAX_TEXT_BYTES).to_owned() })
+        };
+        let state = self.lock();
+        let neighbours = state.neighbours.keys().take(MAX_ITEMS).copied().collect();
+        let conditions = state.conditions.iter().filter_map(condition).collect();
+        MachineInfo { free_bytes, neighbours, conditions, ..self.description.clone() }
+    }
+
+    /// Returns the next batch of files that changed after `cursor`, and advances it.
+    pub(super) fn changes(&self, cursor: &mut u64) -> Vec<FileReport> {
+        let state = self.lock();
+        let changes = state.by_change.range(*cursor + 1..).take(READ_BATCH).inspect(|(number, _)| *cursor = **number);
+        changes.filter_map(|(_, file)| Some(state.files.get(file)?.report(file))).collect()
+    }
+
+    /// Compares all files with a server's digests. Returns the buckets that differ and the files to send, and moves
+    /// `cursor` past the changes that this covers.
+    pub(super) fn compare(&self, theirs: &Digests, cursor: &mut u64) -> (u64, Vec<FileId>) {
+        let state = self.lock();
+        *cursor = state.last_change;
+        let summary = |(file, status): (&FileId, &FileStatus)| {
+            (file.clone(), status.revision, status.phase(), status.has_details())
+        };
+        let files: Vec<_> = state.files.iter().map(summary).collect();
+        drop(state);
+        let keys: Vec<_> = files.iter().map(|(file, at, phase, _)| (DigestKey::new(file, *at), *phase)).collect();
+        let buckets = theirs.difference(&keys.iter().copied().collect());
+        let resent =
+            files.into_iter().zip(keys).filter(|((.., has_details), (key, _))| *has_details || key.is_in(buckets));
+        (buckets, resent.map(|((file, ..), _)| file).collect())
+    }
+
+    pub(super) fn report(&self, file: &FileId) -> Option<FileReport> {
+        Some(self.lock().files.get(file)?.report(file))
+    }
+
+    pub(super) fn last_change(&self) -> u64 {
+        self.lock().last_change
+    }
+
+    pub(super) fn exported(&self, update: &FileUpdate, result: Result<(), &str>) {
+        self.modify(update, |status| status.exported(result));
+    }
+
+    fn initial_status(&self, update: &FileUpdate) -> FileStatus {
+        let download = match &self.follow {
+            Some(follow) if !follow.wants(&update.name) => Download::Skipped,
+            Some(_) if update.content.is_some() && !update.deleted => Download::Queued,
+            Some(_) | None => Download::Finished,
+        };
+        FileStatus::new(Revision::of(update), download, self.exports && (update.deleted || update.content.is_some()))
+    }
+
+    fn applied(&self, update: &FileUpdate) {
+        let mut state = self.lock();
+        let (from, hops) = state.received.take().unzip();
+        let mut status = self.initial_status(update);
+        // The same version can be announced again with different metadata, without a new download.
+        let is_skipped = |status: &FileStatus| status.phase() == Phase::Skipped;
+        let known = state.files.get(&update.file);
+        if known.is_none_or(|known| known.revision != status.revision || is_skipped(known) != is_skipped(&status)) {
+            status.arrived(from, hops.flatten());
+            state.insert(&update.file, status);
+        }
+    }
+
+    /// Modifies a file's status, unless the version has been superseded or is not wanted.
+    fn modify(&self, update: &FileUpdate, change: impl FnOnce(&mut FileStatus)) {
+        let mut state = self.lock();
+        let Some(status) = state.files.get_mut(&update.file) else { return };
+        if status.revision == Revision::of(update) && status.phase() != Phase::Skipped {
+            change(status);
+            state.renumber(&update.file);
+            drop(state);
+            self.changed.send_replace(());
+        }
+    }
+
+    fn add_server(&self, server: PeerId, announced: SocketAddr) {
+        // A neighbour's address is known to work from here.
+        let addr = self.lock().neighbours.get(&server).copied().unwrap_or(announced);
+        self.servers.send_modify(|servers| {
+            servers.retain(|(known, known_addr)| *known != server && *known_addr != addr);
+            if servers.len() == MAX_SERVERS {
+                servers.remove(0);
+            }
+            servers.push((server, addr));
+        });
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn insert(&mut self, file: &FileId, status: FileStatus) {
+        if let Some(previous) = self.files.insert(file.clone(), status) {
+            self.by_change.remove(&previous.changed);
+        }
+        self.renumber(file);
+    }
+
+    fn renumber(&mut self, file: &FileId) {
+        let Some(status) = self.files.get_mut(file) else { return };
+        self.last_change += 1;
+        self.by_change.remove(&std::mem::replace(&mut status.changed, self.last_change));
+        self.by_change.insert(self.last_change, file.clone());
+    }
+}
+
+impl Observer for Tracker {
+    fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
+        let mut state = self.lock();
+        catalogue.iter().for_each(|update| state.insert(&update.file, self.initial_status(update)));
+    }
+
+    fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
+        let condition = conditions::change(at, event);
+        match event {
+            NodeEvent::Received { from, hops, fresh: true, .. } => return self.lock().received = Some((*from, *hops)),
+            NodeEvent::Recorded { record } if record.version.ends_with(SERVER_SUFFIX) && !record.left => {
+                return self.add_server(record.peer, record.addr);
+            }
+            NodeEvent::Applied { update, .. } => self.applied(update),
+            NodeEvent::NeighbourUp { peer, addr, .. } => drop(self.lock().neighbours.insert(*peer, *addr)),
+            NodeEvent::NeighbourDown { peer, .. } => drop(self.lock().neighbours.remove(peer)),
+            NodeEvent::Twin { stays_out: true, .. } => drop(self.lifecycle.send_replace(Lifecycle::Standby)),
+            NodeEvent::NoTwin => drop(self.lifecycle.send_replace(Lifecycle::Running)),
+            _ if condition.is_none() => return,
+            _ => {}
+        }
+        match condition {
+            Some(ConditionChange::Raise(condition, detail)) => drop(self.lock().conditions.insert(condition, detail)),
+            Some(ConditionChange::Clear(ended)) => self.lock().conditions.retain(|active, _| !ended.contains(active)),
+            None => {}
+        }
+        self.changed.send_replace(());
+    }
+
+    fn stopped(&self, _at: PeerEndpoint, state: PeerState, _stats: &Stats) {
+        if state == PeerState::Left {
+            self.lifecycle.send_replace(Lifecycle::Left);
+            self.changed.send_replace(());
+        }
+    }
+
+    fn state_was_damaged(&self, quarantined: &Path, _cause: &PeerError) {
+        self.lock().conditions.insert(Condition::DamagedPeerState, conditions::damaged_state_message(quarantined));
+    }
+
+    fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
+        match event {
+            ContentEvent::Came { update, held_bytes, bytes_per_second, from } => {
+                let sources = from.iter().take(MAX_ITEMS).copied().collect();
+                let progress = Progress { held_bytes: *held_bytes, bytes_per_second: *bytes_per_second, sources };
+                self.modify(update, |status| status.progressed(progress));
+            }
+            ContentEvent::Held { update, .. } => self.modify(update, |status| status.downloaded(false)),
+            ContentEvent::Stored(updates, _) | ContentEvent::Kept(updates, _) => {
+                for update in updates {
+                    self.modify(update, |status| status.downloaded(true));
+                }
+            }
+            ContentEvent::Waits { update, reason } => {
+                self.modify(update, |status| status.interrupted(reason, is_disk_problem(reason)));
+            }
+            ContentEvent::Failed { update, reason } => self.modify(update, |status| status.interrupted(reason, true)),
+            ContentEvent::Gone(_) | ContentEvent::Damaged { .. } | ContentEvent::Left { .. } => {}
+        }
+    }
+}
