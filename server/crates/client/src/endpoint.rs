@@ -10,7 +10,7 @@ use grapevine_net::tls::{self, Stream, Trust};
 use tokio::time::timeout;
 
 /// Timeout for connecting, including the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A parsed server URL with an optional API token.
 #[derive(Debug, Clone)]
@@ -24,7 +24,7 @@ pub struct Endpoint {
     /// Path prefix behind a reverse proxy, or empty.
     pub base: String,
     /// Name that the server's certificate must match.
-    host: String,
+    pub(crate) host: String,
     token: Option<Token>,
 }
 
@@ -99,13 +99,19 @@ impl Endpoint {
             match (self.encrypted, trust) {
                 (false, _) => Ok(Stream::Plain(stream)),
                 (true, Some(trust)) => trust.encrypt(&self.host, stream).await,
-                (true, None) => Err(io::Error::other("cannot use TLS: no trusted CA certificates are configured")),
+                (true, None) => Err(no_trust()),
             }
         };
-        let timed_out =
-            || io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {CONNECT_TIMEOUT:?}"));
-        timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| Err(timed_out()))
+        timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| Err(connect_timed_out()))
     }
+}
+
+pub(crate) fn connect_timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {CONNECT_TIMEOUT:?}"))
+}
+
+pub(crate) fn no_trust() -> io::Error {
+    io::Error::other("cannot use TLS: no trusted CA certificates are configured")
 }
 
 #[cfg(test)]

@@ -1,7 +1,12 @@
 //! REST and WebSocket client for the command line.
 
+pub mod client;
 pub mod endpoint;
+pub mod error;
+pub mod machines;
 pub mod republish;
 pub mod request;
+pub mod status;
+mod terminal;
 pub mod trace;
 pub mod watch;

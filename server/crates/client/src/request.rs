@@ -1,21 +1,18 @@
-//! Sends a single HTTP request to a Grapevine server.
+//! The untyped request function and error type of release 0.1.0, as a wrapper around [`Client`].
 
 use std::io;
 use std::time::Duration;
 
-use axum::body::{Body, Bytes, to_bytes};
-use axum::http::{Method, Request, StatusCode, header};
+use axum::body::Bytes;
 use grapevine_net::dial::HostPort;
 use grapevine_net::tls::Trust;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use reqwest::Method;
+use shared::format::printable;
 use shared::ids::UserId;
-use shared::wire::rest::Problem;
-use tokio::time::timeout;
 
+use crate::client::Client;
 use crate::endpoint::Endpoint;
-
-const MAX_RESPONSE_BYTES: usize = 64 * 1024;
+use crate::error::ClientError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
@@ -39,6 +36,20 @@ pub enum RequestError {
     Write(#[from] io::Error),
 }
 
+impl From<ClientError> for RequestError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Connect(place, cause) => Self::Connect(place, cause),
+            ClientError::Timeout(limit) => Self::TooSlow(limit),
+            ClientError::InvalidResponse(reason) => Self::Answer(printable(&reason)),
+            ClientError::Unauthenticated(reason) => Self::Nobody(printable(&reason)),
+            ClientError::Rejected { message, .. } => Self::Refused(printable(&message)),
+            ClientError::Build(_) | ClientError::Interrupted(..) => Self::Answer(error.to_string()),
+            ClientError::Unresolved(_) | ClientError::Deleted(_) => Self::Refused(error.to_string()),
+        }
+    }
+}
+
 /// Sends a request without a body and returns the response body. `user` is sent as `X-User-Id`. TLS URLs require
 /// `trust`.
 ///
@@ -51,39 +62,5 @@ pub async fn call(
     user: Option<&UserId>,
     limit: Duration,
 ) -> Result<Bytes, RequestError> {
-    let uri = format!("{}{path}", endpoint.base);
-    let mut request = Request::builder().method(method).uri(uri).header(header::HOST, &endpoint.authority);
-    if let Some(user) = user {
-        request = request.header("X-User-Id", user.as_str());
-    }
-    let mut request = request.body(Body::empty())?;
-    request.headers_mut().extend(endpoint.authorization().map(|value| (header::AUTHORIZATION, value)));
-    timeout(limit, exchange(endpoint, trust, request)).await.map_err(|_elapsed| RequestError::TooSlow(limit))?
-}
-
-async fn exchange(endpoint: &Endpoint, trust: Option<&Trust>, request: Request<Body>) -> Result<Bytes, RequestError> {
-    let connected = endpoint.connect(trust).await;
-    let stream = connected.map_err(|error| RequestError::Connect(endpoint.place.clone(), error))?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let exchange = async {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let body = to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await;
-        body.map(|body| (status, body)).map_err(|error| RequestError::Answer(error.to_string()))
-    };
-    let driven = async { connection.await.map_err(RequestError::from) };
-    let (status, body) = tokio::select! {
-        // Poll the exchange first: the connection finishes earlier only if it was interrupted.
-        biased;
-        done = exchange => done?,
-        ended = driven => return Err(ended.err().unwrap_or_else(|| RequestError::Answer("connection closed early".to_owned()))),
-    };
-    if status.is_success() {
-        return Ok(body);
-    }
-    let problem: Problem = serde_json::from_slice(&body).map_err(|error| RequestError::Answer(error.to_string()))?;
-    Err(match status {
-        StatusCode::UNAUTHORIZED => RequestError::Nobody(problem.detail),
-        _ => RequestError::Refused(format!("{} ({})", problem.title, problem.detail)),
-    })
+    Ok(Client::new(endpoint, trust, user)?.fetch(method, path, limit).await?.body.into())
 }

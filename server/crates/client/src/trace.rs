@@ -1,21 +1,17 @@
 //! `grapevine trace`: fetches and prints a file's propagation trace.
 
+use std::future::ready;
 use std::io::Write;
-use std::time::Duration;
+use std::pin::pin;
 
-use axum::http::Method;
+use futures_util::TryStreamExt as _;
 use grapevine_net::tls::Trust;
+use shared::format::printable;
 use shared::ids::UserId;
-use shared::wire::rest::FileOut;
-use url::form_urlencoded::byte_serialize;
 
+use crate::client::Client;
 use crate::endpoint::Endpoint;
-use crate::request::{RequestError, call};
-
-/// Timeout per request, including connecting. The server responds without contacting peers.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Files per file-list request, few enough to fit the response size limit even with the longest names.
-const PAGE_SIZE: usize = 20;
+use crate::request::RequestError;
 
 /// Prints the propagation trace of a file's latest version.
 ///
@@ -31,26 +27,15 @@ pub async fn run(
     user: Option<&UserId>,
     out: &mut impl Write,
 ) -> Result<(), RequestError> {
-    let get = async |path: String| call(endpoint, trust, (Method::GET, &path), user, REQUEST_TIMEOUT).await;
-    let first = format!("/files?limit={PAGE_SIZE}&name={}", percent_encode(file));
-    let mut next = first.clone();
-    // The server matches substrings, so page through the results to find an exact match.
-    let id = loop {
-        let page = get(next).await?;
-        let page: Vec<FileOut> =
-            serde_json::from_slice(&page).map_err(|error| RequestError::Answer(error.to_string()))?;
-        if let Some(named) = page.iter().find(|found| found.filename == file) {
-            break named.id.clone();
+    let client = Client::new(endpoint, trust, user)?;
+    // The server matches substrings.
+    let mut named = pin!(client.files(Some(file)).try_filter(|found| ready(found.filename == file)));
+    let id = named.try_next().await?.map_or_else(|| file.to_owned(), |found| found.id);
+    match client.trace(&id).await {
+        Ok(trace) => Ok(trace.lines().try_for_each(|line| writeln!(out, "{}", printable(line)))?),
+        Err(error) if error.is_not_found() => {
+            Err(RequestError::Refused(format!("Not found (no visible file has the name or ID {file:?})")))
         }
-        match page.last() {
-            Some(last) if page.len() == PAGE_SIZE => next = format!("{first}&after={}", percent_encode(&last.id)),
-            _ => break file.to_owned(),
-        }
-    };
-    // Request `/way` because 0.1.0 servers have no `/trace` route.
-    Ok(out.write_all(&get(format!("/files/{}/way", percent_encode(&id))).await?)?)
-}
-
-fn percent_encode(text: &str) -> String {
-    byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
+        Err(error) => Err(error.into()),
+    }
 }

@@ -4,16 +4,14 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use axum::http::header::AUTHORIZATION;
+use axum::http::header::{AUTHORIZATION, LOCATION};
 use futures_util::{SinkExt, StreamExt};
-use grapevine_base::clock;
 use grapevine_base::log_throttle::LogThrottle;
 use grapevine_net::tls::{Stream, Trust};
 use shared::backoff::Backoff;
+use shared::format::printable;
 use shared::rng::Rng;
-use shared::wire::event::Entry;
-use shared::wire::overview::Overview;
-use shared::wire::stream::{HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition};
+use shared::wire::stream::{FLEET_VERSION, HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition};
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -22,6 +20,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::endpoint::Endpoint;
+use crate::error::ClientError;
+use crate::terminal;
+use crate::watch::text::TextPrinter;
+
+mod text;
 
 const RECONNECT: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
@@ -40,8 +43,18 @@ pub enum WatchError {
     Random(#[from] getrandom::Error),
 }
 
-/// Prints events until `token` is cancelled. If the connection drops, reconnects and resumes after the last event
-/// received. TLS URLs require `trust`.
+/// How to print events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Style {
+    /// One sentence per event, with machines and rollouts if the server has them.
+    Text,
+    /// JSON lines in stream format 8, which has only the event kinds of release 0.1.0.
+    Json,
+    /// JSON lines in stream format 9, or in format 8 if the server is too old.
+    FleetJson,
+}
+
+/// Calls [`follow`] with [`Style::Json`] or [`Style::Text`].
 ///
 /// # Errors
 /// Fails if the first connection attempt fails or `out` cannot be written.
@@ -52,16 +65,32 @@ pub async fn run(
     out: &mut impl Write,
     token: &CancellationToken,
 ) -> Result<(), WatchError> {
+    follow(endpoint, trust, if json { Style::Json } else { Style::Text }, out, token).await
+}
+
+/// Prints events until `token` is cancelled. If the connection drops, reconnects and resumes after the last event
+/// received. TLS URLs require `trust`.
+///
+/// # Errors
+/// Fails if the first connection attempt fails or `out` cannot be written.
+pub async fn follow(
+    endpoint: &Endpoint,
+    trust: Option<Trust>,
+    style: Style,
+    out: &mut impl Write,
+    token: &CancellationToken,
+) -> Result<(), WatchError> {
     let mut rng = Rng::from_seed(getrandom::u64()?);
     let (mut outage, mut failures, mut has_connected, mut position) = (LogThrottle::default(), 0, false, None);
+    let mut printer = (style == Style::Text).then(TextPrinter::default);
     while !token.is_cancelled() {
-        let reason = match connect(endpoint, trust.as_ref(), position, token).await {
+        let reason = match connect(endpoint, trust.as_ref(), position, style, token).await {
             Some(Ok(mut socket)) => {
                 if let Some(text) = outage.over(Instant::now()) {
                     info!("reconnected to {}, {text}", endpoint.place);
                 }
                 (failures, has_connected) = (0, true);
-                print_frames(&mut socket, &mut position, json, out, token).await?
+                printable(&print_frames(&mut socket, &mut position, printer.as_mut(), out, token).await?)
             }
             Some(Err(reason)) if !has_connected => {
                 return Err(WatchError::NoServer { place: endpoint.place.to_string(), reason });
@@ -92,11 +121,21 @@ async fn connect(
     endpoint: &Endpoint,
     trust: Option<&Trust>,
     position: Option<StreamPosition>,
+    style: Style,
     token: &CancellationToken,
 ) -> Option<Result<Socket, String>> {
-    let opened = token.run_until_cancelled(timeout(HEARTBEAT_TIMEOUT, open(endpoint, trust, position))).await?;
-    Some(match opened {
-        Ok(opened) => opened.map_err(|error| error.to_string()),
+    let opening = async {
+        if style != Style::Json {
+            match open(endpoint, trust, position, Some(FLEET_VERSION)).await {
+                // Release 0.1.0 rejects the `format` parameter.
+                Err(tungstenite::Error::Http(response)) if response.status() == StatusCode::UNPROCESSABLE_ENTITY => {}
+                opened => return opened,
+            }
+        }
+        open(endpoint, trust, position, None).await
+    };
+    Some(match token.run_until_cancelled(timeout(HEARTBEAT_TIMEOUT, opening)).await? {
+        Ok(opened) => opened.map_err(|error| handshake_message(&error)),
         Err(_elapsed) => Err(timeout_message()),
     })
 }
@@ -105,30 +144,37 @@ async fn open(
     endpoint: &Endpoint,
     trust: Option<&Trust>,
     position: Option<StreamPosition>,
+    format: Option<u32>,
 ) -> Result<Socket, tungstenite::Error> {
     let stream = endpoint.connect(trust).await?;
+    let position = position.map(|position| format!("began_ms={}&after={}", position.began_ms, position.seq));
+    let query: Vec<_> = position.into_iter().chain(format.map(|format| format!("format={format}"))).collect();
     // Always use `ws://`: any TLS handshake has already happened.
-    let position =
-        position.map(|position| format!("?began_ms={}&after={}", position.began_ms, position.seq)).unwrap_or_default();
-    let mut request = format!("ws://{}{}/ws{position}", endpoint.authority, endpoint.base).into_client_request()?;
+    let url = format!("ws://{}{}/ws?{}", endpoint.authority, endpoint.base, query.join("&"));
+    let mut request = url.trim_end_matches('?').into_client_request()?;
     request.headers_mut().extend(endpoint.authorization().map(|value| (AUTHORIZATION, value)));
-    match client_async(request, stream).await {
-        Err(tungstenite::Error::Http(response)) if response.status() == StatusCode::UNAUTHORIZED => {
-            Err(io::Error::other("the server requires a valid API token; set GRAPEVINE_TOKEN").into())
-        }
-        opened => Ok(opened?.0),
+    Ok(client_async(request, stream).await?.0)
+}
+
+fn handshake_message(error: &tungstenite::Error) -> String {
+    let tungstenite::Error::Http(response) = error else { return printable(&error.to_string()) };
+    if response.status() == StatusCode::UNAUTHORIZED {
+        return "the server requires a valid API token; set GRAPEVINE_TOKEN".to_owned();
     }
+    let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+    ClientError::from_response(response.status(), location, response.body().as_deref().unwrap_or_default()).to_string()
 }
 
 fn timeout_message() -> String {
     format!("no data received from the server for {} s", HEARTBEAT_TIMEOUT.as_secs())
 }
 
-/// Prints frames and advances `position` until the connection ends. Returns the reason for the disconnect.
+/// Prints frames and advances `position` until the connection ends. Prints JSON if there is no `printer`.
+/// Returns the reason for the disconnect.
 async fn print_frames(
     socket: &mut Socket,
     position: &mut Option<StreamPosition>,
-    json: bool,
+    mut printer: Option<&mut TextPrinter>,
     out: &mut impl Write,
     token: &CancellationToken,
 ) -> io::Result<String> {
@@ -148,10 +194,10 @@ async fn print_frames(
             Some(Ok(Message::Text(text))) => {
                 let frame = serde_json::from_str(&text);
                 *position = frame.as_ref().ok().and_then(|frame| position_after(frame, *position));
-                match frame {
-                    _ if json => print_json(&text, out)?,
-                    Ok(frame) => print(&frame, out)?,
-                    Err(error) => {
+                match (&mut printer, frame) {
+                    (None, _) => print_json(&text, out)?,
+                    (Some(printer), Ok(frame)) => printer.print(&frame, out)?,
+                    (Some(_), Err(error)) => {
                         return Ok(format!("failed to parse an event stream frame (the server may be newer): {error}"));
                     }
                 }
@@ -182,33 +228,9 @@ fn position_after(frame: &StreamFrame, position: Option<StreamPosition>) -> Opti
 fn print_json(text: &str, out: &mut impl Write) -> io::Result<()> {
     let frame: serde_json::Value = serde_json::from_str(text)?;
     match frame.get("entries").and_then(serde_json::Value::as_array) {
-        Some(entries) => entries.iter().try_for_each(|entry| writeln!(out, "{entry}")),
-        None => writeln!(out, "{frame}"),
+        Some(entries) => entries.iter().try_for_each(|entry| terminal::print_json(entry, out)),
+        None => terminal::print_json(&frame, out),
     }
-}
-
-fn print(frame: &StreamFrame, out: &mut impl Write) -> io::Result<()> {
-    match frame {
-        StreamFrame::Snapshot { missed, overview, .. } => {
-            if *missed > 0 {
-                writeln!(out, "… {missed} events missed")?;
-            }
-            print_overview(overview, out)
-        }
-        StreamFrame::Batch { entries } => entries.iter().try_for_each(|entry| print_entry(entry, out)),
-        StreamFrame::Kept(_) | StreamFrame::Heartbeat { .. } => Ok(()),
-    }
-}
-
-fn print_overview(overview: &Overview, out: &mut impl Write) -> io::Result<()> {
-    let (peers, links) = (overview.running(), overview.links().len());
-    // Use the largest peer catalogue: the overview's file list is truncated and includes deleted files.
-    let files = overview.peers.values().filter_map(|view| view.files).max().unwrap_or(0);
-    writeln!(out, "{peers} local peers running, {links} links, {files} files; last event {}", overview.seq)
-}
-
-fn print_entry(entry: &Entry, out: &mut impl Write) -> io::Result<()> {
-    writeln!(out, "{} {:>6} {}", clock::rfc3339(entry.at_ms), entry.seq, entry.event)
 }
 
 #[cfg(test)]

@@ -1,0 +1,156 @@
+//! The REST client that all commands use. This module is the transport; `routes` has the typed requests.
+
+use std::time::Duration;
+
+use futures_util::{Stream, TryStreamExt as _, stream};
+use grapevine_net::tls::Trust;
+use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, LINK, LOCATION};
+use reqwest::redirect::Policy;
+use reqwest::{Method, RequestBuilder, Response};
+use rustls::ClientConfig;
+use serde::de::DeserializeOwned;
+use shared::ids::UserId;
+use shared::wire::rest::USER_HEADER;
+use tokio::time::timeout;
+
+use crate::endpoint::{self, CONNECT_TIMEOUT, Endpoint};
+use crate::error::ClientError;
+
+pub mod routes;
+
+/// Timeout of an ordinary request, including connecting.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Fits a rollout in which thousands of machines report hook output.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+/// The largest page that the server allows.
+const PAGE_SIZE: u32 = 500;
+/// Ends a listing whose `Link` headers never do. Allows a million entries.
+const MAX_PAGES: u32 = 2000;
+
+/// A client for one server. Clones share connections.
+///
+/// The token goes only to that server: the client follows no redirects and ignores proxy variables such as `HTTP_PROXY`.
+#[derive(Debug, Clone)]
+pub struct Client {
+    http: reqwest::Client,
+    endpoint: Endpoint,
+    user: Option<UserId>,
+}
+
+/// A successful response, read into memory.
+pub(crate) struct Buffered {
+    headers: HeaderMap,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Client {
+    /// Creates a client without connecting. `user` is sent as `X-User-Id`.
+    ///
+    /// # Errors
+    /// Fails if the URL uses TLS and `trust` is `None`.
+    pub fn new(endpoint: &Endpoint, trust: Option<&Trust>, user: Option<&UserId>) -> Result<Self, ClientError> {
+        let builder = reqwest::Client::builder().no_proxy().redirect(Policy::none()).connect_timeout(CONNECT_TIMEOUT);
+        let builder = match trust {
+            Some(trust) => builder.tls_backend_preconfigured(ClientConfig::clone(&trust.config())),
+            None if endpoint.encrypted => {
+                return Err(ClientError::Connect(endpoint.place.clone(), endpoint::no_trust()));
+            }
+            // Plain HTTP must work on a machine without system CA certificates.
+            None => builder.tls_certs_only([]),
+        };
+        let http = builder.build().map_err(|error| ClientError::from_transport(&error, endpoint))?;
+        Ok(Self { http, endpoint: endpoint.clone(), user: user.cloned() })
+    }
+
+    pub(crate) fn user(&self) -> Option<&UserId> {
+        self.user.as_ref()
+    }
+
+    /// Sends a request without a body and reads the response, all within `limit`.
+    pub(crate) async fn fetch(&self, method: Method, path: &str, limit: Duration) -> Result<Buffered, ClientError> {
+        let exchange = async {
+            let mut response = self.send(self.request(method, path)).await?;
+            Ok(Buffered { body: self.read(&mut response).await?, headers: response.headers().clone() })
+        };
+        timeout(limit, exchange).await.map_err(|_elapsed| ClientError::Timeout(limit))?
+    }
+
+    /// Starts an authenticated request. `path` includes the query and excludes the base path.
+    fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        let Endpoint { authority, place, encrypted, base, .. } = &self.endpoint;
+        let scheme = if *encrypted { "https" } else { "http" };
+        let mut request = self.http.request(method, format!("{scheme}://{place}{base}{path}")).header(HOST, authority);
+        if let Some(token) = self.endpoint.authorization() {
+            request = request.header(AUTHORIZATION, token);
+        }
+        if let Some(user) = &self.user {
+            request = request.header(USER_HEADER, user.as_str());
+        }
+        request
+    }
+
+    /// Returns a successful response with its body unread. The caller sets the timeout.
+    async fn send(&self, request: RequestBuilder) -> Result<Response, ClientError> {
+        let mut response = request.send().await.map_err(|error| ClientError::from_transport(&error, &self.endpoint))?;
+        if response.status().is_success() {
+            return Ok(response);
+        }
+        // The status explains more than a failure to read the error page would.
+        let body = self.read(&mut response).await.unwrap_or_default();
+        let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+        Err(ClientError::from_response(response.status(), location, &body))
+    }
+
+    async fn read(&self, response: &mut Response) -> Result<Vec<u8>, ClientError> {
+        let mut body = Vec::new();
+        while let Some(chunk) =
+            response.chunk().await.map_err(|error| ClientError::from_transport(&error, &self.endpoint))?
+        {
+            if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                return Err(ClientError::InvalidResponse(format!("the body exceeds {} MiB", MAX_RESPONSE_BYTES >> 20)));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(body)
+    }
+
+    /// Streams the entries of a listing, fetching pages on demand. `filter` is empty or starts with `&`.
+    fn list<'a, T: DeserializeOwned>(
+        &'a self,
+        path: &'a str,
+        filter: &str,
+    ) -> impl Stream<Item = Result<T, ClientError>> + use<'a, T> {
+        let first = Some(format!("limit={PAGE_SIZE}{filter}"));
+        let pages = stream::try_unfold((first, 0), move |(query, fetched)| async move {
+            let Some(query) = query else { return Ok(None) };
+            if fetched == MAX_PAGES {
+                return Err(ClientError::InvalidResponse(format!("{path} has more than {MAX_PAGES} pages")));
+            }
+            let page = self.fetch(Method::GET, &format!("{path}?{query}"), REQUEST_TIMEOUT).await?;
+            let entries = stream::iter(page.json::<Vec<T>>()?.into_iter().map(Ok));
+            Ok(Some((entries, (page.next_query(), fetched + 1))))
+        });
+        pages.try_flatten()
+    }
+}
+
+impl Buffered {
+    fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
+        serde_json::from_slice(&self.body).map_err(|error| {
+            ClientError::InvalidResponse(if error.is_data() {
+                format!("unexpected JSON (the server may be newer): {error}")
+            } else {
+                "the body is not JSON; check the server URL and any proxy".to_owned()
+            })
+        })
+    }
+
+    /// Returns the query of the next page. The link's host and path are ignored, so that it cannot divert the token and
+    /// works behind a proxy that rewrites paths.
+    fn next_query(&self) -> Option<String> {
+        let values = self.headers.get_all(LINK).iter().filter_map(|value| value.to_str().ok());
+        let mut links = values.flat_map(|value| value.split('<')).filter_map(|link| link.split_once('>'));
+        let (target, _) = links.find(|(_, parameters)| parameters.contains("rel=\"next\""))?;
+        Some(target.split_once('?')?.1.to_owned())
+    }
+}

@@ -1,0 +1,101 @@
+//! Typed requests for the routes of the REST API.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use futures_util::{Stream, TryStreamExt as _};
+use jiff::Timestamp;
+use reqwest::Method;
+use shared::ids::PeerId;
+use shared::wire::fleet::{MachineOut, RolloutOut};
+use shared::wire::rest::{FileOut, RepublishOut};
+use url::form_urlencoded::byte_serialize;
+
+use crate::client::{Client, REQUEST_TIMEOUT};
+use crate::error::ClientError;
+
+/// The server republishes about 10,000 files per second.
+const REPUBLISH_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Parameters of [`Client::rollout`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RolloutQuery {
+    /// Defaults to the latest version.
+    pub version: Option<u64>,
+    /// How long to wait for the rollout to complete or be superseded.
+    pub wait: Option<Duration>,
+    /// Whether a legacy machine with a full copy counts as done.
+    pub accept_legacy: bool,
+}
+
+impl Client {
+    /// Streams the user's files, newest first, optionally only those whose name contains `search`.
+    pub fn files(&self, search: Option<&str>) -> impl Stream<Item = Result<FileOut, ClientError>> {
+        self.list("/files", &parameter("name", search))
+    }
+
+    /// Returns the propagation trace of a file's latest version, as untrusted text.
+    ///
+    /// # Errors
+    /// Fails if the request fails or the file does not exist.
+    pub async fn trace(&self, id: &str) -> Result<String, ClientError> {
+        // Request `/way` because 0.1.0 servers have no `/trace` route.
+        let response = self.fetch(Method::GET, &format!("/files/{}/way", percent_encode(id)), REQUEST_TIMEOUT).await?;
+        Ok(String::from_utf8_lossy(&response.body).into_owned())
+    }
+
+    /// Republishes the versions stored since `since`, or the latest version of every file.
+    ///
+    /// # Errors
+    /// Fails if the request fails.
+    pub async fn republish(&self, since: Option<Timestamp>) -> Result<RepublishOut, ClientError> {
+        let query = since.map(|since| format!("?since={since}")).unwrap_or_default();
+        self.fetch(Method::POST, &format!("/republish{query}"), REPUBLISH_TIMEOUT).await?.json()
+    }
+
+    /// Returns the whole roster, sorted by name.
+    ///
+    /// # Errors
+    /// Fails if a request fails.
+    pub async fn machines(&self) -> Result<Vec<MachineOut>, ClientError> {
+        self.list("/machines", "").try_collect().await
+    }
+
+    /// Removes a machine from the roster.
+    ///
+    /// # Errors
+    /// Fails if the request fails, or the machine is online or unknown.
+    pub async fn forget_machine(&self, id: PeerId) -> Result<(), ClientError> {
+        self.fetch(Method::DELETE, &format!("/machines/{id}"), REQUEST_TIMEOUT).await.map(drop)
+    }
+
+    /// Returns the rollout counts of all visible files, newest first, optionally only those called exactly `name`.
+    ///
+    /// # Errors
+    /// Fails if a request fails.
+    pub async fn rollouts(&self, name: Option<&str>) -> Result<Vec<RolloutOut>, ClientError> {
+        self.list("/rollouts", &parameter("name", name)).try_collect().await
+    }
+
+    /// Returns the status of a file version on every machine, in a single request.
+    ///
+    /// # Errors
+    /// Fails if the request fails or the version does not exist.
+    pub async fn rollout(&self, id: &str, query: RolloutQuery) -> Result<RolloutOut, ClientError> {
+        let RolloutQuery { version, wait, accept_legacy } = query;
+        let limit = REQUEST_TIMEOUT.saturating_add(wait.unwrap_or_default());
+        let (id, version) = (percent_encode(id), parameter("version", version));
+        let wait = parameter("wait", wait.map(|wait| format!("{}ms", wait.as_micros().div_ceil(1000))));
+        let path = format!("/files/{id}/rollout?accept_legacy={accept_legacy}{version}{wait}");
+        self.fetch(Method::GET, &path, limit).await?.json()
+    }
+}
+
+/// Formats `&name=value`, or nothing if there is no value.
+fn parameter(name: &str, value: Option<impl Display>) -> String {
+    value.map(|value| format!("&{name}={}", percent_encode(&value.to_string()))).unwrap_or_default()
+}
+
+fn percent_encode(text: &str) -> String {
+    byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
+}

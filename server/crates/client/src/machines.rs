@@ -1,0 +1,123 @@
+//! `grapevine machines`: lists the roster and forgets machines.
+
+use std::io::{self, Write};
+
+use jiff::Timestamp;
+use shared::format::{self, counted, printable};
+use shared::wire::fleet::{MachineCounts, MachineOut};
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::terminal::{align, print_json};
+
+/// A mistyped name such as `db` would match a shorter ID prefix too easily.
+const MIN_ID_PREFIX: usize = 4;
+const MAX_SUGGESTIONS: usize = 5;
+
+/// Prints the roster: a JSON array in the given order, or a table with problems first.
+///
+/// # Errors
+/// Fails if `out` cannot be written.
+pub fn print(mut machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
+    if json {
+        return print_json(&machines, out);
+    }
+    writeln!(out, "{}", summary(machines.iter().map(|machine| machine.state).collect()))?;
+    if machines.is_empty() {
+        return Ok(());
+    }
+    machines.sort_by_key(|machine| (machine.state, machine.files_failed == 0 && machine.conditions.is_empty()));
+    let header = ["NAME", "STATE", "LAST SEEN", "ID", "ADDRESS", "VERSION", "FREE", "BEHIND", "NOTES"];
+    let now = Timestamp::now();
+    let rows = [header.map(str::to_owned)].into_iter().chain(machines.iter().map(|machine| row(machine, now)));
+    align(rows).iter().try_for_each(|line| writeln!(out, "{line}"))
+}
+
+/// Forgets the machine with the given name, ID or unique ID prefix, and returns its last roster entry.
+///
+/// # Errors
+/// Fails if `name` does not identify one machine, the machine is online, or a request fails.
+pub async fn forget(client: &Client, name: &str) -> Result<MachineOut, ClientError> {
+    let machines = client.machines().await?;
+    let machine = find(&machines, name).map_err(ClientError::Unresolved)?;
+    client.forget_machine(machine.id).await?;
+    Ok(machine.clone())
+}
+
+/// Prints the result of [`forget`].
+///
+/// # Errors
+/// Fails if `out` cannot be written.
+pub fn print_forgotten(machine: &MachineOut, json: bool, out: &mut impl Write) -> io::Result<()> {
+    if json {
+        return print_json(machine, out);
+    }
+    writeln!(out, "Forgot machine {} ({}).", printable(&machine.name), machine.id.short())
+}
+
+/// Returns a summary such as `3 of 5 machines online, 2 offline`.
+pub(crate) fn summary(counts: MachineCounts) -> String {
+    if counts.total() == 0 {
+        return "no machines in the roster".to_owned();
+    }
+    let mut parts = vec![format!("{} of {} online", counts.online, counted(counts.total().into(), "machine"))];
+    let others = [(counts.offline, "offline"), (counts.stopped, "stopped")];
+    parts.extend(others.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!("{count} {state}")));
+    parts.join(", ")
+}
+
+/// Part of a name only yields suggestions. Otherwise, forgetting `web-1` twice would also forget `web-10`.
+fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, String> {
+    let lower = name.to_lowercase();
+    // A full ID takes precedence, because a machine chooses its own name.
+    let by_id = machines.iter().find(|machine| machine.id.to_string() == lower);
+    if let Some(machine) = by_id.or_else(|| machines.iter().find(|machine| machine.name == name)) {
+        return Ok(machine);
+    }
+    let has_prefix = |machine: &&MachineOut| machine.id.to_string().starts_with(&lower);
+    let prefixed: Vec<_> = machines.iter().filter(|_| name.len() >= MIN_ID_PREFIX).filter(has_prefix).collect();
+    let problem = match prefixed.as_slice() {
+        [machine] => return Ok(machine),
+        [] => format!("no machine has the name or ID {name:?}"),
+        several => format!("{} machine IDs start with {name:?}", several.len()),
+    };
+    let similar =
+        machines.iter().filter(|machine| has_prefix(machine) || machine.name.to_lowercase().starts_with(&lower));
+    let names: Vec<_> = similar.take(MAX_SUGGESTIONS).map(|machine| machine.name.as_str()).collect();
+    if names.is_empty() {
+        return Err(format!("{problem}; list machines with `grapevine machines`"));
+    }
+    Err(format!("{problem}; did you mean {}?", names.join(" or ")))
+}
+
+fn row(machine: &MachineOut, now: Timestamp) -> [String; 9] {
+    let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+    let ago =
+        |time: Timestamp| format!("{} ago", format::age(now.duration_since(time).as_secs().try_into().unwrap_or(0)));
+    [
+        machine.name.clone(),
+        machine.state.to_string(),
+        machine.last_seen.as_ref().map_or_else(|| "never".to_owned(), |time| or_dash(time.parse().ok().map(ago))),
+        machine.id.short(),
+        or_dash(machine.addr.map(|addr| addr.to_string())),
+        or_dash(machine.version.clone()),
+        or_dash(machine.free_bytes.map(format::bytes)),
+        or_dash(machine.files_behind.map(|count| count.to_string())),
+        notes(machine),
+    ]
+}
+
+fn notes(machine: &MachineOut) -> String {
+    let failed = format!("{} failed", counted(machine.files_failed.into(), "file"));
+    let has_reported = machine.last_seen.is_some() && !machine.legacy;
+    let properties = [
+        (machine.files_failed > 0, failed.as_str()),
+        (machine.local, "local"),
+        (machine.legacy, "legacy"),
+        (machine.ephemeral, "ephemeral"),
+        (has_reported && !machine.stores_content, "stores no content"),
+    ];
+    let conditions = machine.conditions.iter().map(|condition| condition.name.as_str());
+    let properties = properties.into_iter().filter_map(|(applies, note)| applies.then_some(note));
+    conditions.chain(properties).collect::<Vec<_>>().join(", ")
+}

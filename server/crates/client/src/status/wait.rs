@@ -1,0 +1,92 @@
+//! Waits for rollouts with long polls, and retries while the server is unavailable.
+
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use grapevine_base::log_throttle::LogThrottle;
+use shared::wire::fleet::RolloutOut;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{debug, warn};
+
+use crate::client::Client;
+use crate::client::routes::RolloutQuery;
+use crate::error::ClientError;
+
+/// Longest single poll, below the usual one-minute read timeout of proxies.
+const MAX_POLL: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A time limit shared by several requests. With a limit of zero, each request is sent once.
+pub(super) struct Wait<'a> {
+    client: &'a Client,
+    started: Instant,
+    limit: Duration,
+    accept_legacy: bool,
+}
+
+impl<'a> Wait<'a> {
+    pub(super) fn start(client: &'a Client, query: RolloutQuery) -> Self {
+        Self {
+            client,
+            started: Instant::now(),
+            limit: query.wait.unwrap_or_default(),
+            accept_legacy: query.accept_legacy,
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.remaining().is_zero()
+    }
+
+    /// Repeats `request` after transient errors until the wait is over.
+    pub(super) async fn retry<T, F>(&self, request: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let mut outage = LogThrottle::default();
+        loop {
+            match request().await {
+                Err(error) if error.is_transient() && !self.is_over() => {
+                    if let Some(text) = outage.failed(&explain(&error), Instant::now()) {
+                        warn!("retrying: {text}");
+                    }
+                    sleep(RETRY_INTERVAL.min(self.remaining())).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Polls the version of `rollout` until it is complete or superseded, or the wait is over.
+    pub(super) async fn follow(&self, mut rollout: RolloutOut) -> Result<RolloutOut, ClientError> {
+        let mut earliest = Instant::now();
+        while !(rollout.complete || rollout.superseded || self.is_over()) {
+            debug!("waiting for {:?} v{}: {}", rollout.filename, rollout.version, rollout.counts);
+            // A server that is shutting down ends polls early.
+            sleep_until(earliest).await;
+            earliest = Instant::now() + RETRY_INTERVAL.min(self.remaining());
+            rollout = self.retry(|| self.poll(&rollout)).await?;
+        }
+        Ok(rollout)
+    }
+
+    async fn poll(&self, last: &RolloutOut) -> Result<RolloutOut, ClientError> {
+        let wait = Some(self.remaining().min(MAX_POLL));
+        let query = RolloutQuery { version: Some(last.version), wait, accept_legacy: self.accept_legacy };
+        let missing = match self.client.rollout(&last.id, query).await {
+            Err(error) if error.is_not_found() => error,
+            result => return result,
+        };
+        // Either a newer upload pruned this version, or the whole file is gone.
+        match self.client.rollout(&last.id, RolloutQuery::default()).await {
+            Ok(latest) if latest.version > last.version => Ok(RolloutOut { superseded: true, ..last.clone() }),
+            Ok(_) => Err(missing),
+            Err(error) if error.is_not_found() => Err(ClientError::Deleted(last.filename.clone())),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn remaining(&self) -> Duration {
+        self.limit.saturating_sub(self.started.elapsed())
+    }
+}
