@@ -2,20 +2,22 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Arg, Args, Parser, Subcommand, value_parser};
 use grapevine_bench::args::Bench;
-use grapevine_client::endpoint::Token;
-use shared::ids::ClusterName;
+use grapevine_client::endpoint::{Endpoint, Token};
+use shared::ids::{ClusterName, UserId};
 
 use crate::cli::accounts::{Token as TokenCommand, User};
 use crate::cli::bridge::Bridge;
 use crate::cli::cluster::Cluster;
 use crate::cli::concurrency::Concurrency;
 use crate::cli::fsck::Fsck;
+use crate::cli::machines::Machines;
 use crate::cli::peer::Peer;
 use crate::cli::republish::Republish;
 use crate::cli::serve::Serve;
 use crate::cli::simulate::Simulate;
+use crate::cli::status::Status;
 use crate::cli::trace::Trace;
 use crate::cli::watch::Watch;
 use crate::logging::LogFormat;
@@ -27,15 +29,20 @@ pub mod concurrency;
 pub mod contents;
 pub mod fsck;
 pub mod limits;
+pub mod machines;
 pub mod peer;
 pub mod republish;
 pub mod serve;
 pub mod simulate;
+pub mod status;
 pub mod trace;
 mod values;
 pub mod watch;
 
 const GLOBAL_OPTIONS: &str = "Global options";
+const DEFAULT_URL: &str = "http://127.0.0.1:8000";
+/// Argument ID of `--url` in commands that also take the URL as a positional argument.
+pub(crate) const URL_FLAG: &str = "url_flag";
 
 /// Upload a file once and distribute it to every machine.
 #[derive(Debug, Parser)]
@@ -86,14 +93,33 @@ pub enum Command {
     /// Run the concurrency lab: a demo of producers, consumers, a semaphore, a lock and a race condition.
     #[command(after_help = "Examples:\n  grapevine concurrency --producers 4 --consumers 2 --permits 2")]
     Concurrency(Concurrency),
+    /// Show which machines have a file, and why the others do not.
+    #[command(after_help = "Exit status:\n\n\
+        - 0: at least one machine is expected, and all expected machines are done\n\
+        - 1: the rollout is incomplete or failed, there are no files, or a request failed\n\
+        - 2: invalid arguments, or an unknown or ambiguous file\n\
+        - 3: the wait timed out and no machine has failed\n\
+        - 4: a newer version superseded the incomplete rollout\n\n\
+        Examples:\n  \
+        grapevine status\n  \
+        grapevine status app.conf --wait 2m\n  \
+        grapevine status alice/app.conf --version 8 --json --url https://files.example.com")]
+    Status(Status),
+    /// List the machines in a server's roster, or forget one.
+    #[command(after_help = "Examples:\n  \
+        grapevine machines\n  \
+        grapevine machines --json --url https://files.example.com")]
+    Machines(Machines),
     /// Print a server's live event stream.
     #[command(after_help = "Examples:\n  \
         grapevine watch\n  \
         grapevine watch https://files.example.com --json")]
+    #[command(arg = url_flag())]
     Watch(Watch),
     /// Chart how a file's latest version propagated to the peers over time.
     #[command(after_help = "Examples:\n  grapevine trace report.pdf --user alice")]
     #[command(name = "trace", visible_alias = "way")]
+    #[command(arg = url_flag())]
     Way(Trace),
     /// Check a data directory for missing or corrupt data. Exits with status 1 if problems remain.
     #[command(after_help = "Examples:\n  \
@@ -102,6 +128,7 @@ pub enum Command {
     Fsck(Fsck),
     /// Republish the latest version of each file, e.g. after the broker lost messages. Safe to repeat.
     #[command(after_help = "Examples:\n  grapevine republish --since 12h")]
+    #[command(arg = url_flag())]
     Republish(Republish),
     /// Manage cluster membership, which authenticates and encrypts peer connections.
     #[command(subcommand)]
@@ -147,6 +174,25 @@ pub struct ClientFlags {
     pub authorities: CaFlags,
 }
 
+/// The server to connect to, and the user to act as.
+#[derive(Debug, Clone, Args)]
+pub struct ServerFlags {
+    /// Server URL.
+    #[arg(long, value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
+    pub url: Endpoint,
+    /// User name to send as `X-User-Id`. Optional, also for servers without accounts.
+    #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER")]
+    pub user: Option<UserId>,
+    #[command(flatten)]
+    pub client: ClientFlags,
+}
+
+/// Defines `--url` as an alternative to a positional URL. `config::read` copies its value to the command's `url` field.
+fn url_flag() -> Arg {
+    let flag = Arg::new(URL_FLAG).long("url").value_name("URL").env("GRAPEVINE_URL");
+    flag.value_parser(value_parser!(Endpoint)).help("Server URL, instead of the positional argument")
+}
+
 impl Command {
     /// Returns an error message if the combination of flags is invalid.
     pub fn contradiction(&self) -> Option<String> {
@@ -154,7 +200,9 @@ impl Command {
             Self::Serve(serve) => serve.validation_error(),
             Self::Bridge(bridge) => bridge.validation_error(),
             Self::Peer(peer) => peer.validation_error(),
+            Self::Status(status) => status.validation_error(),
             Self::Concurrency(_)
+            | Self::Machines(_)
             | Self::Watch(_)
             | Self::Way(_)
             | Self::Simulate(_)

@@ -12,7 +12,6 @@ use grapevine_base::rlimit;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_bench::args::Bench;
 use grapevine_bench::{child, content};
-use grapevine_client::{republish, trace, watch as watcher};
 use grapevine_lab::concurrency;
 use grapevine_lab::simulate::{self, SimulateError, SimulateOptions};
 use grapevine_net::pki::ClusterError;
@@ -38,10 +37,7 @@ use crate::cli::bridge::Bridge;
 use crate::cli::concurrency::Concurrency;
 use crate::cli::contents::{ContentFlags, ContentSelection};
 use crate::cli::fsck::Fsck;
-use crate::cli::republish::Republish;
 use crate::cli::simulate::Simulate;
-use crate::cli::trace::Trace;
-use crate::cli::watch::Watch;
 use crate::cli::{CaFlags, Command, OverlayFlags};
 use crate::commands::data_dir::lock;
 use crate::fsck::{self, FsckError};
@@ -49,6 +45,7 @@ use crate::logging::LogOutput;
 use crate::output::Output;
 
 mod accounts;
+mod client;
 mod cluster;
 mod data_dir;
 mod membership;
@@ -130,6 +127,9 @@ pub enum BadInput {
     Role { cluster: ClusterName, role: Role, needed: Role },
     #[error("failed to set up TLS")]
     Trust(#[from] TrustError),
+    /// A file or machine name is unknown or ambiguous.
+    #[error("{0}")]
+    Unresolved(String),
 }
 
 fn port_in_use_hint(error: &std::io::Error) -> &'static str {
@@ -195,10 +195,12 @@ pub fn run(command: Command) -> anyhow::Result<()> {
             Command::Serve(flags) => serve::run(*flags, signals()?, open_files, transfer_runtime).await,
             Command::Peer(flags) => peer::run(flags, signals()?, transfer_runtime).await,
             Command::Bridge(flags) => run_bridge(flags, signals()?).await,
-            Command::Watch(flags) => run_watch(flags, signals()?).await,
+            Command::Watch(flags) => client::run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,
-            Command::Republish(flags) => run_republish(flags).await,
-            Command::Way(flags) => run_trace(flags).await,
+            Command::Republish(flags) => client::run_republish(flags).await,
+            Command::Status(flags) => client::run_status(flags).await,
+            Command::Machines(flags) => client::run_machines(flags).await,
+            Command::Way(flags) => client::run_trace(flags).await,
             Command::Cluster(command) => cluster::run(command).await,
             Command::Concurrency(_)
             | Command::Simulate(_)
@@ -237,18 +239,6 @@ async fn run_bridge(flags: Bridge, mut signals: StopSignals) -> anyhow::Result<(
     Ok(())
 }
 
-async fn run_watch(flags: Watch, mut signals: StopSignals) -> anyhow::Result<()> {
-    let tasks = Tasks::default();
-    let token = tasks.token().clone();
-    tasks.spawn(async move {
-        signals.asked_to_stop().await;
-        token.cancel();
-    });
-    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
-    Ok(watcher::run(&flags.url.with(flags.calling.token), trust, flags.json, &mut Output::default(), tasks.token())
-        .await?)
-}
-
 fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
     if !flags.data_dir.is_dir() {
         return Err(BadInput::NoDirectory(flags.data_dir.display().to_string()).into());
@@ -263,22 +253,11 @@ fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
     }
 }
 
-async fn run_republish(flags: Republish) -> anyhow::Result<()> {
-    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
-    let endpoint = flags.url.with(flags.calling.token);
-    Ok(republish::run(&endpoint, trust.as_ref(), flags.since, &mut Output::default()).await?)
-}
-
-async fn run_trace(flags: Trace) -> anyhow::Result<()> {
-    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
-    let endpoint = flags.url.with(flags.calling.token);
-    Ok(trace::run(&endpoint, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
-}
-
 async fn run_bench(flags: Bench) -> anyhow::Result<()> {
     match flags {
         Bench::Gossip(args) => grapevine_bench::run(&args, &mut Output::default()).await?,
         Bench::Content(args) => content::run(&args, &mut Output::default()).await?,
+        Bench::Fleet(args) => grapevine_bench::fleet::run(&args, &mut Output::default()).await?,
         Bench::Child(charge) => child::run(charge).await?,
     }
     Ok(())

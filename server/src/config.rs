@@ -9,10 +9,12 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
+use grapevine_client::endpoint::Endpoint;
 use toml::{Table, Value};
 
-use crate::cli::Cli;
+use crate::cli::{self, Cli, URL_FLAG};
 
 /// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
 const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
@@ -68,12 +70,30 @@ pub fn read(
         ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => ConfigError::Help(error),
         _ => ConfigError::Flags(layers.format_error(error, &command)),
     })?;
-    let cli =
+    let mut cli =
         Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
+    apply_url_flag(&mut cli.command, &matches)?;
     match cli.command.contradiction() {
         Some(message) => Err(ConfigError::Flags(message)),
         None => Ok(Settings { notes: layers.notes(&definition, &matches), cli }),
     }
+}
+
+/// Lets `--url` stand in for a positional URL. clap cannot give one argument both forms.
+fn apply_url_flag(command: &mut cli::Command, matches: &ArgMatches) -> Result<(), ConfigError> {
+    let (url, matches) = match (command, matches.subcommand()) {
+        (cli::Command::Watch(flags), Some((_, matches))) => (&mut flags.url, matches),
+        (cli::Command::Way(flags), Some((_, matches))) => (&mut flags.url, matches),
+        (cli::Command::Republish(flags), Some((_, matches))) => (&mut flags.url, matches),
+        _ => return Ok(()),
+    };
+    if let Some(flag) = matches.get_one::<Endpoint>(URL_FLAG) {
+        if matches.value_source("url") == Some(ValueSource::CommandLine) {
+            return Err(ConfigError::Flags("give the server URL as an argument or with --url, not both".to_owned()));
+        }
+        url.clone_from(flag);
+    }
+    Ok(())
 }
 
 /// Applies environment variables and the configuration file as flag defaults.
@@ -116,6 +136,8 @@ impl Layers<'_> {
         arg = arg.env(Resettable::Reset);
         match (self.variable)(&name).filter(|value| !value.is_empty()) {
             None => arg,
+            // The positional URL reads the same variable.
+            Some(_) if arg.get_id() == URL_FLAG => arg,
             Some(value) if is_service_link(&name, &value) => {
                 self.service_links.insert(name, value);
                 arg
@@ -264,7 +286,6 @@ mod tests {
     use std::io::Write;
 
     use super::*;
-    use crate::cli;
 
     fn read_with(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<Settings, ConfigError> {
         let mut config = tempfile::NamedTempFile::new().unwrap();
@@ -322,6 +343,30 @@ mod tests {
             let settings = read(args.iter().chain(positional).map(OsString::from), |_: &str| None).unwrap();
             let cli::Command::Way(flags) = settings.cli.command else { panic!("expected the trace command") };
             assert_eq!((flags.file.as_str(), flags.url.authority.as_str()), (file, authority));
+        }
+    }
+
+    #[test]
+    fn url_on_the_command_line_overrides_variable_and_file() {
+        let mut config = tempfile::NamedTempFile::new().unwrap();
+        writeln!(config, "[watch]\nurl = 'file'\n[machines]\nurl = 'file'").unwrap();
+        for (line, variable, expected) in [
+            ("watch", "", "file"),
+            ("watch", "variable", "variable"),
+            ("watch given", "variable", "given"),
+            ("watch --url given", "variable", "given"),
+            ("machines forget a", "", "file"),
+            ("machines --url given forget a", "variable", "given"),
+            ("machines forget a --url given", "variable", "given"),
+        ] {
+            let line = format!("grapevine {line} --config {}", config.path().display());
+            let variable = |name: &str| (name == "GRAPEVINE_URL").then(|| variable.into());
+            let url = match read(line.split(' ').map(OsString::from), variable).unwrap().cli.command {
+                cli::Command::Watch(flags) => flags.url,
+                cli::Command::Machines(flags) => flags.server.url,
+                other => panic!("unexpected command {other:?}"),
+            };
+            assert_eq!(url.authority, expected, "{line}");
         }
     }
 

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use grapevine_base::error_chain::explain;
+use grapevine_client::status::Incomplete;
 use server::config::{self, ConfigError, Settings};
 use server::{commands, logging, output};
 use tracing::info;
@@ -28,10 +29,8 @@ fn main() -> ExitCode {
     match commands::run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
-        Err(error) => {
-            let bad_input = error.downcast_ref::<commands::BadInput>().is_some();
-            fail(&error, if bad_input { BAD_INPUT } else { 1 })
-        }
+        Err(error) if error.is::<commands::BadInput>() => fail(&error, BAD_INPUT),
+        Err(error) => fail(&error, error.downcast_ref().copied().map_or(1, Incomplete::exit_status)),
     }
 }
 

@@ -4,14 +4,14 @@ use clap::Args;
 use grapevine_client::endpoint::Endpoint;
 use jiff::Timestamp;
 
-use crate::cli::ClientFlags;
 use crate::cli::values::time;
+use crate::cli::{ClientFlags, DEFAULT_URL};
 
 /// Arguments of `grapevine republish`.
 #[derive(Debug, Args)]
 pub struct Republish {
     /// Server URL.
-    #[arg(default_value = "http://127.0.0.1:8000", env = "GRAPEVINE_URL")]
+    #[arg(default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
     pub url: Endpoint,
     /// Only republish versions stored since this time: a timestamp (2026-11-28T06:00:00Z) or an age (90s, 30m, 12h,
     /// 7d). Defaults to all files.

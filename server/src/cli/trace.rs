@@ -4,7 +4,7 @@ use clap::Args;
 use grapevine_client::endpoint::Endpoint;
 use shared::ids::UserId;
 
-use crate::cli::ClientFlags;
+use crate::cli::{ClientFlags, DEFAULT_URL};
 
 /// Arguments of `grapevine trace`.
 #[derive(Debug, Args)]
@@ -14,7 +14,7 @@ pub struct Trace {
     #[arg(value_name = "FILE", env = "GRAPEVINE_FILE")]
     pub file: String,
     /// Server URL.
-    #[arg(value_name = "URL", default_value = "http://127.0.0.1:8000", env = "GRAPEVINE_URL")]
+    #[arg(value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
     pub url: Endpoint,
     /// User name to send as `X-User-Id`, for servers without accounts.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER")]

@@ -3,17 +3,20 @@
 use clap::Args;
 use grapevine_client::endpoint::Endpoint;
 
-use crate::cli::ClientFlags;
+use crate::cli::{ClientFlags, DEFAULT_URL};
 
 /// Arguments of `grapevine watch`.
 #[derive(Debug, Args)]
 pub struct Watch {
     /// Server URL.
-    #[arg(value_name = "URL", default_value = "http://127.0.0.1:8000", env = "GRAPEVINE_URL")]
+    #[arg(value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
     pub url: Endpoint,
     /// Print one JSON object per line: a snapshot, then each event.
     #[arg(long, env = "GRAPEVINE_WATCH_JSON")]
     pub json: bool,
+    /// Include machine and rollout events in `--json` output (stream format 9). Text output always includes them.
+    #[arg(long, env = "GRAPEVINE_WATCH_FLEET")]
+    pub fleet: bool,
     #[command(flatten)]
     pub calling: ClientFlags,
 }

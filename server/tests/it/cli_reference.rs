@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use clap::builder::StyledStr;
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, ArgAction, Command, CommandFactory};
 use server::cli::Cli;
 
 const REGENERATE: &str = "GRAPEVINE_UPDATE_DOCS=1 cargo test -p server --test it cli_reference";
@@ -77,8 +77,8 @@ fn render(command: &Command, path: &str, blocks: &mut Vec<String>) {
     // One table per help heading. Global options appear only under the root command.
     let mut args: Vec<&Arg> = command
         .get_arguments()
-        .filter(|arg| !arg.is_hide_set() && !matches!(arg.get_id().as_str(), "help" | "version"))
-        .filter(|arg| depth == 0 || !arg.is_global_set())
+        .filter(|arg| !arg.is_hide_set() && !matches!(arg.get_action(), ArgAction::Help | ArgAction::Version))
+        .filter(|arg| depth == 0 || arg.get_help_heading() != Some("Global options"))
         .collect();
     while let Some(first) = args.first().copied() {
         let heading = first.get_help_heading();

@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use crate::support::ports::free_ports;
 
 /// Non-default values for flags whose sample cannot be derived from the default.
-const SAMPLES: [(&str, &str); 44] = [
+const SAMPLES: &[(&str, &str)] = &[
     ("address", "127.0.0.1:9"),
     ("advertise", "127.0.0.1:9"),
     ("allowed-host", "other.example"),
@@ -37,6 +37,8 @@ const SAMPLES: [(&str, &str); 44] = [
     ("invitation", "gv1.DjEyNy4wLjAuMTo5MTAxBGhvbWXJrhVjA9lg22eVSaTMwA6Qc5IAoYPr90ew3VL-sbliF_BeDVr6snMjJevQdVTeSHY"),
     ("keep-free", "9"),
     ("machine", "ab12"),
+    ("machine-expiry", "2h"),
+    ("machine-name", "web-1"),
     ("name", "other"),
     ("on-held", "/bin/true"),
     ("peer", "127.0.0.1:9"),
@@ -46,6 +48,7 @@ const SAMPLES: [(&str, &str); 44] = [
     ("queue", "other"),
     ("receipts", "receipts.json"),
     ("recovery-key", "gvk1.AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"),
+    ("report-to", "127.0.0.1:9"),
     ("scenario", "chaos"),
     ("seed", "7"),
     ("since", "2026-11-28T06:00:00Z"),
@@ -59,11 +62,15 @@ const SAMPLES: [(&str, &str); 44] = [
     ("ui-listen", "127.0.0.1:9"),
     ("user", "alice"),
     ("user-header", "remote-user"),
+    ("version", "7"),
+    ("wait", "2m"),
 ];
 /// Flags that require another flag.
-const COMPANIONS: [(&str, [&str; 2]); 8] = [
+const COMPANIONS: &[(&str, [&str; 2])] = &[
+    ("version", ["plan.txt", "--json"]),
     ("content", ["--data-dir", "elsewhere"]),
     ("new-identity", ["--data-dir", "elsewhere"]),
+    ("invitation", ["--data-dir", "elsewhere"]),
     ("export", ["--data-dir", "elsewhere"]),
     ("on-held", ["--data-dir", "elsewhere"]),
     ("tls-cert", ["--tls-key", "key.pem"]),
@@ -288,6 +295,13 @@ fn invalid_flags_fail_with_one_line_before_startup() {
         ("bench gossip --kill 100", "1..=99"),
         ("bench gossip --phases idle,other", "possible values"),
         ("watch ftp://other.example", "ftp://other.example"),
+        ("watch 127.0.0.1:9 --url 127.0.0.1:9", "not both"),
+        ("status --version 2", "FILE"),
+        ("status app.conf --version 0", "--version"),
+        ("status app.conf --wait soon", "--wait"),
+        ("status ", "FILE"),
+        ("machines forget", "NAME"),
+        ("machines forget ", "NAME"),
         ("serve --prot 1", "--port"),
         ("server", "serve"),
         ("serve --config nowhere.toml", "nowhere.toml"),

@@ -16,7 +16,7 @@ async fn file_is_found_by_exact_name_among_partial_matches() {
         assert!(code == 0 && stdout.starts_with("plan 1&2 v1: "), "{stdout}{stderr}");
     }
     let (code, _, stderr) = trace("1&2");
-    assert!(code == 1 && stderr.contains("Not found"), "{stderr}");
+    assert!(code == 1 && stderr.contains("Not found") && stderr.contains("\"1&2\""), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,41 @@
+//! The flags of `grapevine status`.
+
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use grapevine_base::flag_values::duration;
+use shared::ids::Version;
+
+use crate::cli::ServerFlags;
+
+/// Arguments of `grapevine status`.
+#[derive(Debug, Args)]
+pub struct Status {
+    /// File ID, name or `OWNER/NAME`. If the owner has several files with that name, the newest is used. Defaults to all
+    /// visible files.
+    #[arg(value_name = "FILE", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_STATUS_FILE")]
+    pub file: Option<String>,
+    /// Wait up to this long for completion, such as 30s or 2m. The wait continues through failures, which machines may
+    /// retry, and server restarts. With FILE it stays on one version; without, it includes later uploads.
+    #[arg(long, value_name = "TIME", value_parser = duration, env = "GRAPEVINE_STATUS_WAIT")]
+    pub wait: Option<Duration>,
+    /// Version of FILE to check. Defaults to the latest.
+    #[arg(long, value_name = "N", env = "GRAPEVINE_STATUS_VERSION")]
+    pub version: Option<Version>,
+    /// Count a machine that is too old to report as done once it has the content. Its export and hook results stay
+    /// unknown.
+    #[arg(long, env = "GRAPEVINE_ACCEPT_LEGACY")]
+    pub accept_legacy: bool,
+    /// Print JSON: the rollout of FILE, or an array with the counts of every file.
+    #[arg(long, env = "GRAPEVINE_STATUS_JSON")]
+    pub json: bool,
+    #[command(flatten)]
+    pub server: ServerFlags,
+}
+
+impl Status {
+    pub(super) fn validation_error(&self) -> Option<String> {
+        (self.version.is_some() && self.file.is_none()).then(|| "--version requires a FILE".to_owned())
+    }
+}
