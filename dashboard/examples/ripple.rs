@@ -6,6 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
 use dashboard::layout::scene::{Node, Scene};
+use dashboard::layout::status::Status;
 use dashboard::layout::{Point, Polar, Size};
 use dashboard::model::Model;
 use dashboard::playback::Playback as _;
@@ -84,9 +85,9 @@ fn svg(model: &Model) -> Option<String> {
         }
     }
     parts.extend(labels);
-    let reached = model.overview()?.files.get(file)?;
-    let after_ms = reached.reached?.at_ms.saturating_sub(reached.stored_ms?);
-    let caption = format!("{} peers, {}", reached.reached?.peers, format::millis(after_ms));
+    let machines = scene.nodes.entries().iter().filter(|(_, node)| node.status != Status::Origin);
+    let times: Vec<u64> = machines.map(|(_, node)| node.told?.after).collect::<Option<_>>()?;
+    let caption = format!("{} machines, {}", times.len(), format::millis(*times.iter().max()?));
     parts.push(format!("<text class=\"words\" x=\"16\" y=\"24\">{caption}{}</text>\n</svg>", reveal_at(ANIMATION_S)));
     Some(parts.join("\n"))
 }

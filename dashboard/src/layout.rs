@@ -4,7 +4,9 @@
 //! better way to construct the sunflower head", Mathematical Biosciences 44, 1979).
 
 pub mod axis;
+pub mod labels;
 pub mod scene;
+pub mod status;
 
 use std::collections::BinaryHeap;
 use std::f64::consts::TAU;

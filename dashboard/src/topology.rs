@@ -3,16 +3,46 @@
 use shared::ids::PeerId;
 use shared::wire::event::{PartState, PeerState};
 use shared::wire::file_view::FileView;
-use shared::wire::overview::Overview;
+use shared::wire::overview::{Overview, PropagationTrace};
 use shared::wire::replica_view::{CopyState, CopyView};
 
 use crate::format;
-use crate::layout::scene::{PeerProgress, Propagation, ServerComponent, Topology};
+use crate::layout::scene::{Graph, PeerProgress, Propagation, ServerComponent, Topology};
+use crate::layout::status::Status;
 use crate::model::{Model, is_isolated};
 use crate::route::Ripple;
 use crate::small_map::SmallMap;
 
 /// Builds the graph, including a file's propagation if `ripple` is given.
+pub fn graph(model: &Model, ripple: Option<&Ripple>) -> Graph {
+    let Some(overview) = model.overview() else { return Graph::default() };
+    let topology = topology(model, ripple);
+    let traced = topology.wave.as_ref().zip(ripple.and_then(|ripple| overview.files.get(&ripple.file)));
+    let mut statuses = SmallMap::new();
+    for (peer, view) in &overview.peers {
+        let status = match traced {
+            // A remote peer outside the roster does not report its progress.
+            Some(_) if view.state == PeerState::Remote && view.machine.is_none() => Status::Unknown,
+            Some((wave, file)) => {
+                let held_percent = wave.told.get(peer).map(|progress| progress.held_percent);
+                Status::of(view).traced(held_percent, file.failures.contains(peer))
+            }
+            None => Status::of(view),
+        };
+        statuses.put(*peer, status);
+    }
+    Graph { topology, statuses, last_entry: last_entry(model) }
+}
+
+/// Returns the entry peer of the newest trace that has one, if that peer is still running.
+pub fn last_entry(model: &Model) -> Option<PeerId> {
+    let overview = model.overview()?;
+    let entry = overview.trails.iter().rev().find_map(|trail| trail.entry)?;
+    let state = overview.peers.get(&entry)?.state;
+    (state.runs() || state == PeerState::Remote).then_some(entry)
+}
+
+/// Builds the peers, links and server components of [`graph`].
 pub fn topology(model: &Model, ripple: Option<&Ripple>) -> Topology {
     let Some(overview) = model.overview() else { return Topology::default() };
     let shown = ripple.and_then(|ripple| Some((ripple, overview.files.get(&ripple.file)?)));
@@ -67,9 +97,14 @@ pub fn server_components(model: &Model, file: Option<&FileView>) -> Vec<ServerCo
         ServerComponent { words: depth, tone, after_ms: stored_ms },
         part("broker", broker, file.and_then(|file| file.published_ms)),
     ];
-    if let Some(bridge) = &overview.bridge {
-        parts.push(part("bridge", bridge, file.and_then(submitted_at_ms)));
-    }
+    let submitted_ms = file.and_then(submitted_at_ms);
+    parts.extend(match (&overview.bridge, overview.external_bridges) {
+        (Some(bridge), _) => Some(part("bridge", bridge, submitted_ms)),
+        (None, Some(0)) => Some(ServerComponent { words: "no bridge".to_owned(), tone: "bad", after_ms: None }),
+        (None, Some(1)) => Some(part("external bridge", &PartState::Up, submitted_ms)),
+        (None, Some(count)) => Some(part(&format!("{count} external bridges"), &PartState::Up, submitted_ms)),
+        (None, None) => None,
+    });
     parts
 }
 
@@ -93,8 +128,15 @@ fn links(overview: &Overview) -> Vec<(PeerId, PeerId)> {
 }
 
 /// Returns whether the timings or hop counts needed to draw `ripple` are available. They are missing for versions
-/// stored before this server started or by another server.
+/// stored before this server started or by another server, and for remote machines once the rollout is no longer recent.
 pub fn has_trace_data(overview: &Overview, ripple: &Ripple, view: &FileView) -> bool {
+    if view.rollout.is_none() && overview.machines().any(|(_, machine)| !machine.local) {
+        let is_overtaken =
+            overview.files.values().any(|other| other.rollout.is_some() && other.stored_ms > view.stored_ms);
+        if view.stored_ms.is_none() || is_overtaken {
+            return false;
+        }
+    }
     let mut holders = view.holders.values().filter(|held| held.version >= view.version).peekable();
     let is_in_flight = holders.peek().is_none();
     is_in_flight
@@ -115,12 +157,19 @@ fn propagation(ripple: &Ripple, overview: &Overview, view: &FileView) -> Propaga
         let after = if is_by_hops { trail.and_then(|trail| trail.hops(*peer)) } else { after_ms };
         progress.put(*peer, PeerProgress { after, held_percent: percent(view, view.copies.get(peer)) });
     }
-    // The origin has the version from the start.
+    // The origin has the version from the start, but may relay the update like any other peer.
     for (peer, _) in overview.peers.iter().filter(|(_, peer)| peer.state == PeerState::Origin) {
-        progress.put(*peer, PeerProgress { after: Some(0), held_percent: 100 });
+        let hops = trail.filter(|_| is_by_hops).and_then(|trail| relay_hops(trail, *peer));
+        progress.put(*peer, PeerProgress { after: hops.or(Some(0)), held_percent: 100 });
     }
     let (links, entry) = trail.map(|trail| (trail.links.clone(), trail.entry)).unwrap_or_default();
     Propagation { told: progress, links, entry, is_by_hops }
+}
+
+/// Returns the hop count of `relay`, derived from a peer to which it sent the update.
+fn relay_hops(trail: &PropagationTrace, relay: PeerId) -> Option<u64> {
+    let (_, receiver) = trail.links.iter().find(|(sender, _)| *sender == relay)?;
+    trail.hops(*receiver)?.checked_sub(1)
 }
 
 fn percent(view: &FileView, copy: Option<&CopyView>) -> u64 {
@@ -145,10 +194,118 @@ pub use self::{has_trace_data as is_told, server_components as parts};
 mod tests {
     use shared::ids::{FileId, Version};
     use shared::wire::event::{Audience, Entry, Event};
+    use shared::wire::fleet::{MachineState, MachineView, RolloutCounts};
     use shared::wire::queue::ChangeKind;
     use shared::wire::stream::StreamFrame;
 
     use super::*;
+
+    const V1: Version = Version(1);
+
+    fn id(number: u8) -> PeerId {
+        PeerId([number; 32])
+    }
+
+    fn ripple_of(name: &str) -> Ripple {
+        Ripple { file: name.parse().unwrap(), is_by_hops: true }
+    }
+
+    fn model_after(events: impl IntoIterator<Item = Event>) -> Model {
+        let (mut overview, mut model) = (Overview::new(10, false), Model::default());
+        for (seq, event) in (1..).zip(events) {
+            overview.apply(Entry { seq, at_ms: seq, event });
+        }
+        model.apply(StreamFrame::snapshot(overview), true).unwrap();
+        model
+    }
+
+    fn machine(number: u8, edit: fn(&mut MachineView)) -> Event {
+        let mut machine = Box::new(MachineView {
+            name: format!("web-{number}"),
+            state: MachineState::Online,
+            addr: Some(([10, 0, 0, number], 9001).into()),
+            local: false,
+            legacy: false,
+            stores_content: true,
+            files: 0,
+            files_behind: Some(0),
+            files_failed: 0,
+            neighbours: [].into(),
+        });
+        edit(&mut machine);
+        Event::MachineChanged { peer: id(number), machine, state_changed: true }
+    }
+
+    /// An upload that reaches machine 1 after three hops, from a peer that does not report.
+    fn upload(name: &str) -> [Event; 5] {
+        let (file, peer, version) = (|| ripple_of(name).file, id(1), V1);
+        let (change, audience) = (ChangeKind::Uploaded, Audience::default());
+        [
+            Event::FileStored { file: file(), version, change, size_bytes: 9, audience },
+            Event::RolloutChanged { file: file(), version, counts: Some(RolloutCounts::default()) },
+            Event::UpdateReceived { peer, from: id(9), file: file(), version, hops: Some(3), fresh: true, owner: None },
+            Event::UpdateApplied { peer, file: file(), version, deleted: false, files: 1, owner: None },
+            Event::ContentHeld { peer, file: file(), version, took_ms: None, owner: None },
+        ]
+    }
+
+    fn statuses(graph: &Graph) -> Vec<&'static str> {
+        graph.statuses.entries().iter().map(|(_, status)| status.label()).collect()
+    }
+
+    #[test]
+    fn machines_show_their_state_and_the_outcome_for_the_traced_file() {
+        let machines = [
+            machine(1, |machine| machine.files_failed = 1),
+            machine(2, |machine| machine.files_failed = 1),
+            machine(3, |machine| machine.state = MachineState::Offline),
+            machine(4, |machine| machine.state = MachineState::Stopped),
+            machine(5, |machine| machine.legacy = true),
+            machine(6, |machine| machine.files_behind = Some(1)),
+        ];
+        let ripple = ripple_of("f");
+        let error = Some("disk full".to_owned());
+        let failure = Event::MachineFinished { peer: id(2), file: ripple.file.clone(), version: V1, error };
+        let model = model_after(machines.into_iter().chain(upload("f")).chain([failure]));
+        let map = graph(&model, None);
+        assert_eq!(statuses(&map), ["failed", "failed", "offline", "stopped", "legacy", "behind"]);
+        assert_eq!(map.legend(), [Status::Behind, Status::Failed, Status::Offline, Status::Stopped, Status::Legacy]);
+        let traced = statuses(&graph(&model, Some(&ripple)));
+        assert_eq!(traced, ["has the file", "failed", "offline", "stopped", "legacy", "pending"]);
+    }
+
+    #[test]
+    fn hops_count_relays_that_do_not_report() {
+        let model = model_after([machine(1, |_| ())].into_iter().chain(upload("f")));
+        let wave = topology(&model, Some(&ripple_of("f"))).wave.unwrap();
+        assert_eq!(wave.told.get(&id(1)).unwrap().after, Some(3));
+    }
+
+    #[test]
+    fn no_rings_once_the_stream_stops_following_a_rollout() {
+        let ripple = ripple_of("old");
+        let dropped = Event::RolloutChanged { file: ripple.file.clone(), version: V1, counts: None };
+        let events = [machine(1, |_| ())].into_iter().chain(upload("old")).chain(upload("new")).chain([dropped]);
+        assert_eq!(topology(&model_after(events), Some(&ripple)).wave, None);
+    }
+
+    #[test]
+    fn external_bridges_end_the_pipeline() {
+        for (count, expected) in [(0, "no bridge"), (1, "external bridge"), (2, "2 external bridges")] {
+            let model = model_after([Event::ExternalBridges { count: Some(count) }]);
+            assert_eq!(server_components(&model, None)[3].words, expected);
+        }
+    }
+
+    #[test]
+    fn without_a_roster_only_unlinked_peers_are_unknown() {
+        let model = model_after([machine(1, |machine| machine.state = MachineState::Offline)]);
+        let mut peer = model.overview().unwrap().peers[&id(1)].clone();
+        peer.machine = None;
+        assert_eq!(Status::of(&peer), Status::Unknown);
+        peer.neighbours.insert(id(2));
+        assert_eq!(Status::of(&peer), Status::Indirect);
+    }
 
     #[test]
     fn propagation_matches_events() {

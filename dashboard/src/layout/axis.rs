@@ -12,7 +12,11 @@ pub struct Axis {
 impl Axis {
     /// Returns a time axis that covers `last_ms` and ends at a round number, at least 100 ms.
     pub fn until(last_ms: u64) -> Self {
-        let mut decade: u32 = 100;
+        Self::from_decade(100, last_ms)
+    }
+
+    /// Returns a time axis that covers `last_ms` and ends at a round number, at least `decade` milliseconds.
+    pub(super) fn from_decade(mut decade: u32, last_ms: u64) -> Self {
         loop {
             for end in [1, 2, 5].map(|factor| decade.saturating_mul(factor)) {
                 if u64::from(end) >= last_ms || end == u32::MAX {
@@ -26,6 +30,10 @@ impl Axis {
     /// Returns an axis from 0 to `max_hops`.
     pub fn of_hops(max_hops: u64) -> Self {
         Self { end: u32::try_from(max_hops).unwrap_or(u32::MAX).max(1), is_by_hops: true }
+    }
+
+    pub(super) fn is_by_hops(self) -> bool {
+        self.is_by_hops
     }
 
     /// Maps a time or hop count to a position from 0 to 1, clamping at the end of the axis.

@@ -6,6 +6,7 @@ use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 
 use crate::layout::axis::Axis;
+use crate::layout::status::Status;
 use crate::layout::{Point, Polar, Size, Slots};
 use crate::small_map::SmallMap;
 
@@ -32,14 +33,29 @@ const BOTTOM_SPACE: f64 = 36.0;
 /// Distance of server components from the outermost peers, and from each other.
 const COMPONENT_OFFSET: f64 = 30.0;
 const COMPONENT_SPACING: f64 = 72.0;
-/// Spacing of server components when they are drawn unlabelled on the rings.
-const UNLABELLED_SPACING: f64 = 22.0;
+/// Width of the longest label of a server component.
+const COMPONENT_LABEL_WIDTH: f64 = 135.0;
+/// Angle between consecutive server components on the rings, and the step by which they avoid peers, in turns.
+const COMPONENT_TURN: f64 = 0.11;
+const AVOIDANCE_TURN: f64 = 0.03;
+/// Half the width of a server component's square.
+pub const COMPONENT_RADIUS: f64 = 6.5;
+/// Maximum radius of a peer's mark. Marks shrink in crowded graphs.
+const MARK_RADIUS: f64 = 16.0;
+/// Minimum radius of a peer with a problem, unless so many have one that they would hide the rest.
+const PROBLEM_RADIUS: f64 = 8.0;
+const MAX_ENLARGED: usize = 40;
+/// Size of marks on the rings, where peers are closer together, relative to the map.
+const RING_SCALE: f64 = 0.75;
+/// Shortest time axis. An update crosses a local network in a few milliseconds.
+const MIN_AXIS_MS: u32 = 10;
 /// Number of candidate angles for the ring labels. Chosen so that candidates are less than a label's height apart.
 const LABEL_ANGLES: u32 = 32;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
     pub state: PeerState,
+    pub status: Status,
     pub label: String,
     /// Index of the peer's position in [`Slots`].
     pub slot: u32,
@@ -47,7 +63,7 @@ pub struct Node {
     pub told: Option<PeerProgress>,
     /// Current animated position.
     pub at: Polar,
-    target: Polar,
+    pub(super) target: Polar,
 }
 
 /// A peer's progress in receiving a file version.
@@ -90,7 +106,7 @@ pub struct ComponentNode {
     pub part: ServerComponent,
     /// Current animated position.
     pub at: Polar,
-    target: Polar,
+    pub(super) target: Polar,
 }
 
 /// The kind of graph element that the user last selected.
@@ -135,6 +151,31 @@ pub struct Topology {
     pub wave: Option<Propagation>,
 }
 
+/// A topology with the details that depend on the roster.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Graph {
+    pub topology: Topology,
+    /// A peer without an entry gets the status that follows from its state and progress.
+    pub statuses: SmallMap<PeerId, Status>,
+    /// The peer to which the bridge last submitted an update.
+    pub last_entry: Option<PeerId>,
+}
+
+impl Graph {
+    /// Returns the statuses that the legend explains. A ripple lists every stage, so that its legend does not flicker.
+    pub fn legend(&self) -> Vec<Status> {
+        let stages = [Status::Holding, Status::Downloading, Status::Announced, Status::Pending];
+        let stages = stages.into_iter().filter(|_| self.topology.wave.is_some());
+        let mut legend = Vec::new();
+        for status in stages.chain(self.statuses.entries().iter().map(|(_, status)| *status)) {
+            if let Err(index) = legend.binary_search(&status) {
+                legend.insert(index, status);
+            }
+        }
+        legend
+    }
+}
+
 /// The laid-out topology graph and its running animations.
 #[derive(Debug, Clone, Default)]
 pub struct Scene {
@@ -144,7 +185,7 @@ pub struct Scene {
     pub particles: Vec<Particle>,
     /// Server components.
     pub stations: Vec<ComponentNode>,
-    /// The peer to which the bridge submitted the traced version.
+    /// The peer to which the bridge submitted the traced version or, on the map, the last update.
     pub entry: Option<PeerId>,
     pub slots: Slots,
     /// The scale of the graph's concentric rings, present while a file version's propagation is shown.
@@ -155,13 +196,21 @@ pub struct Scene {
     pub names_at: f64,
     /// Distance from the centre to the outermost peers.
     radius: f64,
+    /// Number of peers with a problem.
+    problems: usize,
     size: Size,
     last_ms: f64,
 }
 
 impl Scene {
-    /// Lays out `topology`. If `still` is set, nodes move to their positions without animation.
+    /// Lays out a topology without a roster. See [`Self::show`].
     pub fn arrange(&mut self, topology: &Topology, size: Size, still: bool) {
+        self.show(&Graph { topology: topology.clone(), ..Graph::default() }, size, still);
+    }
+
+    /// Lays out `graph`. If `still` is set, nodes move to their positions without animation.
+    pub fn show(&mut self, graph: &Graph, size: Size, still: bool) {
+        let topology = &graph.topology;
         let still = still || self.size != size || self.nodes.entries().is_empty();
         self.size = size;
         (self.radius, self.is_tall) = fit_radius(size, !topology.parts.is_empty());
@@ -170,9 +219,9 @@ impl Scene {
         let propagation = topology.wave.as_ref();
         self.axis = propagation.map(|propagation| {
             let last = propagation.told.entries().iter().filter_map(|(_, progress)| progress.after).max().unwrap_or(0);
-            if propagation.is_by_hops { Axis::of_hops(last) } else { Axis::until(last) }
+            if propagation.is_by_hops { Axis::of_hops(last) } else { Axis::from_decade(MIN_AXIS_MS, last) }
         });
-        self.entry = propagation.and_then(|propagation| propagation.entry);
+        self.entry = propagation.map_or(graph.last_entry, |propagation| propagation.entry);
         let mut nodes = SmallMap::new();
         for (peer, slot, state, label) in &topology.peers {
             let progress = propagation.and_then(|propagation| propagation.told.get(peer).copied());
@@ -182,8 +231,16 @@ impl Scene {
             let target = Polar { reach, ..place };
             let at = self.nodes.get(peer).map_or(Polar { reach: 0.0, ..target }, |node| node.at);
             let at = if still { target } else { at };
-            nodes.put(*peer, Node { state: *state, label: label.clone(), slot: *slot, told: progress, at, target });
+            let status = graph.statuses.get(peer).copied().unwrap_or_else(|| match propagation {
+                Some(_) => Status::from(*state).traced(progress.map(|progress| progress.held_percent), false),
+                None => Status::from(*state),
+            });
+            nodes.put(
+                *peer,
+                Node { state: *state, status, label: label.clone(), slot: *slot, told: progress, at, target },
+            );
         }
+        self.problems = nodes.entries().iter().filter(|(_, node)| node.status.is_problem()).count();
         self.nodes = nodes;
         self.place_components(&topology.parts, still);
         self.names_at = self.widest_gap();
@@ -197,16 +254,21 @@ impl Scene {
     }
 
     /// Positions the server components in a column beside the peers or a row below them. A component that handled the
-    /// traced version moves to the ring for that time.
+    /// traced version moves to the ring for that time, and the API to the centre.
     fn place_components(&mut self, parts: &[ServerComponent], still: bool) {
-        let reach = self.radius + COMPONENT_OFFSET;
+        // A wide canvas has space for the peers' labels between them and the components.
+        let spare = self.size.width / 2.0 - self.radius - COMPONENT_OFFSET - COMPONENT_LABEL_WIDTH;
+        let reach = self.radius + COMPONENT_OFFSET + spare.clamp(0.0, SIDE_SPACE);
         let middle = if self.is_tall { 0.5 } else { 0.75 };
         let mut before_middle = f64::from(u32::try_from(parts.len()).unwrap_or(0).saturating_sub(1)) / 2.0;
-        let mut nodes = Vec::with_capacity(parts.len());
+        let mut nodes: Vec<ComponentNode> = Vec::with_capacity(parts.len());
         for part in parts {
             let ring = self.axis.zip(part.after_ms).map(|(axis, ms)| self.ring(axis, Some(ms)));
-            let (spacing, reach) = ring.map_or((COMPONENT_SPACING, reach), |ring| (UNLABELLED_SPACING, ring));
-            let target = Polar { turn: middle + before_middle * spacing / (TAU * reach), reach };
+            let target = match (ring, nodes.last()) {
+                (None, _) => Polar { turn: middle + before_middle * COMPONENT_SPACING / (TAU * reach), reach },
+                (Some(_), None) => Polar { turn: middle + 2.0 * COMPONENT_TURN, reach: 0.0 },
+                (Some(ring), Some(previous)) => self.clear_of_peers(previous.target.turn - COMPONENT_TURN, ring),
+            };
             let before = self.stations.get(nodes.len()).filter(|_| !still);
             nodes.push(ComponentNode {
                 part: part.clone(),
@@ -216,6 +278,39 @@ impl Scene {
             before_middle -= 1.0;
         }
         self.stations = nodes;
+    }
+
+    /// Returns the first position anticlockwise from `turn` at which a server component covers no peer, if one is near.
+    fn clear_of_peers(&self, turn: f64, reach: f64) -> Polar {
+        let position = |step: u32| Polar { turn: (turn + 1.0 - f64::from(step) * AVOIDANCE_TURN).fract(), reach };
+        let is_clear = |at: &Polar| {
+            let distance = |node: &Node| node.target.from(self.middle()).distance(at.from(self.middle()));
+            self.nodes
+                .entries()
+                .iter()
+                .all(|(_, node)| distance(node) > self.mark_radius(node) + 2.0 * COMPONENT_RADIUS)
+        };
+        (0..8).map(position).find(is_clear).unwrap_or(position(0))
+    }
+
+    /// Returns the radius of a peer's mark.
+    pub fn mark_radius(&self, node: &Node) -> f64 {
+        let scale = if self.axis.is_some() { RING_SCALE } else { 1.0 };
+        let radius = (self.slots.distance() * 0.3).clamp(2.5, MARK_RADIUS) * scale;
+        if node.status.is_problem() && self.problems <= MAX_ENLARGED { radius.max(PROBLEM_RADIUS) } else { radius }
+    }
+
+    /// Returns the peer to which the last server component is connected, and whether it is the known entry peer. Until
+    /// that is known, the nearest running peer stands for the overlay.
+    pub fn pipeline_end(&self) -> Option<(&Node, bool)> {
+        let last = self.stations.last()?.target.from(self.middle());
+        if let Some(entry) = self.entry.and_then(|entry| self.nodes.get(&entry)) {
+            return Some((entry, true));
+        }
+        let distance = |node: &Node| node.target.from(self.middle()).distance(last);
+        let nodes = self.nodes.entries().iter().map(|(_, node)| node);
+        let running = nodes.filter(|node| node.state.runs() || node.state == PeerState::Remote);
+        Some((running.min_by(|one, other| distance(one).total_cmp(&distance(other)))?, false))
     }
 
     /// Returns the angle furthest from any peer or server component.
@@ -246,7 +341,7 @@ impl Scene {
         let distance = |node: &Node| node.at.from(self.middle()).distance(at);
         let near = self.nodes.entries().iter().map(|(peer, node)| (*peer, distance(node)));
         let nearest = near.min_by(|(_, one), (_, other)| one.total_cmp(other));
-        nearest.filter(|(_, distance)| *distance <= HIT_RADIUS).map(|(peer, _)| peer)
+        nearest.filter(|(_, distance)| *distance <= HIT_RADIUS.max(MARK_RADIUS)).map(|(peer, _)| peer)
     }
 
     /// Returns the index of the server component at `at`.
@@ -427,6 +522,18 @@ mod tests {
             scene.arrange(&shown, size, true);
             let reaches: Vec<f64> = scene.stations.iter().map(|component| component.at.reach).collect();
             assert!(reaches.is_sorted() && reaches.last() == Some(&before[3].at.reach), "{reaches:?}");
+        }
+    }
+
+    #[test]
+    fn pipeline_is_connected_to_the_overlay() {
+        let parts = vec![ServerComponent { words: "bridge".to_owned(), tone: "ink", after_ms: None }];
+        let mut graph = Graph { topology: Topology { parts, ..topology(3, &[]) }, ..Graph::default() };
+        let mut scene = Scene::default();
+        for (entry, expected) in [(None, (2, false)), (Some(PeerId([1; 32])), (0, true))] {
+            graph.last_entry = entry;
+            scene.show(&graph, SIZE, true);
+            assert_eq!(scene.pipeline_end().map(|(node, is_entry)| (node.slot, is_entry)), Some(expected));
         }
     }
 

@@ -1,4 +1,6 @@
-//! Details of the selected peer or server component.
+//! Details of the selected peer, server component or upload.
+
+pub mod upload;
 
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
@@ -27,6 +29,29 @@ pub fn links(model: &Model, report: &PeerSaysOut, other: Option<&PeerId>) -> Any
     list(report.links.iter().filter(is_selected).map(row))
 }
 
+/// Renders a remote machine's roster entry as table rows, or `None` for any other peer.
+pub fn machine(model: &Model, peer: &PeerId) -> Option<AnyView> {
+    let view = model.overview()?.peers.get(peer)?;
+    let machine = view.machine.as_ref().filter(|machine| !machine.local)?;
+    let files = match machine.files_behind {
+        Some(behind) => format!("{} known, {behind} behind, {} failed", machine.files, machine.files_failed),
+        None => "not reported".to_owned(),
+    };
+    let note = match (machine.legacy, machine.stores_content) {
+        (true, _) => ", legacy",
+        (false, false) if view.has_addr() => ", metadata only",
+        (false, _) => "",
+    };
+    let neighbours: Vec<String> = view.neighbours.iter().map(|peer| model.peer_label(peer)).collect();
+    let rows = [
+        ("State", format!("{}{note}", machine.state)),
+        ("Address", machine.addr.map_or_else(|| "never started".to_owned(), |addr| addr.to_string())),
+        ("Files", files),
+        ("Neighbours", if neighbours.is_empty() { "none".to_owned() } else { neighbours.join(", ") }),
+    ];
+    Some(list(rows.map(|(name, value)| table::row(name.to_owned(), [value]))))
+}
+
 /// Describes the role and state of the server component at `index` in [`topology::server_components`], if there is one.
 pub fn server_component(model: &Model, index: usize) -> Option<AnyView> {
     let title = topology::server_components(model, None).into_iter().nth(index)?.words;
@@ -47,6 +72,12 @@ pub fn server_component(model: &Model, index: usize) -> Option<AnyView> {
             format::grouped(outbox.set_aside)
         ),
         2 => format!("Carries changes from the outbox to the bridge.{}", outage(&overview.broker)),
+        _ if overview.bridge.is_none() && overview.external_bridges == Some(0) => {
+            "No bridge consumes the queue, so changes wait in the broker. Run grapevine bridge.".to_owned()
+        }
+        _ if overview.bridge.is_none() => {
+            "Runs in another process and forwards changes from the broker to an entry peer.".to_owned()
+        }
         _ => format!(
             "Forwards changes to an entry peer and waits until it has stored them. {} since startup.{}",
             format::counted(ledger.delivered, "change"),
@@ -64,6 +95,7 @@ pub fn files(model: &Model, peer: &PeerId, name: &dyn Fn(&FileId) -> String) -> 
         let state = match view.copies.get(peer).map(|copy| &copy.state) {
             _ if held.version < view.version && is_deleted => "deletion not received".to_owned(),
             _ if held.version < view.version => format!("v{} not received", view.version),
+            _ if view.failures.contains(peer) => "failed".to_owned(),
             _ if is_deleted => "deleted".to_owned(),
             Some(CopyState::Whole) => "complete".to_owned(),
             Some(CopyState::Coming { held_bytes, .. }) => format!("{} downloaded", format::bytes(*held_bytes)),

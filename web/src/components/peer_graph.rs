@@ -1,18 +1,17 @@
 //! The topology graph: peers, links and messages from the event stream, drawn on a canvas. Animation frames are
 //! requested only while something moves.
 
-mod bounding_box;
 pub mod paint;
 pub mod palette;
 pub mod selection;
 
 use std::collections::BTreeSet;
 
-use dashboard::layout::scene::{Scene, SelectionKind, Topology};
-use dashboard::layout::{Point, Size};
+use dashboard::layout::scene::{Graph, Scene, SelectionKind};
+use dashboard::layout::{Point, Size, labels};
 use dashboard::model::{Hop, Model};
 use dashboard::route::Ripple;
-use dashboard::{format, topology};
+use dashboard::{format, topology, views};
 use leptos::html::Canvas;
 use leptos::leptos_dom::helpers::{AnimationFrameRequestHandle, request_animation_frame_with_handle};
 use leptos::prelude::*;
@@ -23,7 +22,7 @@ use web_sys::{CanvasRenderingContext2d, HtmlCanvasElement, MediaQueryList, Resiz
 
 use crate::components::peer_graph::palette::Palette;
 use crate::components::peer_graph::selection::{draw_lasso, handle_click, handle_key, peer_at};
-use crate::components::reactive::{click, effect, memo, text};
+use crate::components::reactive::{click, dynamic, effect, memo, text};
 
 #[derive(Debug)]
 struct Layer {
@@ -44,7 +43,7 @@ struct Renderer {
     /// The canvas size, cached because reading it forces a page layout.
     size: Size,
     scene: Scene,
-    topology: Topology,
+    graph: Graph,
     chosen: BTreeSet<PeerId>,
     pointed: SelectionKind,
     /// The points of the lasso selection in progress.
@@ -72,7 +71,7 @@ pub fn PeerGraph(
     let (canvas, top_canvas) = (NodeRef::<Canvas>::new(), NodeRef::<Canvas>::new());
     let slot: RendererSlot = StoredValue::new_local(None);
     let drawn = RwSignal::new((0, 0));
-    let topology = track_topology(model, ripple);
+    let graph = track_graph(model, ripple);
     let label = text(move || {
         let (peers, links) = drawn.get();
         label(peers, links)
@@ -89,10 +88,10 @@ pub fn PeerGraph(
         top_canvas.get();
         model.with(|_| ());
         let hops = model.try_update_untracked(Model::take_hops).unwrap_or_default();
-        let apply = |topology: &Topology| {
-            slot.try_update_value(|slot| slot.as_mut().is_some_and(|renderer| renderer.update(topology, hops)))
+        let apply = |graph: &Graph| {
+            slot.try_update_value(|slot| slot.as_mut().is_some_and(|renderer| renderer.update(graph, hops)))
         };
-        let due = topology.with(apply);
+        let due = graph.with(apply);
         if due == Some(true) {
             request_frame(slot, drawn);
         }
@@ -104,16 +103,13 @@ pub fn PeerGraph(
         repaint(slot, drawn);
     });
     let on_click = click(move |event| handle_click(slot, chosen, pointed, &event));
-    // Setting the canvas title gives the hovered peer a native tooltip.
     let hover = click(move |event| {
         if draw_lasso(slot, &event) {
             repaint(slot, drawn);
             return;
         }
-        let name = peer_at(slot, &event).map(|peer| model.with_untracked(|model| model.peer_label(&peer)));
-        slot.with_value(|slot| {
-            slot.as_ref().map(|renderer| renderer.background.canvas.set_title(&name.unwrap_or_default()))
-        });
+        let peer = peer_at(slot, &event);
+        slot.with_value(|slot| slot.as_ref().map(|renderer| renderer.set_tooltip(peer)));
     });
     on_cleanup(move || {
         slot.try_update_value(|slot| slot.take().and_then(|renderer| renderer.requested).map(|frame| frame.cancel()));
@@ -133,33 +129,48 @@ pub fn PeerGraph(
             on:keydown=move |event| handle_key(slot, model, chosen, pointed, &event)
         ></canvas>
         <canvas class="topology messages" aria-hidden="true" node_ref=top_canvas></canvas>
+        {legend(graph)}
     }
 }
 
-fn track_topology(model: RwSignal<Model>, ripple: Signal<Option<Ripple>>) -> Memo<Topology> {
+fn legend(graph: Memo<Graph>) -> impl IntoView {
+    let has_remote = |graph: &Graph| graph.topology.peers.iter().any(|(_, _, state, _)| !state.is_ours());
+    let shown = memo(move || graph.with(|graph| (graph.legend(), has_remote(graph))));
+    let items = dynamic(move || shown.with(|(statuses, is_remote)| views::legend::items(statuses, *is_remote)));
+    view! { <ul class="legend" aria-label="Legend" data-testid="legend">{items}</ul> }
+}
+
+fn track_graph(model: RwSignal<Model>, ripple: Signal<Option<Ripple>>) -> Memo<Graph> {
     // A trace changes with every event, whereas links and server components rarely change.
     let changes = memo(move || {
         let shows_trace = ripple.with(Option::is_some);
         model.with(|model| {
             if shows_trace {
-                (model.frames(), Vec::new())
+                (model.frames(), Vec::new(), None)
             } else {
-                (model.peer_changes(), topology::server_components(model, None))
+                (model.peer_changes(), topology::server_components(model, None), topology::last_entry(model))
             }
         })
     });
     memo(move || {
         changes.with(|_| ());
-        ripple.with(|ripple| model.with_untracked(|model| topology::topology(model, ripple.as_ref())))
+        ripple.with(|ripple| model.with_untracked(|model| topology::graph(model, ripple.as_ref())))
     })
 }
 
 impl Renderer {
-    /// Applies a topology and starts animating `hops`. Returns whether a redraw is needed.
-    fn update(&mut self, topology: &Topology, hops: impl IntoIterator<Item = Hop>) -> bool {
-        let changed = self.topology != *topology;
+    /// Shows the full name of the hovered peer in a native tooltip.
+    fn set_tooltip(&self, peer: Option<PeerId>) {
+        let node = peer.and_then(|peer| self.scene.nodes.get(&peer));
+        let title = node.map(|node| labels::caption(&self.scene, node, &node.label));
+        self.background.canvas.set_title(&title.unwrap_or_default());
+    }
+
+    /// Applies a graph and starts animating `hops`. Returns whether a redraw is needed.
+    fn update(&mut self, graph: &Graph, hops: impl IntoIterator<Item = Hop>) -> bool {
+        let changed = self.graph != *graph;
         if changed {
-            self.topology = topology.clone();
+            self.graph = graph.clone();
             self.arrange();
         }
         let now_ms = now_ms();
@@ -172,7 +183,7 @@ impl Renderer {
 
     fn arrange(&mut self) {
         self.reduced_motion = media("(prefers-reduced-motion: reduce)").is_some_and(|list| list.matches());
-        self.scene.arrange(&self.topology, self.size, self.reduced_motion);
+        self.scene.show(&self.graph, self.size, self.reduced_motion);
         self.is_painted = false;
     }
 
@@ -227,7 +238,7 @@ fn open(background: HtmlCanvasElement, messages: HtmlCanvasElement) -> Option<Re
         reduced_motion: false,
         size: Size::default(),
         scene: Scene::default(),
-        topology: Topology::default(),
+        graph: Graph::default(),
         chosen: BTreeSet::new(),
         pointed: SelectionKind::default(),
         lasso: Vec::new(),

@@ -5,32 +5,34 @@ use std::collections::BTreeSet;
 use std::f64::consts::TAU;
 
 use dashboard::layout::axis::Axis;
-use dashboard::layout::scene::{ComponentNode, Node, PeerProgress, Scene, SelectionKind};
+use dashboard::layout::labels::{self, Bounds, Label, SELECTION_GAP};
+use dashboard::layout::scene::{COMPONENT_RADIUS, ComponentNode, Node, Scene, SelectionKind};
+use dashboard::layout::status::Status;
 use dashboard::layout::{Point, Polar, Size};
 use shared::ids::PeerId;
-use shared::wire::event::PeerState;
 use wasm_bindgen::JsValue;
 use web_sys::CanvasRenderingContext2d;
 
-use crate::components::peer_graph::bounding_box::BoundingBox;
 use crate::components::peer_graph::palette::Palette;
 
-/// Maximum node radius. Nodes shrink in crowded graphs.
-const RADIUS: f64 = 14.0;
-/// Minimum radius of an unhealthy peer.
-const UNHEALTHY_RADIUS: f64 = 8.0;
-/// Half the width of a server component's square.
-const COMPONENT_RADIUS: f64 = 6.0;
 /// Above this count, links are drawn faintly so that they do not merge into a grey disc. Selected links still stand
 /// out.
 const MANY_LINKS: usize = 600;
-/// Estimated width of a label character, as a fraction of its height.
-const CHAR_WIDTH: f64 = 2.0 / 3.0;
-/// Minimum peer spacing, in label heights, for labelling every peer. Below it, only the origin and selected or
-/// unhealthy peers are labelled.
-const LABEL_SPACING: f64 = 3.0;
-/// Estimated factor by which peers are closer together in the propagation view than in the default layout.
-const RING_CROWDING: f64 = 1.6;
+/// Opacity of the links in a ripple, and of the same links in a large one.
+const RIPPLE_OPACITY: f64 = 0.55;
+const CROWDED_OPACITY: f64 = 0.2;
+
+/// Polygons and lines of the marks, in mark radii from the centre.
+type Path = [(f64, f64)];
+const DIAMOND: &Path = &[(0.0, -1.1), (1.1, 0.0), (0.0, 1.1), (-1.1, 0.0)];
+const SQUARE: &Path = &[(-0.7, -0.7), (0.7, -0.7), (0.7, 0.7), (-0.7, 0.7)];
+const TRIANGLE: &Path = &[(0.0, -1.0), (1.0, 0.85), (-1.0, 0.85)];
+const CROSS: &[&Path] = &[&[(-0.65, -0.65), (0.65, 0.65)], &[(-0.65, 0.65), (0.65, -0.65)]];
+const BARS: &[&Path] = &[&[(-0.4, -0.7), (-0.4, 0.7)], &[(0.4, -0.7), (0.4, 0.7)]];
+const DASH: &[&Path] = &[&[(-0.45, 0.0), (0.45, 0.0)]];
+const EXCLAMATION: &[&Path] = &[&[(0.0, -0.3), (0.0, 0.2)], &[(0.0, 0.5), (0.0, 0.52)]];
+const QUESTION: &[&Path] =
+    &[&[(-0.22, -0.3), (0.0, -0.46), (0.22, -0.28), (0.0, 0.0), (0.0, 0.14)], &[(0.0, 0.44), (0.0, 0.46)]];
 
 #[derive(Debug, Clone, Copy)]
 pub struct FrameParams<'a> {
@@ -60,9 +62,10 @@ pub fn messages(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Pal
 pub fn background(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, frame: FrameParams<'_>) {
     let painter = Painter { context, scene, palette };
     context.clear_rect(0.0, 0.0, frame.size.width, frame.size.height);
-    context.set_text_align("center");
+    context.set_line_join("round");
+    context.set_line_cap("round");
     context.set_text_baseline("middle");
-    context.set_font(&format!("600 {}px {}", palette.size, palette.font));
+    context.set_font(&format!("500 {}px {}", palette.size, palette.font));
     match scene.axis {
         Some(axis) => painter.rings(axis),
         None => painter.free_slots(),
@@ -70,10 +73,9 @@ pub fn background(context: &CanvasRenderingContext2d, scene: &Scene, palette: &P
     painter.links();
     painter.components();
     painter.chosen(frame.chosen, frame.pointed);
-    // Drawing fails only for a negative radius, which cannot occur.
-    let taken = painter.nodes(frame.chosen).unwrap_or_default();
-    if let Some(axis) = scene.axis {
-        painter.ring_labels(axis, &taken);
+    painter.nodes();
+    for label in labels::place(scene, frame.chosen, palette.size, palette.sparse_labels) {
+        painter.write(&label);
     }
     painter.lasso(frame.lasso);
 }
@@ -94,18 +96,6 @@ impl Painter<'_> {
         }
     }
 
-    /// Labels the rings, skipping labels that would overlap a peer.
-    fn ring_labels(&self, axis: Axis, taken: &[BoundingBox]) {
-        for mark in axis.marks() {
-            let place = Polar { turn: self.scene.names_at, reach: self.scene.ring(axis, Some(mark)) };
-            let (name, at) = (axis.name(mark), place.from(self.scene.middle()));
-            let bounds = self.text_bounds(&name, at);
-            if !taken.iter().any(|other| bounds.overlaps(other)) {
-                self.write(&name, bounds.centre, &self.palette.soft);
-            }
-        }
-    }
-
     fn lasso(&self, line: &[Point]) {
         self.stroke(&self.palette.ink, 1.0, || line.iter().for_each(|at| self.context.line_to(at.x, at.y)));
     }
@@ -122,10 +112,15 @@ impl Painter<'_> {
     fn links(&self) {
         // One-pixel lines draw ten times faster than wider ones, and the map has thousands.
         let (colour, width) = match self.scene.axis {
-            Some(_) => (&self.palette.news, 1.2),
+            Some(_) if self.scene.links.len() > MANY_LINKS => (&self.palette.news, 1.0),
+            Some(_) => (&self.palette.news, 1.4),
             None if self.scene.links.len() > MANY_LINKS => (&self.palette.seed, 1.0),
             None => (&self.palette.vine, 1.0),
         };
+        if self.scene.axis.is_some() {
+            let is_crowded = self.scene.links.len() > MANY_LINKS;
+            self.context.set_global_alpha(if is_crowded { CROWDED_OPACITY } else { RIPPLE_OPACITY });
+        }
         self.stroke(colour, width, || {
             for (from, to) in &self.scene.links {
                 if let (Some(from), Some(to)) = (self.scene.nodes.get(from), self.scene.nodes.get(to)) {
@@ -133,43 +128,30 @@ impl Painter<'_> {
                 }
             }
         });
+        self.context.set_global_alpha(1.0);
     }
 
-    /// Draws the server components and the path that changes take through them.
+    /// Draws the server components and the path that changes take through them. The path is dashed where it is broken or
+    /// not yet known.
     fn components(&self) {
-        let (palette, components) = (self.palette, &self.scene.stations);
-        let entry = self.scene.entry.and_then(|entry| self.scene.nodes.get(&entry)).map(|entry| entry.at);
-        self.stroke(&palette.edge, 1.2, || {
-            let next = components.iter().skip(1).map(|component| component.at).chain(entry);
-            components.iter().zip(next).for_each(|(component, next)| self.link_path(component.at, next));
-        });
+        let components = &self.scene.stations;
+        let end = self.scene.pipeline_end().map(|(node, is_entry)| (node.at, is_entry));
+        let mut following = components.iter().skip(1).map(|next| (next.at, next.part.tone != "bad")).chain(end);
         for ComponentNode { part, at, .. } in components {
-            let has_acted = part.after_ms.is_some();
-            let colour = match part.tone {
-                "wait" => &palette.wait,
-                "bad" => &palette.dead,
-                _ if has_acted => &palette.news,
-                _ => &palette.ink,
-            };
-            let Point { x, y } = at.from(self.scene.middle());
-            self.fill(colour, || {
-                self.context.rect(
-                    x - COMPONENT_RADIUS,
-                    y - COMPONENT_RADIUS,
-                    2.0 * COMPONENT_RADIUS,
-                    2.0 * COMPONENT_RADIUS,
-                );
-            });
-            // Components on trace rings are too close together to label. The timeline names them instead.
-            if !has_acted {
-                let below = self.text_bounds(&part.words, Point { x, y: y + COMPONENT_RADIUS + palette.size * 0.9 });
-                let is_below = self.scene.is_tall || below.width + 2.0 * COMPONENT_RADIUS > x;
-                let beside = if is_below { below.centre } else { Point { x: x - 2.0 * COMPONENT_RADIUS, y } };
-                self.context.set_text_align(if is_below { "center" } else { "right" });
-                self.write(&part.words, beside, if part.tone == "ink" { &palette.soft } else { &palette.ink });
+            let tone = if part.tone == "ink" && part.after_ms.is_some() { "news" } else { part.tone };
+            if let Some((next, is_open)) = following.next() {
+                self.context.save();
+                if !is_open || tone == "bad" {
+                    // On failure the line is solid.
+                    drop(self.context.set_line_dash(&js_sys::Array::of1(&JsValue::from(4))));
+                }
+                let colour = self.palette.mark(if tone == "ink" { "idle" } else { tone });
+                self.stroke(colour, 1.6, || self.link_path(*at, next));
+                self.context.restore();
             }
+            let (Point { x, y }, half) = (at.from(self.scene.middle()), COMPONENT_RADIUS);
+            self.fill(self.palette.mark(tone), || self.context.rect(x - half, y - half, 2.0 * half, 2.0 * half));
         }
-        self.context.set_text_align("center");
     }
 
     /// Highlights the selection: peers and their links, a single link or a server component.
@@ -178,14 +160,14 @@ impl Painter<'_> {
             SelectionKind::Link => chosen.contains(from) && chosen.contains(to),
             SelectionKind::Peers | SelectionKind::Part(_) => chosen.contains(from) || chosen.contains(to),
         };
-        self.stroke(&self.palette.ink, 2.5, || {
+        self.stroke(&self.palette.ink, 2.0, || {
             for (from, to) in self.scene.links.iter().filter(is_selected) {
                 if let (Some(from), Some(to)) = (self.scene.nodes.get(from), self.scene.nodes.get(to)) {
                     self.link_path(from.at, to.at);
                 }
             }
             for node in chosen.iter().filter_map(|peer| self.scene.nodes.get(peer)) {
-                self.circle(node.at.from(self.scene.middle()), self.radius() + 6.0);
+                self.circle(node.at.from(self.scene.middle()), self.scene.mark_radius(node) + SELECTION_GAP);
             }
             if let SelectionKind::Part(part) = pointed
                 && let Some(component) = self.scene.stations.get(part)
@@ -193,15 +175,6 @@ impl Painter<'_> {
                 self.circle(component.at.from(self.scene.middle()), 1.7 * COMPONENT_RADIUS);
             }
         });
-    }
-
-    fn radius(&self) -> f64 {
-        (self.spacing() / 4.0).clamp(2.0, RADIUS)
-    }
-
-    fn spacing(&self) -> f64 {
-        let distance = self.scene.slots.distance();
-        if self.scene.axis.is_some() { distance / RING_CROWDING } else { distance }
     }
 
     /// Adds a link to the current path, curving around the centre.
@@ -235,131 +208,67 @@ impl Painter<'_> {
         }
     }
 
-    /// Draws the peers and their labels, and returns their bounding boxes.
-    fn nodes(&self, chosen: &BTreeSet<PeerId>) -> Result<Vec<BoundingBox>, JsValue> {
-        let (radius, mut taken) = (self.radius(), Vec::new());
-        let has_space = !self.palette.sparse_labels && self.scene.slots.distance() >= LABEL_SPACING * self.palette.size;
-        // Draw unhealthy peers last, so that they are on top.
-        for unhealthy in [false, true] {
-            let radius = if unhealthy { radius.max(UNHEALTHY_RADIUS) } else { radius };
-            for (_, node) in self.scene.nodes.entries().iter().filter(|(_, node)| is_unhealthy(node.state) == unhealthy)
-            {
-                let centre = node.at.from(self.scene.middle());
-                self.fill(&self.palette.paper, || self.circle(centre, radius + 2.5));
-                self.shape(node, centre, radius)?;
-                taken.push(BoundingBox { centre, width: 2.0 * radius, height: 2.0 * radius });
-            }
+    /// Draws the peers, those with a problem on top.
+    fn nodes(&self) {
+        for is_problem in [false, true] {
+            let nodes = self.scene.nodes.entries().iter().map(|(_, node)| node);
+            nodes.filter(|node| node.status.is_problem() == is_problem).for_each(|node| self.mark(node));
         }
-        let shapes = taken.len();
-        // Label the origin and unhealthy peers first.
-        let has_priority = |node: &Node| is_unhealthy(node.state) || node.state == PeerState::Origin;
-        for priority in [true, false] {
-            for (peer, node) in self.scene.nodes.entries().iter().filter(|(_, node)| has_priority(node) == priority) {
-                let unhealthy = is_unhealthy(node.state);
-                let radius = if unhealthy { radius.max(UNHEALTHY_RADIUS) } else { radius };
-                let centre = node.at.from(self.scene.middle());
-                let bounds =
-                    self.text_bounds(&node.label, Point { y: centre.y + radius + self.palette.size * 0.9, ..centre });
-                // Avoid overlaps. Priority labels may cover other nodes, but not other labels.
-                let is_free = |from: usize| !taken.iter().skip(from).any(|other| bounds.overlaps(other));
-                if chosen.contains(peer) || priority && is_free(shapes) || has_space && is_free(0) {
-                    self.write(
-                        &node.label,
-                        bounds.centre,
-                        if unhealthy { &self.palette.ink } else { &self.palette.soft },
-                    );
-                    taken.push(bounds);
-                }
-            }
-        }
-        Ok(taken)
     }
 
-    /// Returns the bounding box of `text` centred on `at`, shifted sideways if needed to fit the canvas.
-    fn text_bounds(&self, text: &str, at: Point) -> BoundingBox {
-        let length = u32::try_from(text.len()).unwrap_or(u32::MAX);
-        let width = f64::from(length) * CHAR_WIDTH * self.palette.size;
-        let x = at.x.min(2.0 * self.scene.middle().x - width / 2.0).max(width / 2.0);
-        BoundingBox { centre: Point { x, ..at }, width, height: self.palette.size }
-    }
-
-    /// Draws a peer: a disc (up), square (origin), ring (left or standby), cross (killed), two bars (frozen) or diamond
-    /// (remote; hollow if its state is unknown). In a trace, the disc's fill shows download progress.
-    fn shape(&self, node: &Node, at: Point, radius: f64) -> Result<(), JsValue> {
-        let (context, palette, Point { x, y }) = (self.context, self.palette, at);
-        let shows_trace = self.scene.axis.is_some();
-        let colour = match node.state {
-            PeerState::Killed => &palette.dead,
-            PeerState::StandsBy | PeerState::Frozen => &palette.wait,
-            PeerState::Up | PeerState::Origin | PeerState::Remote if !shows_trace => &palette.ink,
-            PeerState::Up | PeerState::Origin | PeerState::Remote if node.told.is_some() => &palette.news,
-            PeerState::Up | PeerState::Origin | PeerState::Remote | PeerState::Left | PeerState::Unknown => {
-                &palette.edge
+    /// Draws a peer as in the legend. A running peer is a disc if local and a diamond if remote, filled from below.
+    fn mark(&self, node: &Node) {
+        let (at, radius) = (node.at.from(self.scene.middle()), self.scene.mark_radius(node));
+        let colour = self.palette.mark(node.status.tone());
+        let outline = |radius| {
+            match node.status {
+                Status::Origin => self.trace(SQUARE, at, radius),
+                Status::Failed => self.trace(TRIANGLE, at, radius),
+                status if status.is_problem() || node.state.is_ours() => self.circle(at, radius * 0.9),
+                _ => self.trace(DIAMOND, at, radius),
             }
+            self.context.close_path();
         };
-        context.set_stroke_style_str(colour);
-        context.set_fill_style_str(&palette.paper);
-        let is_thick = matches!(node.state, PeerState::Killed | PeerState::Frozen);
-        context.set_line_width(if is_thick { radius / 2.5 } else { 1.8 });
-        context.begin_path();
-        match node.state {
-            PeerState::Up => {
-                context.arc(x, y, radius, 0.0, TAU)?;
-                context.fill();
-                let held =
-                    if shows_trace { node.told.map_or(0, |progress: PeerProgress| progress.held_percent) } else { 100 };
-                self.fill_sector(at, radius, held, colour)?;
-                context.begin_path();
-                context.arc(x, y, radius, 0.0, TAU)?;
-            }
-            PeerState::Origin => {
-                let half = radius * 0.85;
-                context.set_fill_style_str(colour);
-                context.rect(x - half, y - half, 2.0 * half, 2.0 * half);
-                context.fill();
-            }
-            PeerState::Left | PeerState::StandsBy => {
-                context.arc(x, y, radius * 0.9, 0.0, TAU)?;
-                context.fill();
-            }
-            PeerState::Frozen => {
-                for side in [-0.45, 0.45] {
-                    context.move_to(x + radius * side, y - radius * 0.8);
-                    context.line_to(x + radius * side, y + radius * 0.8);
-                }
-            }
-            PeerState::Killed => {
-                let arm = radius * 0.7;
-                for side in [-1.0, 1.0] {
-                    context.move_to(x - arm, y - arm * side);
-                    context.line_to(x + arm, y + arm * side);
-                }
-            }
-            PeerState::Remote | PeerState::Unknown => {
-                if node.state == PeerState::Remote {
-                    context.set_fill_style_str(colour);
-                }
-                context.move_to(x, y - radius);
-                context.line_to(x + radius, y);
-                context.line_to(x, y + radius);
-                context.line_to(x - radius, y);
-                context.close_path();
-                context.fill();
-            }
+        let (percent, symbol): (u64, &[&Path]) = match node.status {
+            Status::Local | Status::Online | Status::Origin | Status::Holding => (100, &[]),
+            Status::Downloading => (node.told.map_or(0, |progress| progress.held_percent), &[]),
+            Status::Behind => (50, &[]),
+            Status::Announced | Status::Pending | Status::Standby | Status::Indirect => (0, &[]),
+            Status::Failed => (0, EXCLAMATION),
+            Status::Offline => (0, CROSS),
+            Status::Stopped => (0, DASH),
+            Status::Frozen => (0, BARS),
+            Status::Legacy | Status::Unknown => (0, QUESTION),
+        };
+        self.fill(&self.palette.paper, || outline(radius * 1.22));
+        if percent == 100 {
+            return self.fill(colour, || outline(radius * 1.05));
         }
-        context.stroke();
-        Ok(())
+        let has_outline = !matches!(node.status, Status::Offline | Status::Frozen);
+        self.stroke(colour, (radius / if has_outline { 7.0 } else { 3.5 }).max(1.0), || {
+            if has_outline {
+                outline(radius);
+            }
+            for line in symbol {
+                self.trace(line, at, radius);
+            }
+        });
+        if percent > 0 {
+            let level = 2.0 * radius * f64::from(u32::try_from(percent).unwrap_or(100)) / 100.0;
+            self.context.save();
+            self.context.clip();
+            self.fill(colour, || self.context.rect(at.x - radius, at.y + radius - level, 2.0 * radius, level));
+            self.context.restore();
+        }
     }
 
-    /// Fills `percent` of a disc, clockwise from the top.
-    fn fill_sector(&self, at: Point, radius: f64, percent: u64, colour: &str) -> Result<(), JsValue> {
-        let share = f64::from(u32::try_from(percent).unwrap_or(100)) / 100.0;
-        self.context.set_fill_style_str(colour);
-        self.context.begin_path();
-        self.context.move_to(at.x, at.y);
-        self.context.arc(at.x, at.y, radius, -TAU / 4.0, TAU * (share - 0.25))?;
-        self.context.fill();
-        Ok(())
+    /// Adds `path`, scaled by `radius`, to the current path.
+    fn trace(&self, path: &Path, at: Point, radius: f64) {
+        let mut points = path.iter().map(|(x, y)| (at.x + x * radius, at.y + y * radius));
+        if let Some((x, y)) = points.next() {
+            self.context.move_to(x, y);
+        }
+        points.for_each(|(x, y)| self.context.line_to(x, y));
     }
 
     fn circle(&self, at: Point, radius: f64) {
@@ -385,21 +294,24 @@ impl Painter<'_> {
     }
 
     /// Draws text with a halo, which keeps it legible over links.
-    fn write(&self, text: &str, at: Point, colour: &str) {
-        self.context.set_line_width(4.0);
-        self.context.set_line_join("round");
-        self.context.set_stroke_style_str(&self.palette.paper);
-        self.context.set_fill_style_str(colour);
-        let written =
-            self.context.stroke_text(text, at.x, at.y).and_then(|()| self.context.fill_text(text, at.x, at.y));
+    fn write(&self, label: &Label) {
+        let (context, Bounds { centre, width, .. }) = (self.context, label.bounds);
+        context.set_line_width(4.0);
+        context.set_stroke_style_str(&self.palette.paper);
+        context.set_fill_style_str(self.palette.text(label.tone));
+        context.set_text_align(match label.side {
+            side if side > 0.0 => "left",
+            side if side < 0.0 => "right",
+            _ => "center",
+        });
+        let x = centre.x - label.side * width / 2.0;
+        let written = context
+            .stroke_text_with_max_width(&label.text, x, centre.y, width)
+            .and_then(|()| context.fill_text_with_max_width(&label.text, x, centre.y, width));
         if let Err(error) = written {
             leptos::logging::warn!("failed to draw a label: {error:?}");
         }
     }
-}
-
-fn is_unhealthy(state: PeerState) -> bool {
-    matches!(state, PeerState::Left | PeerState::Killed | PeerState::StandsBy | PeerState::Frozen)
 }
 
 // Names from release 0.1.0.

@@ -3,7 +3,7 @@
 use web_sys::{CssStyleDeclaration, HtmlCanvasElement};
 
 /// Label font size, relative to body text.
-const LABEL_SIZE: f64 = 6.0 / 7.0;
+const LABEL_SIZE: f64 = 13.0 / 14.0;
 
 /// Colours and font read from the style sheet.
 #[derive(Debug)]
@@ -16,6 +16,8 @@ pub struct Palette {
     pub(super) seed: String,
     pub(super) news: String,
     pub(super) wait: String,
+    /// A darker `wait`, with enough contrast for text.
+    wait_text: String,
     pub(super) dead: String,
     pub(super) font: String,
     /// Label font size in CSS pixels.
@@ -39,11 +41,32 @@ impl Palette {
             seed: colour("--seed"),
             news: colour("--news"),
             wait: colour("--wait-mark"),
+            wait_text: colour("--wait"),
             dead: colour("--dead"),
             font: style.get_property_value("font-family").unwrap_or_default(),
             sparse_labels: colour("--names") == "few",
             size: if size.is_nan() { 12.0 } else { size * LABEL_SIZE },
         })
+    }
+
+    /// Returns the colour of a mark with the given colour name.
+    pub(super) fn mark(&self, tone: &str) -> &str {
+        match tone {
+            "news" => &self.news,
+            "wait" => &self.wait,
+            "bad" => &self.dead,
+            "idle" => &self.edge,
+            _ => &self.ink,
+        }
+    }
+
+    /// Returns the colour of a label with the given colour name.
+    pub(super) fn text(&self, tone: &str) -> &str {
+        match tone {
+            "wait" => &self.wait_text,
+            "idle" => &self.soft,
+            _ => self.mark(tone),
+        }
     }
 }
 
