@@ -11,7 +11,7 @@ use crate::components::focus;
 use crate::components::peer_graph::SelectedPeers;
 use crate::components::peer_graph::selection::choose;
 use crate::components::reactive::{Content, Text, click, part, text};
-use crate::components::shell_commands::Commands;
+use crate::components::shell_commands::Curl;
 
 #[derive(Debug, Clone, Copy)]
 pub struct PeerActions {
@@ -24,31 +24,29 @@ pub struct PeerActions {
     pub off: Signal<bool>,
 }
 
-/// A table row for a peer, followed by an expandable row of curl commands.
+/// A table row for a peer.
 #[component]
 pub fn PeerTableRow(
     peer: PeerId,
     state: Memo<PeerState>,
+    /// The row's `data-state` attribute.
+    state_name: Text,
     /// The accessible label of the row's checkbox.
-    choose_it: String,
+    choose_it: Text,
     /// The peer's name, state and neighbours.
     facts: Content,
     /// The selected peers.
     chosen: SelectedPeers,
-    /// The API's base URL, for curl commands.
-    api: String,
     actions: PeerActions,
 ) -> impl IntoView {
-    let expanded = RwSignal::new(false);
-    let lines = Signal::derive(move || curl_lines(&api, peer, state.get()));
     let facts = match facts {
         Content::View(content) => view! { <td class="wide" title=peer.to_string()>{content}</td> }.into_any(),
         Content::Html(html) => view! { <td class="wide" title=peer.to_string() inner_html=html></td> }.into_any(),
     };
     let cell = NodeRef::<Td>::new();
-    let buttons = buttons(peer, state, actions, expanded, refocus_after_press(cell, state));
+    let buttons = buttons(peer, state, actions, refocus_after_press(cell, state));
     view! {
-        <tr id=peer.to_string() data-testid="peer-row" data-state=text(move || state_label(state.get()))>
+        <tr id=peer.to_string() data-testid="peer-row" data-state=state_name>
             <td>
                 <input
                     type="checkbox"
@@ -64,9 +62,6 @@ pub fn PeerTableRow(
             {facts}
             <td class="actions" node_ref=cell>{buttons}</td>
         </tr>
-        {part(move || {
-            expanded.get().then(|| view! { <tr class="panel"><td colspan="3"><Commands lines=lines /></td></tr> })
-        })}
     }
 }
 
@@ -85,13 +80,7 @@ fn refocus_after_press(cell: NodeRef<Td>, state: Memo<PeerState>) -> StoredValue
     pressed
 }
 
-fn buttons(
-    peer: PeerId,
-    state: Memo<PeerState>,
-    actions: PeerActions,
-    expanded: RwSignal<bool>,
-    pressed: StoredValue<bool>,
-) -> impl IntoView {
+fn buttons(peer: PeerId, state: Memo<PeerState>, actions: PeerActions, pressed: StoredValue<bool>) -> impl IntoView {
     let button = move |label: &'static str, testid: &'static str, action: Callback<PeerId>| {
         let press = move |_| {
             pressed.set_value(true);
@@ -100,7 +89,7 @@ fn buttons(
         view! {
             <button
                 type="button"
-                class="quiet"
+                class="quiet needs-admin"
                 data-testid=testid
                 aria-disabled=text(move || actions.off.get().to_string())
                 on:click=click(press)
@@ -109,34 +98,20 @@ fn buttons(
             </button>
         }
     };
-    let curl = move || {
-        view! {
-            <button
-                type="button"
-                class="quiet"
-                aria-expanded=text(move || expanded.get().to_string())
-                on:click=click(move |_| expanded.update(|expanded| *expanded = !*expanded))
-            >
-                "curl"
-            </button>
-        }
-    };
     part(move || {
         Some(match state.get() {
             PeerState::Up | PeerState::Frozen | PeerState::StandsBy => {
                 let (leave, kill) = (actions.leave, actions.kill);
-                (button("Leave", "peer-leave", leave), button("Kill", "peer-kill", kill), curl()).into_any()
+                (button("Leave", "peer-leave", leave), button("Kill", "peer-kill", kill)).into_any()
             }
-            PeerState::Left | PeerState::Killed => (button("Rejoin", "peer-rejoin", actions.rejoin), curl()).into_any(),
-            PeerState::Origin => view! { <small class="muted">"Origin"</small> }.into_any(),
-            PeerState::Remote | PeerState::Unknown => {
-                view! { <small class="muted">"Not managed by this server"</small> }.into_any()
-            }
+            PeerState::Left | PeerState::Killed => button("Rejoin", "peer-rejoin", actions.rejoin).into_any(),
+            PeerState::Origin | PeerState::Remote | PeerState::Unknown => return None,
         })
     })
 }
 
-fn curl_lines(api: &str, peer: PeerId, state: PeerState) -> Vec<String> {
+/// Returns the commands for the actions that a peer in `state` allows.
+pub(crate) fn curl_lines(api: &str, peer: PeerId, state: PeerState) -> Vec<String> {
     let act = |action: &str| {
         format!("curl -H 'Content-Type: application/json' -d '{{\"action\":\"{action}\"}}' {api}/peers/{peer}/actions")
     };
@@ -164,5 +139,8 @@ pub fn PeerRow(
     actions: PeerActions,
 ) -> impl IntoView {
     let facts = Content::Html(facts);
-    PeerTableRow(PeerTableRowProps { peer, state, choose_it, facts, chosen, api, actions })
+    let (state_name, choose_it) = (text(move || state_label(state.get())), text(move || choose_it.clone()));
+    let lines = Signal::derive(move || curl_lines(&api, peer, state.get()));
+    let row = PeerTableRow(PeerTableRowProps { peer, state, state_name, choose_it, facts, chosen, actions });
+    view! { {row}<tr class="panel"><td colspan="3"><Curl lines=lines /></td></tr> }
 }

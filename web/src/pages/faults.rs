@@ -14,7 +14,7 @@ use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
-use crate::{rest, server_url};
+use crate::{rest, server_url, user};
 
 /// Default added latency, typical of an intercontinental link.
 const DEFAULT_LATENCY_MS: u32 = 100;
@@ -65,29 +65,35 @@ pub fn Faults(session: Session) -> impl IntoView {
         view! {
             <li>
                 <span>{description}</span>
-                <button type="button" class="quiet" on:click=click(move |_| heal(Some(number)))>"Heal"</button>
+                <button type="button" class="quiet needs-admin" on:click=click(move |_| heal(Some(number)))>"Heal"</button>
             </li>
         }
     };
+    let may_inject = memo(move || {
+        // A link fault needs both ends in this process.
+        let needed = if session.pointed.get() == SelectionKind::Link { 2 } else { 1 };
+        user::permissions().admin && selected_peers(session, PeerState::is_ours).len() >= needed
+    });
     view! {
         <section
-            aria-labelledby="faults-title"
+            aria-label="Fault injection"
             data-testid="faults"
-            hidden=flag(move || active.with(Vec::is_empty) && session.chosen.with(BTreeSet::is_empty))
+            hidden=flag(move || active.with(Vec::is_empty) && !may_inject.get())
         >
-            <div class="title">
-                <h2 id="faults-title">"Fault injection"</h2>
-                <button
-                    type="button"
-                    class="quiet"
-                    hidden=flag(move || active.with(Vec::is_empty))
-                    on:click=click(move |_| heal(None))
-                >
-                    "Heal all"
-                </button>
+            <div class="title" hidden=flag(move || active.with(Vec::is_empty))>
+                <h2>"Injected faults"</h2>
+                <button type="button" class="quiet needs-admin" on:click=click(move |_| heal(None))>"Heal all"</button>
             </div>
             <ul class="made">{rows(move || active.get(), |(number, _)| number.to_string(), row)}</ul>
-            <FaultForm session=session requests=requests />
+            // Lessons refer to these controls.
+            <details
+                data-testid="fault-form"
+                open=flag(move || session.learns.get())
+                hidden=flag(move || !may_inject.get())
+            >
+                <summary>"Fault injection"</summary>
+                <FaultForm session=session requests=requests />
+            </details>
         </section>
     }
 }
@@ -140,7 +146,7 @@ fn FaultForm(session: Session, requests: RequestScope) -> impl IntoView {
         lines
     });
     let names = text(move || {
-        let chosen = session.chosen.get();
+        let chosen = selected_peers(session, PeerState::is_ours);
         session.model.with(|model| chosen.iter().map(|peer| model.peer_label(peer)).collect::<Vec<_>>().join(", "))
     });
     let links = move || {
@@ -157,9 +163,9 @@ fn FaultForm(session: Session, requests: RequestScope) -> impl IntoView {
             </label>
         }
     };
-    let are_several = memo(move || session.chosen.with(|chosen| chosen.len() > 1));
+    let are_several = memo(move || selected_peers(session, PeerState::is_ours).len() > 1);
     view! {
-        <div hidden=flag(move || session.chosen.with(BTreeSet::is_empty))>
+        <div>
             <div class="title">
                 <strong data-testid="chosen">{names}</strong>
                 <Curl lines=lines />

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dashboard::layout::scene::SelectionKind;
-use dashboard::route::Tab;
+use dashboard::route::{self, Tab};
 use dashboard::topology;
 use dashboard::views::{self, inspector};
 use leptos::prelude::*;
@@ -63,6 +63,14 @@ impl PeerDetails {
         let peer = self.peer.get()?;
         let name = |file: &FileId| self.session.called(file);
         self.report.with(|_| self.session.model.with_untracked(|model| Some(inspector::files(model, &peer, &name))))
+    }
+
+    /// Returns the selected peer if it is a machine in another process.
+    fn remote_machine(self) -> Option<PeerId> {
+        let peer = self.peer.get().filter(|_| self.other.get().is_none())?;
+        let is_local =
+            self.session.model.with(|model| Some(model.overview()?.peers.get(&peer)?.machine.as_ref()?.local));
+        (!is_local?).then_some(peer)
     }
 
     fn name(self) -> String {
@@ -136,8 +144,15 @@ fn DetailTables(details: PeerDetails) -> impl IntoView {
     let counters = part(move || details.report.with(|report| report.as_ref().map(inspector::counters)));
     // Hide the peer's other details when a link is selected.
     let is_link = move || flag(move || details.other.get().is_some());
+    let machine = memo(move || details.remote_machine());
+    let facts = part(move || details.session.model.with(|model| inspector::machine(model, &machine.get()?)));
+    let machine_page = text(move || machine.get().as_ref().map(route::machine).unwrap_or_default());
     view! {
-        <p class="muted" hidden=flag(move || !is_silent())>"No details available"</p>
+        <div class="machine-facts" hidden=flag(move || machine.get().is_none())>
+            <table class="figures"><tbody>{facts}</tbody></table>
+            <a class="button quiet" href=machine_page>"Open in Machines"</a>
+        </div>
+        <p class="muted" hidden=flag(move || !is_silent() || machine.get().is_some())>"No details available"</p>
         <table class="figures" hidden=flag(is_silent)>
             <thead>
                 <tr>{views::table::headers(&["Neighbour", "Round trip", "Mode"])}</tr>
@@ -146,10 +161,10 @@ fn DetailTables(details: PeerDetails) -> impl IntoView {
         </table>
         <p class="muted" hidden=is_link()>{addresses}</p>
         <details hidden=is_link()>
-            <summary>"Files"</summary>
+            <summary>"Recent files"</summary>
             <ul data-testid="peer-files">{part(move || details.files())}</ul>
         </details>
-        <details hidden=is_link()>
+        <details hidden=flag(move || is_silent() || details.other.get().is_some())>
             <summary>"Counters"</summary>
             <table class="figures">
                 <tbody data-testid="peer-counters">{counters}</tbody>

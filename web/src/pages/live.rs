@@ -1,5 +1,8 @@
 //! The Live view: topology graph, propagation trace, uploads and peers.
 
+mod follow;
+mod upload_inspector;
+
 use std::collections::BTreeSet;
 
 use dashboard::layout::scene::SelectionKind;
@@ -8,12 +11,15 @@ use dashboard::route::{HOPS, RIPPLE, Ripple, Tab, View};
 use dashboard::views;
 use leptos::prelude::*;
 use shared::ids::FileId;
+use shared::wire::fleet::RolloutOut;
 
 use crate::components::lazy::{Later, Loader};
 use crate::components::peer_graph::PeerGraph;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
 use crate::pages::network::Peers;
 use crate::pages::uploads::{Uploading, Uploads};
+use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::rest;
 use crate::session::Session;
 
 #[component]
@@ -23,18 +29,71 @@ pub fn Live(
     /// Loads the fault injection and inspector panels.
     faults: Loader,
 ) -> impl IntoView {
+    let prefers_map = StoredValue::new(false);
+    follow::follow_uploads(session, uploads, prefers_map);
+    let rollout = track_rollout(session);
     let has_trace = move || {
         traced_file(session).is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)))
     };
     let trace = part(move || {
         let file = traced_file(session)?;
-        let name = session.names.with(|names| names.get(&file.to_string()).cloned());
-        session.model.with(|model| views::trace::summary(model, &file, name.as_deref().unwrap_or(file.as_str()), true))
+        let name = rollout.map(|rollout| (rollout.id == file.as_str()).then(|| rollout.filename.clone()));
+        let name = name.flatten().unwrap_or_else(|| session.called(&file));
+        session.model.with(|model| views::trace::summary(model, &file, &name, true))
     });
     let ripple = memo(move || {
         let View { has_rings, is_by_hops, .. } = session.view();
         has_rings.then(|| traced_file(session).map(|file| Ripple { file, is_by_hops })).flatten()
     });
+    let hides_inspector = flag(move || ripple.with(Option::is_none) || session.model.with(Model::is_a_peers));
+    let pipeline = dynamic(move || session.model.with(views::status::pipeline));
+    view! {
+        <div class="stage">
+            <div class="picture">
+                <PeerGraph
+                    model=session.model
+                    ripple=ripple.into()
+                    stale=session.stale.into()
+                    chosen=session.chosen
+                    pointed=session.pointed
+                />
+                <ol class="hidden" aria-label="Delivery pipeline" data-testid="parts">{pipeline}</ol>
+                <Modes session=session ripple=ripple prefers_map=prefers_map />
+            </div>
+            <section
+                class="way-of-file"
+                aria-label="Propagation trace"
+                data-testid="file-way"
+                hidden=flag(move || !has_trace())
+            >
+                {trace}
+            </section>
+        </div>
+        <div class="side">
+            <div class="panels">
+                <Uploading session=session uploads=uploads />
+                {upload_inspector::upload_inspector(session, rollout, hides_inspector)}
+            </div>
+            <Peers session=session />
+            <Tray session=session faults=faults />
+        </div>
+    }
+}
+
+/// Keeps the traced file's rollout up to date while its ripple is shown.
+fn track_rollout(session: Session) -> Fetched<RolloutOut> {
+    let rollout = Fetched::new();
+    refetch_on_fleet_change(
+        session,
+        move || traced_file(session).filter(|_| session.view().has_rings && !session.model.with(Model::is_a_peers)),
+        move |file| async move { rollout.set(rest::fleet::rollout(&file).await) },
+    );
+    rollout
+}
+
+/// The inspector and fault injection panels, below the peer table.
+#[component]
+fn Tray(session: Session, faults: Loader) -> impl IntoView {
     // Open the tray when something is selected or a fault is active.
     let shows_tray = memo(move || {
         let has_fault =
@@ -55,45 +114,25 @@ pub fn Live(
             session.pointed.set(SelectionKind::Peers);
         }
     });
-    let pipeline = dynamic(move || session.model.with(views::status::pipeline));
     view! {
-        <div class="stage">
-            <div class="picture">
-                <PeerGraph
-                    model=session.model
-                    ripple=ripple.into()
-                    stale=session.stale.into()
-                    chosen=session.chosen
-                    pointed=session.pointed
-                />
-                <ol class="hidden" aria-label="Delivery pipeline" data-testid="parts">{pipeline}</ol>
-                <Modes session=session ripple=ripple />
-            </div>
-            <section
-                class="way-of-file"
-                aria-label="Propagation trace"
-                data-testid="file-way"
-                hidden=flag(move || !has_trace())
-            >
-                {trace}
-            </section>
-        </div>
-        <div class="side">
-            <Uploading session=session uploads=uploads />
-            <Peers session=session />
-            <div class="tray" hidden=flag(move || !shows_tray.get())>
-                <button type="button" class="quiet fold" on:click=click(move |_| session.point_at_nothing())>
-                    "Close"
-                </button>
-                <Later session=session is_shown=flag(move || shows_tray.get()) fetch=faults />
-            </div>
+        <div class="tray" hidden=flag(move || !shows_tray.get())>
+            <button type="button" class="quiet fold" on:click=click(move |_| session.point_at_nothing())>
+                "Close"
+            </button>
+            <Later session=session is_shown=flag(move || shows_tray.get()) fetch=faults />
         </div>
     }
 }
 
 /// The graph's mode switch, with a notice if the trace is no longer available.
 #[component]
-fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
+fn Modes(session: Session, ripple: Memo<Option<Ripple>>, prefers_map: StoredValue<bool>) -> impl IntoView {
+    let choose_map = click(move |_| prefers_map.set_value(prefers_map.get_value() || ripple.with(Option::is_some)));
+    effect(move || {
+        if ripple.with(Option::is_some) {
+            prefers_map.set_value(false);
+        }
+    });
     // Keep tracing the selected file, if any. Otherwise follow the latest change.
     let href_for = move |newest: &'static str, chosen: &'static str| {
         text(move || match session.view().file {
@@ -114,7 +153,7 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>) -> impl IntoView {
     };
     view! {
         <div class="modes" role="group" aria-label="Graph mode">
-            <a href=Tab::Live.address() aria-current=is_current(None)>"Map"</a>
+            <a href=Tab::Live.address() aria-current=is_current(None) on:click=choose_map>"Map"</a>
             <a
                 href=href_for(RIPPLE, Tab::Live.address())
                 aria-current=is_current(Some(false))

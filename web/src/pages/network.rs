@@ -12,12 +12,12 @@ use shared::wire::rest::PeerAction;
 use wasm_bindgen::JsCast;
 use web_sys::Element;
 
-use crate::components::peer_row::{PeerActions, PeerTableRow};
+use crate::components::peer_row::{PeerActions, PeerTableRow, curl_lines};
 use crate::components::reactive::{Content, click, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
-use crate::{rest, server_url};
+use crate::{rest, server_url, user};
 
 /// Peers per page.
 const PAGE: usize = 50;
@@ -50,10 +50,9 @@ pub fn Peers(session: Session) -> impl IntoView {
             session.report(result, format!("Started temporary peer {peer}."));
         });
     };
-    let command = Signal::derive(|| vec![format!("curl -X POST {}/peers", server_url::api())]);
+    let command = Signal::derive(move || commands(session));
     let is_empty = memo(move || session.model.with(Model::is_without_peers));
-    let empty =
-        part(move || is_empty.get().then(|| view! { <p class="muted">"This server runs no peers. Start one."</p> }));
+    let empty = part(move || is_empty.get().then(|| view! { <p class="muted">"No peers yet."</p> }));
     let more = memo(move || session.model.with(|model| model.peers_by_address().len() > limit.get()));
     view! {
         <section
@@ -65,7 +64,7 @@ pub fn Peers(session: Session) -> impl IntoView {
                 <h2 id="network-title">"Peers"</h2>
                 <button
                     type="button"
-                    class="quiet"
+                    class="quiet needs-admin"
                     data-testid="peer-start"
                     aria-disabled=text(move || session.stale.get().to_string())
                     on:click=click(start)
@@ -95,6 +94,21 @@ pub fn Peers(session: Session) -> impl IntoView {
     }
 }
 
+/// Returns the commands that list peers, start one and act on the first selected one, as far as the role allows.
+fn commands(session: Session) -> Vec<String> {
+    let api = server_url::api();
+    let mut lines = vec![format!("curl {api}/peers")];
+    if user::permissions().admin {
+        lines.push(format!("curl -X POST {api}/peers"));
+        if let Some(peer) = session.chosen.with(|chosen| chosen.first().copied())
+            && let Some(state) = session.model.with(|model| Some(model.overview()?.peers.get(&peer)?.state))
+        {
+            lines.extend(curl_lines(&api, peer, state));
+        }
+    }
+    lines
+}
+
 /// Stops the section above the table from shrinking during a hover, which could move another peer's "Kill" button under
 /// the pointer.
 fn pin_layout(event: &PointerEvent, pinned: bool) {
@@ -116,15 +130,20 @@ fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) 
         let view = session.model.with(|model| Some(model.overview()?.peers.get(&peer)?.state));
         view.unwrap_or(PeerState::Left)
     });
-    let name = session.model.with_untracked(|model| model.peer_label(&peer));
+    let state_name = text(move || {
+        let machine = session.model.with(|model| Some(model.overview()?.peers.get(&peer)?.machine.as_ref()?.state));
+        let remote = machine.filter(|_| !state.get().is_ours());
+        remote.map_or_else(|| views::status::state_label(state.get()).to_owned(), |remote| remote.to_string())
+    });
+    let label = text(move || format!("Select {}", session.model.with(|model| model.peer_label(&peer))));
     view! {
         <PeerTableRow
             peer=peer
             state=state
-            choose_it=format!("Select {name}")
+            state_name=state_name
+            choose_it=label
             facts=Content::View(summary)
             chosen=session.chosen
-            api=server_url::api()
             actions=actions
         />
     }

@@ -26,20 +26,21 @@ async fn partitioned_peers_catch_up_after_healing() {
     select_peers(&browser, 2).await;
     let links = "Number(document.querySelector('canvas').dataset.links)";
     let before = browser.eval(&format!("return {links}")).await.unwrap();
+    browser.click("[data-testid='fault-form'] > summary").await;
     browser.click_button("Isolate").await;
     browser.wait_for_text("faults", "partitioned from all others").await;
     browser.wait_for_text("headline", "1 fault injected").await;
 
     let (song, _) = file("song", &vec![b'x'; 300_000]);
     browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_in_files_view("file-reach", "3 of 5 peers").await;
+    browser.wait_in_files_view("file-reach", "3 of 5 machines done").await;
     let stored = files("alice", port).await.remove(0);
     assert_eq!((stored.peers_reached, stored.peers_holding), (Some(3), Some(3)));
     // The graph drops the links across the partition.
     browser.wait_until(&format!("return {links} < {before}")).await;
     browser.click_button("Heal").await;
     eventually("all peers hold the file", async || files("alice", port).await[0].peers_holding == Some(5)).await;
-    browser.wait_for_text("headline", "5 of 5 peers up").await;
+    browser.wait_for_text("headline", "5 of 5 machines online").await;
 
     // Arrow keys select a peer, and all actions apply to the selection.
     let press = async |key: &str, chosen| {
@@ -83,10 +84,14 @@ async fn single_link_can_be_cut_and_components_show_status() {
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
+    // Load the inspector first, because the search for a link does not yield to the browser.
+    select_peers(&browser, 1).await;
+    browser.find("[data-testid='inspector']").await;
     browser
         .click_canvas_until("document.querySelector(`[data-testid='inspector'] h2`)?.textContent.includes(' – ')")
         .await;
     browser.wait_for_count("[data-testid='peer-links'] tr", 1).await;
+    browser.click("[data-testid='fault-form'] > summary").await;
     browser.click_button("Isolate").await;
     browser.wait_for_text("faults", "partitioned from each other").await;
     browser.click_button("Heal").await;
@@ -149,10 +154,10 @@ async fn frozen_peer_catches_up_and_lesson_tracks_progress() {
     browser.wait_for_count("[data-testid='peer-row'][data-state='frozen']", 1).await;
     let (song, _) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_in_files_view("file-reach", "4 of 5 peers").await;
+    browser.wait_in_files_view("file-reach", "4 of 5 machines done").await;
     browser.wait_for_attribute("[data-testid='lesson']", "data-done", "1").await;
     browser.click_button("Heal all").await;
-    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
+    browser.wait_in_files_view("file-reach", "5 of 5 machines done").await;
     browser.wait_for_text("peer-counters", "applied").await;
     browser.click("[data-testid='ripple']").await;
     browser.wait_for_text("lesson-done", "Lesson complete").await;
