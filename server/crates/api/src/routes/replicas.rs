@@ -51,13 +51,13 @@ pub(crate) async fn holders(
     let PeerResponses { mut responses, mut asked, mut silent } =
         probe::held_bytes(&state, peers_without_reports(&state, &roster), &manifest).await?;
     for RolloutMachine { id, held_bytes, .. } in fleet.rollout(&file, latest, &LegacyProbes::default()).machines {
-        let Some(machine) = roster.get(&id) else { continue };
+        let Some(machine) = roster.get(&id).filter(|machine| probe_address(machine).is_none()) else { continue };
         match machine.state {
-            MachineState::Online if !machine.legacy => {
+            MachineState::Online => {
                 responses.extend(machine.addr.map(|addr| (id, addr, held_bytes)));
             }
             MachineState::Offline => silent += 1,
-            MachineState::Online | MachineState::Stopped => continue,
+            MachineState::Stopped => continue,
         }
         asked += 1;
     }
@@ -72,13 +72,20 @@ pub(crate) async fn holders(
     Ok(Json(HoldersOut { version: file.version.0, size_bytes: file.size_bytes, holders, asked, silent }))
 }
 
-/// Returns the online legacy machines and the peers outside the roster.
+/// Returns the address of a machine that may be running but sends no reports: it is too old, or cannot reach the server.
+fn probe_address(machine: &MachineOut) -> Option<SocketAddr> {
+    machine.addr.filter(|_| match machine.state {
+        MachineState::Online => machine.legacy,
+        MachineState::Offline => machine.last_seen.is_none(),
+        MachineState::Stopped => false,
+    })
+}
+
 fn peers_without_reports(state: &AppState, roster: &BTreeMap<PeerId, MachineOut>) -> Vec<(PeerId, SocketAddr)> {
-    let legacy = roster.values().filter(|machine| machine.legacy && machine.state == MachineState::Online);
-    let legacy = legacy.filter_map(|machine| Some((machine.id, machine.addr?)));
-    state
-        .hub
-        .read(|overview| overview.reachable().filter(|(peer, _)| !roster.contains_key(peer)).chain(legacy).collect())
+    let mut peers: Vec<_> = state.hub.read(|overview| overview.reachable().collect());
+    peers.retain(|(peer, _)| !roster.contains_key(peer));
+    peers.extend(roster.values().filter_map(|machine| Some((machine.id, probe_address(machine)?))));
+    peers
 }
 
 /// Collect signed receipts for a file
