@@ -2,7 +2,11 @@
 
 mod broker;
 mod faults;
+mod file_list;
 mod file_page;
+mod lessons;
+mod live;
+mod machines;
 mod outage;
 mod peer_dashboard;
 mod playback;
@@ -61,32 +65,32 @@ async fn upload_propagates_while_peers_join_and_leave() {
     let (song, name) = file("song", b"heard it through the grapevine");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
     browser.wait_in_files_view("file-row", &name).await;
-    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
-    let result = browser.wait_for_text("upload-progress", "after it was stored").await.text().await.unwrap();
-    let reached = result.lines().find(|line| line.contains("after it was stored")).unwrap();
-    assert!(reached.contains("5 of 5 peers, "), "{result}");
+    browser.wait_in_files_view("file-reach", "5 of 5 machines done").await;
+    browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
+    browser.wait_for_text("upload-progress", "after it was stored").await;
 
     browser.click("[data-testid='peer-start']").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 6).await;
-    browser.wait_in_files_view("file-reach", "6 of 6 peers").await;
+    browser.wait_in_files_view("file-reach", "6 of 6 machines done").await;
     browser.wait_for_attribute("[data-testid='topology']", "data-peers", "7").await;
-    browser.wait_for_text("upload-progress", "now 6 of 6 peers").await;
-    browser.wait_for_text("upload-progress", reached).await;
+    browser.wait_for_text("upload-progress", "6 of 6 machines done").await;
 
     // When a button disappears, its replacement gets the focus.
     browser.click("[data-testid='peer-row'][data-state='up'] [data-testid='peer-leave']").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='left']", 1).await;
     browser.wait_for_focus("[data-state='left'] [data-testid='peer-rejoin']").await;
-    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
+    browser.wait_for_text("headline", "5 of 6 machines online").await;
     browser.click("[data-testid='peer-row'][data-state='up'] [data-testid='peer-kill']").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='killed']", 1).await;
     browser.wait_for_focus("[data-state='killed'] [data-testid='peer-rejoin']").await;
-    browser.wait_in_files_view("file-reach", "4 of 5 peers, 1 down").await;
+    browser.wait_for_text("headline", "4 of 6 machines online").await;
+    // Machines that had finished stay done.
+    browser.wait_in_files_view("file-reach", "6 of 6 machines done").await;
     browser.click("[data-testid='peer-row'][data-state='killed'] [data-testid='peer-rejoin']").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     browser.wait_for_focus("[data-state='up'] [data-testid='peer-leave']").await;
-    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
-    browser.wait_for_text("upload-progress", reached).await;
+    browser.wait_for_text("headline", "5 of 6 machines online").await;
+    browser.wait_for_text("upload-progress", "6 of 6 machines done").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
     drop(server);
 }
@@ -120,7 +124,7 @@ async fn shares_without_the_mouse(browser: &Browser, row: &str) {
     // The recipient sees the file.
     browser.switch_user("bob").await;
     browser.wait_for_count("[data-testid='file-row']", 1).await;
-    browser.wait_for_text("file-row", "alice's").await;
+    browser.wait_for_text("file-row", "alice").await;
 }
 
 /// Checks the copy button without the Clipboard API, as on plain HTTP.
@@ -147,12 +151,12 @@ async fn replace_drop_cancel_retry_and_share() {
     browser.click("[data-testid='upload-end']").await; // dismissed
 
     // Replacing a file updates the row that started the upload.
-    let (two, second_name) = file("two", b"two");
+    let (two, _) = file("two", b"two");
     browser.open_view("files").await;
     browser.select_file("[data-testid='file-replace']", two.path()).await;
     browser.wait_for_text("file-row", "v2").await;
     browser.open_view("live").await;
-    browser.wait_for_text("upload-progress", "5 of 5 peers").await;
+    browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
     browser.click("[data-testid='upload-end']").await;
 
     // Files dropped outside the drop zone are uploaded without navigating away.
@@ -184,7 +188,7 @@ async fn replace_drop_cancel_retry_and_share() {
     browser.click("[data-testid='upload-end']").await;
 
     // A retry does not overwrite another client's newer version until the user confirms.
-    let third = files("alice", port).await.into_iter().find(|file| file.filename == second_name).unwrap();
+    let third = files("alice", port).await.into_iter().find(|file| file.filename == name).unwrap();
     let row = format!("[data-file-id='{}']", third.id);
     browser.throttle_uploads(Some(30_000)).await;
     browser.open_view("files").await;
@@ -224,7 +228,7 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     browser.wait_for_text("age", "updated").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_for_text("upload-progress", "5 of 5 peers").await;
+    browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
     browser.open_view("lab").await;
     browser.find("[data-testid='lab-run']").await;
     browser.open_view("live").await;
@@ -255,8 +259,8 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     // Earlier results survive the reconnect.
     browser.wait_in_files_view("file-row", &name).await;
-    browser.wait_in_files_view("file-reach", "5 of 5 peers").await;
-    browser.wait_for_text("upload-progress", "5 of 5 peers").await;
+    browser.wait_in_files_view("file-reach", "5 of 5 machines done").await;
+    browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
     browser.wait_for_count("[data-testid='upload-progress'] [data-step='open']", 0).await;
 }
 
@@ -288,7 +292,7 @@ async fn dashboard_is_accessible_in_both_themes() {
         for (scheme, pixels) in [("light", 1280), ("light", 360), ("dark", 360), ("dark", 1280)] {
             browser.set_color_scheme(scheme).await;
             width(pixels).await;
-            for view in ["live", "files", "time", "lab", "simulator"] {
+            for view in ["live", "machines", "files", "time", "lab", "simulator"] {
                 browser.open_view(view).await;
                 let faults = browser.accessibility_violations().await;
                 assert_eq!(faults, Vec::<String>::new(), "{view}, {scheme}, {pixels} pixels wide, {when}");

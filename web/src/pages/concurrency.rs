@@ -13,7 +13,7 @@ use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text
 use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
-use crate::{rest, server_url};
+use crate::{rest, server_url, user};
 
 #[component]
 pub fn Concurrency(session: Session) -> impl IntoView {
@@ -69,7 +69,7 @@ pub fn Concurrency(session: Session) -> impl IntoView {
                 >
                     "Stop"
                 </button>
-                {part(move || crate::user::permissions().admin.then(|| view! { <Curl lines=command /> }))}
+                {part(move || user::permissions().admin.then(|| view! { <Curl lines=command /> }))}
             </div>
             <Parameters config=config />
             <p class="muted">{text(move || lab.with(summary))}</p>

@@ -120,8 +120,9 @@ fn instructions(session: Session, is_first: bool) -> AnyView {
             <p>"Start a peer that connects to this server. It appears here with its first report."</p>
             <Commands lines=start />
             <p>
-                "For other hosts, start the server with "<code>"--peer-host 0.0.0.0"</code>
-                " and enrol each host first with "<code>"grapevine cluster invite"</code>"."
+                "For other hosts, create a cluster with "<code>"grapevine cluster init"</code>
+                ", start the server with "<code>"--peer-host 0.0.0.0"</code>
+                " and enrol each host with "<code>"grapevine cluster invite"</code>"."
             </p>
             <p>"To link peers that are already running, start the server with "<code>"--peer HOST:PORT"</code>"."</p>
         </div>

@@ -1,0 +1,116 @@
+//! The Machines view and the rollout table, with peers in separate processes.
+
+use serde_json::json;
+use shared::wire::accounts::UserRole;
+use shared::wire::fleet::MachineState;
+
+use crate::access::add_user_with_token;
+use crate::support::browser::Browser;
+use crate::support::fleet::{FailingHook, Fleet};
+
+const ROWS: &str = "table.machines tr[data-state]";
+
+async fn open(fleet: &Fleet, fragment: &str) -> Browser {
+    Browser::open(&format!("{}/ui/{fragment}", fleet.url)).await
+}
+
+async fn assert_accessible(browser: &Browser) {
+    for (scheme, width) in [("dark", 360), ("light", 1440)] {
+        browser.set_color_scheme(scheme).await;
+        let metrics = json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
+        browser.devtools("Emulation.setDeviceMetricsOverride", metrics).await;
+        assert_eq!(browser.accessibility_violations().await, Vec::<String>::new(), "{width} pixels wide");
+        assert_eq!(browser.eval("return document.documentElement.scrollWidth > innerWidth").await.unwrap(), false);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machines_are_listed_filtered_and_forgotten() {
+    let fleet = Fleet::open(0, &[]);
+    let browser = open(&fleet, "#machines").await;
+    browser.wait_for_text("add-machine", &format!("--peer {}", fleet.server.addr)).await;
+    let mut peers = fleet.peers(3).await;
+    browser.wait_for_count("table.machines tr[data-state='online']", 3).await;
+    peers[2].kill();
+    browser.wait_for_attribute(ROWS, "data-state", "offline").await;
+
+    let search = browser.find(".fleet [type='search']").await;
+    search.send_keys("WEB-02").await.unwrap();
+    browser.wait_for_count(ROWS, 1).await;
+    browser.click("table.machines a").await;
+    browser.wait_for_text("machine-details", &peers[1].addr).await;
+    assert!(!browser.find("#forget").await.is_displayed().await.unwrap(), "an online machine cannot be forgotten");
+    browser.click(".fleet [href='#machines/state=offline']").await;
+    browser.wait_for_text("machines", "No machines match").await;
+    search.send_keys(thirtyfour::Key::Backspace).await.unwrap();
+    browser.click("table.machines a").await;
+    browser.wait_for_text("machine-details", &peers[2].addr).await;
+
+    browser.click("#forget").await;
+    browser.wait_for_focus("#forget-cancel").await;
+    assert_accessible(&browser).await;
+    browser.click("#forget-cancel").await;
+    assert_eq!(fleet.machines().await.len(), 3);
+    browser.click("#forget").await;
+    browser.click_button("Forget machine").await;
+    browser.wait_for_text("machines", "All 2").await;
+    assert_eq!(fleet.machines().await.len(), 2);
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollout_lists_failures_first_and_follows_the_repair() {
+    let (fleet, hook) = (Fleet::open(0, &[]), FailingHook::new("syntax error\n<img src=x> in line 3"));
+    let _peers = [fleet.peer("app", &[]), fleet.peer("web", &hook.flags())];
+    let file = fleet.upload("nginx.conf", b"broken").await;
+    let browser = open(&fleet, "#machines").await;
+    browser.wait_for_text("rollouts", "1 of 2 machines done, 1 failed").await;
+    browser.click(".rollouts a").await;
+    browser.wait_for_attribute("table.rollout tr[data-state]", "data-state", "failed").await;
+    assert!(browser.find("table.rollout pre").await.text().await.unwrap().contains("<img src=x> in line 3"));
+    assert_accessible(&browser).await;
+
+    hook.repair();
+    fleet.replace(&file, b"fixed").await;
+    browser.wait_for_count("table.rollout tr[data-state='done']", 2).await;
+    browser.open_view("machines").await;
+    browser.wait_for_text("rollouts", "No incomplete rollouts").await;
+    browser.click_button("All files").await;
+    browser.wait_for_text("rollouts", "2 of 2 machines done").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollout_progress_advances_during_a_transfer() {
+    let fleet = Fleet::open(0, &[]);
+    let _slow = fleet.peer("slow", &["--download-limit", "300000"]);
+    let browser = open(&fleet, "").await;
+    let content: Vec<u8> = (0..4_000_000_u32).flat_map(u32::to_le_bytes).collect();
+    let file = fleet.upload("model.bin", &content).await;
+    browser.eval(&format!("location.hash = '#rollout/{}'", file.id)).await.unwrap();
+    let first = browser.find("table.rollout progress").await.attr("value").await.unwrap().unwrap();
+    browser.wait_until(&format!("return document.querySelector('table.rollout progress').value > {first}")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn viewer_sees_every_rollout_but_no_actions() {
+    let fleet = Fleet::open(1, &[]);
+    fleet.peers(1).await[0].kill();
+    fleet.wait_for_machine("web-01", MachineState::Offline).await;
+    fleet.upload("release.tar", b"release").await;
+    let token = add_user_with_token(fleet.server.dir(), "vera", UserRole::Viewer);
+    let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
+    browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();
+    browser.wait_for_text("identity", "vera (viewer)").await;
+    for (view, action) in [("live", "peer-start"), ("live", "peer-kill"), ("lab", "lab-run")] {
+        browser.open_view(view).await;
+        assert!(!browser.find(&format!("[data-testid='{action}']")).await.is_displayed().await.unwrap(), "{action}");
+    }
+
+    browser.open_view("machines").await;
+    browser.click("table.machines [data-state='offline'] a").await;
+    assert!(!browser.find("#forget").await.is_displayed().await.unwrap());
+    browser.click(".rollouts a").await;
+    browser.wait_for_text("rollout", "1 of 2 machines done, 1 offline").await;
+    browser.click(".rollout-panel .curl summary").await;
+    browser.wait_for_text("rollout", "Bearer $GRAPEVINE_TOKEN").await;
+}
