@@ -56,6 +56,7 @@ pub mod node;
 pub mod plumtree;
 pub mod reconcile;
 pub mod reconcile_schedule;
+mod record_claim;
 pub mod root_election;
 pub mod runtime;
 pub mod sequence_tracker;

@@ -177,7 +177,8 @@ pub fn on_request(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt:
             }
             Set::Census => {
                 let (entries, rest) = reconcile::page(sets.census.records(), wanted);
-                PeerMessage::Records { entries: entries.into_iter().map(|known| known.record).collect(), rest }
+                let present = entries.into_iter().filter(|entry| !sets.census.is_missing(entry.record.peer));
+                PeerMessage::Records { entries: present.map(|entry| entry.record).collect(), rest }
             }
         };
         rt.send(vec![link], message);

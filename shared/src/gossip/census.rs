@@ -5,8 +5,12 @@
 //! With n known peers, the interval P is `shortest + n * min(n * per_peer, per_peer_max)` (see [`CensusRate`]). Small
 //! overlays therefore update quickly, and a peer receives only a few records per second at any size. If only its count
 //! of applied updates changed, a peer publishes at most once per 100 P. An idle peer publishes nothing.
+//!
+//! A record's age therefore says nothing about its peer. Instead, a periodic sweep expires the records of peers that
+//! stay unreachable through the neighbour lists.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +24,10 @@ use crate::wire::peer::Key;
 
 /// Multiplier of the publish interval when only a record's counters have changed.
 const COUNTERS_INTERVAL_FACTOR: u32 = 100;
+/// Minimum interval between sweeps. Large overlays sweep once per publish interval.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum number of tombstones, about 200 bytes each. The oldest is dropped first.
+const MAX_TOMBSTONES: usize = 1024;
 
 impl Entry for Record {
     fn key(&self) -> Key {
@@ -48,7 +56,6 @@ pub fn short_id(peer: PeerId) -> u64 {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CensusEntry {
     pub record: Arc<Record>,
-    received_at: Instant,
 }
 
 impl Entry for CensusEntry {
@@ -70,11 +77,26 @@ impl Entry for CensusEntry {
 pub struct Census {
     config: CensusRate,
     records: FingerprintTree<CensusEntry>,
+    /// When a sweep first found each peer unreachable.
+    unreachable_since: BTreeMap<PeerId, Instant>,
+    /// Expired records, oldest first. Peers expire a record at different times, so reconciliation would otherwise
+    /// bring it back.
+    tombstones: VecDeque<Arc<Record>>,
+    /// Time of the last sweep or, before that, of the first record.
+    last_sweep: Option<Instant>,
     last_published: Option<Instant>,
     /// The first active view change since the last published record.
     changed: Option<PendingChange>,
     serial: u64,
     last_published_applied: Option<u64>,
+}
+
+/// The changes made by one sweep.
+#[derive(Debug)]
+pub(super) struct Sweep {
+    pub(super) expired: Vec<PeerId>,
+    /// Expired records whose peers are reachable again, as after a long partition.
+    pub(super) restored: Vec<Arc<Record>>,
 }
 
 /// An active view change that has not been published yet.
@@ -90,6 +112,9 @@ impl Census {
         Self {
             config,
             records: FingerprintTree::default(),
+            unreachable_since: BTreeMap::new(),
+            tombstones: VecDeque::new(),
+            last_sweep: None,
             last_published: None,
             changed: None,
             serial: 0,
@@ -109,7 +134,23 @@ impl Census {
     /// Merges a record and returns whether it was new. A full census ignores unknown peers.
     pub fn merge(&mut self, record: Arc<Record>, now: Instant) -> bool {
         let has_capacity = self.records.len() < self.config.peers || self.records.get(record.key()).is_some();
-        has_capacity && self.records.merge(CensusEntry { record, received_at: now })
+        let peer = record.peer;
+        let has_expired = |old: &Arc<Record>| old.source == record.source && old.peer == peer && !record.replaces(old);
+        let is_new =
+            has_capacity && !self.tombstones.iter().any(has_expired) && self.records.merge(CensusEntry { record });
+        if is_new {
+            self.tombstones.retain(|old| old.peer != peer);
+            self.unreachable_since.remove(&peer);
+            self.last_sweep.get_or_insert(now);
+        }
+        is_new
+    }
+
+    /// Returns addresses for an isolated node to rejoin through. After a long isolation, only tombstones remain.
+    pub(super) fn join_candidates(&self) -> Vec<SocketAddr> {
+        let tombstones = self.tombstones.iter().filter(|_| self.records.len() <= 1);
+        let records = self.records.iter().map(|entry| &entry.record).chain(tombstones);
+        records.filter(|record| !record.left).map(|record| record.addr).collect()
     }
 
     /// Returns the record of `peer`.
@@ -156,32 +197,71 @@ impl Census {
 
     /// Returns the peers reachable from `from` through the neighbour lists in the records.
     pub fn overlay_of(&self, from: PeerId) -> BTreeSet<PeerId> {
-        let present = self.records.iter().map(|entry| &entry.record).filter(|record| !record.left);
-        let by_short_id: BTreeMap<u64, &Arc<Record>> = present.map(|record| (short_id(record.peer), record)).collect();
-        let mut reached: BTreeSet<u64> = [short_id(from)].into();
-        let mut todo = vec![short_id(from)];
-        while let Some(id) = todo.pop() {
-            let neighbours = by_short_id.get(&id).map(|record| &*record.active).unwrap_or_default();
-            todo.extend(neighbours.iter().filter(|other| reached.insert(**other)));
-        }
-        reached.iter().filter_map(|id| by_short_id.get(id).map(|record| record.peer)).collect()
+        reachable(self.records.iter().map(|entry| &entry.record), [from])
     }
 
-    /// Removes the stale records of peers that are unreachable from `me`, and returns those peers. Records are kept for
-    /// at least two publish intervals, because neighbour lists can lag by one.
+    /// Whether `peer` has been unreachable for longer than neighbour lists can lag. Its record is then withheld from
+    /// other peers, where it would start a new retention period.
+    pub(super) fn is_missing(&self, peer: PeerId) -> bool {
+        let observed = self.unreachable_since.get(&peer).zip(self.last_sweep);
+        observed.is_some_and(|(since, until)| until - *since > self.publish_interval() * 2)
+    }
+
+    pub(super) fn next_sweep(&self) -> Option<Instant> {
+        self.last_sweep.map(|last| last + SWEEP_INTERVAL.max(self.publish_interval()))
+    }
+
+    /// Expires the records of peers that have stayed unreachable from `neighbours`, and restores those that are
+    /// reachable again. Ignores the record of `me`, which is outdated while this node has no neighbour to send it to.
+    pub(super) fn sweep(&mut self, me: PeerId, neighbours: impl Iterator<Item = PeerId>, now: Instant) -> Sweep {
+        let known = self.records.iter().map(|entry| &entry.record).chain(&self.tombstones);
+        let mut reached = reachable(known.filter(|record| record.peer != me), neighbours);
+        reached.insert(me);
+        let mut restored: Vec<_> = self.tombstones.iter().filter(|old| reached.contains(&old.peer)).cloned().collect();
+        self.tombstones.retain(|old| !reached.contains(&old.peer));
+        restored.retain(|record| self.merge(Arc::clone(record), now));
+        Sweep { expired: self.expire_except(&reached, now), restored }
+    }
+
+    /// Removes the records of peers that successive calls have found unreachable from `me` for the retention period,
+    /// and returns those peers.
     pub fn expire(&mut self, me: PeerId, now: Instant) -> Vec<PeerId> {
+        self.expire_except(&self.overlay_of(me), now)
+    }
+
+    fn expire_except(&mut self, reached: &BTreeSet<PeerId>, now: Instant) -> Vec<PeerId> {
+        // Neighbour lists can lag by one publish interval.
         let keep = self.config.keep.max(self.publish_interval() * 2);
-        let mut old: Vec<PeerId> =
-            self.records.iter().filter(|entry| now - entry.received_at > keep).map(|entry| entry.record.peer).collect();
-        if !old.is_empty() {
-            let reached = self.overlay_of(me);
-            old.retain(|peer| !reached.contains(peer));
-        }
-        for peer in &old {
+        let unreachable = self.records.iter().map(|entry| entry.record.peer).filter(|peer| !reached.contains(peer));
+        let (expired, kept): (BTreeMap<_, _>, _) = unreachable
+            .map(|peer| (peer, self.unreachable_since.get(&peer).copied().unwrap_or(now)))
+            .partition(|(_, since)| now - *since >= keep);
+        (self.unreachable_since, self.last_sweep) = (kept, Some(now));
+        for peer in expired.keys() {
+            if self.tombstones.len() >= MAX_TOMBSTONES {
+                self.tombstones.pop_front();
+            }
+            self.tombstones.extend(self.of(*peer).cloned());
             self.records.remove(key_of(&peer.0));
         }
-        old
+        expired.into_keys().collect()
     }
+}
+
+/// Returns the peers in `records` that are reachable from `roots` through the neighbour lists.
+fn reachable<'a>(
+    records: impl Iterator<Item = &'a Arc<Record>>,
+    roots: impl IntoIterator<Item = PeerId>,
+) -> BTreeSet<PeerId> {
+    let present = records.filter(|record| !record.left);
+    let by_short_id: BTreeMap<u64, &Arc<Record>> = present.map(|record| (short_id(record.peer), record)).collect();
+    let mut todo: Vec<u64> = roots.into_iter().map(short_id).collect();
+    let mut reached: BTreeSet<u64> = todo.iter().copied().collect();
+    while let Some(id) = todo.pop() {
+        let neighbours = by_short_id.get(&id).map(|record| &*record.active).unwrap_or_default();
+        todo.extend(neighbours.iter().filter(|other| reached.insert(**other)));
+    }
+    reached.iter().filter_map(|id| by_short_id.get(id).map(|record| record.peer)).collect()
 }
 
 // Names from release 0.1.0.

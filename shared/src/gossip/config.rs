@@ -163,7 +163,7 @@ pub struct CensusRate {
     pub per_peer_max: Duration,
     /// Maximum number of records. 0 disables the census.
     pub peers: usize,
-    /// Age at which the record of an unreachable peer expires. Checked whenever this peer publishes its own record.
+    /// How long a peer must be unreachable before its record expires.
     pub keep: Duration,
 }
 

@@ -21,7 +21,7 @@ pub enum Deadline {
     Clocks,
     /// Timer for clearing the duplicate identity warning.
     Twin,
-    /// Timer for publishing this node's census record.
+    /// Timer for publishing this node's census record and expiring those of other peers.
     Record,
     /// Timer for dialling legacy peers or sending them pending state.
     Originals,

@@ -21,6 +21,7 @@ use crate::gossip::liveness::{self, Liveness};
 use crate::gossip::membership::Membership;
 use crate::gossip::membership::dial_policy::CloseKind;
 use crate::gossip::plumtree::Tree;
+use crate::gossip::record_claim::RecordClaim;
 use crate::gossip::runtime::Runtime;
 use crate::gossip::stats::Stats;
 use crate::gossip::updates::{self, Updates};
@@ -47,6 +48,7 @@ pub struct Node {
     updates: Updates,
     anti_entropy: AntiEntropy,
     census: Census,
+    claim: RecordClaim,
     legacy_peers: LegacyPeers,
     accepts_legacy_peers: bool,
     /// While this node is on standby, the address of the older peer with the same ID.
@@ -69,6 +71,7 @@ impl Node {
             updates: Updates::new(config.limits, config.reconcile_after, catalogue),
             anti_entropy: AntiEntropy::new(config.reconcile_after, config.reconcile_pause),
             census: Census::new(config.census),
+            claim: RecordClaim::new(rt.life.started),
             accepts_legacy_peers: config.original,
             older_duplicate: None,
             stats: Stats::default(),
@@ -175,7 +178,7 @@ impl Node {
             self.on_timer(deadline);
             previous = Some(deadline);
         }
-        self.publish_own_record();
+        self.maintain_census();
         let known = |rt: &Runtime| {
             let neighbours = rt.links.neighbours().map(|neighbour| neighbour.addr);
             neighbours.chain(self.membership.contacts.book().passive_view()).collect()

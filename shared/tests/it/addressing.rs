@@ -1,6 +1,8 @@
 //! Peer addressing: multihomed machines, wildcard listeners, DNS changes and duplicate identities. Runs real nodes and
 //! the real codec on a simulated network.
 
+mod census;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -336,9 +336,7 @@ impl Contacts {
         if from_reserve.is_some() && rt.rng.chance(1, 2) {
             return from_reserve;
         }
-        let records = census.records().iter().map(|known| &known.record);
-        let from_census = records.filter(|record| !record.left).map(|record| record.addr);
-        let from_census = rt.rng.pick(from_census.collect::<Vec<_>>());
+        let from_census = rt.rng.pick(census.join_candidates());
         if let Some(addr) = from_census {
             self.book.learn(addr, rt.now, &mut rt.rng);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::gossip::anti_entropy::Sets;
 use crate::gossip::anti_entropy::fetch::Page;
 use crate::gossip::broadcast_cache::Pushed;
-use crate::gossip::census::short_id;
+use crate::gossip::census::{Sweep, short_id};
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::handshake::duplicate_identity;
 use crate::gossip::io::{LinkId, NodeEvent};
@@ -106,25 +106,36 @@ impl Node {
 
     fn record_due(&self) -> Option<Instant> {
         let can_publish = self.census.is_on() && !self.rt.leaving && self.rt.links.active() > 0;
-        self.census.next_due(self.updates.applied()).filter(|_| can_publish)
+        let due =
+            self.census.next_due(self.updates.applied()).filter(|_| can_publish && self.older_duplicate.is_none())?;
+        Some(self.claim.held_until().map_or(due, |until| due.max(until)))
     }
 
-    /// Publishes this node's census record if it is due, and schedules the next one.
-    pub(super) fn publish_own_record(&mut self) {
-        let (now, mut due) = (self.rt.now, self.record_due());
-        if due.is_some_and(|due| due <= now) {
-            for peer in self.census.expire(self.rt.me.peer, now) {
+    /// Sweeps the census and publishes this node's record if either is due, and sets the timer for both.
+    pub(super) fn maintain_census(&mut self) {
+        let now = self.rt.now;
+        if self.census.next_sweep().is_some_and(|due| due <= now) {
+            let neighbours = self.rt.links.neighbours().map(|neighbour| neighbour.peer);
+            let Sweep { expired, restored } = self.census.sweep(self.rt.me.peer, neighbours, now);
+            for peer in expired {
                 self.rt.event(NodeEvent::Unrecorded { peer });
             }
+            for record in restored {
+                self.rt.event(NodeEvent::Recorded { record });
+            }
+        }
+        let mut due = self.record_due();
+        if due.is_some_and(|due| due <= now) {
             self.send_record();
             due = self.record_due();
         }
-        self.rt.deadlines.put(Deadline::Record, due);
+        self.rt.deadlines.put(Deadline::Record, due.into_iter().chain(self.census.next_sweep()).min());
     }
 
-    /// Publishes a final census record that marks this node as having left.
+    /// Publishes a final census record that marks this node as having left, unless its ID may still be in use.
     pub(super) fn publish_departure(&mut self) {
-        if self.census.is_on() {
+        let is_probing = self.claim.held_until().is_some_and(|until| self.rt.now < until);
+        if self.census.is_on() && self.older_duplicate.is_none() && !is_probing {
             self.send_record();
         }
     }
@@ -136,7 +147,7 @@ impl Node {
         let record = Arc::new(Record {
             peer: rt.me.peer,
             source: rt.life.source,
-            started: rt.life.started,
+            started: self.claim.started_ms(),
             serial: self.census.next_serial(self.updates.applied(), now),
             addr: rt.me.listen,
             left: rt.leaving,
@@ -156,11 +167,7 @@ impl Node {
     /// could not supersede them.
     fn merge_record(&mut self, record: &Arc<Record>) -> bool {
         if record.peer == self.rt.me.peer {
-            if duplicate_identity::is_from_younger_duplicate(record, &self.rt)
-                && self.membership.contacts.book().is_dialable(&record.addr)
-            {
-                self.membership.contacts.look_up(record.addr, &self.legacy_peers, &mut self.rt);
-            }
+            self.on_own_record(record);
             return false;
         }
         let credible = !self.updates.is_future(record.started, &self.rt);
@@ -169,6 +176,29 @@ impl Node {
             self.rt.event(NodeEvent::Recorded { record: record.clone() });
         }
         is_new
+    }
+
+    /// Handles a record with this node's ID. If another incarnation published it and may still be running, dials that
+    /// incarnation so that the younger of the two goes on standby.
+    fn on_own_record(&mut self, record: &Record) {
+        if record.source == self.rt.life.source {
+            return;
+        }
+        let is_latest = !self.updates.is_future(record.started, &self.rt) && self.claim.note_rival(record.started);
+        let has_standby_clone = self.older_duplicate.is_none() && self.rt.deadlines.is_set(Deadline::Twin);
+        if has_standby_clone && self.claim.outrank_rivals() {
+            self.census.neighbours_changed(self.rt.now, &mut self.rt.rng);
+        }
+        if record.left || !self.membership.contacts.book().is_dialable(&record.addr) {
+            return;
+        }
+        let is_predecessor = is_latest && self.census.of(record.peer).is_none();
+        if is_predecessor {
+            self.claim.begin_probe(record.addr, self.rt.now);
+        }
+        if is_predecessor || duplicate_identity::is_from_younger_duplicate(record, &self.rt) {
+            self.membership.contacts.look_up(record.addr, &self.legacy_peers, &mut self.rt);
+        }
     }
 
     /// Merges a page of census records fetched by anti-entropy.

@@ -58,6 +58,7 @@ impl Node {
     }
 
     pub(super) fn dial_failed(&mut self, addr: SocketAddr, reason: String) {
+        self.claim.end_probe(addr);
         self.membership.contacts.not_taken(Some(addr), &Reason::Lost(reason), &mut self.rt);
         if self.legacy_peers.is_dialling(&addr) {
             return self.legacy_peers.lost(addr, None, self.rt.now, &mut self.rt.rng);
@@ -75,6 +76,9 @@ impl Node {
     }
 
     pub(super) fn on_hello(&mut self, id: LinkId, hello: &Hello) {
+        if let Some(addr) = self.rt.links.get(id).and_then(Link::dialled_addr) {
+            self.claim.end_probe(addr);
+        }
         match self.handshake.greeted(id, hello, &mut self.rt) {
             None => {}
             Some(HelloSender::Unfit(reason)) => self.refuse(id, reason),
@@ -102,6 +106,10 @@ impl Node {
             }
             SameId::Younger => {
                 self.rt.event(NodeEvent::Twin { addr, stays_out: false });
+                // Even a clone that published nothing gave its address to the peers that it linked to.
+                if self.claim.outrank_rivals() || !self.rt.deadlines.is_set(Deadline::Twin) {
+                    self.census.neighbours_changed(self.rt.now, &mut self.rt.rng);
+                }
                 self.rt.deadlines.set(Deadline::Twin, self.rt.now + DUPLICATE_EXPIRY);
                 self.disconnect(id, Reason::Younger, CloseKind::Left);
             }

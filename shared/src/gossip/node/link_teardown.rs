@@ -167,7 +167,11 @@ impl Node {
 
     /// Clears the duplicate identity state once the peer that shared this node's ID is presumed gone.
     pub(super) fn clear_duplicate_identity(&mut self) {
-        self.older_duplicate = None;
+        if self.older_duplicate.take().is_some() {
+            // The older peer may have raised its records' start time while this node was on standby.
+            self.claim.note_rival(self.rt.wall_ms());
+            self.claim.outrank_rivals();
+        }
         self.rt.deadlines.stop(Deadline::Twin);
         self.rt.event(NodeEvent::NoTwin);
     }

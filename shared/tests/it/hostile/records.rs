@@ -71,11 +71,22 @@ fn stale_records_expire() {
     harness.deliver(link, PeerMessage::Records { entries, rest: None });
     assert!(harness.node.census().records().len() >= 256);
     harness.advance(CensusRate::default().keep + Duration::from_mins(10));
-    // A membership change makes the node update the census.
-    harness.neighbour(6);
-    harness.advance(Duration::from_mins(10));
     assert!(harness.node.census().records().len() < 256, "{}", harness.node.census().records().len());
     harness.assert_healthy();
+}
+
+#[test]
+fn expired_record_is_replaced_only_by_a_newer_one() {
+    let mut harness = Harness::new(Config::default());
+    let page = |serial| PeerMessage::Records { entries: vec![Arc::new(Record { serial, ..record(1000) })], rest: None };
+    let link = harness.neighbour(5);
+    harness.deliver(link, page(1));
+    harness.advance(CensusRate::default().keep + Duration::from_mins(1));
+    let link = harness.neighbour(6);
+    for (serial, is_kept) in [(1, false), (2, true)] {
+        harness.deliver(link, page(serial));
+        assert_eq!(harness.node.census().of(peer(1000)).is_some(), is_kept);
+    }
 }
 
 #[test]
