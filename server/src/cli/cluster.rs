@@ -3,15 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, Subcommand, value_parser};
+use clap::{Args, Subcommand};
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::backup::RecoveryKey;
 use grapevine_net::pki::invitation::EncodedInvitation;
-use grapevine_net::pki::open_invitations::MAX_USES;
 use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
 
-use crate::cli::values::{one_of, time};
+use crate::cli::values::{machine_name, one_of, time, uses};
 
 /// Default value of `--data-dir`.
 pub const DATA_DIR: &str = "grapevine-data";
@@ -25,9 +24,16 @@ pub enum Cluster {
     /// Create an invitation and print the `cluster join` command to run on the new machine.
     #[command(after_help = "Examples:\n  \
         grapevine cluster invite\n  \
-        grapevine cluster invite --address 10.0.0.5:9001 --uses 10 --expires 12h")]
+        grapevine cluster invite --address 10.0.0.5:9001 --uses 10 --expires 12h\n  \
+        grapevine cluster invite --uses unlimited --expires 90d --ephemeral")]
     Invite(Invite),
-    /// Join a cluster using an invitation.
+    /// List the invitations created on this machine that can still be used.
+    #[command(after_help = "Examples:\n  grapevine cluster invitations --json")]
+    Invitations(Invitations),
+    /// Cancel an invitation. Machines that have joined with it stay members.
+    #[command(after_help = "Examples:\n  grapevine cluster cancel 5d02c4e1")]
+    Cancel(Cancel),
+    /// Join a cluster using an invitation. Does nothing if this machine is already a member of that cluster.
     #[command(after_help = "Examples:\n  grapevine cluster join INVITATION")]
     Join(Join),
     /// Show this machine's cluster, role and ID.
@@ -40,7 +46,7 @@ pub enum Cluster {
     #[command(after_help = "Examples:\n  grapevine cluster leave")]
     Leave(DataDirFlag),
     /// Revoke a machine's membership. Members disconnect from it as soon as they receive the revocation.
-    #[command(after_help = "Examples:\n  grapevine cluster revoke 3f9a1c07")]
+    #[command(after_help = "Examples:\n  grapevine cluster revoke web-1\n  grapevine cluster revoke 3f9a1c07")]
     Revoke(Revoke),
     /// Write an encrypted backup of the cluster's CA and print its recovery key.
     #[command(after_help = "Examples:\n  grapevine cluster backup ca.backup")]
@@ -66,6 +72,8 @@ impl Cluster {
         let directory = match self {
             Self::Init(flags) => &flags.directory,
             Self::Invite(flags) => &flags.directory,
+            Self::Invitations(flags) => &flags.directory,
+            Self::Cancel(flags) => &flags.directory,
             Self::Join(flags) => &flags.directory,
             Self::Status(flags) => &flags.directory,
             Self::Members(flags) => &flags.directory,
@@ -108,9 +116,12 @@ pub struct Invite {
     /// Invitation lifetime, e.g. 90s, 30m, 12h or 7d.
     #[arg(long, default_value = "1h", value_name = "TIME", value_parser = time, env = "GRAPEVINE_CLUSTER_EXPIRES")]
     pub expires: Duration,
-    /// Number of machines that can join with this invitation.
-    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = value_parser!(u32).range(1..=i64::from(MAX_USES)), env = "GRAPEVINE_CLUSTER_USES")]
+    /// Number of machines that can join with this invitation: 1 to 100, or unlimited.
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = uses, env = "GRAPEVINE_CLUSTER_USES")]
     pub uses: u32,
+    /// Mark the machines as temporary: they leave the roster after being offline for `serve --machine-expiry`.
+    #[arg(long, env = "GRAPEVINE_CLUSTER_EPHEMERAL")]
+    pub ephemeral: bool,
     /// Address at which the new machine can reach a peer on this machine. Defaults to this machine's outbound IPv4
     /// address and port 9001.
     #[arg(long, value_name = "HOST:PORT", env = "GRAPEVINE_CLUSTER_ADDRESS")]
@@ -119,12 +130,44 @@ pub struct Invite {
     pub directory: DataDirFlag,
 }
 
+/// Arguments of `grapevine cluster invitations`.
+#[derive(Debug, Args)]
+pub struct Invitations {
+    /// Print the invitations as JSON.
+    #[arg(long, env = "GRAPEVINE_CLUSTER_JSON")]
+    pub json: bool,
+    #[command(flatten)]
+    pub directory: DataDirFlag,
+}
+
+/// Arguments of `grapevine cluster cancel`.
+#[derive(Debug, Args)]
+pub struct Cancel {
+    /// ID from `cluster invitations`, a unique prefix of at least 6 characters, or the invitation itself.
+    #[arg(env = "GRAPEVINE_CLUSTER_ID", hide_env_values = true)]
+    pub id: String,
+    #[command(flatten)]
+    pub directory: DataDirFlag,
+}
+
+/// The flag with which `grapevine peer` enrols itself.
+#[derive(Debug, Args)]
+pub struct JoinFlags {
+    /// Join a cluster with this invitation unless already a member, retrying while its CA is unreachable. Requires
+    /// `--data-dir`. Prefer the variable: other local users can see command-line arguments.
+    #[arg(long, env = "GRAPEVINE_INVITATION", hide_env_values = true)]
+    pub invitation: Option<EncodedInvitation>,
+}
+
 /// Arguments of `grapevine cluster join`.
 #[derive(Debug, Args)]
 pub struct Join {
     /// Invitation printed by `cluster invite`.
     #[arg(env = "GRAPEVINE_CLUSTER_INVITATION", hide_env_values = true)]
     pub invitation: EncodedInvitation,
+    /// Name of this machine in the cluster. Defaults to the host name.
+    #[arg(long, value_name = "NAME", value_parser = machine_name, env = "GRAPEVINE_MACHINE_NAME")]
+    pub machine_name: Option<String>,
     #[command(flatten)]
     pub directory: DataDirFlag,
 }
@@ -132,7 +175,7 @@ pub struct Join {
 /// Arguments of `grapevine cluster revoke`.
 #[derive(Debug, Args)]
 pub struct Revoke {
-    /// Machine ID from `cluster members`, or a unique prefix of at least 6 characters.
+    /// Name from `cluster members` or `machines`, machine ID, or a unique ID prefix of at least 6 characters.
     #[arg(env = "GRAPEVINE_CLUSTER_MACHINE")]
     pub machine: String,
     #[command(flatten)]

@@ -8,11 +8,13 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use grapevine_base::flag_values::size;
 use grapevine_net::dial::HostPort;
+use grapevine_net::pki::open_invitations::{MAX_USES, UNLIMITED_USES};
 use ipnet::IpNet;
 use jiff::{Span, SpanRelativeTo};
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
 use shared::ids::{FileId, Version};
+use shared::wire::status::MAX_NAME_BYTES;
 
 /// Parses a CIDR network or a single IP address.
 pub(super) fn net(text: &str) -> Result<IpNet, String> {
@@ -63,6 +65,24 @@ pub(super) fn time(text: &str) -> Result<Duration, String> {
     if time.is_zero() { Err("duration must be greater than 0".to_owned()) } else { Ok(time) }
 }
 
+/// Parses a machine name, trimming surrounding whitespace.
+pub(super) fn machine_name(text: &str) -> Result<String, String> {
+    let name = text.trim();
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
+        return Err(format!("machine name must be 1 to {MAX_NAME_BYTES} bytes long, without control characters"));
+    }
+    Ok(name.to_owned())
+}
+
+/// Parses an invitation's number of uses.
+pub(super) fn uses(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(count @ 1..=MAX_USES) => Ok(count),
+        _ if text == "unlimited" => Ok(UNLIMITED_USES),
+        _ => Err(format!("expected a number from 1 to {MAX_USES}, or unlimited")),
+    }
+}
+
 /// Parses an `IP:PORT` address to advertise to other peers.
 pub(super) fn dialable(text: &str) -> Result<SocketAddr, String> {
     text.parse::<HostPort>()?.addr().ok_or_else(|| "expected IP:PORT; host names cannot be advertised".to_owned())
@@ -100,6 +120,23 @@ mod tests {
             assert!(size(invalid).is_err(), "{invalid}");
         }
         assert!(rate("0KiB").is_err());
+    }
+
+    #[test]
+    fn machine_name_is_trimmed_and_bounded() {
+        assert_eq!(machine_name(" web 1\n").unwrap(), "web 1");
+        assert!(machine_name(&"x".repeat(MAX_NAME_BYTES)).is_ok());
+        for invalid in ["", " ", "a\tb", "\u{1b}[2J", &"x".repeat(MAX_NAME_BYTES + 1)] {
+            assert!(machine_name(invalid).is_err(), "{invalid:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_keyword_makes_uses_unlimited() {
+        assert_eq!(["1", "100", "unlimited"].map(uses), [Ok(1), Ok(100), Ok(UNLIMITED_USES)]);
+        for invalid in ["", "0", "-1", "101", &UNLIMITED_USES.to_string()] {
+            assert!(uses(invalid).is_err(), "{invalid}");
+        }
     }
 
     #[test]

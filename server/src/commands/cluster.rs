@@ -6,25 +6,29 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
+use grapevine_fleet::store::member_names;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::admin::{self, Revoked};
 use grapevine_net::pki::backup::{self, RecoveryKey};
 use grapevine_net::pki::invitation::EncodedInvitation;
+use grapevine_net::pki::open_invitations::{self, Terms};
 use grapevine_net::pki::receipts::{ReceiptVerifier, VerifiedReceipt, hash_of};
 use grapevine_net::pki::rotation::{self, Rotated};
-use grapevine_net::pki::{self, ClusterError, renewal};
+use grapevine_net::pki::{self, renewal};
 use shared::ids::PeerId;
-use shared::wire::enrolment::{MemberOut, Role, Status};
+use shared::wire::enrolment::{InvitationOut, MemberOut, Role, Status};
 use shared::wire::receipts::ReceiptsOut;
 
 use crate::cli::cluster::{
-    Backup, Cluster as Command, DataDirFlag, Init, Invite, Join, Members, Renew, Restore, Revoke,
+    Backup, Cancel, Cluster as Command, DataDirFlag, Init, Invitations, Invite, Join, Members, Renew, Restore, Revoke,
     Status as StatusFlags, Verify,
 };
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
+use crate::commands::membership::classify_join_error;
 use crate::output::Output;
 
 /// A member that has not renewed for this long (twice the renewal interval) is probably offline or unreachable.
@@ -40,6 +44,8 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Init(flags) => init(&flags),
         Command::Invite(flags) => invite(&flags),
+        Command::Invitations(flags) => invitations(&flags),
+        Command::Cancel(flags) => cancel(&flags),
         Command::Join(flags) => join(flags).await,
         Command::Status(flags) => status(&flags),
         Command::Members(flags) => members(&flags),
@@ -73,7 +79,8 @@ fn init(Init { name, directory }: &Init) -> anyhow::Result<()> {
 
 fn invite(flags: &Invite) -> anyhow::Result<()> {
     let address = flags.address.clone().map_or_else(guess_own_address, Ok)?;
-    let invited = admin::invite(&flags.directory.data_dir, &address, flags.role, flags.uses, flags.expires);
+    let terms = Terms { role: flags.role, uses: flags.uses, validity: flags.expires, ephemeral: flags.ephemeral };
+    let invited = admin::invite_with(&flags.directory.data_dir, &address, terms);
     writeln!(Output::default(), "grapevine cluster join {}", EncodedInvitation(invited.map_err(BadInput::from)?))?;
     let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());
     let missing = if is_listening { "" } else { ", where no peer is listening yet" };
@@ -87,11 +94,40 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn join(Join { invitation: EncodedInvitation(invitation), directory }: Join) -> anyhow::Result<()> {
-    let dir = &directory.data_dir;
+fn invitations(Invitations { json, directory }: &Invitations) -> anyhow::Result<()> {
+    let (mut out, open) = (Output::default(), admin::invitations(&directory.data_dir).map_err(BadInput::from)?);
+    if *json {
+        return Ok(writeln!(out, "{}", serde_json::to_string(&open)?)?);
+    }
+    if open.is_empty() {
+        writeln!(std::io::stderr(), "No open invitations.")?;
+    }
+    for InvitationOut { id, role, expires, used, remaining, ephemeral } in open {
+        let remaining = remaining.map_or_else(|| "unlimited".to_owned(), |count| format!("{count} left"));
+        let note = if ephemeral { "  ephemeral" } else { "" };
+        writeln!(out, "{id:.8}  {role}  expires {expires}  {used} used, {remaining}{note}")?;
+    }
+    Ok(())
+}
+
+fn cancel(Cancel { id, directory }: &Cancel) -> anyhow::Result<()> {
+    let id = match id.parse() {
+        Ok(EncodedInvitation(invitation)) => open_invitations::id_of(invitation.secret),
+        Err(_not_an_invitation) => id.clone(),
+    };
+    let InvitationOut { id, .. } = admin::cancel(&directory.data_dir, &id).map_err(BadInput::from)?;
+    Ok(writeln!(Output::default(), "Cancelled invitation {id:.8}. Machines that joined with it stay members.")?)
+}
+
+async fn join(Join { invitation: EncodedInvitation(invitation), machine_name, directory }: Join) -> anyhow::Result<()> {
+    let (dir, mut out) = (&directory.data_dir, Output::default());
+    // Check before locking, because a member's peer may be running.
+    if pki::has_joined(dir, &invitation).await.map_err(BadInput::from)? {
+        let Status { cluster, role, .. } = pki::status(dir)?;
+        return Ok(writeln!(out, "This machine is already a member of the cluster {cluster}, with role {role}.")?);
+    }
     let _lock = lock(dir)?;
-    let admission = pki::join(dir, &invitation).await.map_err(classify_join_error)?;
-    let mut out = Output::default();
+    let admission = pki::join_as(dir, &invitation, machine_name.as_deref()).await.map_err(classify_join_error)?;
     writeln!(out, "This machine is now a member of the cluster {}.", admission.cluster)?;
     let start = match admission.role {
         Role::Peer => "peer --port 9001 --host 0.0.0.0",
@@ -99,14 +135,6 @@ async fn join(Join { invitation: EncodedInvitation(invitation), directory }: Joi
         Role::Api => "serve --peer-host 0.0.0.0",
     };
     Ok(writeln!(out, "Start it: grapevine {start} --data-dir {}", dir.display())?)
-}
-
-/// Classifies enrolment failures as runtime errors, since the network may be at fault, and the rest as bad input.
-fn classify_join_error(error: ClusterError) -> anyhow::Error {
-    match error {
-        ClusterError::Join(error) => error.into(),
-        error => BadInput::from(error).into(),
-    }
 }
 
 fn members(Members { json, directory }: &Members) -> anyhow::Result<()> {
@@ -127,7 +155,14 @@ fn format_member(MemberOut { machine, role, since, host, revoked, .. }: &MemberO
 
 fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
-    let Revoked { machine: revoked, is_known, companions } = admin::revoke(dir, machine).map_err(BadInput::from)?;
+    let open_before = admin::invitations(dir).map_err(BadInput::from)?;
+    // A damaged roster must not prevent a revocation.
+    let aliases = match machine.parse::<PeerId>() {
+        Ok(_) => Vec::new(),
+        Err(_not_an_id) => member_names(dir).context("failed to read machine names; use the full machine ID")?,
+    };
+    let id = admin::find_machine(dir, machine, &aliases).map_err(BadInput::from)?.to_string();
+    let Revoked { machine: revoked, is_known, companions } = admin::revoke(dir, &id).map_err(BadInput::from)?;
     let mut out = Output::default();
     if !is_known {
         writeln!(
@@ -138,6 +173,12 @@ fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
         )?;
     }
     writeln!(out, "Revoked machine {}.", revoked.short())?;
+    let still_open = admin::invitations(dir)?;
+    for InvitationOut { id, .. } in open_before {
+        if still_open.iter().all(|open| open.id != id) {
+            writeln!(out, "Invitation {id:.8} is no longer valid. Create a new one to enrol more machines.")?;
+        }
+    }
     if !companions.is_empty() {
         let companions: Vec<_> = companions.iter().map(PeerId::short).collect();
         writeln!(out, "These machines used the same invitation and are still members: {}", companions.join(", "))?;

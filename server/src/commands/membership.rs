@@ -1,4 +1,4 @@
-//! Loads cluster credentials at startup and keeps them current: renewal, revocation and CA key rotation.
+//! Obtains cluster credentials at startup and keeps them current: renewal, revocation and CA key rotation.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -14,10 +14,14 @@ use grapevine_base::file_watch::watch_file;
 use grapevine_base::log_throttle::LogThrottle;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::dial::HostPort;
+use grapevine_net::pki::enrolment::JoinError;
+use grapevine_net::pki::invitation::EncodedInvitation;
 use grapevine_net::pki::renewal::{self, Renewed};
 use grapevine_net::pki::revocations::Revocations;
 use grapevine_net::pki::{self, Cluster, ClusterError, rotation};
+use shared::backoff::Backoff;
 use shared::ids::ClusterName;
+use shared::rng::Rng;
 use shared::wire::condition::Condition;
 use shared::wire::enrolment::Role;
 use shared::wire::event::PeerState;
@@ -26,9 +30,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::cli::cluster::DATA_DIR;
+use crate::cli::cluster::{DATA_DIR, JoinFlags};
 use crate::commands::BadInput;
+use crate::commands::data_dir::lock;
 
+/// Delay between enrolment attempts while the CA is unreachable.
+const JOIN_BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 /// Interval between routine certificate renewals.
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(24);
 /// Initial delay between renewal attempts. Doubles after each attempt that does not resolve the problem.
@@ -43,6 +50,46 @@ const QUIET_PERIOD: Duration = Duration::from_mins(3);
 /// Detail text of the `AuthorityUnheard` condition.
 const UNTRUSTED_PEERS_DETAIL: &str = "some peers present untrusted certificates: they belong to another cluster, or the CA key was rotated. Run \
  `grapevine cluster renew` with the address of a peer on the machine that has the current CA key";
+
+/// Enrols this machine if it has an invitation and is not yet a member, retrying while the CA is unreachable. Locks
+/// the data directory meanwhile. Cancel safe: a repeated request does not use up the invitation.
+pub(super) async fn join_if_invited(
+    flags: &JoinFlags,
+    data_dir: Option<&Path>,
+    name: Option<&str>,
+) -> anyhow::Result<()> {
+    let Some(EncodedInvitation(invitation)) = &flags.invitation else { return Ok(()) };
+    let dir = data_dir.ok_or(BadInput::Cluster(ClusterError::NoDataDir))?;
+    if pki::has_joined(dir, invitation).await.map_err(BadInput::from)? {
+        return Ok(());
+    }
+    let _lock = lock(dir)?;
+    let (mut outage, mut jitter, mut failures) = (LogThrottle::default(), Rng::from_seed(clock::now_ms()), 0);
+    loop {
+        match pki::join_as(dir, invitation, name).await {
+            Ok(admission) => {
+                info!("[Cluster] joined the cluster {}", admission.cluster);
+                return Ok(());
+            }
+            Err(ClusterError::Join(error @ JoinError::Unreachable { .. })) => {
+                if let Some(reason) = outage.failed(&explain(&error), Instant::now()) {
+                    warn!("[Cluster] waiting to join the cluster {}: {reason}", invitation.cluster);
+                }
+            }
+            Err(error) => return Err(classify_join_error(error)),
+        }
+        sleep(JOIN_BACKOFF.delay(failures, &mut jitter)).await;
+        failures += 1;
+    }
+}
+
+/// Classifies enrolment failures as runtime errors, since the network may be at fault, and the rest as bad input.
+pub(super) fn classify_join_error(error: ClusterError) -> anyhow::Error {
+    match error {
+        ClusterError::Join(error) => error.into(),
+        error => BadInput::from(error).into(),
+    }
+}
 
 /// Loads the cluster credentials in `data_dir` and checks that they grant the role `needed`. Without credentials,
 /// returns an unauthenticated cluster called `name`. Long-running commands must also call [`spawn_maintenance`].

@@ -1,6 +1,7 @@
 //! Cluster enrolment, mutual TLS, certificate renewal and revocation.
 
 mod authority;
+mod autoscaling;
 mod handshake_flood;
 mod secrets;
 

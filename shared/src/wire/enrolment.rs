@@ -219,6 +219,22 @@ pub struct MemberOut {
     pub revoked: bool,
 }
 
+/// An invitation that can still enrol machines, as listed by `grapevine cluster invitations --json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InvitationOut {
+    /// Identifies the invitation without revealing its secret.
+    pub id: String,
+    pub role: Role,
+    /// Expiry time (RFC 3339).
+    pub expires: String,
+    /// Number of machines that have joined with it.
+    pub used: u32,
+    /// Number of machines that can still join, or `None` if unlimited.
+    pub remaining: Option<u32>,
+    /// Whether its machines expire from the roster after going offline.
+    pub ephemeral: bool,
+}
+
 /// Encodes an enrolment message with postcard.
 ///
 /// # Errors

@@ -140,7 +140,8 @@ impl Connection {
     /// # Errors
     /// Fails if only one end uses TLS or the client is not a member of this cluster.
     pub async fn identify(self, credentials: &Credentials) -> io::Result<Arrival> {
-        let encrypts = self.first_byte().await == Some(TLS_HANDSHAKE_BYTE);
+        let first = self.first_byte().await;
+        let encrypts = first == Some(TLS_HANDSHAKE_BYTE);
         let Some(tls_context) = credentials.tls_context() else {
             return if encrypts {
                 Err(io::Error::other("the remote end uses TLS, but this peer belongs to no cluster"))
@@ -149,6 +150,9 @@ impl Connection {
             };
         };
         if !encrypts {
+            if first == Some(0) {
+                self.notify_unenrolled().await;
+            }
             return Err(io::Error::other("the remote end does not use TLS, which this cluster requires"));
         }
         let start = LazyConfigAcceptor::new(Acceptor::default(), self.stream)
@@ -181,6 +185,17 @@ impl Connection {
         self.session.as_ref().map_or(Ok(()), |session| session.check())
     }
 
+    /// Sends a peer or bridge without credentials a plaintext goodbye, so that it can report why it is refused.
+    async fn notify_unenrolled(&self) {
+        // Closing with the hello unread would reset the connection, which can discard the goodbye.
+        drop(self.stream.try_read(&mut [0; PEEK_BYTES]));
+        let reason = "only cluster members may connect; enrol with `grapevine cluster join`".to_owned();
+        if let Ok(goodbye) = frame::encode(&PeerMessage::Goodbye { reason, leaving: false, others: Vec::new() }) {
+            // Best effort.
+            drop(write_all(&self.stream, &goodbye).await);
+        }
+    }
+
     /// Sends a revoked machine the revocation list and a goodbye, so that it can report why it is refused.
     async fn notify_revoked(&mut self) {
         let reason = "this machine was revoked from the cluster".to_owned();
@@ -198,6 +213,21 @@ impl Connection {
     /// Returns the authenticated remote identity, or `None` without TLS.
     pub fn member(&self) -> Option<Member> {
         self.session.as_ref().map(|session| session.member)
+    }
+
+    /// Returns whether the remote machine's certificate has the role `api`. Always false without TLS.
+    pub fn is_api_member(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| session.is_api_member())
+    }
+
+    /// Makes the connection fail once sent data stays unacknowledged for `limit` (`TCP_USER_TIMEOUT`). Best effort: the
+    /// system's retransmission timeout applies otherwise.
+    pub fn limit_unacknowledged(&self, limit: Duration) {
+        let limit_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
+        #[cfg(target_os = "linux")]
+        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&self.stream, limit_ms) {
+            tracing::debug!("failed to set TCP_USER_TIMEOUT for {}: {error}", self.remote);
+        }
     }
 
     /// Peeks at the first plaintext byte. Returns `None` if the connection closes first. Cancel safe.

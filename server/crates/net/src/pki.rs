@@ -3,6 +3,7 @@
 //! ```text
 //! identity.key           the machine's private key
 //! cluster/member.json    cluster name, role and certificates
+//! cluster/name           the name chosen at enrolment, if any
 //! cluster/authority.key  private key of the certificate authority (CA machines only)
 //! cluster/invitations/   open invitations (CA machines only)
 //! cluster/members/       member registry (CA machines only)
@@ -13,20 +14,23 @@
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 use std::{fs, io};
 
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
 use grapevine_base::private_file;
+use rustix::system::uname;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::enrolment::{Admission, Invitation, Role, Status};
 use tokio::sync::watch;
 
 use crate::dial::HostPort;
-use crate::pki::authority::Authority;
+use crate::pki::authority::{AdmissionError, Authority};
 use crate::pki::backup::BackupError;
 use crate::pki::certificates::LeafKind;
 use crate::pki::credentials::{Credentials, CredentialsError, Machine};
 use crate::pki::enrolment::JoinError;
+use crate::pki::member_registry::EnrolledPeer;
 use crate::pki::revocations::{RevocationError, Revocations};
 
 pub mod admin;
@@ -49,6 +53,8 @@ pub mod rotation;
 const DIR: &str = "cluster";
 /// File that stores the machine's [`Admission`].
 const MEMBER_FILE: &str = "member.json";
+/// File that stores the name chosen at enrolment.
+const NAME_FILE: &str = "name";
 pub const SUPERSEDED: &str = "the cluster's CA key was rotated on another machine, so this machine can no longer enrol or revoke members. \
  If you rotated it, restore a new backup of that machine here. If not, the key was stolen: run `grapevine \
  cluster rotate` here";
@@ -100,6 +106,21 @@ pub enum ClusterError {
     Backup(#[from] BackupError),
     #[error(transparent)]
     Revocation(#[from] RevocationError),
+    #[error(
+        "no machine has the name or ID prefix {0:?}; see `grapevine cluster members`. Use the full ID for a machine \
+         enrolled elsewhere"
+    )]
+    UnknownMachine(String),
+    #[error(
+        "{0:?} matches several machines; use one of their IDs: {ids}",
+        ids = .1.iter().map(PeerId::to_string).collect::<Vec<_>>().join(", ")
+    )]
+    AmbiguousMachine(String, Vec<PeerId>),
+    /// The message omits the prefix, which may be a mistyped secret.
+    #[error("{0} open invitations match; `grapevine cluster invitations` lists their IDs (give at least 6 characters)")]
+    WhichInvitation(usize),
+    #[error("--invitation requires --data-dir, where the peer stores its cluster credentials")]
+    NoDataDir,
 }
 
 /// The cluster this process belongs to: its name and, on an enrolled machine, the credentials. Clones share state.
@@ -113,6 +134,7 @@ pub struct Cluster {
 struct Member {
     machine: Arc<Machine>,
     role: Role,
+    name: Option<String>,
     peers: watch::Sender<Vec<HostPort>>,
 }
 
@@ -130,7 +152,8 @@ impl Cluster {
         let Some((key, admission, authority)) = load_membership(dir)? else { return Ok(None) };
         let peers = watch::Sender::new(peers_of(dir, &admission)?);
         let machine = Arc::new(Machine::new(key, &admission, authority, &dir.join(DIR))?);
-        let member = Member { machine, role: admission.role, peers };
+        let name = fs::read_to_string(dir.join(DIR).join(NAME_FILE)).ok().filter(|name| !name.is_empty());
+        let member = Member { machine, role: admission.role, name, peers };
         Ok(Some(Self { name: admission.cluster, member: Some(Arc::new(member)) }))
     }
 
@@ -183,6 +206,41 @@ impl Cluster {
         self.member.as_ref().map(|member| member.machine.revocations())
     }
 
+    /// Returns the name that this machine chose at enrolment, if any.
+    pub fn machine_name(&self) -> Option<&str> {
+        self.member.as_ref()?.name.as_deref()
+    }
+
+    /// Returns whether `machine` is on the current revocation list.
+    pub fn is_revoked(&self, machine: &PeerId) -> bool {
+        self.revocations().is_some_and(|revocations| revocations.has(machine))
+    }
+
+    /// Lists the unrevoked members with the role `peer`, or returns `None` unless this machine holds the CA key.
+    /// Blocking.
+    ///
+    /// # Errors
+    /// Fails if the member registry is unreadable.
+    pub fn enrolled_peers(&self) -> io::Result<Option<Vec<EnrolledPeer>>> {
+        let Some(authority) = self.authority() else { return Ok(None) };
+        let mut records = authority.registry().all()?;
+        records.retain(|machine, record| record.role == Role::Peer && !record.revoked && !self.is_revoked(machine));
+        let peers = records.into_iter().map(|(machine, record)| {
+            let name = if record.host.is_empty() { machine.short() } else { record.host };
+            EnrolledPeer { machine, name, ephemeral: record.ephemeral }
+        });
+        Ok(Some(peers.collect()))
+    }
+
+    /// Returns when the member registry last changed, or `None` if this machine has none. Costs one `stat` call.
+    pub fn registry_modified(&self) -> Option<SystemTime> {
+        self.authority()?.registry().modified().ok()
+    }
+
+    fn authority(&self) -> Option<Authority> {
+        self.member.as_ref()?.machine.authority()
+    }
+
     /// Issues credentials for a peer or bridge on this machine that uses `key`.
     ///
     /// # Errors
@@ -198,6 +256,11 @@ impl Cluster {
     pub fn passing(&self, kind: LeafKind) -> Result<Credentials, CredentialsError> {
         self.credentials(&Key::generate()?, kind)
     }
+}
+
+/// Returns the host name, which is the default machine name.
+pub fn host_name() -> String {
+    uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Parses the CA machine's peer addresses from `admission`.
@@ -240,14 +303,46 @@ pub fn superseded_file(dir: &Path) -> PathBuf {
 /// # Errors
 /// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
 pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, ClusterError> {
+    join_as(dir, invitation, None).await
+}
+
+/// Like [`join`], with a `name` to use instead of the host name.
+///
+/// # Errors
+/// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
+pub async fn join_as(dir: &Path, invitation: &Invitation, name: Option<&str>) -> Result<Admission, ClusterError> {
     ensure_not_enrolled(dir)?;
     Key::of(dir, false)?;
     // Check the key's permissions first: failing later would waste the invitation.
     let key = Key::read_private(&dir.join(IDENTITY_FILE))?;
-    let admission = enrolment::join(invitation, &key).await?;
+    let admission = enrolment::join(invitation, &key, &name.map_or_else(host_name, str::to_owned)).await?;
     let admission = Admission { peers: vec![invitation.place.clone()], ..admission };
+    if let Some(name) = name {
+        save(dir, NAME_FILE, name.as_bytes())?;
+    }
     save_admission(dir, &admission)?;
     Ok(admission)
+}
+
+/// Returns whether `dir` already belongs to the cluster that issued `invitation`, which may be used up or expired.
+///
+/// # Errors
+/// Fails if `dir` belongs to another cluster, even one of the same name, or has received its own revocation.
+pub async fn has_joined(dir: &Path, invitation: &Invitation) -> Result<bool, ClusterError> {
+    let Some(Admission { cluster, .. }) = admission(dir)? else { return Ok(false) };
+    let knows_issuer = || {
+        let current = admission(dir)?.as_ref().map(credentials::ca_public_key).transpose()?;
+        let cluster_dir = dir.join(DIR);
+        let earlier = key_chain::earlier_keys(&cluster_dir).map_err(|error| ClusterError::File(cluster_dir, error))?;
+        Ok::<_, ClusterError>(current == Some(invitation.authority) || earlier.contains(&invitation.authority))
+    };
+    // Renewal reveals a key rotation that this machine has missed.
+    let is_same =
+        cluster == invitation.cluster && (knows_issuer()? || (renewal::renew(dir).await.is_ok() && knows_issuer()?));
+    if !is_same {
+        return Err(ClusterError::Member { dir: dir.to_owned(), cluster });
+    }
+    if status(dir)?.revoked { Err(JoinError::Refused(AdmissionError::Revoked.to_string()).into()) } else { Ok(true) }
 }
 
 /// Deletes the local membership and the identity key, which may have been revoked. Returns the cluster's name. Other
@@ -276,9 +371,8 @@ fn enrol_self(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String>)
     let authority =
         Authority::load(&cluster_dir, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
     let admission = authority.sign(role, key.public()).map_err(CredentialsError::from)?;
-    let host = open_invitations::host_name();
     authority
-        .register(key.peer(), role, &host, String::new())
+        .register(key.peer(), role, &host_name(), String::new(), false)
         .map_err(|error| ClusterError::File(cluster_dir, error))?;
     save_admission(dir, &Admission { peers, ..admission })?;
     Ok(key.peer())
@@ -349,9 +443,13 @@ fn ensure_not_enrolled(dir: &Path) -> Result<(), ClusterError> {
 
 /// Writes `member.json`, which completes enrolment.
 fn save_admission(dir: &Path, admission: &Admission) -> Result<(), ClusterError> {
-    let path = member_file(dir);
-    let text =
-        serde_json::to_vec_pretty(admission).map_err(|error| ClusterError::Damaged(path.clone(), error.to_string()))?;
-    let written = private_file::create_dir(&dir.join(DIR)).and_then(|()| private_file::write(&path, &text));
+    let text = serde_json::to_vec_pretty(admission);
+    save(dir, MEMBER_FILE, &text.map_err(|error| ClusterError::Damaged(member_file(dir), error.to_string()))?)
+}
+
+/// Writes a file in the cluster directory.
+fn save(dir: &Path, file: &str, bytes: &[u8]) -> Result<(), ClusterError> {
+    let path = dir.join(DIR).join(file);
+    let written = private_file::create_dir(&dir.join(DIR)).and_then(|()| private_file::write(&path, bytes));
     written.map_err(|error| ClusterError::File(path, error))
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rustls::{AlertDescription, CertificateError, Connection as Tls, Error};
 use shared::wire::revocations::RevocationList;
 
-use crate::pki::certificates::Member;
+use crate::pki::certificates::{self, Member};
 use crate::pki::credentials::TlsContext;
 use crate::pki::revocations::Revocations;
 
@@ -60,6 +60,10 @@ impl Session {
     /// Returns whether either end's machine is revoked.
     pub(super) fn is_revoked(&self) -> bool {
         self.revocations.part(&self.member.machine)
+    }
+
+    pub(super) fn is_api_member(&self) -> bool {
+        matches!(self.lock().peer_certificates(), Some([_leaf, machine]) if certificates::has_api_role(machine))
     }
 
     pub(super) fn revocation_list(&self) -> Option<Arc<RevocationList>> {

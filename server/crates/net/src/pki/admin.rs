@@ -1,19 +1,21 @@
 //! CA administration: inviting, listing and revoking machines.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use shared::ids::PeerId;
-use shared::wire::enrolment::{Invitation, MemberOut, Role, Status};
+use shared::wire::enrolment::{Invitation, InvitationOut, MemberOut, Role, Status};
 
 use crate::dial::HostPort;
 use crate::pki::authority::{self, Authority};
 use crate::pki::member_registry::MemberRecord;
+use crate::pki::open_invitations::Terms;
 use crate::pki::{ClusterError, DIR, key_chain, status};
 
-/// Shortest ID prefix accepted for revocation, to guard against typos.
+/// Shortest ID prefix accepted for a machine or invitation, to guard against typos.
 const MIN_ID_PREFIX: usize = 6;
 
 /// Creates an invitation to enrol through the given peer address. Blocking.
@@ -27,15 +29,49 @@ pub fn invite(
     uses: u32,
     validity: Duration,
 ) -> Result<Invitation, ClusterError> {
+    invite_with(dir, addr, Terms::new(role, uses, validity))
+}
+
+/// Like [`invite`], but the invitation can be unlimited or ephemeral.
+///
+/// # Errors
+/// Fails if `dir` has no current CA key or the invitation cannot be stored.
+pub fn invite_with(dir: &Path, addr: &HostPort, terms: Terms) -> Result<Invitation, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
-    let secret =
-        authority.invitations().create(role, uses, validity).map_err(|error| ClusterError::File(cluster_dir, error))?;
+    let secret = authority.invitations().create(terms).map_err(|error| ClusterError::File(cluster_dir, error))?;
     Ok(Invitation {
         place: addr.to_string(),
         cluster: authority.cluster().clone(),
         authority: authority.public(),
         secret,
     })
+}
+
+/// Lists the invitations created in `dir` that can still enrol machines. Blocking.
+///
+/// # Errors
+/// Fails if `dir` has no current CA key.
+pub fn invitations(dir: &Path) -> Result<Vec<InvitationOut>, ClusterError> {
+    let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
+    authority.invitations().list().map_err(|error| ClusterError::File(cluster_dir, error))
+}
+
+/// Cancels the open invitation whose ID starts with `id`, and returns it. Its machines stay members. Blocking.
+///
+/// # Errors
+/// Fails if the prefix does not match exactly one open invitation, or `dir` has no current CA key.
+pub fn cancel(dir: &Path, id: &str) -> Result<InvitationOut, ClusterError> {
+    let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
+    let failed = |error| ClusterError::File(cluster_dir.clone(), error);
+    let mut found = authority.invitations().list().map_err(failed)?;
+    found.retain(|invitation| has_prefix(&invitation.id, id));
+    let [invitation] = <[_; 1]>::try_from(found).map_err(|found| ClusterError::WhichInvitation(found.len()))?;
+    authority.invitations().cancel(&invitation.id).map_err(failed)?;
+    Ok(invitation)
+}
+
+fn has_prefix(id: &str, prefix: &str) -> bool {
+    prefix.len() >= MIN_ID_PREFIX && id.starts_with(&prefix.to_ascii_lowercase())
 }
 
 /// Lists the machines enrolled by the CA in `dir`. Blocking.
@@ -56,6 +92,34 @@ pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {
     Ok(members.into_iter().map(member).collect())
 }
 
+/// Finds the machine that `query` identifies by ID, ID prefix, enrolment name or one of the `aliases`. Blocking.
+///
+/// Machines choose their own names, so only a full ID takes precedence over another match.
+///
+/// # Errors
+/// Fails if no machine or several machines match, or `dir` has no CA key.
+pub fn find_machine(dir: &Path, query: &str, aliases: &[(String, PeerId)]) -> Result<PeerId, ClusterError> {
+    if let Ok(machine) = query.to_ascii_lowercase().parse() {
+        return Ok(machine);
+    }
+    let members = members(dir)?;
+    let names = members.iter().map(|member| (&member.host, member.machine));
+    let names = names.chain(aliases.iter().map(|(name, machine)| (name, *machine)));
+    let mut found: BTreeSet<_> =
+        names.filter(|(name, _)| !name.is_empty() && *name == query).map(|(_, machine)| machine).collect();
+    // A replacement often takes the name of a revoked machine.
+    let revoked: BTreeSet<_> = members.iter().filter(|member| member.revoked).map(|member| member.machine).collect();
+    if !found.is_subset(&revoked) {
+        found.retain(|machine| !revoked.contains(machine));
+    }
+    found.extend(members.iter().map(|member| member.machine).filter(|id| has_prefix(&id.to_string(), query)));
+    match found.first() {
+        None => Err(ClusterError::UnknownMachine(query.to_owned())),
+        Some(machine) if found.len() == 1 => Ok(*machine),
+        Some(_) => Err(ClusterError::AmbiguousMachine(query.to_owned(), found.into_iter().collect())),
+    }
+}
+
 #[derive(Debug)]
 pub struct Revoked {
     pub machine: PeerId,
@@ -73,7 +137,7 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     let known = authority.registry().all().map_err(|error| ClusterError::File(cluster_dir, error))?;
     let id = id.to_ascii_lowercase();
-    let matches_prefix = |machine: &&PeerId| id.len() >= MIN_ID_PREFIX && machine.to_string().starts_with(&id);
+    let matches_prefix = |machine: &&PeerId| has_prefix(&machine.to_string(), &id);
     let found: Vec<_> = known.keys().filter(matches_prefix).copied().collect();
     // Accept an unknown full ID: another CA machine may have enrolled it.
     let machine = match (&found[..], id.parse()) {

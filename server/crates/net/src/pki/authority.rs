@@ -20,7 +20,7 @@ use shared::wire::revocations::RevocationList;
 use crate::pki::certificates::{self, VALIDITY};
 use crate::pki::key_chain::{self, KEY};
 use crate::pki::member_registry::{MemberRecord, MemberRegistry};
-use crate::pki::open_invitations::Invitations;
+use crate::pki::open_invitations::{Invitations, Use};
 use crate::pki::revocations::{self, RevocationError};
 
 /// File name of a retired CA key.
@@ -126,16 +126,23 @@ impl Authority {
     }
 
     /// Records an enrolment in the member registry. Blocking.
-    pub(super) fn register(&self, machine: PeerId, role: Role, host: &str, invitation: String) -> io::Result<()> {
+    pub(super) fn register(
+        &self,
+        machine: PeerId,
+        role: Role,
+        host: &str,
+        invitation: String,
+        ephemeral: bool,
+    ) -> io::Result<()> {
         // Operators choose machines to revoke by this name, so strip characters that could disguise it.
         let is_plain = |char: &char| char.is_ascii_alphanumeric() || "-._".contains(*char);
         let host: String = host.chars().filter(is_plain).take(MAX_HOST_CHARS).collect();
         // An empty name is reserved for machines enrolled elsewhere.
         let host = if host.is_empty() { "-".to_owned() } else { host };
         let now = clock::rfc3339(clock::now_ms());
-        self.0
-            .registry
-            .upsert(machine, &MemberRecord { role, since: now.clone(), host, renewed: now, revoked: false, invitation })
+        let record =
+            MemberRecord { role, since: now.clone(), host, renewed: now, revoked: false, invitation, ephemeral };
+        self.0.registry.upsert(machine, &record)
     }
 
     pub(super) fn registry(&self) -> &MemberRegistry {
@@ -146,10 +153,10 @@ impl Authority {
         revocations::read(&self.0.dir, &self.0.cluster, &self.public())
     }
 
-    /// Returns whether the member registry or the revocation list marks `machine` as revoked.
-    fn has_revoked(&self, machine: PeerId) -> io::Result<bool> {
+    /// Returns whether the member registry or the revocation `list` marks `machine` as revoked.
+    fn has_revoked(&self, machine: PeerId, list: &RevocationList) -> io::Result<bool> {
         let in_registry = self.0.registry.find(machine)?.is_some_and(|record| record.revoked);
-        Ok(in_registry || self.revocation_list()?.machines.contains(&machine))
+        Ok(in_registry || list.machines.contains(&machine))
     }
 
     /// Revokes `machine` and cancels the remaining uses of its invitation. Blocking.
@@ -186,18 +193,19 @@ impl Authority {
         if !verify_bound(&request.key, binding, &[], &request.signature) {
             return Err(AdmissionError::Uninvited);
         }
-        let role =
+        let Use { open, ephemeral } =
             self.0.invitations.redeem(request, binding).map_err(internal_error)?.ok_or(AdmissionError::Uninvited)?;
+        let list = self.revocation_list().map_err(internal_error)?;
         // Another CA machine may have revoked a user of this invitation, who could be returning with a new key.
         for machine in self.0.invitations.users_of(request.invitation).map_err(internal_error)? {
-            if self.has_revoked(machine).map_err(internal_error)? {
+            if self.has_revoked(machine, &list).map_err(internal_error)? {
                 self.0.invitations.cancel_used_by(machine).map_err(internal_error)?;
                 return Err(AdmissionError::Uninvited);
             }
         }
         let invitation = u128::from_be_bytes(request.invitation).to_string();
-        self.register(id, role, &request.host, invitation).map_err(internal_error)?;
-        self.sign(role, request.key).map_err(internal_error)
+        self.register(id, open.role, &request.host, invitation, ephemeral).map_err(internal_error)?;
+        self.sign(open.role, request.key).map_err(internal_error)
     }
 
     /// Issues a new certificate to a member. Blocking.
@@ -240,7 +248,8 @@ impl Authority {
         if key_chain::superseded_file(&self.0.dir).exists() {
             return Err(AdmissionError::Superseded);
         }
-        let is_revoked = self.has_revoked(machine).map_err(internal_error)?;
+        let is_revoked =
+            self.revocation_list().and_then(|list| self.has_revoked(machine, &list)).map_err(internal_error)?;
         if is_revoked { Err(AdmissionError::Revoked) } else { Ok(guard) }
     }
 
@@ -300,7 +309,7 @@ mod tests {
 
     use super::*;
     use crate::pki::enrolment::verify_response;
-    use crate::pki::open_invitations::join_request;
+    use crate::pki::open_invitations::{Terms, join_request};
 
     const HOUR: Duration = Duration::from_hours(1);
 
@@ -314,9 +323,9 @@ mod tests {
     #[test]
     fn invitation_limits_machines_but_allows_retries() {
         let (_dir, authority) = authority();
-        let secret = authority.invitations().create(Role::Peer, 2, HOUR).unwrap();
+        let secret = authority.invitations().create(Terms::new(Role::Peer, 2, HOUR)).unwrap();
         let [one, two, three] = [(); 3].map(|()| Key::generate().unwrap());
-        let admit = |machine: &Key| authority.admit(&join_request(secret, machine, b"here").unwrap(), b"here");
+        let admit = |machine: &Key| authority.admit(&join_request(secret, machine, "web", b"here").unwrap(), b"here");
         for machine in [&one, &one, &two, &one, &two] {
             assert_eq!(admit(machine).unwrap().role, Role::Peer);
         }
@@ -346,9 +355,9 @@ mod tests {
     #[test]
     fn replayed_stolen_or_expired_proofs_are_rejected() {
         let (_dir, authority) = authority();
-        let secret = authority.invitations().create(Role::Api, 1, HOUR).unwrap();
+        let secret = authority.invitations().create(Terms::new(Role::Api, 1, HOUR)).unwrap();
         let [own, others] = [(); 2].map(|()| Key::generate().unwrap());
-        let application = |secret, key| join_request(secret, key, b"here").unwrap();
+        let application = |secret, key| join_request(secret, key, "web", b"here").unwrap();
         let right = application(secret, &own);
         let stolen = JoinRequest { proof: right.proof, ..application([7; 16], &others) };
         // A valid invitation, but for a key that the requester does not hold.
@@ -358,7 +367,7 @@ mod tests {
         {
             assert!(matches!(authority.admit(wrong, binding), Err(AdmissionError::Uninvited)));
         }
-        let late = authority.invitations().create(Role::Api, 1, Duration::ZERO).unwrap();
+        let late = authority.invitations().create(Terms::new(Role::Api, 1, Duration::ZERO)).unwrap();
         assert!(authority.admit(&application(late, &own), b"here").is_err());
         assert!(authority.admit(&right, b"here").is_ok(), "failed attempts must not consume the invitation");
     }
@@ -366,9 +375,9 @@ mod tests {
     #[test]
     fn remote_revocation_cancels_remaining_invitation_uses() {
         let (dir, authority) = authority();
-        let secret = authority.invitations().create(Role::Peer, 3, HOUR).unwrap();
+        let secret = authority.invitations().create(Terms::new(Role::Peer, 3, HOUR)).unwrap();
         let [own, another] = [(); 2].map(|()| Key::generate().unwrap());
-        let admit = |machine: &Key| authority.admit(&join_request(secret, machine, b"here").unwrap(), b"here");
+        let admit = |machine: &Key| authority.admit(&join_request(secret, machine, "web", b"here").unwrap(), b"here");
         admit(&own).unwrap();
         revocations::revoke(dir.path(), authority.cluster(), authority.key(), own.peer()).unwrap();
         for _ in 0..2 {

@@ -113,6 +113,15 @@ pub(super) fn machine(
     params.signed_by(&PublicKey(public), &Issuer::from_params(&issuer, authority.pair()))
 }
 
+/// Returns whether a verified machine certificate has the role `api`. Searching the encoded name constraints is enough,
+/// because [`machine`] puts nothing but permitted names there.
+pub(crate) fn has_api_role(certificate: &CertificateDer<'_>) -> bool {
+    let mut parsed = RootCertStore::empty();
+    parsed.add_parsable_certificates([certificate.clone()]);
+    let Some(names) = parsed.roots.first().and_then(|machine| machine.name_constraints.as_ref()) else { return false };
+    LeafKind::of(Role::Api).all(|kind| names.windows(kind.name().len()).any(|name| name == kind.name().as_bytes()))
+}
+
 /// Issues a leaf certificate for `key`. Only the machine certificate's expiry limits its validity.
 pub(super) fn leaf(kind: LeafKind, key: &Key, machine: &Key) -> Result<Certificate, rcgen::Error> {
     let mut params = CertificateParams::new([kind.name().to_owned()])?;
@@ -214,4 +223,18 @@ fn public_of(certificate: &ParsedCertificate<'_>) -> Result<[u8; 32], rustls::Er
     let info = certificate.subject_public_key_info();
     let found = info.as_ref().strip_prefix(&ED25519_SPKI_PREFIX).and_then(|public| public.try_into().ok());
     found.ok_or_else(|| rustls::Error::General("certificate key is not Ed25519".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn api_role_is_read_from_name_constraints() {
+        let key = Key::generate().unwrap();
+        for role in Role::ALL {
+            let certificate = machine(&ClusterName::default(), role, key.public(), SystemTime::now(), &key).unwrap();
+            assert_eq!(has_api_role(certificate.der()), role == Role::Api, "{role}");
+        }
+    }
 }

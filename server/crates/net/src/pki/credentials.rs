@@ -190,6 +190,11 @@ impl Machine {
         &self.revocations
     }
 
+    /// Returns the CA, if this machine holds its key.
+    pub(super) fn authority(&self) -> Option<Authority> {
+        self.tls().enrolment.as_ref().map(|(_config, authority)| authority.clone())
+    }
+
     /// Switches to renewed certificates. Connections under a previous CA key close on their next read or write.
     /// Blocking.
     ///

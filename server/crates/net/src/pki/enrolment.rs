@@ -63,9 +63,10 @@ pub enum JoinError {
 }
 
 /// Requests a machine certificate for `key` with an invitation.
-pub(super) async fn join(invitation: &Invitation, key: &Key) -> Result<Admission, JoinError> {
-    let request =
-        |binding: &[u8]| join_request(invitation.secret, key, binding).map(Request::Join).map_err(io::Error::other);
+pub(super) async fn join(invitation: &Invitation, key: &Key, name: &str) -> Result<Admission, JoinError> {
+    let request = |binding: &[u8]| {
+        join_request(invitation.secret, key, name, binding).map(Request::Join).map_err(io::Error::other)
+    };
     request_certificate(&invitation.place, &invitation.cluster, invitation.authority, key, request).await
 }
 

@@ -14,6 +14,24 @@ pub(super) const KEY: &str = "authority.key";
 /// Marker file that exists once the CA key was rotated on another machine.
 const SUPERSEDED: &str = "superseded";
 
+/// File with the CA public keys that this member trusted before rotations, 32 bytes each.
+const EARLIER_KEYS: &str = "earlier-authorities";
+
+/// Returns the CA public keys that this member used to trust. They identify its cluster in older invitations and
+/// authenticate nothing. Blocking.
+pub(super) fn earlier_keys(cluster_dir: &Path) -> io::Result<Vec<[u8; 32]>> {
+    match fs::read(cluster_dir.join(EARLIER_KEYS)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        bytes => Ok(bytes?.as_chunks().0.to_vec()),
+    }
+}
+
+pub(super) fn add_earlier_key(cluster_dir: &Path, key: [u8; 32]) -> io::Result<()> {
+    let mut keys = earlier_keys(cluster_dir)?;
+    keys.push(key);
+    private_file::write(&cluster_dir.join(EARLIER_KEYS), keys.as_flattened())
+}
+
 /// Writes the CA key file and clears the superseded marker. Blocking.
 pub(super) fn install(cluster_dir: &Path, key: &[u8]) -> io::Result<()> {
     clear_superseded(cluster_dir)?;

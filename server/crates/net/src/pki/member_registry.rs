@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use std::{fmt, fs, io};
 
 use grapevine_base::{clock, private_file};
@@ -14,6 +15,18 @@ pub(super) const DIR: &str = "members";
 const LOCK: &str = "lock";
 /// Field value that marks a record as revoked.
 const REVOKED: &str = "revoked";
+/// Field value that marks a record as ephemeral.
+const EPHEMERAL: &str = "ephemeral";
+
+/// An unrevoked member with the role `peer`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EnrolledPeer {
+    pub machine: PeerId,
+    /// The name given at enrolment, or the short ID if another CA machine enrolled it.
+    pub name: String,
+    /// Whether the machine expires from the roster after going offline.
+    pub ephemeral: bool,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRecord {
@@ -29,13 +42,16 @@ pub struct MemberRecord {
     pub revoked: bool,
     /// ID of the invitation used. Empty if none was needed or another CA machine did the enrolment.
     pub invitation: String,
+    /// Whether the machine joined with an ephemeral invitation.
+    pub ephemeral: bool,
 }
 
 impl fmt::Display for MemberRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let revoked = if self.revoked { REVOKED } else { "" };
+        let ephemeral = if self.ephemeral { EPHEMERAL } else { "" };
         let Self { role, since, host, renewed, invitation, .. } = self;
-        write!(f, "{role}\t{since}\t{host}\t{renewed}\t{revoked}\t{invitation}")
+        write!(f, "{role}\t{since}\t{host}\t{renewed}\t{revoked}\t{invitation}\t{ephemeral}")
     }
 }
 
@@ -43,7 +59,15 @@ impl MemberRecord {
     /// Creates a placeholder record for a machine enrolled by another CA machine.
     pub(super) fn enrolled_elsewhere(role: Role) -> Self {
         let since = clock::rfc3339(clock::now_ms());
-        Self { role, since, host: String::new(), renewed: String::new(), revoked: false, invitation: String::new() }
+        Self {
+            role,
+            since,
+            host: String::new(),
+            renewed: String::new(),
+            revoked: false,
+            invitation: String::new(),
+            ephemeral: false,
+        }
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
@@ -52,7 +76,8 @@ impl MemberRecord {
         // Older records lack this field.
         let renewed = fields.next().unwrap_or_else(|| since.clone());
         let (revoked, invitation) = (fields.next().as_deref() == Some(REVOKED), fields.next().unwrap_or_default());
-        Some(Self { role, since, host, renewed, revoked, invitation })
+        let ephemeral = fields.next().as_deref() == Some(EPHEMERAL);
+        Some(Self { role, since, host, renewed, revoked, invitation, ephemeral })
     }
 }
 
@@ -71,6 +96,11 @@ impl MemberRegistry {
         let revoked = record.revoked || self.find(machine)?.is_some_and(|before| before.revoked);
         let record = MemberRecord { revoked, ..record.clone() };
         private_file::write(&self.0.join(machine.to_string()), record.to_string().as_bytes())
+    }
+
+    /// Returns when a record was last written. Each write renames a file, which updates the directory.
+    pub(super) fn modified(&self) -> io::Result<SystemTime> {
+        fs::metadata(&self.0)?.modified()
     }
 
     pub(super) fn find(&self, machine: PeerId) -> io::Result<Option<MemberRecord>> {

@@ -1,21 +1,49 @@
 //! The CA's store of open invitations, and the proof that a machine holds one.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use grapevine_base::identity::{Key, peer_id_of};
 use grapevine_base::{clock, private_file};
-use rustix::system::uname;
 use shared::ids::PeerId;
-use shared::wire::enrolment::{self, JoinRequest, OpenInvitation, Role};
+use shared::wire::enrolment::{self, InvitationOut, JoinRequest, OpenInvitation, Role};
 
 /// Directory of open invitations. Each remaining use is a file, claimed atomically by renaming it.
 pub(super) const DIR: &str = "invitations";
-/// Maximum number of machines that one invitation can enrol.
+/// Largest number of uses of a limited invitation.
 pub const MAX_USES: u32 = 100;
+/// The number of uses that stands for no limit.
+pub const UNLIMITED_USES: u32 = u32::MAX;
+/// File name suffix of an unlimited invitation, which is claimed by copying the file instead of renaming it.
+const UNLIMITED: &str = "unlimited";
 /// BLAKE3 key derivation context for invitation proofs. Must not be reused.
 const PROOF_CONTEXT: &str = "grapevine 2026-12 proof of an invitation";
+
+/// The terms on which an invitation enrols machines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Terms {
+    pub role: Role,
+    /// At most [`MAX_USES`], or [`UNLIMITED_USES`].
+    pub uses: u32,
+    pub validity: Duration,
+    /// Whether the machines expire from the roster after going offline.
+    pub ephemeral: bool,
+}
+
+impl Terms {
+    /// Returns the terms for a limited number of permanent machines.
+    pub fn new(role: Role, uses: u32, validity: Duration) -> Self {
+        Self { role, uses: uses.min(MAX_USES), validity, ephemeral: false }
+    }
+}
+
+/// One stored use of an invitation.
+pub(super) struct Use {
+    pub(super) open: OpenInvitation,
+    pub(super) ephemeral: bool,
+}
 
 /// The MAC key and invitation ID derived from an invitation's secret.
 struct Proof {
@@ -33,14 +61,24 @@ impl Proof {
 }
 
 /// Builds an enrolment request that proves knowledge of `secret`, tied to the TLS channel `binding`.
-pub(super) fn join_request(secret: [u8; 16], key: &Key, binding: &[u8]) -> Result<JoinRequest, rcgen::Error> {
+pub(super) fn join_request(
+    secret: [u8; 16],
+    key: &Key,
+    name: &str,
+    binding: &[u8],
+) -> Result<JoinRequest, rcgen::Error> {
     let (proof, signature, key) = (Proof::of(secret), key.sign_bound(binding, &[])?, key.public());
     let (invitation, proof) = (proof.invitation, prove(&proof.key, key, binding));
-    Ok(JoinRequest { invitation, proof, key, signature, host: host_name() })
+    Ok(JoinRequest { invitation, proof, key, signature, host: name.to_owned() })
 }
 
-pub(super) fn host_name() -> String {
-    uname().nodename().to_string_lossy().into_owned()
+/// Returns the public ID of the invitation with `secret`.
+pub fn id_of(secret: [u8; 16]) -> String {
+    format_id(Proof::of(secret).invitation)
+}
+
+fn format_id(invitation: [u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(invitation))
 }
 
 fn prove(proof_key: &[u8; 32], key: [u8; 32], binding: &[u8]) -> [u8; 32] {
@@ -55,16 +93,20 @@ impl Invitations {
         Self(records_dir.join(DIR))
     }
 
-    /// Creates an invitation for up to `uses` machines and returns its secret. Blocking.
-    pub(super) fn create(&self, role: Role, uses: u32, validity: Duration) -> io::Result<[u8; 16]> {
+    /// Creates an invitation and returns its secret. Blocking.
+    pub(super) fn create(&self, Terms { role, uses, validity, ephemeral }: Terms) -> io::Result<[u8; 16]> {
         let mut secret = [0; 16];
         getrandom::fill(&mut secret)?;
         let proof = Proof::of(secret);
         let until_ms = clock::now_ms() + u64::try_from(validity.as_millis()).unwrap_or(u64::MAX);
         let open = OpenInvitation { proof_key: proof.key, role, until_ms };
-        let open = enrolment::write(&open).map_err(io::Error::other)?;
+        let open = enrolment::write(&(open, ephemeral)).map_err(io::Error::other)?;
         fs::create_dir_all(&self.0)?;
         remove_expired(&self.0)?;
+        if uses == UNLIMITED_USES {
+            private_file::write(&self.0.join(file_name(proof.invitation, UNLIMITED)), &open)?;
+            return Ok(secret);
+        }
         for number in 0..uses.min(MAX_USES) {
             private_file::write(&self.0.join(file_name(proof.invitation, &number.to_string())), &open)?;
         }
@@ -72,19 +114,25 @@ impl Invitations {
     }
 
     /// Verifies the request's proof and claims one use of its invitation; a retry reuses the machine's earlier claim.
-    /// Returns the granted role, or `None` if the invitation is invalid, expired or used up. Blocking.
-    pub(super) fn redeem(&self, request: &JoinRequest, binding: &[u8]) -> io::Result<Option<Role>> {
+    /// Returns the claimed use, or `None` if the invitation is invalid, expired or used up. Blocking.
+    pub(super) fn redeem(&self, request: &JoinRequest, binding: &[u8]) -> io::Result<Option<Use>> {
         let machine = peer_id_of(&request.key).to_string();
-        for (path, open) in self.uses(request.invitation, &machine) {
+        for (path, Use { open, ephemeral }) in self.uses(request.invitation, &machine) {
             let expected = blake3::Hash::from_bytes(prove(&open.proof_key, request.key, binding));
             // `blake3::Hash` compares in constant time.
             if expected != blake3::Hash::from_bytes(request.proof) || open.until_ms <= clock::now_ms() {
                 return Ok(None);
             }
-            match fs::rename(&path, path.with_file_name(file_name(request.invitation, &machine))) {
+            let claim = path.with_file_name(file_name(request.invitation, &machine));
+            let claimed = if path.ends_with(file_name(request.invitation, UNLIMITED)) {
+                fs::read(&path).and_then(|bytes| private_file::write(&claim, &bytes))
+            } else {
+                fs::rename(&path, claim)
+            };
+            match claimed {
                 // Another machine claimed this use first.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                taken => return taken.map(|()| Some(open.role)),
+                taken => return taken.map(|()| Some(Use { open, ephemeral })),
             }
         }
         Ok(None)
@@ -92,51 +140,121 @@ impl Invitations {
 
     /// Returns the machines that have used an invitation. Blocking.
     pub(super) fn users_of(&self, invitation: [u8; 16]) -> io::Result<Vec<PeerId>> {
-        let prefix = file_name(invitation, "");
-        let machine = |name: String| name.strip_prefix(&prefix)?.parse().ok();
-        let names = fs::read_dir(&self.0)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-        Ok(names.collect::<io::Result<Vec<_>>>()?.into_iter().filter_map(machine).collect())
+        let suffixes = self.files()?.remove(&format_id(invitation)).unwrap_or_default();
+        Ok(suffixes.iter().filter_map(|suffix| suffix.parse().ok()).collect())
+    }
+
+    /// Lists the invitations that are neither expired nor used up, soonest expiry first. Blocking.
+    pub(super) fn list(&self) -> io::Result<Vec<InvitationOut>> {
+        let describe = |(id, suffixes): (String, Vec<String>)| {
+            let (claimed, unclaimed): (Vec<_>, Vec<_>) =
+                suffixes.into_iter().partition(|suffix| suffix.parse::<PeerId>().is_ok());
+            let next = unclaimed.first()?;
+            let Use { open, ephemeral } = read(&self.0.join(format!("{id}-{next}")))?;
+            let count = |uses: &[String]| u32::try_from(uses.len()).unwrap_or(u32::MAX);
+            let (used, remaining) = (count(&claimed), (next != UNLIMITED).then(|| count(&unclaimed)));
+            let (role, expires) = (open.role, clock::rfc3339(open.until_ms));
+            (open.until_ms > clock::now_ms()).then_some(InvitationOut { id, role, expires, used, remaining, ephemeral })
+        };
+        let mut invitations: Vec<_> = self.files()?.into_iter().filter_map(describe).collect();
+        invitations.sort_by(|one, other| one.expires.cmp(&other.expires));
+        Ok(invitations)
+    }
+
+    /// Durably deletes the invitation `id`. The caller must hold the CA lock. Blocking.
+    pub(super) fn cancel(&self, id: &str) -> io::Result<()> {
+        for suffix in self.files()?.remove(id).unwrap_or_default() {
+            fs::remove_file(self.0.join(format!("{id}-{suffix}")))?;
+        }
+        fs::File::open(&self.0)?.sync_all()
     }
 
     /// Cancels the invitation that `machine` used, so that it cannot rejoin with a new key. Blocking.
     pub(super) fn cancel_used_by(&self, machine: PeerId) -> io::Result<()> {
-        let Ok(entries) = fs::read_dir(&self.0) else { return Ok(()) };
-        let paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-        let invitation = |path: &PathBuf| Some(path.file_name()?.to_str()?.split_once('-')?.0.to_owned());
-        let is_claim = |path: &&PathBuf| path.to_string_lossy().ends_with(&machine.to_string());
-        let used: Vec<_> = paths.iter().filter(is_claim).filter_map(invitation).collect();
-        let mut left = paths.iter().filter(|path| invitation(path).is_some_and(|name| used.contains(&name)));
-        left.try_for_each(|path| match fs::remove_file(path) {
-            // Claimed concurrently.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        })
+        let claim = machine.to_string();
+        self.files()?.iter().filter(|(_, suffixes)| suffixes.contains(&claim)).try_for_each(|(id, _)| self.cancel(id))
+    }
+
+    /// Returns the file name suffixes of each invitation, by ID.
+    fn files(&self) -> io::Result<BTreeMap<String, Vec<String>>> {
+        let mut files = BTreeMap::<_, Vec<_>>::new();
+        let entries = match fs::read_dir(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(files),
+            entries => entries?,
+        };
+        for entry in entries {
+            if let Some((id, suffix)) = entry?.file_name().to_string_lossy().split_once('-') {
+                files.entry(id.to_owned()).or_default().push(suffix.to_owned());
+            }
+        }
+        Ok(files)
     }
 
     /// Returns the uses available to `machine`: its earlier claim, if any, then the unclaimed ones.
-    fn uses(&self, invitation: [u8; 16], machine: &str) -> Vec<(PathBuf, OpenInvitation)> {
-        let taken = self.0.join(file_name(invitation, machine));
-        let open = (0..MAX_USES).map(|number| self.0.join(file_name(invitation, &number.to_string())));
-        let paths = std::iter::once(taken).chain(open);
-        paths.filter_map(|path| Some((read(&path)?, path))).map(|(open, path)| (path, open)).collect()
+    fn uses(&self, invitation: [u8; 16], machine: &str) -> Vec<(PathBuf, Use)> {
+        let numbered = (0..MAX_USES).map(|number| number.to_string());
+        let suffixes = [machine, UNLIMITED].map(str::to_owned).into_iter().chain(numbered);
+        let paths = suffixes.map(|suffix| self.0.join(file_name(invitation, &suffix)));
+        paths.filter_map(|path| read(&path).map(|stored| (path, stored))).collect()
     }
 }
 
-/// Returns the file name for one use of an invitation. The suffix is an index or, once claimed, a machine ID.
+/// Returns the file name for one use of an invitation. The suffix is an index, [`UNLIMITED`] or the claimant's ID.
 fn file_name(invitation: [u8; 16], suffix: &str) -> String {
-    format!("{:032x}-{suffix}", u128::from_be_bytes(invitation))
+    format!("{}-{suffix}", format_id(invitation))
 }
 
-fn read(path: &Path) -> Option<OpenInvitation> {
-    enrolment::read(&fs::read(path).ok()?).ok()
+fn read(path: &Path) -> Option<Use> {
+    let bytes = fs::read(path).ok()?;
+    // Release 0.1.0 stored no `ephemeral` flag.
+    let stored = enrolment::read(&bytes).or_else(|_short| enrolment::read(&bytes).map(|open| (open, false)));
+    stored.ok().map(|(open, ephemeral)| Use { open, ephemeral })
 }
 
 fn remove_expired(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if read(&path).is_none_or(|open| open.until_ms <= clock::now_ms()) {
+        if read(&path).is_none_or(|stored| stored.open.until_ms <= clock::now_ms()) {
             fs::remove_file(path)?;
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn redeem(invitations: &Invitations, secret: [u8; 16]) -> Option<Use> {
+        let request = join_request(secret, &Key::generate().unwrap(), "web", b"here").unwrap();
+        invitations.redeem(&request, b"here").unwrap()
+    }
+
+    #[test]
+    fn unlimited_invitation_ends_only_by_expiry_or_cancellation() {
+        let dir = tempfile::tempdir().unwrap();
+        let invitations = Invitations::of(dir.path());
+        let terms =
+            Terms { role: Role::Peer, uses: UNLIMITED_USES, validity: Duration::from_hours(1), ephemeral: true };
+        let secret = invitations.create(terms).unwrap();
+        let expired = invitations.create(Terms { validity: Duration::ZERO, ..terms }).unwrap();
+        assert!((0..=MAX_USES).all(|_| redeem(&invitations, secret).unwrap().ephemeral));
+        assert!(redeem(&invitations, expired).is_none());
+        let [listed] = invitations.list().unwrap().try_into().unwrap();
+        assert_eq!((listed.used, listed.remaining), (MAX_USES + 1, None));
+        invitations.cancel(&listed.id).unwrap();
+        assert!(redeem(&invitations, secret).is_none());
+    }
+
+    #[test]
+    fn invitation_stored_by_0_1_0_is_redeemed_once() {
+        let (dir, secret) = (tempfile::tempdir().unwrap(), [7; 16]);
+        let invitations = Invitations(dir.path().to_owned());
+        let open = OpenInvitation { proof_key: Proof::of(secret).key, role: Role::Peer, until_ms: u64::MAX };
+        fs::write(dir.path().join(format!("{}-0", id_of(secret))), enrolment::write(&open).unwrap()).unwrap();
+        assert_eq!(invitations.list().unwrap()[0].remaining, Some(1));
+        assert!(!redeem(&invitations, secret).unwrap().ephemeral);
+        assert!(redeem(&invitations, secret).is_none());
+        assert_eq!(invitations.list().unwrap(), []);
+    }
 }

@@ -86,10 +86,13 @@ pub(super) fn sign_own(dir: &Path) -> Result<(), ClusterError> {
 }
 
 fn save_renewed(dir: &Path, old: &Admission, renewed: Admission) -> Result<Renewed, ClusterError> {
-    let is_same = credentials::ca_public_key(&renewed)? == credentials::ca_public_key(old)?;
+    let old_key = credentials::ca_public_key(old)?;
+    let is_same = credentials::ca_public_key(&renewed)? == old_key;
     if !is_same {
         let cluster_dir = dir.join(DIR);
-        key_chain::clear_superseded(&cluster_dir).map_err(|error| ClusterError::File(cluster_dir, error))?;
+        key_chain::add_earlier_key(&cluster_dir, old_key)
+            .and_then(|()| key_chain::clear_superseded(&cluster_dir))
+            .map_err(|error| ClusterError::File(cluster_dir, error))?;
     }
     save_admission(dir, &Admission { peers: old.peers.clone(), ..renewed })?;
     Ok(if is_same { Renewed::Certificate } else { Renewed::OtherAuthority })

@@ -101,7 +101,7 @@ impl Revocations {
         self.has(&self.own)
     }
 
-    fn has(&self, machine: &PeerId) -> bool {
+    pub(super) fn has(&self, machine: &PeerId) -> bool {
         is_listed(self.newest.borrow().as_ref(), machine)
     }
 

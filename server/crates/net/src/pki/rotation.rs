@@ -108,7 +108,7 @@ mod tests {
     use crate::pki::authority::{AdmissionError, renewal_request};
     use crate::pki::backup::has_revoked;
     use crate::pki::key_chain::newest_key;
-    use crate::pki::open_invitations::join_request;
+    use crate::pki::open_invitations::{Terms, join_request};
     use crate::pki::{init, revocations};
 
     #[test]
@@ -116,9 +116,9 @@ mod tests {
         let (dir, attacker) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
         init(dir.path(), &ClusterName::default()).unwrap();
         let (authority, cluster_dir, guard) = lock_ca(dir.path()).unwrap();
-        let secret = authority.invitations().create(Role::Peer, 1, Duration::from_hours(1)).unwrap();
+        let secret = authority.invitations().create(Terms::new(Role::Peer, 1, Duration::from_hours(1))).unwrap();
         drop(guard);
-        let admission = authority.admit(&join_request(secret, &attacker, b"here").unwrap(), b"here").unwrap();
+        let admission = authority.admit(&join_request(secret, &attacker, "web", b"here").unwrap(), b"here").unwrap();
         authority.revoke(attacker.peer()).unwrap();
         let made_up: BTreeSet<_> = (0..MAX_REVOKED).map(|_| Key::generate().unwrap().peer()).collect();
         let elsewhere = *made_up.first().unwrap();
@@ -139,8 +139,8 @@ mod tests {
         );
         let backup = authority.back_up(attacker.peer()).unwrap();
         assert!(has_revoked(&backup, attacker.peer()) && !has_revoked(&backup, authority.key().peer()));
-        let secret = authority.invitations().create(Role::Peer, 1, Duration::from_hours(1)).unwrap();
-        let again = authority.admit(&join_request(secret, &attacker, b"here").unwrap(), b"here");
+        let secret = authority.invitations().create(Terms::new(Role::Peer, 1, Duration::from_hours(1))).unwrap();
+        let again = authority.admit(&join_request(secret, &attacker, "web", b"here").unwrap(), b"here");
         assert!(matches!(again, Err(AdmissionError::Revoked)));
     }
 
