@@ -1,8 +1,10 @@
 //! Upload progress and speed measurement.
 
 use std::collections::VecDeque;
+use std::fmt;
 
 use shared::ids::{FileId, Version};
+use shared::wire::fleet::RolloutCounts;
 use shared::wire::rest::FileOut;
 
 /// Sliding window for the upload speed. An untuned compromise between a steady and a responsive reading.
@@ -63,6 +65,55 @@ impl UploadPhase {
             Self::Failed { conflict: false, .. } | Self::Cancelled { .. } => Some("Retry"),
             Self::Waiting | Self::Sending { .. } | Self::Storing | Self::Stored(_) => None,
         }
+    }
+}
+
+/// Numbers of uploads by outcome, for the tray's summary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct UploadTotals {
+    failed: u32,
+    /// Stored, but an expected machine has failed or is offline.
+    incomplete: u32,
+    uploading: u32,
+    /// Stored, with a rollout that is in progress, superseded or unknown.
+    stored: u32,
+    complete: u32,
+    cancelled: u32,
+}
+
+impl UploadTotals {
+    /// Counts one more upload. `counts` looks up the rollout of a stored file.
+    pub fn add(&mut self, phase: &UploadPhase, counts: impl FnOnce(&FileOut) -> Option<RolloutCounts>) {
+        match phase {
+            UploadPhase::Waiting | UploadPhase::Sending { .. } | UploadPhase::Storing => self.uploading += 1,
+            UploadPhase::Failed { .. } => self.failed += 1,
+            UploadPhase::Cancelled { .. } => self.cancelled += 1,
+            UploadPhase::Stored(file) => match counts(file) {
+                Some(counts) if counts.is_complete() => self.complete += 1,
+                Some(counts) if counts.is_alarm() => self.incomplete += 1,
+                Some(_) | None => self.stored += 1,
+            },
+        }
+    }
+
+    pub fn is_alarm(&self) -> bool {
+        self.failed > 0 || self.incomplete > 0
+    }
+}
+
+impl fmt::Display for UploadTotals {
+    /// Writes a summary such as `Uploads: 1 failed, 2 complete`, with problems first.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let totals = [
+            (self.failed, "failed"),
+            (self.incomplete, "not on all machines"),
+            (self.uploading, "in progress"),
+            (self.stored, "stored"),
+            (self.complete, "complete"),
+            (self.cancelled, "cancelled"),
+        ];
+        let parts = totals.iter().filter(|(count, _)| *count > 0).map(|(count, label)| format!("{count} {label}"));
+        write!(f, "Uploads: {}", parts.collect::<Vec<_>>().join(", "))
     }
 }
 

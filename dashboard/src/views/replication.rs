@@ -4,6 +4,7 @@ use leptos::prelude::*;
 use shared::ids::{PeerId, Version};
 use shared::wire::event::PeerState;
 use shared::wire::file_view::{FileView, Reach};
+use shared::wire::fleet::RolloutCounts;
 use shared::wire::overview::Overview;
 use shared::wire::peer_view::PeerView;
 use shared::wire::rest::FileOut;
@@ -14,8 +15,72 @@ use crate::layout::clockwise;
 use crate::model::Model;
 use crate::model::trace::{pending_downloads, reach_summary};
 
-/// Renders a bar and a summary of the peers that have the metadata and content of a file's latest version.
+/// Maximum number of machines drawn as separate cells. More would be too narrow to distinguish.
+const MAX_CELLS: u32 = 100;
+
+/// Renders a bar and a summary of the rollout of a file's latest version.
 pub fn status(model: &Model, file: &FileOut) -> AnyView {
+    streamed_counts(model, file).or(file.rollout).map_or_else(|| local_status(model, file), |counts| rollout(&counts))
+}
+
+/// Returns the event stream's counts for this version of `file`. Only recently changed files have them.
+pub fn streamed_counts(model: &Model, file: &FileOut) -> Option<RolloutCounts> {
+    let view = model.overview()?.files.get(&file.id.parse().ok()?)?;
+    view.rollout.filter(|_| view.version == Version(file.version))
+}
+
+/// Returns a rollout's `data-status` value and icon.
+pub(super) fn verdict(counts: &RolloutCounts) -> (&'static str, &'static str) {
+    if counts.is_complete() {
+        ("complete", "✓")
+    } else if counts.is_alarm() {
+        ("alarm", "✕")
+    } else {
+        ("open", "○")
+    }
+}
+
+/// Renders a bar and a summary of `counts`.
+pub fn rollout(counts: &RolloutCounts) -> AnyView {
+    let (status, glyph) = verdict(counts);
+    let summary = view! {
+        <small data-testid="file-reach" data-status=status>
+            <span class="glyph" aria-hidden="true">{glyph}</span>
+            {counts.to_string()}
+        </small>
+    };
+    list([rollout_bar(counts), summary.into_any()])
+}
+
+/// Renders one cell per expected machine, grouped by state, or a thin line if all are done.
+fn rollout_bar(counts: &RolloutCounts) -> AnyView {
+    if counts.is_complete() {
+        return complete_bar(&Reach { have: counts.done, ..Reach::default() });
+    }
+    let groups = [
+        (counts.done, "news", 10),
+        (counts.fetching, "news", 5),
+        (counts.pending, "wait", 2),
+        (counts.legacy, "idle", 2),
+        (counts.offline, "bad", 2),
+        (counts.failed, "bad", 10),
+    ];
+    let mut end = 0_u32;
+    let paths = groups.map(|(count, tone, height)| {
+        let start = end;
+        end = end.saturating_add(count);
+        let path = if counts.expected > MAX_CELLS {
+            format!("M{start} 10v-{height}h{count}v{height}z")
+        } else {
+            (start..end).map(|x| format!("M{x} 10v-{height}h.85v{height}z")).collect::<Vec<_>>().concat()
+        };
+        view! { <path data-tone=tone d=path /> }.into_any()
+    });
+    bar(end.max(1).into(), list(paths))
+}
+
+/// Renders the status of local peers where there is no roster, as on a standalone peer's dashboard.
+fn local_status(model: &Model, file: &FileOut) -> AnyView {
     let label = |text: String| view! { <small data-testid="file-reach">{text}</small> }.into_any();
     let found = model.overview().and_then(|overview| Some((overview, overview.files.get(&file.id.parse().ok()?)?)));
     // The stream may have a newer version than the list. Ignore it if it came from another publisher.
@@ -80,6 +145,29 @@ mod tests {
 
     use super::*;
     use crate::views::render;
+
+    #[test]
+    fn only_a_complete_rollout_has_a_tick() {
+        let counts = |expected, done| RolloutCounts { expected, done, ..RolloutCounts::default() };
+        for (counts, status) in [
+            (counts(9, 9), "complete"),
+            (RolloutCounts { offline: 8, ..counts(9, 1) }, "alarm"),
+            (RolloutCounts { failed: 1, ..counts(9, 8) }, "alarm"),
+            (RolloutCounts { legacy: 1, ..counts(9, 8) }, "open"),
+            (counts(0, 0), "open"),
+        ] {
+            let html = render(rollout(&counts));
+            assert!(html.contains(&format!("data-status=\"{status}\"")), "{html}");
+            assert_eq!(html.contains('✓'), status == "complete", "{html}");
+        }
+    }
+
+    #[test]
+    fn large_fleet_has_one_segment_per_state() {
+        let counts = RolloutCounts { expected: 1000, done: 990, failed: 10, ..RolloutCounts::default() };
+        let html = render(rollout_bar(&counts));
+        assert!(html.contains("M0 10v-10h990v10z") && html.contains("\"bad\" d=\"M990 10v-10h10v10z"), "{html}");
+    }
 
     #[test]
     fn peers_of_unknown_status_are_dashed() {

@@ -1,8 +1,10 @@
 //! The propagation steps of a stored upload.
 
 use leptos::prelude::*;
+use shared::wire::fleet::RolloutCounts;
 
 use super::list;
+use super::replication::verdict;
 use crate::format;
 use crate::model::trace::{Step, Trace};
 
@@ -14,18 +16,35 @@ struct Mark {
     label: &'static str,
 }
 
-/// Renders an upload's progress as a list. The server's stages are omitted once every peer has the content.
-pub fn steps(trace: &Trace) -> AnyView {
-    let mut items = Vec::new();
-    let is_everywhere = trace.held.is_some() && trace.is_whole();
-    let steps = [("Stored", trace.stored), ("Broker", trace.published), ("Entry peer", trace.entered)];
-    for (name, step) in steps.into_iter().filter(|_| !is_everywhere) {
-        let time = match step {
-            Step::Done { after_ms: Some(ms) } => format!(" +{}", format::millis(ms)),
-            Step::Done { after_ms: None } | Step::NotYet | Step::Unknown => String::new(),
-        };
-        items.push(item(mark(step), format!("{name}{time}"), ""));
+/// Renders an upload's progress across the fleet. `counts` is `None` if the status is unknown.
+pub fn rollout(trace: &Trace, counts: Option<RolloutCounts>) -> AnyView {
+    let counts = counts.filter(|_| trace.successor.is_none());
+    let (status, glyph) = verdict(&counts.unwrap_or_default());
+    let summary = match (counts, trace.successor) {
+        (Some(counts), _) => counts.to_string(),
+        (None, Some(_)) if trace.is_deleted => "since deleted".to_owned(),
+        (None, Some(version)) => format!("superseded by v{version}"),
+        (None, None) => "rollout status unknown".to_owned(),
+    };
+    let details = match counts.filter(RolloutCounts::is_complete) {
+        // The trace has timings only if the event stream followed this rollout.
+        Some(counts) => list((trace.counts() == Some(counts)).then(|| view! { <li>{trace.bytes()}</li> }.into_any())),
+        // A tick is reserved for a complete rollout.
+        None => list(server_stages(trace, "●")),
+    };
+    view! {
+        <ul class="way" aria-label="Rollout status">
+            <li class="result" data-status=status><span class="glyph" aria-hidden="true">{glyph}</span>{summary}</li>
+            {details}
+        </ul>
     }
+    .into_any()
+}
+
+/// Renders an upload's progress without a roster. The server's stages are omitted once every peer has the content.
+pub fn steps(trace: &Trace) -> AnyView {
+    let is_everywhere = trace.held.is_some() && trace.is_whole();
+    let mut items = if is_everywhere { Vec::new() } else { server_stages(trace, "✓").into() };
     let reached = match trace.spread() {
         Step::Done { .. } if !trace.is_whole() => Mark { state: "part", glyph: "◐", label: "partial" },
         step => mark(step),
@@ -35,6 +54,14 @@ pub fn steps(trace: &Trace) -> AnyView {
     items.extend(trace.since().map(|text| view! { <li>{text}</li> }.into_any()));
     view! { <ul class="way" aria-label="Propagation steps, timed from when the upload was stored">{list(items)}</ul> }
         .into_any()
+}
+
+fn server_stages(trace: &Trace, done_glyph: &'static str) -> [AnyView; 3] {
+    [("Stored", trace.stored), ("Broker", trace.published), ("Entry peer", trace.entered)].map(|(name, step)| {
+        let Step::Done { after_ms } = step else { return item(mark(step), name.to_owned(), "") };
+        let time = after_ms.map(|ms| format!(" +{}", format::millis(ms))).unwrap_or_default();
+        item(Mark { glyph: done_glyph, ..mark(step) }, format!("{name}{time}"), "")
+    })
 }
 
 fn item(Mark { state, glyph, label }: Mark, text: String, class: &'static str) -> AnyView {
@@ -58,9 +85,28 @@ fn mark(step: Step) -> Mark {
 
 #[cfg(test)]
 mod tests {
+    use shared::ids::Version;
+
     use super::*;
     use crate::model::trace::Arrival;
     use crate::views::render;
+
+    #[test]
+    fn local_success_is_not_a_complete_rollout() {
+        let held = Some(Arrival { peers: 1, members: 1, after_ms: Some(7) });
+        let trace = Trace { stored: Step::Done { after_ms: None }, arrival: held, held, ..Trace::default() };
+        let complete = RolloutCounts { expected: 9, done: 9, ..RolloutCounts::default() };
+        for (trace, counts, expected) in [
+            (trace, Some(RolloutCounts { done: 1, offline: 8, ..complete }), "1 of 9 machines done, 8 offline"),
+            (trace, None, "rollout status unknown"),
+            (Trace { successor: Some(Version(2)), ..trace }, Some(complete), "superseded by v2"),
+        ] {
+            let html = render(rollout(&trace, counts));
+            assert!(html.contains(expected) && !html.contains('✓'), "{html}");
+        }
+        let html = render(rollout(&trace, Some(complete)));
+        assert!(html.contains('✓') && !html.contains("7 ms"), "{html}");
+    }
 
     #[test]
     fn steps_show_their_state() {

@@ -11,9 +11,9 @@ use web_sys::File;
 
 use crate::components::focus;
 use crate::components::reactive::{Content, Text, click, flag, memo, part, text};
-use crate::components::shell_commands::Commands;
+use crate::components::shell_commands::Curl;
 use crate::components::upload::collect;
-use crate::user::curl_auth;
+use crate::user::{curl_auth, permissions};
 
 #[derive(Debug, Clone, Copy)]
 pub struct FileActions {
@@ -32,7 +32,6 @@ pub struct FileActions {
 enum Panel {
     Share,
     Delete,
-    Curl,
 }
 
 /// The buttons that regain focus when a panel closes: its toggle, or the button of the menu containing the toggle.
@@ -50,8 +49,6 @@ pub fn FileTableRow(
     user: Signal<UserId>,
     /// The file's replication status.
     spread: Content,
-    /// The API's base URL, for curl commands.
-    api: String,
     actions: FileActions,
 ) -> impl IntoView {
     let id = file.get().id;
@@ -62,19 +59,22 @@ pub fn FileTableRow(
         Content::View(content) => view! { <div class="spread">{content}</div> }.into_any(),
         Content::Html(html) => view! { <div class="spread" inner_html=html></div> }.into_any(),
     };
-    let (buttons, expanded) = action_controls(file, user, api, actions, opener);
+    let (buttons, expanded) = controls(file, user, actions, opener);
     view! {
         <tr data-testid="file-row" data-file-id=id.clone()>
             <td class="wide">
-                <a class="name" href=href title="Show versions, replicas and shares">{text(move || file.get().filename)}</a>
-                <small class="muted">{text(move || owner_label(&file.get(), is_owner.get()))}</small>
+                <a class="name" href=href title="Show rollout, versions and shares">{text(move || file.get().filename)}</a>
             </td>
-            <td>{text(move || format!("v{}", file.get().version))}</td>
-            <td>{text(move || format::bytes(file.get().size_bytes))}</td>
+            <td class="muted owner">{text(move || if is_owner.get() { "you".to_owned() } else { file.get().owner_id })}</td>
+            <td class="figure">{text(move || format!("v{}", file.get().version))}</td>
+            <td class="figure">{text(move || format::bytes(file.get().size_bytes))}</td>
+            <td class="figure muted">
+                <time datetime=text(move || file.get().updated_at)>{text(move || local_time(&file.get().updated_at))}</time>
+            </td>
             <td>{spread}</td>
             <td class="actions">{menu(file, format!("menu-{id}"), opener, buttons)}</td>
         </tr>
-        {part(move || expanded().map(|content| view! { <tr class="panel"><td colspan="5">{content}</td></tr> }))}
+        {part(move || expanded().map(|content| view! { <tr class="panel"><td colspan="7">{content}</td></tr> }))}
     }
 }
 
@@ -88,7 +88,7 @@ fn menu(file: Signal<FileOut>, id: String, opener: NodeRef<Button>, buttons: imp
     view! {
         <button
             type="button"
-            class="quiet"
+            class="quiet plain"
             aria-label=text(move || action_label("Actions for", file))
             popovertarget=id.clone()
             node_ref=opener
@@ -102,7 +102,8 @@ fn menu(file: Signal<FileOut>, id: String, opener: NodeRef<Button>, buttons: imp
     }
 }
 
-/// Returns a file's action buttons and the panel they expand. `menu` is the button of the enclosing menu, if any.
+/// Returns a file's action buttons, with their curl commands, and the panel they expand.
+/// `menu` is the button of the enclosing menu, if any.
 pub fn action_controls(
     file: Signal<FileOut>,
     user: Signal<UserId>,
@@ -110,24 +111,26 @@ pub fn action_controls(
     actions: FileActions,
     menu: NodeRef<Button>,
 ) -> (impl IntoView, impl Fn() -> Option<AnyView> + 'static) {
+    let (buttons, expanded) = controls(file, user, actions, menu);
+    let lines = Signal::derive(move || curl_lines(&api, &user.get(), &file.get()));
+    (view! { {buttons}<Curl lines=lines /> }, expanded)
+}
+
+fn controls(
+    file: Signal<FileOut>,
+    user: Signal<UserId>,
+    actions: FileActions,
+    menu: NodeRef<Button>,
+) -> (impl IntoView, impl Fn() -> Option<AnyView> + 'static) {
     let panel = RwSignal::new(None);
     // Memoised so that changes to the file do not recreate a focused button.
-    let is_owner = memo(move || file.get().owner_id == user.get().as_str());
+    let is_writable = memo(move || may_change(&user.get(), &file.get()));
     let toggles = Toggles { share: NodeRef::new(), delete: NodeRef::new(), menu };
     let expanded = move || match panel.get()? {
         Panel::Share => Some(share_panel(file, panel, toggles, actions).into_any()),
         Panel::Delete => Some(delete_panel(file, panel, toggles, actions).into_any()),
-        Panel::Curl => {
-            let api = api.clone();
-            let lines = Signal::derive(move || curl_lines(&api, &user.get(), &file.get(), is_owner.get()));
-            let close = click(move |_| close_panel(panel, toggles, NodeRef::new()));
-            Some(
-                view! { <Commands lines=lines /><button type="button" class="quiet" on:click=close>"Close"</button> }
-                    .into_any(),
-            )
-        }
     };
-    (view! { <Buttons file=file is_owner=is_owner panel=panel toggles=toggles actions=actions /> }, expanded)
+    (view! { <Buttons file=file is_writable=is_writable panel=panel toggles=toggles actions=actions /> }, expanded)
 }
 
 /// Closes the panel and returns focus to the button that opened it.
@@ -149,12 +152,12 @@ pub fn last_found(find: impl Fn() -> Option<FileOut> + Send + Sync + 'static) ->
 #[component]
 fn Buttons(
     file: Signal<FileOut>,
-    is_owner: Memo<bool>,
+    is_writable: Memo<bool>,
     panel: RwSignal<Option<Panel>>,
     toggles: Toggles,
     actions: FileActions,
 ) -> impl IntoView {
-    let own = part(move || is_owner.get().then(|| owner_buttons(file, panel, toggles, actions)));
+    let own = part(move || is_writable.get().then(|| owner_buttons(file, panel, toggles, actions)));
     view! {
         <button
             type="button"
@@ -166,7 +169,6 @@ fn Buttons(
             "Download"
         </button>
         {own}
-        {toggle_button(panel, Panel::Curl, "curl", NodeRef::new(), Signal::stored(false))}
     }
 }
 
@@ -310,16 +312,21 @@ fn delete_panel(
     }
 }
 
-fn owner_label(file: &FileOut, is_owner: bool) -> String {
-    match file.owner_id.as_str() {
-        _ if is_owner => "yours".to_owned(),
-        // The file was published directly to peers and has no owner.
-        "" => String::new(),
-        owner => format!("{owner}'s"),
-    }
+fn may_change(user: &UserId, file: &FileOut) -> bool {
+    file.owner_id == user.as_str() && permissions().write_files
 }
 
-fn curl_lines(api: &str, user: &UserId, file: &FileOut, is_owner: bool) -> Vec<String> {
+/// Formats an RFC 3339 timestamp to the minute in the browser's time zone. Returns invalid input unchanged.
+pub(crate) fn local_time(timestamp: &str) -> String {
+    let at = js_sys::Date::new(&timestamp.into());
+    if at.get_time().is_nan() {
+        return timestamp.to_owned();
+    }
+    let (year, month, day) = (at.get_full_year(), at.get_month() + 1, at.get_date());
+    format!("{year}-{month:02}-{day:02} {:02}:{:02}", at.get_hours(), at.get_minutes())
+}
+
+fn curl_lines(api: &str, user: &UserId, file: &FileOut) -> Vec<String> {
     let auth = curl_auth(user);
     let (id, version) = (&file.id, file.version);
     let name = format::quoted(&file.filename);
@@ -328,9 +335,11 @@ fn curl_lines(api: &str, user: &UserId, file: &FileOut, is_owner: bool) -> Vec<S
         format!("curl {auth} -o {name} {api}/peers/PEER/files/{id}"),
         format!("curl {auth} {api}/files/{id}/trace"),
     ];
-    if is_owner {
+    if may_change(user, file) {
+        let escaped = file.filename.replace('\\', "\\\\").replace('"', "\\\"");
+        let field = format::quoted(&format!("uploaded=@FILE;filename=\"{escaped}\""));
         let if_match = format!("-H 'If-Match: \"{version}\"'");
-        lines.push(format!("curl -X PUT {auth} {if_match} -F uploaded=@FILE {api}/files/{id}"));
+        lines.push(format!("curl -X PUT {auth} {if_match} -F {field} {api}/files/{id}"));
         lines.push(format!(
             "curl {auth} -H 'Content-Type: application/json' -d '{{\"target_user_id\":\"bob\"}}' {api}/shares/{id}"
         ));
@@ -350,8 +359,9 @@ pub fn FileRow(
     api: String,
     actions: FileActions,
 ) -> impl IntoView {
+    drop(api); // rows have no curl commands
     let spread = Content::Html(spread);
-    FileTableRow(FileTableRowProps { file, user, spread, api, actions })
+    FileTableRow(FileTableRowProps { file, user, spread, actions })
 }
 
 // Names from release 0.1.0.

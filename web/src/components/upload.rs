@@ -9,9 +9,17 @@ use leptos::ev::{self, DragEvent};
 use leptos::html::Input;
 use leptos::leptos_dom::helpers::{WindowListenerHandle, window_event_listener};
 use leptos::prelude::*;
+use shared::wire::fleet::RolloutCounts;
+use shared::wire::rest::FileOut;
 use web_sys::{DataTransfer, File, FileList};
 
-use crate::components::reactive::{click, dynamic, flag, part, rows, text};
+use crate::components::reactive::{click, dynamic, flag, memo, part, rows, text};
+
+/// The ID of the input element in [`UploadPicker`].
+pub(crate) const PICKER_ID: &str = "upload-input";
+
+/// Looks up the current rollout counts of a stored version.
+type CountsLookup = Callback<FileOut, Option<RolloutCounts>>;
 
 #[derive(Debug, Clone)]
 pub struct UploadItem {
@@ -50,15 +58,7 @@ pub fn UploadPicker(
     /// Whether the picker is disabled because the server is unreachable.
     off: Signal<bool>,
 ) -> impl IntoView {
-    let input = NodeRef::<Input>::new();
     let over = RwSignal::new(false);
-    let picked = move |_| {
-        if let Some(input) = input.get() {
-            let files = input.files().map(|list| collect(&list)).unwrap_or_default();
-            input.set_value(""); // so that the same file can be chosen again
-            on_files.run(files);
-        }
-    };
     let hovers = window_event_listener(ev::dragover, move |event: DragEvent| {
         if event.data_transfer().is_some_and(|data| has_files(&data)) {
             event.prevent_default();
@@ -80,17 +80,36 @@ pub fn UploadPicker(
     on_cleanup(move || [hovers, leaves, dropped].into_iter().for_each(WindowListenerHandle::remove));
     view! {
         <div class="drop" class:over=flag(move || over.get())>
-            <label for="upload-input">"Drop files anywhere, or choose them:"</label>
+            {upload_button(PICKER_ID, on_files, off)}
+            "or drop files anywhere"
+        </div>
+    }
+}
+
+/// Renders a button that opens the file chooser. `id` is the ID of its input element.
+pub(crate) fn upload_button(id: &'static str, on_files: UnsyncCallback<Vec<File>>, off: Signal<bool>) -> impl IntoView {
+    let input = NodeRef::<Input>::new();
+    let picked = move |_| {
+        if let Some(input) = input.get() {
+            let files = input.files().map(|list| collect(&list)).unwrap_or_default();
+            input.set_value(""); // so that the same file can be chosen again
+            on_files.run(files);
+        }
+    };
+    view! {
+        <label class="button primary upload-button needs-write" aria-disabled=text(move || off.get().to_string())>
+            "Upload"
             <input
-                id="upload-input"
-                data-testid="upload-input"
+                id=id
+                data-testid=id
+                class="hidden"
                 type="file"
                 multiple
                 disabled=flag(move || off.get())
                 node_ref=input
                 on:change=picked
             />
-        </div>
+        </label>
     }
 }
 
@@ -100,8 +119,12 @@ fn has_files(data: &DataTransfer) -> bool {
 
 /// Lists this tab's uploads, newest first.
 #[component]
-pub fn UploadList(uploads: Signal<Vec<UploadItem>>, actions: UploadActions) -> impl IntoView {
-    let row = move |item| view! { <UploadRow item=item actions=actions /> };
+pub fn UploadList(
+    uploads: Signal<Vec<UploadItem>>,
+    actions: UploadActions,
+    #[prop(optional)] counts: Option<CountsLookup>,
+) -> impl IntoView {
+    let row = move |item| view! { <UploadRow item=item actions=actions counts=counts /> };
     view! {
         <ul class="uploads" aria-label="Uploads">
             {rows(move || uploads.get(), |item| item.id.to_string(), row)}
@@ -110,7 +133,7 @@ pub fn UploadList(uploads: Signal<Vec<UploadItem>>, actions: UploadActions) -> i
 }
 
 #[component]
-fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
+fn UploadRow(item: UploadItem, actions: UploadActions, counts: Option<CountsLookup>) -> impl IntoView {
     let UploadItem { id, title, size, replaces, phase, way } = item;
     let (body_phase, button, retry_phase) = (phase.clone(), phase.clone(), phase.clone());
     let percent = move || match phase.get() {
@@ -119,6 +142,11 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
         UploadPhase::Storing => Some(100),
         UploadPhase::Stored(_) | UploadPhase::Failed { .. } | UploadPhase::Cancelled { .. } => None,
     };
+    let stored = body_phase.clone();
+    let details = part(move || {
+        let (file, _) = stored.with(UploadPhase::stored)?;
+        Some(view! { <a class="button quiet" href=format!("{}/{file}", Tab::Files.address())>"Details"</a> })
+    });
     let label = format!("Upload of {title}");
     let bar = part(move || {
         percent().map(|share| {
@@ -138,11 +166,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
     });
     let body = part(move || {
         Some(match body_phase.get() {
-            UploadPhase::Stored(_) => {
-                let way = way.clone();
-                let steps = dynamic(move || way.with(|(trace, timeline)| propagation(trace, timeline.clone())));
-                view! { <div>{steps}</div> }.into_any()
-            }
+            UploadPhase::Stored(file) => propagation(*file, way.clone(), counts),
             phase => phase_status(&phase, size).into_any(),
         })
     });
@@ -180,6 +204,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
                 <strong class="name">{title.clone()}</strong>
                 <span class="muted">{format::bytes(size)}</span>
                 <span class="actions">
+                    {details}
                     {retry}
                     <button type="button" class="quiet" data-testid="upload-end" on:click=click(press)>
                         {text(move || if over() { "Dismiss" } else { "Cancel" })}
@@ -192,10 +217,16 @@ fn UploadRow(item: UploadItem, actions: UploadActions) -> impl IntoView {
     }
 }
 
-fn propagation(trace: &Trace, timeline: String) -> AnyView {
+fn propagation(file: FileOut, way: ArcMemo<(Trace, String)>, counts: Option<CountsLookup>) -> AnyView {
+    let counts = counts.filter(|_| file.rollout.is_some()).map(|counts| memo(move || counts.run(file.clone())));
+    let timeline = way.clone();
+    let steps = dynamic(move || {
+        let trace = way.with(|(trace, _)| *trace);
+        counts.map_or_else(|| views::upload::steps(&trace), |counts| views::upload::rollout(&trace, counts.get()))
+    });
     view! {
-        {views::upload::steps(trace)}
-        <div class="lane low" aria-hidden="true" inner_html=timeline></div>
+        {steps}
+        <div class="lane low" aria-hidden="true" inner_html=text(move || timeline.get().1)></div>
     }
     .into_any()
 }

@@ -1,20 +1,24 @@
-//! The file detail view: propagation trace, versions, replicas, shares and events.
+//! The file detail view: rollout, propagation trace, versions, shares and events.
 
 use std::time::Duration;
 
 use dashboard::api::RestError;
 use dashboard::model::Model;
+use dashboard::model::trace::{Rollout, Trace};
 use dashboard::route::Tab;
 use dashboard::{format, views};
 use leptos::prelude::*;
-use shared::ids::{FileId, PeerId};
+use shared::ids::{FileId, Version};
 use shared::wire::event::Entry;
+use shared::wire::fleet::MachineState;
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
-use shared::wire::rest::{FileOut, HolderOut, HoldersOut, ShareOut};
+use shared::wire::rest::{FileOut, ShareOut};
 
-use crate::components::file_row::{FileActions, action_controls, last_found};
+use crate::components::dropdown::Choice;
+use crate::components::file_row::{FileActions, action_controls, last_found, local_time};
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, rows, text};
+use crate::components::rollout::RolloutTable;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::session::{self, Session};
 use crate::{rest, server_url, tasks};
@@ -31,31 +35,15 @@ struct FileDetails {
     requests: RequestScope,
     id: StoredValue<String>,
     versions: RwSignal<Vec<FileOut>>,
-    /// The peers that store the file's content, or `None` until they have responded.
-    holders: RwSignal<Option<Result<HoldersOut, String>>>,
+    /// Why the file cannot be shown.
+    problem: RwSignal<Option<String>>,
     shares: RwSignal<Vec<ShareOut>>,
     events: RwSignal<Vec<Entry>>,
-    /// Number of the latest request for the file's replicas, used to discard outdated responses.
-    holders_request: StoredValue<u32>,
+    /// Number of the latest request, used to discard outdated responses.
     metadata_request: StoredValue<u32>,
 }
 
 impl FileDetails {
-    /// Fetches the peers that hold the file's content.
-    fn fetch_holders(self) {
-        let is_current = begin_request(self.holders_request);
-        if self.lacks_details() {
-            self.holders.set(None);
-            return;
-        }
-        self.requests.run(async move {
-            let holders = rest::holders(&self.session.user.get_untracked(), &self.id.get_value()).await;
-            if is_current() {
-                self.holders.set(Some(holders.map_err(|error| error.to_string())));
-            }
-        });
-    }
-
     /// Fetches the file's recent events, versions and shares.
     fn fetch_metadata(self) {
         let is_current = begin_request(self.metadata_request);
@@ -72,18 +60,18 @@ impl FileDetails {
             if let Ok(events) = events {
                 self.events.set(events);
             }
-            match &versions {
-                // Access may have just been revoked or granted.
-                Err(RestError::Refused { detail, .. }) => self.holders.set(Some(Err(detail.clone()))),
-                Ok(_) if matches!(self.holders.get_untracked(), Some(Err(_))) => self.fetch_holders(),
-                Ok(_) | Err(_) => {}
-            }
+            self.problem.set(match &versions {
+                _ if self.is_deleted() => Some("This file was deleted.".to_owned()),
+                // The header reports a lost connection.
+                Ok(_) | Err(RestError::Unreachable) => None,
+                Err(error) => Some(error.to_string()),
+            });
             self.versions.set(versions.unwrap_or_default());
             self.shares.set(shares.unwrap_or_default());
         });
     }
 
-    /// Whether replicas and shares are unavailable because the file is deleted or a standalone peer serves the
+    /// Whether shares are unavailable because the file is deleted or a standalone peer serves the
     /// dashboard.
     fn lacks_details(self) -> bool {
         self.session.model.with_untracked(Model::is_a_peers) || self.is_deleted()
@@ -93,10 +81,6 @@ impl FileDetails {
         let id = self.id.get_value().parse::<FileId>().ok();
         let change = |model: &Model| model.overview()?.files.get(id.as_ref()?)?.change;
         self.session.model.with_untracked(change) == Some(ChangeKind::Deleted)
-    }
-
-    fn holders_response(self) -> Option<HoldersOut> {
-        self.holders.get()?.ok()
     }
 
     fn name(self) -> String {
@@ -111,8 +95,25 @@ impl FileDetails {
             let name = self.name();
             // Not tied to this component, so the download survives navigation.
             tasks::spawn(async move {
-                let saved = rest::download(&self.session.user.get_untracked(), &path, &name).await;
-                self.session.report(saved, format!("Downloaded {name}."));
+                let saved = rest::files::start_download(&self.session.user.get_untracked(), &path, &name).await;
+                self.session.report(saved, format!("Downloading {name}."));
+            });
+        }
+    }
+
+    /// Deletes the file, first removing the rollout table so that it stops polling.
+    fn delete(self, file: FileOut) {
+        if self.session.may_act() {
+            self.metadata_request.update_value(|latest| *latest += 1);
+            self.versions.set(Vec::new());
+            // Not tied to this component, so the result is reported after navigation too.
+            tasks::spawn(async move {
+                let result =
+                    rest::delete_file(&self.session.user.get_untracked(), &file.id, Version(file.version)).await;
+                let has_failed = self.session.report(result, format!("Deleted {}.", file.filename)).is_none();
+                if has_failed && !self.versions.is_disposed() {
+                    self.fetch_metadata();
+                }
             });
         }
     }
@@ -142,23 +143,26 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         requests: RequestScope::new(),
         id: StoredValue::new(file.to_string()),
         versions: RwSignal::new(Vec::new()),
-        holders: RwSignal::new(None),
+        problem: RwSignal::new(None),
         shares: RwSignal::new(Vec::new()),
         events: RwSignal::new(Vec::new()),
-        holders_request: StoredValue::new(0),
         metadata_request: StoredValue::new(0),
     };
     let graph_href = format!("{}/{}", Tab::Live.address(), js_sys::encode_uri_component(file.as_str()));
     let traced = file.clone();
-    let trace = part(move || session.model.with(|model| views::trace::summary(model, &traced, &details.name(), true)));
+    let trace = part(move || session.model.with(|model| trace_summary(model, &traced, &details.name())));
     let touched = file.clone();
-    // Refresh the replicas when the version, the number of holders or the number of running peers changes.
-    let milestone = memo(move || {
-        let of = |overview: &Overview| {
-            let view = overview.files.get(&file)?;
-            Some((view.version, overview.holding(&file, view.version), overview.running()))
-        };
-        session.model.with(|model| of(model.overview()?))
+    let has_rollout =
+        memo(move || details.versions.with(|versions| !versions.is_empty()) && !session.model.with(Model::is_a_peers));
+    let rollout = part(move || {
+        has_rollout.get().then(|| {
+            view! {
+                <section class="file-rollout" aria-labelledby="file-rollout-title">
+                    <h3 id="file-rollout-title">"Rollout"</h3>
+                    <RolloutTable session=session file=file.clone() />
+                </section>
+            }
+        })
     });
     let events = dynamic(move || {
         let name = |_: &FileId| details.name();
@@ -169,7 +173,7 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         };
         session.model.with_untracked(log) // for the peers' names
     });
-    let (metadata_throttle, holders_throttle) = (Throttle::new(REFRESH_INTERVAL), Throttle::new(REFRESH_INTERVAL));
+    let metadata_throttle = Throttle::new(REFRESH_INTERVAL);
     let touched = memo(move || session.model.with(|model| Some(model.overview()?.files.get(&touched)?.touched_seq)));
     effect(move || {
         touched.get();
@@ -177,13 +181,6 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         // Also refreshes after a reconnect.
         if !session.stale.get() {
             metadata_throttle.run(move || details.fetch_metadata());
-        }
-    });
-    effect(move || {
-        milestone.get();
-        session.user.get();
-        if !session.stale.get() {
-            holders_throttle.run(move || details.fetch_holders());
         }
     });
     view! {
@@ -194,10 +191,12 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
                 <a class="button quiet" href=Tab::Files.address()>"All files"</a>
             </div>
             <ActionBar details=details actions=actions />
+            {part(move || details.problem.get().map(|problem| view! { <p role="status">{problem}</p> }))}
+            {rollout}
             <div class="way-of-file">{trace}</div>
-            <div class="facts">
+            <div class="facts" hidden=flag(move || details.versions.with(Vec::is_empty))>
                 <Versions details=details />
-                <Holders details=details />
+                <MachineDownload details=details />
                 <Shares details=details />
             </div>
             <h3>"File events"</h3>
@@ -209,16 +208,24 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
     }
 }
 
+/// Renders the propagation trace, unless the event stream no longer follows the file.
+fn trace_summary(model: &Model, file: &FileId, name: &str) -> Option<AnyView> {
+    let overview = model.overview()?;
+    let trace = Trace::of(overview, file, overview.files.get(file)?.version);
+    views::trace::summary(model, file, name, true).filter(|_| trace.rollout != Some(Rollout::Unknown))
+}
+
 /// The action buttons for the file's latest version.
 #[component]
 fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
+    let actions = FileActions { delete: Callback::new(move |file| details.delete(file)), ..actions };
     let exists = memo(move || details.versions.with(|versions| !versions.is_empty()));
     let controls = move || {
         let latest = last_found(move || details.versions.with(|versions| versions.first().cloned()))?;
         let (buttons, panel) =
             action_controls(latest, details.session.user.into(), server_url::api(), actions, NodeRef::new());
         Some(view! {
-            <div data-testid="deeds">{buttons}</div>
+            <div class="title" data-testid="deeds">{buttons}</div>
             {part(panel)}
         })
     };
@@ -229,7 +236,7 @@ fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
 fn Versions(details: FileDetails) -> impl IntoView {
     let row = move |file: FileOut| {
         let label =
-            format!("v{} · {} · {}", file.version, format::bytes(file.size_bytes), format_timestamp(&file.updated_at));
+            format!("v{} · {} · {}", file.version, format::bytes(file.size_bytes), local_time(&file.updated_at));
         let path = format!("{}?version={}", rest::file_path(&file.id), file.version);
         view! {
             <li>
@@ -248,41 +255,37 @@ fn Versions(details: FileDetails) -> impl IntoView {
     }
 }
 
+/// Downloads the file from one machine instead of the server.
 #[component]
-fn Holders(details: FileDetails) -> impl IntoView {
-    let found = move || details.holders_response().map(|found| found.holders).unwrap_or_default();
-    let row = move |holder: HolderOut| {
-        let size_bytes = details.holders_response().map_or(0, |found| found.size_bytes);
-        let peer = holder.peer_id.parse::<PeerId>().ok();
-        let peer = peer.map(|peer| details.session.model.with(|model| model.peer_label(&peer)));
-        let is_whole = holder.held_bytes >= size_bytes;
-        let percent = format::percent(holder.held_bytes, size_bytes);
-        let share = if is_whole { "a full copy".to_owned() } else { format!("{percent} %") };
-        let path = format!("/peers/{}{}", holder.peer_id, rest::file_path(&details.id.get_value()));
-        view! {
-            <li>
-                <span>{format!("{} has {share}", peer.unwrap_or_else(|| holder.addr.to_string()))}</span>
-                <button type="button" class="quiet" hidden=!is_whole on:click=click(move |_| details.save(path.clone()))>
-                    "Download from peer"
-                </button>
-            </li>
-        }
-    };
-    let peers = |asked| format::counted(u64::try_from(asked).unwrap_or(u64::MAX), "peer");
-    let status = text(move || match details.holders.get() {
-        None if details.is_deleted() => "This file was deleted.".to_owned(),
-        None => "Querying peers…".to_owned(),
-        Some(Err(error)) => error,
-        Some(Ok(HoldersOut { silent: 0, asked, .. })) => format!("{} queried; all responded.", peers(asked)),
-        Some(Ok(HoldersOut { silent, asked, .. })) => format!("{} queried; {silent} did not respond.", peers(asked)),
+fn MachineDownload(details: FileDetails) -> impl IntoView {
+    let machines = memo(move || {
+        let model = details.session.model.read();
+        let all = model.overview().into_iter().flat_map(Overview::machines);
+        let mut sources: Vec<_> = all
+            .filter(|(_, machine)| machine.state == MachineState::Online && machine.stores_content)
+            .map(|(id, machine)| (id.to_string(), machine.name.clone()))
+            .collect();
+        sources.sort_unstable_by(|a, b| a.1.cmp(&b.1));
+        sources
+    });
+    let chosen = RwSignal::new(String::new());
+    let download = click(move |_| match chosen.get_untracked().as_str() {
+        "" => details.session.say("Choose a machine to download from.".to_owned()),
+        id => details.save(format!("/peers/{id}{}", rest::file_path(&details.id.get_value()))),
     });
     view! {
-        <section aria-labelledby="holders-title">
-            <h3 id="holders-title">"Replicas"</h3>
-            <ul class="made" data-testid="holders">
-                {rows(found, |holder| format!("{} {}", holder.peer_id, holder.held_bytes), row)}
-            </ul>
-            <p class="muted">{status}</p>
+        <section aria-labelledby="replicas-title" hidden=flag(move || machines.with(Vec::is_empty))>
+            <h3 id="replicas-title">"Replicas"</h3>
+            <div class="title">
+                <Choice
+                    what="Machine to download from"
+                    all=text(|| "Choose a machine")
+                    chosen=chosen.into()
+                    choose=Callback::new(move |id| chosen.set(id))
+                    options=machines
+                />
+                <button type="button" on:click=download>"Download from machine"</button>
+            </div>
         </section>
     }
 }
@@ -294,7 +297,7 @@ fn Shares(details: FileDetails) -> impl IntoView {
         view! {
             <li>
                 <span>{share.target_user_id}</span>
-                <button type="button" class="quiet" on:click=click(move |_| details.unshare(target.clone()))>"Revoke"</button>
+                <button type="button" class="quiet needs-write" on:click=click(move |_| details.unshare(target.clone()))>"Revoke"</button>
             </li>
         }
     };
@@ -306,9 +309,4 @@ fn Shares(details: FileDetails) -> impl IntoView {
             </ul>
         </section>
     }
-}
-
-/// Formats a timestamp such as `2026-12-20T07:03:37.123Z` to the minute.
-fn format_timestamp(at: &str) -> String {
-    format!("{} UTC", at.get(..16).unwrap_or(at).replace('T', " "))
 }

@@ -1,11 +1,11 @@
-//! The Files view: the user's files, with replication status from the event stream.
+//! The Files view: the user's files, with their rollout status.
 
 use std::time::Duration;
 
 use dashboard::api::RestError;
 use dashboard::model::Model;
 use dashboard::route::Tab;
-use dashboard::views;
+use dashboard::{format, views};
 use leptos::callback::{Callback, UnsyncCallback};
 use leptos::prelude::*;
 use shared::ids::Version;
@@ -17,21 +17,23 @@ use crate::components::focus;
 use crate::components::reactive::{
     Content, click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text,
 };
+use crate::components::shell_commands::Curl;
+use crate::components::upload::upload_button;
 use crate::pages::file::OneFile;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;
-use crate::rest::upload::Target;
+use crate::refetch::refetch_on_fleet_change;
+use crate::rest::files::LARGEST_PAGE;
 use crate::session::Session;
-use crate::user::parse_user;
+use crate::user::{curl_auth, parse_user, permissions};
 use crate::{rest, server_url};
 
 /// Files per page.
 const PAGE: usize = 50;
-/// The server's limit on files per request.
-const LARGEST_PAGE: usize = 500;
 /// Minimum interval between refreshes, so that a burst of changes costs only a few requests.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
+const PICKER_ID: &str = "files-upload";
 const PEER_TITLE: &str = "Files known to this peer";
 /// Sort orders as (API value, label) pairs.
 const ORDERS: [(&str, &str); 3] = [("newest", "newest first"), ("name", "by name"), ("largest", "largest first")];
@@ -65,18 +67,25 @@ pub fn Files(session: Session) -> impl IntoView {
     let (listing, uploads) = (use_context::<Listing>()?, use_context::<Uploads>()?);
     let actions = actions(&listing, uploads);
     let shown = memo(move || Some(session.view()).filter(|view| view.place == Tab::Files)?.file);
+    // The event stream has rollout counts only for recent files.
+    let is_listed = move || (session.view().place == Tab::Files && shown.with(Option::is_none)).then_some(());
+    refetch_on_fleet_change(session, is_listed, move |()| async move { listing.fetch_soon() });
+    let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
     Some(view! {
         {part(move || shown.get().map(|file| view! { <OneFile session=session file=file actions=actions /> }))}
         <section aria-labelledby="files-title" hidden=flag(move || shown.get().is_some())>
-            <div class="title">
+            <div class="title file-tools">
                 <h2 id="files-title" tabindex="-1">{text(move || {
                     let user = session.user.get();
                     if session.model.with(Model::is_a_peers) { PEER_TITLE.to_owned() } else { format!("Files of {user}") }
                 })}</h2>
                 <Search listing=listing />
+                <Curl lines=Signal::derive(move || listing.curl_lines()) />
+                {upload_button(PICKER_ID, add, session.stale.into())}
             </div>
             <Table listing=listing actions=actions />
         </section>
+        {uploads.tray(Tab::Files, PICKER_ID)}
     })
 }
 
@@ -119,7 +128,7 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
             let wanted = listing.search.get();
             let message = if wanted.trim().is_empty() {
                 let is_standalone = listing.session.model.with_untracked(Model::is_a_peers);
-                if is_standalone { "None yet.".to_owned() } else { format!("{user} has no files yet. Upload one.") }
+                if is_standalone { "None yet.".to_owned() } else { format!("{user} has no files yet.") }
             } else {
                 format!("No file names contain “{}”.", wanted.trim())
             };
@@ -139,9 +148,11 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
             <thead>
                 <tr>
                     <th scope="col">"Name"</th>
-                    <th scope="col">"Version"</th>
-                    <th scope="col">"Size"</th>
-                    <th scope="col">"Replication"</th>
+                    <th scope="col">"Owner"</th>
+                    <th scope="col" class="figure">"Version"</th>
+                    <th scope="col" class="figure">"Size"</th>
+                    <th scope="col" class="figure">"Updated"</th>
+                    <th scope="col" class="progress">"Rollout"</th>
                     <th scope="col"><span class="hidden">"Actions"</span></th>
                 </tr>
             </thead>
@@ -158,12 +169,21 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
 fn row(listing: &Listing, id: String, frames: Memo<u64>, actions: FileActions) -> Option<impl IntoView + use<>> {
     let Listing { files, session, .. } = *listing;
     let file = last_found(move || files.with(|files| files.iter().find(|file| file.id == id).cloned()))?;
+    // Memoised so that a stream frame redraws only the rows that it changes.
+    let counts = memo(move || {
+        frames.get();
+        let file = file.read();
+        session.model.with_untracked(|model| views::replication::streamed_counts(model, &file)).or(file.rollout)
+    });
     let replication = dynamic(move || {
+        if let Some(counts) = counts.get() {
+            return views::replication::rollout(&counts);
+        }
         frames.get();
         file.with(|file| session.model.with_untracked(|model| views::replication::status(model, file)))
     });
-    let (api, user) = (server_url::api(), session.user.into());
-    Some(view! { <FileTableRow file=file user=user spread=Content::View(replication) api=api actions=actions /> })
+    let user = session.user.into();
+    Some(view! { <FileTableRow file=file user=user spread=Content::View(replication) actions=actions /> })
 }
 
 fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
@@ -177,16 +197,15 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
             }
             listing.requests.run(async move {
                 let user = session.user.get_untracked();
-                let result = rest::download(&user, &rest::file_path(&file.id), &file.filename).await;
-                session.report(result, format!("Downloaded {}.", file.filename));
+                let result = rest::files::start_download(&user, &rest::file_path(&file.id), &file.filename).await;
+                session.report(result, format!("Downloading {}.", file.filename));
             });
         }),
         replace: UnsyncCallback::new(move |(file, content): (FileOut, File)| {
             if !session.may_act() {
                 return;
             }
-            let title = format!("{} (replaces {})", content.name(), file.filename);
-            uploads.add(content, title, Target::Replace { id: file.id, version: Version(file.version) });
+            uploads.replace(file, content);
         }),
         share: Callback::new(move |(file, target): (FileOut, String)| {
             let Some(target) = parse_user(&target) else {
@@ -269,6 +288,16 @@ impl Listing {
         self.fetch_soon();
     }
 
+    fn curl_lines(self) -> Vec<String> {
+        let (api, auth) = (server_url::api(), curl_auth(&self.session.user.get()));
+        let path = rest::first_page(PAGE, self.search.get().trim(), &self.order.get());
+        let mut lines = vec![format!("curl {auth} {}", format::quoted(&format!("{api}{path}")))];
+        if permissions().write_files {
+            lines.push(format!("curl {auth} -F uploaded=@FILE {api}/files"));
+        }
+        lines
+    }
+
     /// Schedules a refresh after any request in flight. Superseding that request could starve a slow connection.
     fn fetch_soon(self) {
         self.throttle.run(move || {
@@ -285,13 +314,13 @@ impl Listing {
         let shown = self.files.with_untracked(Vec::len);
         let (search, order) = (self.search.get_untracked(), self.order.get_untracked());
         let path = rest::first_page(shown.clamp(PAGE, LARGEST_PAGE), search.trim(), &order);
-        self.load(path, |files, fetched| *files = fetched);
+        self.load(path, shown, |files, fetched| *files = fetched);
     }
 
     fn fetch_more(self) {
         let Some(next) = self.next.get_untracked().filter(|_| self.session.may_act()) else { return };
         self.restore_focus.set_value(true); // the "More" button may disappear
-        self.load(next, |files, fetched| {
+        self.load(next, 0, |files, fetched| {
             for file in fetched {
                 if !files.iter().any(|known| known.id == file.id) {
                     files.push(file);
@@ -300,13 +329,13 @@ impl Listing {
         });
     }
 
-    fn load(self, path: String, merge: impl FnOnce(&mut Vec<FileOut>, Vec<FileOut>) + 'static) {
+    fn load(self, path: String, min_files: usize, merge: impl FnOnce(&mut Vec<FileOut>, Vec<FileOut>) + 'static) {
         let generation = self.generation.get_value() + 1;
         self.generation.set_value(generation);
         self.in_flight.set_value(true);
         self.requests.run(async move {
             let user = self.session.user.get_untracked();
-            let response = rest::list_files(&user, &path).await;
+            let response = rest::files::list_at_least(&user, &path, min_files).await;
             if self.generation.get_value() != generation {
                 return; // superseded by a later request
             }

@@ -1,5 +1,8 @@
 //! The upload queue, with limited concurrency, progress and retries.
 
+mod rollouts;
+mod tray;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -19,15 +22,15 @@ use shared::wire::rest::FileOut;
 use wasm_bindgen_futures::JsFuture;
 use web_sys::File;
 
-use crate::components::focus;
+use self::rollouts::Rollouts;
 use crate::components::reactive::effect;
 use crate::components::shell_commands::Curl;
-use crate::components::upload::{UploadActions, UploadItem, UploadList, UploadPicker};
+use crate::components::upload::{PICKER_ID, UploadItem, UploadPicker};
 use crate::recent_frames::now_ms;
 use crate::rest::upload::{self, Progress, Running, Target, byte_count};
 use crate::session::Session;
-use crate::user::curl_auth;
-use crate::{server_url, tasks};
+use crate::user::{curl_auth, permissions};
+use crate::{rest, server_url, tasks};
 
 /// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
 const MAX_CONCURRENT: usize = 3;
@@ -42,10 +45,29 @@ struct Job {
     target: Target,
     user: UserId,
     file: File,
+    /// The name to store the file under.
+    name: String,
     title: String,
+    /// Whether to look for an existing file with this name before sending.
+    needs_name_check: bool,
     phase: ArcRwSignal<UploadPhase>,
     /// Whether any attempt has started sending.
     has_begun: bool,
+}
+
+impl Job {
+    fn new(user: UserId, file: File, target: Target) -> Self {
+        let (name, phase) = (file.name(), ArcRwSignal::new(UploadPhase::Waiting));
+        Self { target, user, file, title: name.clone(), name, needs_name_check: false, phase, has_begun: false }
+    }
+}
+
+/// The user's choice for uploads whose names already exist.
+#[derive(Clone, Copy)]
+enum NameChoice {
+    NewVersion,
+    KeepBoth,
+    Skip,
 }
 
 /// The upload queue. Copies share state.
@@ -53,63 +75,39 @@ struct Job {
 pub struct Uploads {
     /// The displayed uploads, newest first.
     pub list: RwSignal<Vec<UploadItem>>,
-    session: Session,
+    /// Stored indirectly, so that this handle is cheap to copy.
+    session: StoredValue<Session>,
     on_stored: Callback<FileOut>,
     jobs: StoredValue<BTreeMap<u32, Job>, LocalStorage>,
-    /// The IDs of queued uploads.
+    /// The IDs of uploads that are ready to send.
     waiting: StoredValue<VecDeque<u32>>,
     running: StoredValue<BTreeMap<u32, Running>, LocalStorage>,
     last_id: StoredValue<u32>,
+    is_checking_name: StoredValue<bool>,
+    /// The IDs of unlisted uploads that await a [`NameChoice`], each with the file that has its name.
+    duplicates: RwSignal<Vec<(u32, FileOut)>>,
+    /// Whether the tray is expanded.
+    is_open: RwSignal<bool>,
+    rollouts: Rollouts,
 }
 
 /// The upload panel: a file picker and the progress list.
 #[component]
 pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
-    let add = UnsyncCallback::new(move |files: Vec<File>| {
-        if !files.is_empty() && !session.may_act() {
-            return;
-        }
-        for file in files {
-            let title = file.name();
-            uploads.add(file, title, Target::New { key: upload::new_key() });
-        }
-    });
+    let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
     let command = Signal::derive(move || {
         let auth = curl_auth(&session.user.get());
         vec![format!("curl {auth} -F uploaded=@FILE {}/files", server_url::api())]
     });
     view! {
-        <section aria-labelledby="upload-title">
+        <section class="needs-write" aria-labelledby="upload-title">
             <div class="title">
                 <h2 id="upload-title">"Upload"</h2>
                 <Curl lines=command />
             </div>
             <UploadPicker on_files=add off=session.stale.into() />
-            <UploadList uploads=uploads.list.into() actions=actions(session, uploads) />
+            {uploads.tray(Tab::Live, PICKER_ID)}
         </section>
-    }
-}
-
-fn actions(session: Session, uploads: Uploads) -> UploadActions {
-    UploadActions {
-        cancel: Callback::new(move |id| uploads.cancel(id)),
-        retry: Callback::new(move |id| {
-            if session.may_act() {
-                uploads.retry(id);
-                focus::when_lost(|| focus::by_id("upload-input"));
-            }
-        }),
-        keep_both: Callback::new(move |id| {
-            if session.may_act() {
-                uploads.keep_both(id);
-                focus::when_lost(|| focus::by_id("upload-input"));
-            }
-        }),
-        dismiss: Callback::new(move |id| {
-            uploads.dismiss(id);
-            focus::when_lost(|| focus::by_id("upload-input"));
-        }),
-        off: session.stale.into(),
     }
 }
 
@@ -122,14 +120,19 @@ impl std::fmt::Debug for Uploads {
 impl Uploads {
     /// Creates an empty queue. `on_stored` is called for each file the server acknowledges.
     pub fn new(session: Session, on_stored: Callback<FileOut>) -> Self {
+        let list = RwSignal::new(Vec::new());
         let uploads = Self {
-            list: RwSignal::new(Vec::new()),
-            session,
+            list,
+            session: StoredValue::new(session),
             on_stored,
             jobs: StoredValue::new_local(BTreeMap::new()),
             waiting: StoredValue::new(VecDeque::new()),
             running: StoredValue::new_local(BTreeMap::new()),
             last_id: StoredValue::new(0),
+            is_checking_name: StoredValue::new(false),
+            duplicates: RwSignal::default(),
+            is_open: RwSignal::new(true),
+            rollouts: Rollouts::new(session, list),
         };
         effect(move || {
             if !session.stale.get() {
@@ -153,17 +156,40 @@ impl Uploads {
     /// Signals created here must have no reactive owner, because the calling row may be unmounted before the upload
     /// ends.
     pub fn add(self, file: File, title: String, target: Target) {
+        self.add_job(Job { title, ..Job::new(self.session().user.get_untracked(), file, target) });
+    }
+
+    /// Queues picked or dropped files. The tray asks what to do with names that the user already has.
+    pub(crate) fn add_picked(self, files: Vec<File>) {
+        if files.is_empty() || !self.session().may_act() {
+            return;
+        }
+        if !untrack(permissions).write_files {
+            return self.session().say("Cannot upload files with read-only access.".to_owned());
+        }
+        for file in files {
+            let job = Job::new(self.session().user.get_untracked(), file, Target::New { key: upload::new_key() });
+            self.add_job(Job { needs_name_check: true, ..job });
+        }
+    }
+
+    /// Queues `content` as the next version of `file`, which keeps its name.
+    pub(crate) fn replace(self, file: FileOut, content: File) {
+        let job = Job::new(self.session().user.get_untracked(), content, next_version(&file));
+        let title = if job.name == file.filename { job.name } else { format!("{} (from {})", file.filename, job.name) };
+        self.add_job(Job { name: file.filename, title, ..job });
+    }
+
+    fn add_job(self, job: Job) {
         let id = self.last_id.try_update_value(|last| {
             *last += 1;
             *last
         });
         let Some(id) = id else { return };
-        let size = byte_count(file.size());
-        let phase = ArcRwSignal::new(UploadPhase::Waiting);
-        let way = track_propagation(self.session, phase.clone());
-        let replaces = if let Target::Replace { id, .. } = &target { Some(id.clone()) } else { None };
-        let item = UploadItem { id, title: title.clone(), size, replaces, phase: phase.clone(), way };
-        let job = Job { target, user: self.session.user.get_untracked(), file, title, phase, has_begun: false };
+        let size = byte_count(job.file.size());
+        let way = track_propagation(self.session(), job.phase.clone());
+        let replaces = if let Target::Replace { id, .. } = &job.target { Some(id.clone()) } else { None };
+        let item = UploadItem { id, title: job.title.clone(), size, replaces, phase: job.phase.clone(), way };
         self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
         self.list.update(|list| {
             list.insert(0, item);
@@ -196,10 +222,21 @@ impl Uploads {
 
     /// Retries a conflicting replacement as a new file.
     pub fn keep_both(self, id: u32) {
-        if let Some(mut job) = self.job(id) {
-            job.target = Target::New { key: upload::new_key() };
-            self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
-            self.retry(id);
+        if let Some(job) = self.job(id) {
+            self.dismiss(id);
+            self.add_job(Job::new(job.user, job.file, Target::New { key: upload::new_key() }));
+        }
+    }
+
+    fn resolve_duplicates(self, choice: NameChoice) {
+        for (id, existing) in self.duplicates.try_update(std::mem::take).unwrap_or_default() {
+            let Some(job) = self.job(id) else { continue };
+            self.dismiss(id);
+            match choice {
+                NameChoice::NewVersion => self.add_job(Job { target: next_version(&existing), ..job }),
+                NameChoice::KeepBoth => self.add_job(job),
+                NameChoice::Skip => self.start_next(),
+            }
         }
     }
 
@@ -219,8 +256,9 @@ impl Uploads {
             }
             *version = latest;
         }
-        if self.session.view().place != Tab::Live {
-            self.session.report(
+        self.is_open.set(true);
+        if !self.is_tray_shown() {
+            self.session().report(
                 Err::<(), _>(RestError::File(format!("Could not upload {}: {error}", job.title))),
                 String::new(),
             );
@@ -234,6 +272,10 @@ impl Uploads {
         self.list.update(|list| list.retain(|item| item.id != id));
     }
 
+    fn session(self) -> Session {
+        self.session.get_value()
+    }
+
     fn job(self, id: u32) -> Option<Job> {
         self.jobs.with_value(|jobs| jobs.get(&id).cloned())
     }
@@ -241,22 +283,67 @@ impl Uploads {
     /// Returns a file's latest version according to the event stream.
     fn latest(self, file: &str) -> Option<Version> {
         let file = file.parse::<FileId>().ok()?;
-        self.session.model.with_untracked(|model| Some(model.overview()?.files.get(&file)?.version))
+        self.session().model.with_untracked(|model| Some(model.overview()?.files.get(&file)?.version))
     }
 
     fn enqueue(self, id: u32) {
-        self.waiting.update_value(|waiting| waiting.push_back(id));
+        if self.job(id).is_some_and(|job| !job.needs_name_check) {
+            self.waiting.update_value(|waiting| waiting.push_back(id));
+        }
         self.start_next();
     }
 
+    fn is_tray_shown(self) -> bool {
+        matches!(untrack(|| self.session().view()).place, Tab::Live | Tab::Files)
+    }
+
+    /// Looks up the next unchecked name. An upload waits for active ones with the same name, whose files it must find.
+    fn check_next_name(self) {
+        if self.is_checking_name.get_value() || self.session().stale.get_untracked() {
+            return;
+        }
+        let next = self.jobs.with_value(|jobs| {
+            let active = || jobs.iter().filter(|(_, job)| !job.phase.with_untracked(UploadPhase::is_over));
+            let is_blocked = |job: &Job| active().any(|(_, other)| !other.needs_name_check && other.name == job.name);
+            active().find(|(_, job)| job.needs_name_check && !is_blocked(job)).map(|(id, job)| (*id, job.clone()))
+        });
+        let Some((id, job)) = next else { return };
+        self.is_checking_name.set_value(true);
+        tasks::spawn(async move {
+            let found = rest::files::find_owned(&job.user, &job.name).await;
+            self.is_checking_name.set_value(false);
+            if !job.phase.with_untracked(UploadPhase::is_over) {
+                match found {
+                    Ok(existing) => self.name_checked(id, job, existing),
+                    // The request has already backed off. The upload stays queued.
+                    Err(RestError::Unreachable) => {}
+                    Err(error) => self.fail(id, &error),
+                }
+            }
+            self.start_next();
+        });
+    }
+
+    fn name_checked(self, id: u32, job: Job, existing: Option<FileOut>) {
+        self.jobs.update_value(|jobs| drop(jobs.insert(id, Job { needs_name_check: false, ..job })));
+        let Some(existing) = existing else { return self.enqueue(id) };
+        if !self.is_tray_shown() {
+            self.session().say(format!("{} already exists. Open Files to upload a new version.", existing.filename));
+        }
+        self.list.update(|list| list.retain(|item| item.id != id));
+        self.duplicates.update(|duplicates| duplicates.push((id, existing)));
+    }
+
     fn start_next(self) {
-        while !self.session.stale.get_untracked() && self.running.with_value(BTreeMap::len) < MAX_CONCURRENT {
+        self.check_next_name();
+        while !self.session().stale.get_untracked() && self.running.with_value(BTreeMap::len) < MAX_CONCURRENT {
             let Some(id) = self.waiting.try_update_value(VecDeque::pop_front).flatten() else { return };
             let Some(mut job) = self.job(id) else { continue };
-            match upload::start(
+            match upload::start_named(
                 &job.target,
                 &job.user,
                 &job.file,
+                &job.name,
                 self.reporter(id, job.phase.clone(), job.file.clone()),
             ) {
                 Ok(running) => {
@@ -299,6 +386,10 @@ impl Uploads {
             }
         }
     }
+}
+
+fn next_version(file: &FileOut) -> Target {
+    Target::Replace { id: file.id.clone(), version: Version(file.version) }
 }
 
 /// Corrects the error message if the local file has become unreadable, which browsers report as a network error.

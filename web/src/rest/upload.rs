@@ -6,7 +6,7 @@ use shared::ids::{UserId, Version};
 use shared::wire::rest::{FileOut, USER_HEADER};
 use wasm_bindgen::prelude::Closure;
 use wasm_bindgen::{JsCast, JsValue};
-use web_sys::{File, FormData, ProgressEvent, XmlHttpRequest};
+use web_sys::{Blob, File, ProgressEvent, XmlHttpRequest};
 
 use crate::rest::{browser_error, file_path};
 use crate::server_url;
@@ -64,13 +64,25 @@ pub fn start(
     file: &File,
     report: impl Fn(Progress) + Clone + 'static,
 ) -> Result<Running, RestError> {
-    open(target, user, file, report).map_err(|error| browser_error(&error))
+    start_named(target, user, file, &file.name(), report)
+}
+
+/// Like [`start`], but stores the file as `name`.
+pub(crate) fn start_named(
+    target: &Target,
+    user: &UserId,
+    file: &File,
+    name: &str,
+    report: impl Fn(Progress) + Clone + 'static,
+) -> Result<Running, RestError> {
+    open(target, user, file, name, report).map_err(|error| browser_error(&error))
 }
 
 fn open(
     target: &Target,
     user: &UserId,
     file: &File,
+    name: &str,
     report: impl Fn(Progress) + Clone + 'static,
 ) -> Result<Running, JsValue> {
     let xhr = XmlHttpRequest::new()?;
@@ -99,10 +111,22 @@ fn open(
     upload.set_onload(Some(on_sent.as_ref().unchecked_ref()));
     xhr.set_onloadend(Some(on_end.as_ref().unchecked_ref()));
 
-    let form = FormData::new()?;
-    form.append_with_blob_and_filename("uploaded", file, &file.name())?;
-    xhr.send_with_opt_form_data(Some(&form))?;
+    let boundary = new_key();
+    xhr.set_request_header("content-type", &format!("multipart/form-data; boundary={boundary}"))?;
+    xhr.send_with_opt_blob(Some(&multipart_body(file, name, &boundary)?))?;
     Ok(Running { xhr, _on_progress: on_progress, _on_sent: on_sent, _on_end: on_end })
+}
+
+/// Builds a body that refers to `file` without reading it. `FormData` would rename the file by encoding quotes as `%22`.
+fn multipart_body(file: &File, name: &str, boundary: &str) -> Result<Blob, JsValue> {
+    let name = name.replace('"', "\\\"").replace('\r', "%0D").replace('\n', "%0A");
+    let media_type = file.type_();
+    let media_type = if media_type.is_empty() { "application/octet-stream" } else { &media_type };
+    let head = format!(
+        "--{boundary}\r\nContent-Disposition: form-data; name=\"uploaded\"; filename=\"{name}\"\r\n\
+         Content-Type: {media_type}\r\n\r\n"
+    );
+    Blob::new_with_blob_sequence(&js_sys::Array::of3(&head.into(), file, &format!("\r\n--{boundary}--\r\n").into()))
 }
 
 /// Returns a random idempotency key. `Math.random` is sufficient: keys are per user, not secret, and expire after a

@@ -2,11 +2,14 @@
 
 use reqwest::Method;
 use reqwest::multipart::{Form, Part};
+use serde_json::json;
 use shared::wire::rest::FileOut;
 
+use crate::browser::file_list::wait_for_download;
 use crate::browser::{file, files, request_as_alice, serve};
 use crate::durability::grapevine;
 use crate::support::browser::Browser;
+use crate::support::fleet::{FailingHook, Fleet};
 use crate::support::ports::free_ports;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -14,11 +17,11 @@ async fn propagation_trace_has_a_permalink() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
-    browser.wait_for_text("headline", "5 of 5 peers up").await;
+    browser.wait_for_text("headline", "5 of 5 machines online").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
     browser.wait_for_text("file-way", &name).await;
-    browser.wait_for_text("file-way", "content: 5 of 5 peers").await;
+    browser.wait_for_text("file-way", "content: 5 of 5 machines").await;
     browser.click_canvas_until("document.activeElement.matches(`[data-testid='peer-row'] input`)").await;
     browser.click("[data-testid='ripple']").await;
     browser.wait_for_attribute("[data-testid='ripple']", "aria-current", "true").await;
@@ -41,7 +44,7 @@ async fn propagation_trace_has_a_permalink() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_page_shows_versions_holders_and_shares() {
+async fn file_page_shows_versions_rollout_and_shares() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
     let form = |text: &'static str| Form::new().part("uploaded", Part::bytes(text.as_bytes()).file_name("song.txt"));
@@ -52,14 +55,14 @@ async fn file_page_shows_versions_holders_and_shares() {
         request_as_alice(Method::PUT, port, &path).header("if-match", "\"1\"").multipart(form("two, longer"));
     assert_eq!(replaced.send().await.unwrap().status(), 200);
     let share = request_as_alice(Method::POST, port, &format!("/shares/{}", stored.id));
-    assert_eq!(share.json(&serde_json::json!({ "target_user_id": "bob" })).send().await.unwrap().status(), 201);
+    assert_eq!(share.json(&json!({ "target_user_id": "bob" })).send().await.unwrap().status(), 201);
 
     let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files")).await;
     browser.wait_for_text("file-row", "song.txt").await;
     browser.click("[data-testid='file-row'] a.name").await;
     browser.wait_for_text("versions", "v2 · 11 B").await;
     browser.wait_for_text("versions", "v1 · 3 B").await;
-    browser.wait_for_text("file-page", "5 of 5 peers").await;
+    browser.wait_for_text("file-page", "5 of 5 machines done").await;
     let url = format!("http://127.0.0.1:{port}");
     for file in ["song.txt", &stored.id] {
         let (code, stdout, stderr) = grapevine(&["way", file, &url, "--user", "alice"]);
@@ -68,10 +71,12 @@ async fn file_page_shows_versions_holders_and_shares() {
     }
     let (code, _, stderr) = grapevine(&["way", &stored.id, &url]);
     assert!(code == 1 && stderr.contains("the server requires authentication"), "{stderr}");
-    // The origin peer is also a holder.
-    browser.wait_for_count("[data-testid='holders'] li", 6).await;
-    browser.click_button("Download from peer").await;
-    browser.wait_for_text("notice", "Downloaded song.txt").await;
+    browser.wait_for_count("table.rollout tr[data-state='done']", 5).await;
+    let saved = tempfile::tempdir().unwrap();
+    browser.devtools("Browser.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": saved.path()})).await;
+    browser.click("[aria-label='Machine to download from'] option:nth-of-type(2)").await;
+    browser.click_button("Download from machine").await;
+    wait_for_download(&saved.path().join("song.txt"), b"two, longer").await;
     browser.wait_for_text("shares", "bob").await;
     let bobs = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files/{}", stored.id)).await;
     bobs.switch_user("bob").await;
@@ -92,4 +97,24 @@ async fn file_page_shows_versions_holders_and_shares() {
     browser.click("[data-testid='file-page'] [data-testid='file-delete-confirm']").await;
     browser.wait_for_text("file-page", "This file was deleted").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn file_page_follows_the_rollout() {
+    let fleet = Fleet::open(1, &[]);
+    let stored = fleet.upload("app.conf", b"one").await;
+    let browser = Browser::open(&format!("{}/ui/#files/{}", fleet.url, stored.id)).await;
+    browser.wait_for_count("table.rollout tr[data-state='done']", 1).await;
+
+    let hook = FailingHook::new("syntax error in line 3");
+    let mut peer = fleet.peer("web-01", &hook.flags());
+    browser.find("table.rollout tbody tr:first-child[data-state='failed']").await;
+    browser.wait_for_text("file-page", "1 of 2 machines done, 1 failed").await;
+    browser.screenshot("file-page.png").await;
+    assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
+
+    peer.stop();
+    hook.repair();
+    peer.restart();
+    browser.wait_for_count("table.rollout tr[data-state='done']", 2).await;
 }

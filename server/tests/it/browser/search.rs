@@ -134,7 +134,7 @@ async fn long_peer_list_is_paginated() {
     }
     browser.wait_for_count("[data-testid='more-peers']", 0).await;
     upload(port, "everywhere.txt", 9).await;
-    browser.wait_for_text("file-way", "content: 320 of 320 peers").await;
+    browser.wait_for_text("file-way", "content: 320 of 320 machines").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
