@@ -67,6 +67,22 @@ fn content_bench_reports_ratios_to_baseline() {
     assert!(figures["one_mib"]["p50"].as_f64().unwrap() > 0.0);
 }
 
+#[test]
+fn fleet_bench_measures_processes_and_two_simulated_fleets() {
+    let args =
+        "bench fleet --nodes 2 --machines 3 --files 20 --rounds 2 --runs 1 --rest 0 --idle 0.1 --busy 0.1 --json";
+    let output = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let figures: Value = serde_json::from_slice(&output.stdout).unwrap();
+    for latency in ["visible_ms", "killed_ms", "paused_ms"] {
+        assert!(figures["processes"][latency]["p50"].as_f64().unwrap() > 0.0, "{figures:#}");
+    }
+    for (index, machines) in [1, 3].into_iter().enumerate() {
+        assert_eq!(figures["simulated"][index]["machines"], machines);
+        assert!(figures["simulated"][index]["resident_kib"].as_u64().unwrap() > 0, "{figures:#}");
+    }
+}
+
 /// Whether the tests run in a private network namespace, where the benchmark would really partition the network.
 fn only_loopback() -> bool {
     std::fs::read_to_string("/proc/self/net/dev").unwrap().lines().filter(|line| line.contains(':')).count() == 1

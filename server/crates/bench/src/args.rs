@@ -21,6 +21,12 @@ pub enum Bench {
     /// case.
     #[command(after_help = "Examples:\n  grapevine bench content --nodes 4 --size 256MiB")]
     Content(BenchContent),
+    /// Measure status reporting: latency, failure detection, restarts and the server's cost.
+    ///
+    /// Runs a TLS cluster, first with peer processes and then with simulated machines. Traffic is read from the
+    /// loopback interface, so use a quiet machine or a dedicated network namespace. Takes about 15 minutes.
+    #[command(after_help = "Examples:\n  grapevine bench fleet --nodes 8 --busy 30 --machines 100 --files 1000")]
+    Fleet(BenchFleet),
     /// Run a worker process for `bench gossip` (internal).
     #[command(hide = true)]
     Child(BenchChild),
@@ -113,6 +119,38 @@ pub struct BenchContent {
     /// Random seed.
     #[arg(long, default_value_t = 1, value_name = "S", env = "GRAPEVINE_BENCH_SEED")]
     pub seed: u64,
+    /// Print the results as one JSON object.
+    #[arg(long, env = "GRAPEVINE_BENCH_JSON")]
+    pub json: bool,
+}
+
+/// Arguments of `grapevine bench fleet`.
+#[derive(Debug, Clone, Args)]
+pub struct BenchFleet {
+    /// Number of peer processes; 0 skips their measurements.
+    #[arg(long, default_value_t = 32, value_name = "N", value_parser = count(0..=256), env = "GRAPEVINE_BENCH_NODES")]
+    pub nodes: usize,
+    /// Number of simulated machines; 0 skips their measurements. A tenth of them is measured first.
+    #[arg(long, default_value_t = 1000, value_name = "N", value_parser = count(0..=10_000), env = "GRAPEVINE_BENCH_MACHINES")]
+    pub machines: usize,
+    /// Number of files to upload for the simulated machines.
+    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = count(1..=1_000_000), env = "GRAPEVINE_BENCH_FILES")]
+    pub files: usize,
+    /// Number of uploads to time with peer processes, and of rollout requests with simulated machines.
+    #[arg(long, default_value_t = 100, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_ROUNDS")]
+    pub rounds: usize,
+    /// Number of peer processes to kill and pause, one at a time.
+    #[arg(long, default_value_t = 3, value_name = "N", value_parser = count(1..=256), env = "GRAPEVINE_BENCH_RUNS")]
+    pub runs: usize,
+    /// Settling time before measuring.
+    #[arg(long, default_value = "15", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_REST")]
+    pub rest: Duration,
+    /// Duration of each idle measurement.
+    #[arg(long, default_value = "30", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE")]
+    pub idle: Duration,
+    /// Duration of the CPU load, during which no peer process should appear offline.
+    #[arg(long, default_value = "600", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY")]
+    pub busy: Duration,
     /// Print the results as one JSON object.
     #[arg(long, env = "GRAPEVINE_BENCH_JSON")]
     pub json: bool,

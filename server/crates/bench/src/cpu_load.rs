@@ -113,13 +113,13 @@ async fn measure_detection(cluster: &mut Cluster) -> Result<Latency, BenchError>
 }
 
 /// Threads that keep all cores busy until this is dropped.
-struct Spinners {
+pub(crate) struct Spinners {
     done: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Spinners {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let done = Arc::new(AtomicBool::new(false));
         let spin = |done: Arc<AtomicBool>| {

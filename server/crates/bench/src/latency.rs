@@ -1,5 +1,7 @@
 //! Latency percentiles and numeric conversions for benchmark reports.
 
+use std::fmt;
+
 use serde::Serialize;
 
 /// Latency percentiles, in milliseconds.
@@ -18,6 +20,12 @@ impl Latency {
             values.get(index).copied().unwrap_or_default()
         };
         Self { p50: percentile(50), p99: percentile(99), max: percentile(100) }
+    }
+}
+
+impl fmt::Display for Latency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "p50 {:.1} p99 {:.1} max {:.1} ms", self.p50, self.p99, self.max)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! `grapevine bench gossip` measures the overlay over real TCP, by default with one process per node, and a plain TCP
 //! tree as a baseline in the same run. Compare the ratios: absolute times depend mostly on the machine. See [`content`]
-//! for `grapevine bench content`.
+//! and [`fleet`] for the other benchmarks.
 
 use std::io::{self, Write};
 
@@ -21,15 +21,18 @@ pub mod content;
 mod control;
 pub mod cpu_load;
 mod delivery_stats;
+pub mod fleet;
 mod gossip_node;
 pub mod kill;
 pub mod latency;
 pub mod partition;
 pub mod pause;
 mod phases;
+mod process;
 mod procfs;
 pub mod rejoin;
 pub mod report;
+mod rest;
 pub mod steady_state;
 mod timeouts;
 mod update_ids;
@@ -63,6 +66,14 @@ pub enum BenchError {
     Refused(String),
     #[error("timed out waiting for every node to find a neighbour")]
     NeverJoined,
+    #[error("failed to start `grapevine {command}`; its last log line was: {last_line}")]
+    Startup { command: String, last_line: String },
+    #[error("a request to the server failed")]
+    Http(#[from] reqwest::Error),
+    #[error("failed to set up the cluster")]
+    Cluster(#[from] grapevine_net::pki::ClusterError),
+    #[error("timed out waiting for {0}")]
+    TimedOut(&'static str),
 }
 
 /// Results for Grapevine and the baseline, as printed by `--json`.

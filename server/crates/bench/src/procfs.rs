@@ -29,6 +29,14 @@ pub(crate) fn cpu_us(pid: u32) -> u64 {
     on_cpu_ns.sum::<u64>() / 1000
 }
 
+/// Like [`cpu_us`], but includes threads that have exited and has a resolution of only 10 ms.
+pub(crate) fn process_cpu_us(pid: u32) -> u64 {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    // User and system time are the 12th and 13th fields after the command name.
+    let ticks = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+    ticks.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10_000
+}
+
 /// Memory of a process in KiB.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Memory {

@@ -3,38 +3,31 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use axum::body::Body;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::log_lines::{HOLDS, LISTENING, READY};
 use grapevine_base::shutdown::Tasks;
-use hyper::client::conn::http1;
-use hyper::{Method, Request, header};
-use hyper_util::rt::TokioIo;
+use reqwest::Body;
 use shared::ids::{FileId, Version};
 use shared::wire::rest::FileOut;
 use tempfile::{NamedTempFile, TempDir};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 
 use crate::content::baseline::Cost;
+use crate::process::{self, Log};
+use crate::rest::Rest;
+use crate::timeouts::STALL_TIMEOUT;
 use crate::{BenchError, procfs};
 
-/// Maximum wait for a startup log line or the next completed download.
-const STALL_TIMEOUT: Duration = Duration::from_mins(2);
 /// Number of concurrent small-file uploads.
 const CONNECTIONS: usize = 32;
 const CHANNEL_CAPACITY: usize = 1024;
 const READ_BUFFER_BYTES: usize = 256 << 10;
-const MULTIPART_BOUNDARY: &str = "grapevine-bench";
 
 pub(super) struct Upload(NamedTempFile);
 
@@ -61,7 +54,7 @@ struct Download {
 /// The server and peer processes, which are killed on drop.
 pub(super) struct Network {
     dir: TempDir,
-    api: SocketAddr,
+    api: Rest,
     processes: Vec<Child>,
     downloads: mpsc::Receiver<Download>,
     /// Tasks that read the processes' logs.
@@ -74,15 +67,17 @@ impl Network {
         let dir = tempfile::Builder::new().prefix("grapevine-bench").tempdir()?;
         let ((sender, downloads), readers) = (mpsc::channel(CHANNEL_CAPACITY), Tasks::default());
         let args = ["serve", "--port", "0", "--peers", "0", "--peer-port", "0", "--keep-versions", "2"];
-        let (server, addrs) = start(&args, &dir.path().join("server"), None, [LISTENING, READY], &readers).await?;
-        let [origin, api] = addrs;
+        let (server, [origin, api], log) =
+            process::start(&args, &dir.path().join("server"), [LISTENING, READY]).await?;
+        readers.spawn(process::discard(log));
         let mut processes = vec![server];
         for node in 0..nodes {
             let args = ["peer", "--port", "0", "--peer", &origin.to_string()];
-            let to = Some(sender.clone());
-            processes.push(start(&args, &dir.path().join(format!("peer-{node}")), to, [LISTENING], &readers).await?.0);
+            let (peer, _, log) = process::start(&args, &dir.path().join(format!("peer-{node}")), [LISTENING]).await?;
+            readers.spawn(forward_downloads(log, sender.clone()));
+            processes.push(peer);
         }
-        Ok(Self { dir, api, processes, downloads, _readers: readers })
+        Ok(Self { dir, api: Rest::new(api)?, processes, downloads, _readers: readers })
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -98,11 +93,11 @@ impl Network {
     /// upload response, and the duration of the upload.
     pub(super) async fn replicate(&mut self, upload: &Upload) -> Result<(Cost, Duration), BenchError> {
         let started = Instant::now();
-        let file = send(self.api, None, upload.path().to_owned()).await?;
+        let file = send(&self.api, None, upload).await?;
         let (uploaded, cpu_us) = (Instant::now(), self.cpu_us());
         let (last, _) = self.wait_replicated([file.id.clone()].into(), Version(1)).await?;
         let cpu = Duration::from_micros(self.cpu_us().saturating_sub(cpu_us)).as_secs_f64();
-        call(self.api, request(Method::DELETE, Some((&file.id, Version(1))), Body::empty())?).await?;
+        self.api.delete(&file.id, Version(1)).await?;
         Ok((Cost { wall: last.saturating_duration_since(uploaded).as_secs_f64(), cpu }, uploaded - started))
     }
 
@@ -110,8 +105,8 @@ impl Network {
     pub(super) async fn replicate_many(&mut self, files: Vec<Vec<u8>>) -> Result<Duration, BenchError> {
         let uploads: Vec<Upload> =
             files.into_iter().map(|file| Upload::new(self.dir(), &file)).collect::<Result<_, _>>()?;
-        let (started, api) = (Instant::now(), self.api);
-        let sent = stream::iter(uploads.iter().map(|upload| send(api, None, upload.path().to_owned())));
+        let (started, api) = (Instant::now(), self.api.clone());
+        let sent = stream::iter(uploads.iter().map(|upload| send(&api, None, upload)));
         let files = sent.buffer_unordered(CONNECTIONS).map_ok(|file| file.id).try_collect();
         // Drain the peers' logs while uploading, or their pipes would fill up.
         let mut early = Vec::new();
@@ -138,7 +133,7 @@ impl Network {
         previous: Option<(&str, Version)>,
         upload: &Upload,
     ) -> Result<String, BenchError> {
-        let file = send(self.api, previous, upload.path().to_owned()).await?;
+        let file = send(&self.api, previous, upload).await?;
         self.wait_replicated([file.id.clone()].into(), Version(file.version)).await?;
         Ok(file.id)
     }
@@ -146,7 +141,7 @@ impl Network {
     /// Uploads a new version of a file. Returns the most bytes that any peer downloaded.
     pub(super) async fn update(&mut self, file: &str, previous: Version, bytes: &[u8]) -> Result<u64, BenchError> {
         let upload = Upload::new(self.dir(), bytes)?;
-        let file = send(self.api, Some((file, previous)), upload.path().to_owned()).await?;
+        let file = send(&self.api, Some((file, previous)), &upload).await?;
         Ok(self.wait_replicated([file.id].into(), Version(file.version)).await?.1)
     }
 
@@ -182,43 +177,14 @@ impl Network {
     }
 }
 
-/// Spawns this executable and returns the process and the address logged after each startup marker. Completed downloads
-/// are then sent to `downloads`.
-async fn start<const N: usize>(
-    args: &[&str],
-    dir: &Path,
-    held: Option<mpsc::Sender<Download>>,
-    markers: [&str; N],
-    readers: &Tasks,
-) -> Result<(Child, [SocketAddr; N]), BenchError> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.args(args).arg("--data-dir").arg(dir).env("RUST_LOG", "info").env("NO_COLOR", "1");
-    let mut process = command.stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let log = process.stderr.take().ok_or(BenchError::NotHeld)?;
-    let mut lines = BufReader::new(log).lines();
-    let mut addrs = [None; N];
-    while addrs.iter().any(Option::is_none) {
-        let line =
-            timeout(STALL_TIMEOUT, lines.next_line()).await.map_err(io::Error::from)??.ok_or(BenchError::NotHeld)?;
-        for (addr, marker) in addrs.iter_mut().zip(markers) {
-            *addr = addr.or_else(|| parse_addr(&line, marker));
+async fn forward_downloads(mut log: Log, downloads: mpsc::Sender<Download>) {
+    while let Ok(Some(line)) = log.next_line().await {
+        if let Some(download) = parse_download(&line)
+            && downloads.send(download).await.is_err()
+        {
+            break;
         }
     }
-    readers.spawn(async move {
-        while let Ok(Some(line)) = lines.next_line().await {
-            if let Some((held, download)) = held.as_ref().zip(parse_download(&line))
-                && held.send(download).await.is_err()
-            {
-                break;
-            }
-        }
-    });
-    Ok((process, addrs.map(|addr| addr.unwrap_or_else(|| SocketAddr::from(([0; 4], 0))))))
-}
-
-fn parse_addr(line: &str, marker: &str) -> Option<SocketAddr> {
-    let (_, rest) = line.split_once(marker)?;
-    rest.split([' ', '/']).find_map(|word| word.parse().ok())
 }
 
 fn parse_download(line: &str) -> Option<Download> {
@@ -228,46 +194,7 @@ fn parse_download(line: &str) -> Option<Download> {
     Some(Download { file, version, fetched_bytes, at: Instant::now() })
 }
 
-async fn send(api: SocketAddr, previous: Option<(&str, Version)>, path: PathBuf) -> Result<FileOut, BenchError> {
-    let head = format!(
-        "--{MULTIPART_BOUNDARY}\r\nContent-Disposition: form-data; name=\"uploaded\"; filename=\"bench\"\r\n\r\n"
-    );
-    let (head, tail) = (head.into_bytes().into(), format!("\r\n--{MULTIPART_BOUNDARY}--\r\n").into_bytes().into());
-    let file = ReaderStream::with_capacity(tokio::fs::File::open(path).await?, READ_BUFFER_BYTES);
-    let body = stream::iter([Ok(head)]).chain(file).chain(stream::iter([Ok(tail)]));
-    let method = if previous.is_some() { Method::PUT } else { Method::POST };
-    let reply = call(api, request(method, previous, Body::from_stream(body))?).await?;
-    Ok(serde_json::from_slice(&reply)?)
-}
-
-/// Builds a request for one file, conditional on its version, or for `/files`.
-fn request(method: Method, file: Option<(&str, Version)>, body: Body) -> Result<Request<Body>, BenchError> {
-    let mut request = Request::builder().method(method).header(header::HOST, "localhost").header("X-User-Id", "bench");
-    request = request.header(header::CONTENT_TYPE, format!("multipart/form-data; boundary={MULTIPART_BOUNDARY}"));
-    request = match file {
-        Some((file, version)) => {
-            request.uri(format!("/files/{file}")).header(header::IF_MATCH, format!("\"{version}\""))
-        }
-        None => request.uri("/files"),
-    };
-    request.body(body).map_err(|error| io::Error::other(error).into())
-}
-
-async fn call(api: SocketAddr, request: Request<Body>) -> Result<Vec<u8>, BenchError> {
-    let stream = TokioIo::new(TcpStream::connect(api).await?);
-    let (mut sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
-    let exchange = async move {
-        let response = sender.send_request(request).await.map_err(io::Error::other)?;
-        let status = response.status();
-        let body = axum::body::to_bytes(Body::new(response.into_body()), usize::MAX).await.map_err(io::Error::other)?;
-        Ok::<_, io::Error>((status, body))
-    };
-    // The connection future completes when the sender is dropped.
-    let (reply, _ended) = tokio::join!(exchange, connection);
-    let (status, body) = reply?;
-    if status.is_success() {
-        Ok(body.into())
-    } else {
-        Err(BenchError::Refused(String::from_utf8_lossy(&body).into_owned()))
-    }
+async fn send(api: &Rest, previous: Option<(&str, Version)>, upload: &Upload) -> Result<FileOut, BenchError> {
+    let file = ReaderStream::with_capacity(tokio::fs::File::open(upload.path()).await?, READ_BUFFER_BYTES);
+    api.upload(previous, Body::wrap_stream(file)).await
 }

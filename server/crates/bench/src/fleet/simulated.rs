@@ -1,0 +1,119 @@
+//! A load generator: enrolled machines that speak the status protocol and claim to have every file. They do not gossip,
+//! and their descriptions never change.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use grapevine_base::identity::Key;
+use grapevine_fleet::link::{Link, LinkError};
+use grapevine_net::dial::HostPort;
+use grapevine_net::pki::Cluster;
+use grapevine_net::pki::certificates::LeafKind;
+use grapevine_net::pki::credentials::Credentials;
+use shared::backoff::Backoff;
+use shared::ids::{PeerId, Version};
+use shared::rng::Rng;
+use shared::wire::rest::FileOut;
+use shared::wire::status::{
+    self, Arrival, DigestKey, Digests, FileReport, HEARTBEAT, Hello, MachineInfo, Phase, Report, Revision,
+    ServerMessage,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::BenchError;
+
+/// The same timing as a real peer's.
+const RECONNECT: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(4) };
+
+/// The file states that all simulated machines share.
+pub(super) struct Catalogue {
+    files: Vec<(DigestKey, FileReport)>,
+    digests: Digests,
+}
+
+impl Catalogue {
+    pub(super) fn new(uploads: &[FileOut]) -> io::Result<Self> {
+        let arrival = Some(Arrival { stored_after_ms: Some(0), done_after_ms: Some(0), ..Arrival::default() });
+        let mut files = Vec::new();
+        for upload in uploads {
+            let file = upload.id.parse().map_err(io::Error::other)?;
+            let content = upload.content_hash.parse().map_err(io::Error::other)?;
+            let revision = Revision::new(Version(upload.version), Some(content));
+            let key = DigestKey::new(&file, revision);
+            files.push((key, FileReport { file, revision, phase: Phase::Done, arrival, progress: None, error: None }));
+        }
+        Ok(Self { digests: files.iter().map(|(key, report)| (*key, report.phase)).collect(), files })
+    }
+
+    fn reports_in(&self, buckets: u64) -> impl Iterator<Item = Report> + Send {
+        status::pages(self.files.iter().filter(move |(key, _)| key.is_in(buckets)).map(|(_, report)| report.clone()))
+    }
+}
+
+pub(super) struct Machine {
+    credentials: Credentials,
+    hello: Report,
+    rng: Rng,
+    /// Consecutive failed connections.
+    failures: u32,
+}
+
+impl Machine {
+    /// Creates a machine with the cluster credentials in `dir`.
+    pub(super) fn new(dir: &Path, name: String, neighbours: Vec<PeerId>) -> Result<Self, BenchError> {
+        let cluster = Cluster::of(dir)?.ok_or_else(|| io::Error::other("the machine is not enrolled"))?;
+        let key = Key::of(dir, false).map_err(io::Error::other)?;
+        let credentials = cluster.credentials(&key, LeafKind::Peer).map_err(io::Error::other)?;
+        let info = MachineInfo {
+            name,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            addr: (Ipv4Addr::LOCALHOST, 0).into(),
+            ephemeral: false,
+            stores_content: true,
+            patterns: None,
+            download_limit: None,
+            free_bytes: Some(1 << 40),
+            neighbours,
+            conditions: Vec::new(),
+        };
+        let mut rng = Rng::from_seed(key.public().first_chunk().copied().map_or(0, u64::from_le_bytes));
+        let hello = Hello { cluster: cluster.name().clone(), peer: key.peer(), incarnation: rng.any(), info };
+        Ok(Self { credentials, hello: Report::Hello(hello), rng, failures: 0 })
+    }
+
+    pub(super) fn id(&self) -> PeerId {
+        self.credentials.peer()
+    }
+
+    pub(super) async fn run(mut self, server: HostPort, catalogue: Arc<Catalogue>) -> Infallible {
+        loop {
+            // Errors are expected while the server restarts. A lasting one makes the benchmark time out.
+            drop(self.report(&server, &catalogue).await);
+            sleep(RECONNECT.delay(self.failures, &mut self.rng)).await;
+            self.failures += 1;
+        }
+    }
+
+    async fn report(&mut self, server: &HostPort, catalogue: &Catalogue) -> Result<(), LinkError> {
+        let (mut link, _) = Link::dial(server, &self.credentials).await?;
+        link.send(&self.hello).await?;
+        loop {
+            let interval = self.rng.duration(HEARTBEAT * 9 / 10, HEARTBEAT * 11 / 10);
+            let Ok(message) = timeout(interval, link.receive()).await else {
+                link.send(&Report::Heartbeat).await?;
+                continue;
+            };
+            if let ServerMessage::Sync(digests) = message? {
+                self.failures = 0;
+                let buckets = catalogue.digests.difference(&digests);
+                for report in catalogue.reports_in(buckets).chain([Report::Synced { buckets }]) {
+                    link.send(&report).await?;
+                }
+            }
+        }
+    }
+}
