@@ -2,6 +2,11 @@
 
 use std::process::{Child, Command, Stdio};
 
+use shared::wire::fleet::{RolloutOut, RolloutState};
+use shared::wire::rest::FileOut;
+
+use crate::support::app::eventually;
+use crate::support::fleet::{cluster_command, states};
 use crate::support::process::Process;
 
 /// A network namespace, kept alive by a sleeping process.
@@ -107,4 +112,40 @@ fn wildcard_peers_connect_across_machines() {
     };
     check_propagation(&machines, "0.0.0.0", "127.0.0.1", "10.77.0.1");
     check_propagation(&machines, "::", "[::1]", "[fd77:1::1]");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machine_behind_nat_is_done() {
+    let Some([public, private]) = two_machines("machine_behind_nat_is_done") else {
+        return;
+    };
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [server_dir, peer_dir] = dirs.each_ref().map(|dir| dir.path().to_str().unwrap());
+    cluster_command(dirs[0].path(), &["init"]);
+    let server = public.start(&["serve", "--peer-host", "10.77.0.1", "--peers", "0", "--data-dir", server_dir]);
+    server.wait_for_log("Grapevine is ready");
+    let output = cluster_command(dirs[0].path(), &["invite", "--address", "10.77.0.1:9001"]);
+    let invitation = output.split_whitespace().nth(3).unwrap();
+    assert!(private.start(&["cluster", "join", invitation, "--data-dir", peer_dir]).wait().success());
+
+    // As behind NAT, the peer's own address has no route, and its source address accepts no connections.
+    private.ip("address add 192.168.77.2/32 dev lo");
+    let args = ["peer", "--host", "192.168.77.2", "--port", "9001", "--machine-name", "nat", "--data-dir", peer_dir];
+    let peer = private.start(&args);
+    peer.wait_for_log("[P2P] connected");
+    let curl = |args: &[&str]| {
+        public.enter("curl").args(["--noproxy", "*", "-m", "60", "-H", "X-User-Id: alice"]).args(args).output().unwrap()
+    };
+    for addr in ["192.168.77.2:9001", "10.77.0.2:9001"] {
+        assert_eq!(curl(&[addr]).status.code(), Some(7), "curl must fail to connect to {addr}");
+    }
+
+    let response = curl(&["-F", "uploaded=content;filename=a", "127.0.0.1:8000/files"]);
+    let file: FileOut = serde_json::from_slice(&response.stdout).unwrap();
+    eventually("the machine is done", async || {
+        let response = curl(&[&format!("127.0.0.1:8000/files/{}/rollout?wait=5s", file.id)]);
+        let rollout: RolloutOut = serde_json::from_slice(&response.stdout).unwrap();
+        states(&rollout) == [("nat", RolloutState::Done)] && rollout.machines[0].held_bytes == Some(file.size_bytes)
+    })
+    .await;
 }

@@ -4,6 +4,7 @@ pub(crate) mod app;
 pub(crate) mod browser;
 pub(crate) mod clock;
 pub(crate) mod disk;
+pub(crate) mod fleet;
 pub(crate) mod nginx;
 pub(crate) mod peer_client;
 pub(crate) mod ports;

@@ -1,0 +1,6 @@
+//! Machines and rollouts, with the server and every peer in a separate process.
+
+mod dashboard;
+mod reports;
+mod rollouts;
+mod roster;
