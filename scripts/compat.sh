@@ -109,6 +109,35 @@ enrol() {
 start_peer() { start "$2" "$1" peer --port 0 --peer "$3" --data-dir "$2" --export "$2-export"; }
 exported() { eventually cmp -s "$2" "$1-export/alice/$2"; }
 
+# responds PATH FILTER: checks a response with a jq filter.
+responds() { api "$1" | jq -e "$2" >/dev/null; }
+
+# check_legacy ID: checks how a new server shows the 0.1.0 peer "first", which has file ID.
+check_legacy() {
+    local rollout=/files/$1/rollout
+    eventually responds /machines 'map(select(.local | not) | [.legacy, .state]) == [[true, "online"]]'
+    eventually responds "$rollout?accept_legacy=true" '.complete and .done == 2'
+    responds "$rollout" '(.complete | not) and [.machines[].state] == ["legacy", "done"]' ||
+        die "a 0.1.0 peer must be legacy, and done only with accept_legacy"
+
+    { kill -KILL "${PIDS[first]}" && wait "${PIDS[first]}"; } 2>/dev/null || true
+    unset 'PIDS[first]'
+    eventually responds "$rollout?accept_legacy=true" '[.machines[].state] == ["offline", "done"]'
+    eventually responds /ready 'any(.conditions[]; .name == "machines_offline")'
+
+    # 0.1.0 does not know that condition. The running watch meets it as an event, and this one in its snapshot.
+    start late-watch "$OLD" watch "$URL" --log-format json
+    eventually test -s late-watch.log
+    local marker
+    marker=$(api /files -F 'uploaded=marker;filename=marker.txt' | jq -er .id)
+    eventually logged watch "$marker"
+    eventually logged late-watch "$marker"
+    stop late-watch
+
+    start_peer "$OLD" first "$ENTRY"
+    eventually responds "/files/$marker/rollout?accept_legacy=true" '.complete and .done == 2'
+}
+
 # scenario open|cluster NAME SERVER OTHER: the server runs one binary; its bridge, clients and first peer run the other.
 scenario() {
     local mode=$1 name=$1-$2 other=$4 id deleted
@@ -125,8 +154,6 @@ scenario() {
     if [ "$mode" = cluster ]; then
         enrol "$other" bridge bridge
         enrol "$other" first peer
-        enrol "$SERVER" second peer
-        enrol "$other" third peer
     fi
     start bridge "$other" bridge --peer "$ENTRY" --data-dir bridge "${broker[@]}"
     # Without --json, watch decodes every frame and logs a warning if it cannot.
@@ -149,9 +176,14 @@ scenario() {
     eventually logged bridge "[Bridge] forwarded event: $id -> v2"
 
     eventually grep -q "$id.*v2" watch.log
-    if grep -E '"level":"(WARN|ERROR)"' watch.log; then die "watch failed to follow the event stream"; fi
+    if [ "$2" = new ]; then check_legacy "$id"; fi
+    if grep -E '"level":"(WARN|ERROR)"' ./*watch.log; then die "watch failed to follow the event stream"; fi
     "$other" way data.bin "$URL" --user alice >way.log
     logged way data.bin || die "way printed no trace of data.bin"
+    if [ "$mode" = cluster ]; then
+        enrol "$SERVER" second peer
+        enrol "$other" third peer
+    fi
     stop watch bridge server
 
     # Each remaining peer has a single source, which runs the other binary.
