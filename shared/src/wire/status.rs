@@ -204,7 +204,23 @@ impl DigestKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digests(Vec<u64>);
 
+impl Default for Digests {
+    fn default() -> Self {
+        Self(vec![0; BUCKETS])
+    }
+}
+
 impl Digests {
+    pub fn add(&mut self, key: DigestKey, phase: Phase) {
+        if let Some(sum) = self.0.get_mut(key.bucket) {
+            *sum = sum.wrapping_add(key.hash.wrapping_mul(2 * phase as u64 + 1));
+        }
+    }
+
+    pub fn remove(&mut self, key: DigestKey, phase: Phase) {
+        self.add(DigestKey { hash: key.hash.wrapping_neg(), ..key }, phase);
+    }
+
     /// Returns a bit mask of the buckets that differ.
     pub fn difference(&self, other: &Self) -> u64 {
         (0..BUCKETS).filter(|bucket| self.0.get(*bucket) != other.0.get(*bucket)).map(|bucket| 1 << bucket).sum()
@@ -213,13 +229,11 @@ impl Digests {
 
 impl FromIterator<(DigestKey, Phase)> for Digests {
     fn from_iter<I: IntoIterator<Item = (DigestKey, Phase)>>(files: I) -> Self {
-        let mut sums = vec![0_u64; BUCKETS];
+        let mut digests = Self::default();
         for (key, phase) in files {
-            if let Some(sum) = sums.get_mut(key.bucket) {
-                *sum = sum.wrapping_add(key.hash.wrapping_mul(2 * phase as u64 + 1));
-            }
+            digests.add(key, phase);
         }
-        Self(sums)
+        digests
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::time::{Duration, SystemTime};
 
 use grapevine_base::error_chain::explain;
+use shared::ids::PeerId;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -29,16 +30,20 @@ pub(crate) async fn publish(fleet: Fleet) {
 }
 
 pub(crate) async fn maintain(fleet: Fleet) {
-    let (config, mut registry_read) = (&fleet.0.config, None);
+    let (config, mut registry_read, mut pause) = (&fleet.0.config, None, MAINTENANCE_INTERVAL);
+    let is_revoked = |machine: &PeerId| config.cluster.is_revoked(machine);
     loop {
-        sleep(MAINTENANCE_INTERVAL).await;
+        sleep(pause).await;
         read_registry(&fleet, &mut registry_read).await;
         let mut roster = fleet.lock();
-        if roster.expire(config.expiry, |machine| config.cluster.is_revoked(machine)) {
+        let started = Instant::now();
+        let has_restored = roster.refresh_links(is_revoked);
+        if roster.expire(config.expiry, is_revoked) || has_restored {
             fleet.0.changed.notify_one();
         }
         roster.publish_file_counts();
         roster.publish_conditions();
+        pause = MAINTENANCE_INTERVAL.max(started.elapsed() * IDLE_FACTOR);
     }
 }
 

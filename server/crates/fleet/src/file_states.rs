@@ -6,7 +6,7 @@ use std::io;
 use roaring::RoaringBitmap;
 use shared::ids::FileId;
 use shared::wire::roster::Timing;
-use shared::wire::status::{DigestKey, Digests, FileReport, Phase, Progress, Revision};
+use shared::wire::status::{Digests, FileReport, Phase, Progress, Revision};
 
 use crate::versions::{RECENT_POSITIONS, Slot, VersionIndex};
 
@@ -126,10 +126,17 @@ impl FileStates {
     pub(crate) fn begin_sync(&mut self, index: &VersionIndex) -> Digests {
         self.unindexed.clear();
         self.progress.clear();
-        let newest = |slots: &[Slot]| -> Option<(DigestKey, Phase)> {
-            slots.iter().rev().find_map(|slot| Some((slot.key, self.phase(slot.position)?)))
-        };
-        index.files().filter_map(|(_, file)| newest(&file.slots)).collect()
+        index.digests(self.finished().0, |position| self.phase(position))
+    }
+
+    /// Returns the positions that are done, and those that are skipped.
+    pub(crate) fn finished(&self) -> (&RoaringBitmap, &RoaringBitmap) {
+        let [done, skipped, ..] = &self.phases;
+        (done, skipped)
+    }
+
+    pub(crate) fn unindexed_files(&self) -> impl Iterator<Item = &FileId> {
+        self.unindexed.keys()
     }
 
     /// Removes the files of the resent `buckets` for which none of the `reported` positions arrived.
@@ -142,10 +149,10 @@ impl FileStates {
         }
     }
 
-    /// Counts the files whose latest version is in a phase that `matches`.
-    pub(crate) fn count(&self, index: &VersionIndex, matches: impl Fn(Phase) -> bool) -> u32 {
+    /// Counts the positions of `among` that are in a phase that `matches`.
+    pub(crate) fn count(&self, among: &RoaringBitmap, matches: impl Fn(Phase) -> bool) -> u32 {
         let matching = PHASES.into_iter().zip(&self.phases).filter(|(phase, _)| matches(*phase));
-        let count: u64 = matching.map(|(_, positions)| positions.intersection_len(index.live())).sum();
+        let count: u64 = matching.map(|(_, positions)| positions.intersection_len(among)).sum();
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 

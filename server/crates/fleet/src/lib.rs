@@ -155,6 +155,12 @@ impl Fleet {
         self.lock().counts(file)
     }
 
+    /// Returns a cheap test that recognises most complete rollouts, for skipping them when scanning many files.
+    pub fn known_complete(&self) -> impl Fn(&FileRecord) -> bool {
+        let complete = self.lock().complete_positions();
+        move |file| self.lock().position(file).is_some_and(|position| complete.contains(position))
+    }
+
     /// Returns every machine's progress with a version of a file whose newest version is `latest`.
     pub fn rollout(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> RolloutOut {
         let mut rollout = self.lock().rollout(file, latest, legacy);

@@ -139,8 +139,9 @@ impl Machine {
         Some(self.info.addr).filter(|addr| addr.port() != 0)
     }
 
+    /// Includes deleted files that could not be removed from the export directory.
     pub(crate) fn files_failed(&self, index: &VersionIndex) -> u32 {
-        self.files.count(index, Phase::is_failure)
+        self.files.count(index.newest(), Phase::is_failure)
     }
 
     fn files_behind(&self, index: &VersionIndex) -> Option<u32> {
@@ -151,7 +152,7 @@ impl Machine {
         } else {
             u32::try_from(unreported.len())
         };
-        let unfinished = self.files.count(index, |phase| !matches!(phase, Phase::Done | Phase::Skipped));
+        let unfinished = self.files.count(index.live(), |phase| !matches!(phase, Phase::Done | Phase::Skipped));
         (self.source != MachineSource::Legacy).then(|| unfinished.saturating_add(unreported.unwrap_or(u32::MAX)))
     }
 
@@ -163,7 +164,7 @@ impl Machine {
             local: self.source == MachineSource::Local,
             legacy: self.source == MachineSource::Legacy,
             stores_content: self.info.stores_content,
-            files: self.files.count(index, |_| true),
+            files: self.files.count(index.live(), |_| true),
             files_behind: self.files_behind(index),
             files_failed: self.files_failed(index),
             neighbours: self.info.neighbours.iter().copied().collect(),

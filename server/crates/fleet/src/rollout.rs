@@ -79,6 +79,7 @@ impl Rollout<'_> {
             Some(Phase::DownloadFailed | Phase::ExportFailed) => RolloutState::Failed,
             Some(Phase::Announced | Phase::Stored) if other.is_none() => RolloutState::Fetching,
             None if self.legacy.accept && holds => RolloutState::Done,
+            None if self.legacy.accept && probed.is_some() && !machine.info.stores_content => RolloutState::Skipped,
             None if machine.source == MachineSource::Legacy => RolloutState::Legacy,
             _ => RolloutState::Pending,
         };
@@ -125,13 +126,16 @@ impl Rollout<'_> {
         match assessment.state {
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
             RolloutState::Offline => absence(machine),
+            _ if machine.source == MachineSource::Legacy && !machine.info.stores_content => {
+                "too old to report, and holds no bytes without a data directory".to_owned()
+            }
             RolloutState::Skipped => "excluded by --content".to_owned(),
             _ if machine.source == MachineSource::Legacy => match held_bytes {
                 Some(held_bytes) => format!("holds {}; too old to report its export and hook", share(held_bytes)),
                 None => "too old to report, and did not respond to a probe".to_owned(),
             },
             RolloutState::Pending | RolloutState::Legacy => match assessment.other {
-                Some(newer) => format!("moved on to v{}", newer.version),
+                Some(newer) => format!("moved on to v{}; no result is recorded for this version", newer.version),
                 None => "waiting for the announcement".to_owned(),
             },
             RolloutState::Fetching if assessment.holds => "downloaded; syncing, exporting or running the hook".into(),

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_storage::store::metadata::FileRecord;
+use roaring::RoaringBitmap;
 use shared::ids::{PeerId, Version};
+use shared::wire::census::Record;
 use shared::wire::event::Event;
 use shared::wire::fleet::{MachineOut, RolloutCounts, RolloutOut};
 use shared::wire::roster::MachineSource;
@@ -44,6 +46,12 @@ pub(crate) struct Roster {
     enrolled: BTreeMap<PeerId, bool>,
     /// The origin peer's neighbours.
     neighbours: BTreeMap<PeerId, SocketAddr>,
+    /// The neighbours of the origin peer and of all reporting machines, refreshed periodically.
+    linked: BTreeSet<PeerId>,
+    /// The census records of legacy peers, including forgotten ones.
+    legacy_records: BTreeMap<PeerId, Record>,
+    /// Machines that may have reported versions without a position.
+    ahead: BTreeSet<PeerId>,
     /// The rollouts that the event stream follows, oldest first.
     followed: VecDeque<Followed>,
     /// Machines whose state or description has not been published.
@@ -66,6 +74,9 @@ impl Roster {
             forgotten,
             enrolled: BTreeMap::new(),
             neighbours: BTreeMap::new(),
+            linked: BTreeSet::new(),
+            legacy_records: BTreeMap::new(),
+            ahead: BTreeSet::new(),
             followed: VecDeque::new(),
             unsaved: BTreeSet::new(),
             names_changed: true,
@@ -78,13 +89,15 @@ impl Roster {
     pub(crate) fn register(&mut self, update: &Arc<FileUpdate>, is_new: bool) {
         let Some(registered) = self.index.register(update) else { return };
         self.files_changed = true;
-        let mut early = Vec::new();
-        for (id, machine) in &mut self.machines {
-            if let Some(position) = registered.evicted {
-                machine.files.remove(position);
-            }
-            early.extend(machine.files.take_unindexed(&update.file, Revision::of(update)).map(|report| (*id, report)));
+        if let Some(position) = registered.evicted {
+            self.machines.values_mut().for_each(|machine| machine.files.remove(position));
         }
+        let mut early = Vec::new();
+        self.ahead.retain(|id| {
+            let Some(machine) = self.machines.get_mut(id) else { return false };
+            early.extend(machine.files.take_unindexed(&update.file, Revision::of(update)).map(|report| (*id, report)));
+            machine.files.unindexed_files().next().is_some()
+        });
         if is_new {
             self.follow(&update.file);
         }
@@ -115,6 +128,11 @@ impl Roster {
         self.refresh_names();
         let rollout = self.rollout_of(file, latest, legacy);
         let counts = rollout.counts(&self.machines);
+        // The event stream counts from the commit, which is a little later than the catalogue's timestamp.
+        let committed_ms = self
+            .hub
+            .read(|overview| overview.files.get(&file.id).filter(|view| view.version == file.version)?.stored_ms);
+        let stored_ms = committed_ms.unwrap_or(file.stored_ms);
         RolloutOut {
             id: file.id.to_string(),
             filename: file.name.clone(),
@@ -126,8 +144,26 @@ impl Roster {
             complete: counts.is_complete(),
             superseded: latest > file.version,
             counts,
-            machines: self.machines.iter().map(|(id, machine)| rollout.row(*id, machine, file.stored_ms)).collect(),
+            machines: self.machines.iter().map(|(id, machine)| rollout.row(*id, machine, stored_ms)).collect(),
         }
+    }
+
+    /// Returns positions whose rollouts are complete, without assessing each file. Omits some in unusual states.
+    pub(crate) fn complete_positions(&self) -> RoaringBitmap {
+        let (mut by_all, mut by_any) = (self.index.newest().clone(), RoaringBitmap::new());
+        for machine in self.machines.values() {
+            let (done, skipped) = machine.files.finished();
+            by_all &= done | skipped;
+            by_any |= done;
+            for slot in machine.files.unindexed_files().filter_map(|file| self.index.slots(file).last()) {
+                by_all.remove(slot.position);
+            }
+        }
+        by_all & by_any
+    }
+
+    pub(crate) fn position(&self, file: &FileRecord) -> Option<u32> {
+        self.index.position(&file.id, Revision::new(file.version, file.content))
     }
 
     fn rollout_of<'a>(&'a self, file: &'a FileRecord, latest: Version, legacy: &'a LegacyProbes) -> Rollout<'a> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 use shared::ids::FileId;
-use shared::wire::status::{DigestKey, Revision};
+use shared::wire::status::{DigestKey, Digests, Phase, Revision};
 use shared::wire::update::FileUpdate;
 
 /// Versions per file whose rollout status is kept.
@@ -19,8 +19,11 @@ pub(crate) struct VersionIndex {
     files: HashMap<FileId, IndexedFile>,
     /// The position of each file's latest version, excluding deleted files.
     live: RoaringBitmap,
-    /// The update at each position in `live`.
-    live_updates: HashMap<u32, Arc<FileUpdate>>,
+    /// The position of each file's last slot.
+    newest: RoaringBitmap,
+    /// The digests of a machine that is done with every position in `newest`.
+    all_done: Digests,
+    by_position: HashMap<u32, FileId>,
     next: u32,
     unsaved: HashSet<FileId>,
 }
@@ -63,22 +66,34 @@ impl VersionIndex {
         let file = self.files.get_mut(&update.file)?;
         if let Some((_, previous)) = file.latest.replace((Arc::clone(update), position)) {
             self.live.remove(previous);
-            self.live_updates.remove(&previous);
         }
         if !update.deleted {
             self.live.insert(position);
-            self.live_updates.insert(position, Arc::clone(update));
         }
         let oldest = file.slots.iter().position(|slot| slot.position != position);
         let evicted = oldest.filter(|_| file.slots.len() > MAX_REVISIONS);
-        Some(Registered { evicted: evicted.map(|index| file.slots.remove(index).position) })
+        let evicted = evicted.map(|index| file.slots.remove(index).position);
+        if let Some(position) = &evicted {
+            self.by_position.remove(position);
+        }
+        Some(Registered { evicted })
     }
 
     pub(crate) fn insert(&mut self, file: &FileId, revision: Revision, position: u32) {
         let slots = &mut self.files.entry(file.clone()).or_default().slots;
         let index = slots.partition_point(|slot| slot.revision.version <= revision.version);
+        let key = DigestKey::new(file, revision);
+        if index == slots.len() {
+            if let Some(previous) = slots.last() {
+                self.newest.remove(previous.position);
+                self.all_done.remove(previous.key, Phase::Done);
+            }
+            self.newest.insert(position);
+            self.all_done.add(key, Phase::Done);
+        }
+        self.by_position.insert(position, file.clone());
         slots.reserve_exact(1);
-        slots.insert(index, Slot { position, revision, key: DigestKey::new(file, revision) });
+        slots.insert(index, Slot { position, revision, key });
         self.next = self.next.max(position.saturating_add(1));
     }
 
@@ -103,7 +118,26 @@ impl VersionIndex {
     }
 
     pub(crate) fn live_name(&self, position: u32) -> Option<&str> {
-        self.live_updates.get(&position).map(|update| &*update.name)
+        self.latest(self.by_position.get(&position)?).map(|update| &*update.name)
+    }
+
+    pub(crate) fn newest(&self) -> &RoaringBitmap {
+        &self.newest
+    }
+
+    /// Computes a machine's digests, visiting only the files whose newest position is not in `done`.
+    pub(crate) fn digests(&self, done: &RoaringBitmap, phase: impl Fn(u32) -> Option<Phase>) -> Digests {
+        let mut digests = self.all_done.clone();
+        for file in (&self.newest - done).iter().filter_map(|position| self.by_position.get(&position)) {
+            let slots = self.slots(file);
+            if let Some(newest) = slots.last() {
+                digests.remove(newest.key, Phase::Done);
+            }
+            if let Some((key, phase)) = slots.iter().rev().find_map(|slot| Some((slot.key, phase(slot.position)?))) {
+                digests.add(key, phase);
+            }
+        }
+        digests
     }
 
     pub(crate) fn next_position(&self) -> u32 {

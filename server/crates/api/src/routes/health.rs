@@ -76,7 +76,7 @@ pub(crate) async fn ready(
 }
 
 fn conditions(overview: &Overview, identity: Option<&SignedIn>) -> Vec<ConditionOut> {
-    // Details from machines can contain any user's file names and hook output.
+    // As in the event stream, only admins and viewers see the details of fleet conditions.
     let is_redacted = |name| FLEET_CONDITIONS.contains(name) && !sees_all_files(identity);
     let active = overview.conditions.iter();
     active

@@ -143,11 +143,14 @@ pub(crate) async fn rollouts(
     let limit = pagination::limit(limit)?;
     let page_size = usize::try_from(limit).unwrap_or(usize::MAX);
     let (mut after, mut rollouts) = (file_cursor(after.as_deref())?, Vec::new());
+    let known_complete = (complete == Some(false)).then(|| state.swarm.fleet().known_complete());
     while rollouts.len() <= page_size {
         let files = state.store.list_in(scope.clone(), name.clone(), after, SCAN_BATCH).await?;
         let Some(last) = files.last() else { break };
         after = Some(last.id.clone());
-        let batch = files.into_iter().map(|file| summarise(state.swarm.fleet(), file));
+        let files =
+            files.into_iter().filter(|file| !known_complete.as_ref().is_some_and(|is_complete| is_complete(file)));
+        let batch = files.map(|file| summarise(state.swarm.fleet(), file));
         let wanted = batch.filter(|rollout| complete.is_none_or(|complete| rollout.complete == complete));
         rollouts.extend(wanted.take(page_size + 1 - rollouts.len()));
     }

@@ -29,7 +29,13 @@ impl Roster {
             }
             return;
         }
-        let is_forgotten = self.forgotten.get(&id).is_some_and(|at_ms| !is_legacy || record.started <= *at_ms);
+        // The first record of a peer may be stale, but one that replaces another shows that the peer is running.
+        let is_update = self.legacy_records.remove(&id).is_some();
+        if is_legacy {
+            self.legacy_records.insert(id, record.clone());
+        }
+        let has_returned = |forgotten_ms: u64| is_legacy && (is_update || record.started > forgotten_ms);
+        let is_forgotten = self.forgotten.get(&id).is_some_and(|at_ms| !has_returned(*at_ms));
         if !self.machines.contains_key(&id) && (record.left || is_forgotten || self.machines.len() >= MAX_MACHINES) {
             return;
         }
@@ -49,6 +55,8 @@ impl Roster {
         self.names_changed |= machine.info.addr != addr;
         let version = record.version.to_string();
         machine.set_info(MachineInfo { version, addr, neighbours, patterns: None, ..machine.info.clone() });
+        // A legacy peer is permanent unless a probe shows that it has no data directory.
+        machine.info.ephemeral &= !(is_legacy && machine.info.stores_content);
         machine.source = if is_legacy { MachineSource::Legacy } else { MachineSource::Unreported };
         machine.set_state(match (record.left, is_legacy) {
             (true, _) => MachineState::Stopped,
@@ -60,10 +68,16 @@ impl Roster {
 
     /// Expands the abbreviated peer IDs of a census record.
     fn resolve(&self, short_ids: &[u64]) -> Vec<PeerId> {
-        self.machines.keys().chain([&self.server]).copied().filter(|id| short_ids.contains(&short_id(*id))).collect()
+        let expand = |short: &u64| {
+            let first = PeerId(std::array::from_fn(|index| short.to_be_bytes().get(index).copied().unwrap_or(0)));
+            let candidate = self.machines.range(first..).next().map(|(id, _)| *id);
+            candidate.into_iter().chain([self.server]).find(|id| short_id(*id) == *short)
+        };
+        short_ids.iter().filter_map(expand).collect()
     }
 
     pub(crate) fn unrecorded(&mut self, id: PeerId) {
+        self.legacy_records.remove(&id);
         if let Some(machine) = self.machines.get_mut(&id) {
             machine.in_census = false;
         }
@@ -77,14 +91,25 @@ impl Roster {
         };
     }
 
+    /// Determines which peers have a neighbour, and restores forgotten legacy peers among them. Returns whether it
+    /// restored any.
+    pub(crate) fn refresh_links(&mut self, is_revoked: impl Fn(&PeerId) -> bool) -> bool {
+        let reporting = self.machines.values().filter(|machine| machine.connection.is_some());
+        self.linked =
+            reporting.flat_map(|machine| &machine.info.neighbours).chain(self.neighbours.keys()).copied().collect();
+        let is_back = |id| self.forgotten.contains_key(id) && self.linked.contains(id) && !is_revoked(id);
+        let returned: Vec<Record> =
+            self.legacy_records.values().filter(|record| is_back(&record.peer)).cloned().collect();
+        for record in &returned {
+            self.recorded(record);
+        }
+        !returned.is_empty()
+    }
+
     /// Applies a liveness probe of a legacy peer. `stores_content` is `None` if the peer did not respond.
     pub(crate) fn probed(&mut self, id: PeerId, stores_content: Option<bool>) {
         // A peer behind NAT cannot be probed, but its neighbours monitor it.
-        let is_linked = || {
-            let mut reporting = self.machines.values().filter(|machine| machine.connection.is_some());
-            self.neighbours.contains_key(&id) || reporting.any(|machine| machine.info.neighbours.contains(&id))
-        };
-        let is_alive = stores_content.is_some() || is_linked();
+        let is_alive = stores_content.is_some() || self.linked.contains(&id);
         let Some(machine) = self.machines.get_mut(&id).filter(|known| known.source == MachineSource::Legacy) else {
             return;
         };
@@ -121,8 +146,10 @@ impl Roster {
     /// Forgets revoked machines, and ephemeral ones that have been absent for `expiry`. Returns whether there were any.
     pub(crate) fn expire(&mut self, expiry: Duration, is_revoked: impl Fn(&PeerId) -> bool) -> bool {
         let is_gone = |(id, machine): &(&PeerId, &Machine)| {
-            // A peer in the census that has never reported may be running but unable to reach the server.
-            let may_run = machine.is_online() || (machine.source == MachineSource::Unreported && machine.in_census);
+            // A peer may be running in the overlay but unable to report.
+            let may_run = machine.is_online()
+                || self.linked.contains(id)
+                || (machine.source == MachineSource::Unreported && machine.in_census);
             let has_expired = !may_run && self.is_ephemeral(id, machine) && machine.state_since.elapsed() >= expiry;
             has_expired || is_revoked(machine.member.as_ref().unwrap_or(id))
         };

@@ -20,6 +20,8 @@ use crate::roster::Roster;
 const MAX_FOLLOWED: usize = 32;
 /// Time for a machine to connect after the server starts or first learns of it, before it causes a condition.
 const CONNECT_GRACE: Duration = Duration::from_secs(10);
+/// How far an estimated time may be ahead of the server's clock, as it is if a version's first report was delayed.
+const MAX_LEAD_MS: u64 = 1000;
 /// Number of machines that a condition names.
 const MAX_NAMED: usize = 5;
 
@@ -118,7 +120,8 @@ impl Roster {
         let before = machine.files.phase(position);
         let first = machine.files.timings.get(&position).copied().or_else(|| timing(report, now_ms));
         let announced_ms = first.map_or(now_ms, |timing| timing.announced_ms);
-        let after = |ms: Option<u32>| ms.map_or(now_ms, |ms| now_ms.min(announced_ms.saturating_add(ms.into())));
+        let after =
+            |ms: Option<u32>| ms.map_or(now_ms, |ms| announced_ms.saturating_add(ms.into()).min(now_ms + MAX_LEAD_MS));
         let arrival = report.arrival.unwrap_or_default();
         if before.is_none() {
             self.publish_entry(machine, report, announced_ms);
@@ -166,7 +169,7 @@ impl Roster {
                 .emit_at(at_ms, Event::UpdateReceived { peer, from, file, version, hops, fresh: true, owner: None });
         }
         let deleted = self.index.latest(&file).is_some_and(|update| update.deleted && update.version == version);
-        let files = machine.files.count(&self.index, |_| true).saturating_add(u32::from(!deleted));
+        let files = machine.files.count(self.index.live(), |_| true).saturating_add(u32::from(!deleted));
         self.hub.emit_at(at_ms, Event::UpdateApplied { peer, file, version, deleted, files, owner: None });
     }
 

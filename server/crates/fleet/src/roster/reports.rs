@@ -145,6 +145,9 @@ impl Roster {
                 self.publish_report(peer, position, &report, at_ms);
             }
             let Some(machine) = self.machines.get_mut(&peer) else { return };
+            if position.is_none() {
+                self.ahead.insert(peer);
+            }
             let is_kept = machine.files.set(&self.index, report, at_ms);
             let Some(open) = &mut machine.connection else { continue };
             if let Some(reported) = &mut open.syncing {

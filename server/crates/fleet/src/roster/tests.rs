@@ -109,6 +109,8 @@ fn rollouts_match_the_machine_after_random_changes_restarts_and_data_loss() {
                 let current = held.get(file).filter(|(report, _)| report.revision.version.0 == *version);
                 let expected = current.map_or(RolloutState::Pending, |(_, state)| *state);
                 assert_eq!(row(&mut server, &update(*file, *version)).state, expected, "seed {seed}");
+                let position = server.position(&FileRecord::told(&update(*file, *version), 0).unwrap()).unwrap();
+                assert_eq!(server.complete_positions().contains(position), expected == RolloutState::Done);
             }
         }
     }
@@ -183,7 +185,7 @@ fn names_are_unique_and_printable() {
 }
 
 #[test]
-fn legacy_peer_is_done_only_on_request_and_stays_forgotten() {
+fn legacy_peer_is_done_only_on_request_and_stays_forgotten_until_it_returns() {
     let (mut server, file) = (roster(Loaded::default()), update(1, 1));
     let record = Record {
         peer: PEER,
@@ -211,8 +213,37 @@ fn legacy_peer_is_done_only_on_request_and_stays_forgotten() {
     assert!(!server.expire(Duration::ZERO, |_| false));
     assert_eq!(row(&mut server, &file).state, RolloutState::Offline);
     server.forget(PEER);
+    server.unrecorded(PEER);
     server.recorded(&record);
     assert_eq!(server.list(), []);
+    server.set_neighbour(PEER, Some(record.addr));
+    assert!(server.refresh_links(|_| false));
+    assert_eq!(row(&mut server, &file).state, RolloutState::Legacy);
+    server.probed(PEER, Some(false));
+    let probes = LegacyProbes { held_bytes: [(PEER, 0)].into(), accept: true };
+    assert_eq!(server.rollout(&FileRecord::told(&file, 0).unwrap(), file.version, &probes).counts.skipped, 1);
+}
+
+#[test]
+fn ephemeral_machine_does_not_expire_while_it_has_a_neighbour() {
+    let (mut server, mut hello) = (roster(Loaded::default()), hello(PEER, "web", 1));
+    hello.info.ephemeral = true;
+    let ticket = connect(&mut server, hello.clone()).unwrap().0;
+    server.disconnect(ticket, MachineState::Offline);
+    for link in [Some(hello.info.addr), None] {
+        server.set_neighbour(PEER, link);
+        server.refresh_links(|_| false);
+        assert_eq!(server.expire(Duration::ZERO, |_| false), link.is_none());
+    }
+}
+
+#[test]
+fn failed_deletion_is_counted() {
+    let mut server = roster(Loaded::default());
+    let tombstone = Arc::new(FileUpdate { deleted: true, content: None, ..(*update(1, 2)).clone() });
+    server.register(&tombstone, true);
+    join(&mut server, vec![report(&tombstone, Phase::ExportFailed)]);
+    assert_eq!(server.list()[0].files_failed, 1);
 }
 
 #[test]
