@@ -296,7 +296,7 @@ async fn export(dir: ExportDir, hook: Option<(Hook, Arc<Semaphore>)>, item: Expo
     if let Some((hook, permits)) = &hook {
         let _permit = permits.acquire().await;
         let args = HookArgs::new(&update, content, path);
-        hook.run(&args).await.map_err(|reason| format!("{}: {reason}", hook.path.display()))?;
+        hook.run(&args).await?;
     }
     dir.mark_done(update.file.clone(), update.version).await.map_err(describe)?;
     if let Some((hook, _)) = hook {

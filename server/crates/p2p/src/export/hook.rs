@@ -65,22 +65,22 @@ impl Hook {
         let mut command = Command::new(&self.path);
         command.args(variables.iter().map(|(_, value)| value)).envs(variables).stdin(Stdio::null()).process_group(0);
         command.stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| format!("failed to start the hook: {error}"))?;
+        let mut child =
+            command.spawn().map_err(|error| format!("failed to start the hook {}: {error}", self.path.display()))?;
         let mut group = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
-        let stderr = child.stderr.take().map(StderrTail::capture).transpose();
-        let stderr = stderr.map_err(|error| format!("failed to read the hook's output: {error}"))?;
-        let ended = timeout(self.limit, child.wait()).await;
+        let mut stderr = StderrTail::new(child.stderr.take().ok_or("failed to capture the hook's standard error")?);
+        let ended = stderr.copy_until(timeout(self.limit, child.wait())).await;
         if ended.is_ok() {
             group.0 = None;
         }
         drop(group);
+        let output = stderr.finish();
         let reason = match ended {
             Ok(Ok(status)) if status.success() => return Ok(()),
             Ok(Ok(status)) => format!("the hook failed with {status}"),
             Ok(Err(error)) => format!("failed to wait for the hook: {error}"),
             Err(_elapsed) => format!("the hook timed out and was killed after {:?}", self.limit),
         };
-        let Some(stderr) = stderr else { return Err(reason) };
-        Err(format!("{reason}\n{}", stderr.text().await).trim_end().to_owned())
+        Err(format!("{reason} ({})\n{output}", self.path.display()).trim_end().to_owned())
     }
 }

@@ -21,7 +21,7 @@ use crate::peer::status::tracker::Lifecycle;
 /// Short, so that a restarted server knows its machines within seconds.
 const RECONNECT: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(4) };
 /// For an address that responds but is not a server. Release 0.1.0 logs every attempt.
-const NOT_A_SERVER: Backoff = Backoff { first: Duration::from_secs(2), longest: Duration::from_mins(10) };
+const NOT_A_SERVER: Backoff = Backoff { first: Duration::from_secs(2), longest: Duration::from_mins(1) };
 /// Consecutive failures after which a warning is logged. A quick server restart causes fewer.
 const WARN_AFTER: u32 = 6;
 

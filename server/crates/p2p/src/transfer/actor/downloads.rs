@@ -130,6 +130,9 @@ impl Actor {
     fn on_new_reference(&mut self, name: ManifestHash, update: Arc<FileUpdate>) {
         if self.inventory.complete(name).is_some() {
             self.already_stored.push(update);
+        } else if let Some((None, reason)) = self.stalled.get(&name) {
+            // The stall was reported before this version existed.
+            self.report(ContentEvent::Waits { update, reason: reason.clone() });
         } else if self.fetcher.rest_bytes(name).is_none() {
             match self.inventory.partial(name) {
                 None => self.start_download(name, Vec::new()),
