@@ -12,7 +12,7 @@ use crate::cli::ServerFlags;
 /// Arguments of `grapevine status`.
 #[derive(Debug, Args)]
 pub struct Status {
-    /// File ID, name or `OWNER/NAME`. If the owner has several files with that name, the newest is used. Defaults to all
+    /// File ID, name or `OWNER/NAME`. If the owner has several files with that name, use the ID. Defaults to all
     /// visible files.
     #[arg(value_name = "FILE", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_STATUS_FILE")]
     pub file: Option<String>,

@@ -114,13 +114,13 @@ async fn file_is_found_by_id_name_or_owner_and_name() {
     // Without machines, no rollout is complete.
     let find =
         |file: &str| serde_json::from_str::<RolloutOut>(&run(url, &format!("status {file} --json"), 1).0).unwrap();
-    assert_eq!(find("a&b").id, newer.id);
+    assert_error(url, "status a&b", 2, &format!("{}, {}", newer.id, older.id));
     assert_eq!(find(&older.id).id, older.id);
 
     let as_bob = reqwest::Client::new().post(format!("{url}/files")).header("X-User-Id", "bob");
     as_bob.multipart(form("uploaded", "a&b", "3")).send().await.unwrap().error_for_status().unwrap();
     assert_error(url, "status a&b", 2, "alice/a&b or bob/a&b");
-    assert_eq!(find("alice/a&b").id, newer.id);
+    assert_eq!(find("bob/a&b").owner_id, "bob");
     assert_eq!(find("a&b --user bob").owner_id, "bob");
     for missing in ["a", "..", "alice/", "carol/a&b", "00000000-0000-7000-8000-000000000000"] {
         assert_error(url, &format!("status {missing} --wait 1m"), 2, &format!("{missing:?}"));

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use shared::wire::fleet::RolloutOut;
-use tracing::warn;
 
 use crate::client::Client;
 use crate::client::routes::RolloutQuery;
@@ -35,7 +34,7 @@ async fn by_id(client: &Client, file: &str) -> Result<Option<RolloutOut>, Client
     }
 }
 
-/// Prefers the files of the client's user, and then the newest. Never chooses between other owners.
+/// Prefers the files of the client's user. Never chooses between duplicates, which are exported under different names.
 async fn by_name(client: &Client, file: &str) -> Result<RolloutOut, ClientError> {
     let mut found = Vec::new();
     // The owner and the name may contain slashes themselves.
@@ -58,7 +57,12 @@ async fn by_name(client: &Client, file: &str) -> Result<RolloutOut, ClientError>
         )));
     }
     if found.len() > 1 {
-        warn!("{} files are named {file:?}; using the newest", found.len());
+        let ids: Vec<_> = found.iter().take(MAX_SUGGESTIONS).map(|rollout| &*rollout.id).collect();
+        return Err(ClientError::Unresolved(format!(
+            "{} files are named {file:?}; use an ID (newest first): {}",
+            found.len(),
+            ids.join(", ")
+        )));
     }
     let missing = || format!("no visible file has the name or ID {file:?}; list files with `grapevine status`");
     found.into_iter().next().ok_or_else(|| ClientError::Unresolved(missing()))
