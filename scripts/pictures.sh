@@ -10,9 +10,9 @@ binary=${1:-$target/quick/grapevine}
 [ -x "$binary" ] || die "$binary not found; pass its path: scripts/pictures.sh BINARY"
 port=18080
 work=$(mktemp -d)
-"$binary" serve --port "$port" --peer-port 0 --peers 40 --max-peers 40 --data-dir "$work/data" >"$work/log" 2>&1 &
-server=$!
-trap 'kill "$server"; wait "$server" || true; rm -rf "$work"' EXIT
+"$binary" serve --port "$port" --peer-port "$((port + 1))" --peers 0 --data-dir "$work/data" >"$work/log" 2>&1 &
+pids=($!)
+trap 'kill "${pids[@]}"; wait || true; rm -rf "$work"' EXIT
 
 api=http://127.0.0.1:$port
 # until COMMAND...: waits until it succeeds, at most a minute.
@@ -24,18 +24,23 @@ until_so() {
     die "timed out waiting for: $*"
 }
 answers() { curl -sf "$api/ready" >"$work/ready"; }
-is_everywhere() { curl -s -H 'X-User-Id: alice' "$api/files?limit=1" | grep -q '"peers_holding":40'; }
+is_everywhere() { curl -s -H 'X-User-Id: alice' "$api/files?limit=1" | grep -q "\"done\":${#machines[@]},"; }
 upload() {
     head -c "$2" /dev/urandom | curl -sf -o "$work/answer" -H 'X-User-Id: alice' -F "uploaded=@-;filename=$1" "$api/files"
     until_so is_everywhere
 }
 
 until_so answers
-say "started an overlay of 40 peers"
+machines=(web-{1..6} api-{1..4} db-{1..2} cache-{1..2} edge-{ams,nyc})
+for name in "${machines[@]}"; do
+    "$binary" peer --port 0 --peer "127.0.0.1:$((port + 1))" --machine-name "$name" --data-dir "$work/$name" >"$work/$name.log" 2>&1 &
+    pids+=($!)
+done
+say "started ${#machines[@]} peer processes"
 upload notes.txt 2000
 upload song.ogg 3000000
 upload model.onnx 9000000
-upload "field notes.pdf" 400000
+upload release.tar 400000
 curl -sf "$api/recording" | cargo run -q -p dashboard --example ripple >docs/ripple.svg
 
 # picture FILE PLACE FLAG...

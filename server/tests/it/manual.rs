@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grapevine_base::log_lines::{HOLDS, LISTENING, Line, READY};
-use shared::wire::rest::{FileOut, HoldersOut};
+use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 
 use crate::support::app::{App, eventually};
@@ -119,7 +119,7 @@ impl Machine {
 #[tokio::test]
 async fn quick_start_exports_an_upload() {
     let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
-    let [run, upload, test, export] = examples("README.md", &[(8000, api), (9001, local), (9201, 0)]);
+    let [run, upload, test, export, status] = examples("README.md", &[(8000, api), (9001, local), (9201, 0)]);
     machine.run(&run);
     machine.run(&test);
     let server = machine.serve(api, local);
@@ -127,6 +127,24 @@ async fn quick_start_exports_an_upload() {
     server.wait_for_log(HOLDS);
     let _peer = machine.start(&export, HOLDS);
     machine.wait_for_file("machine-files/alice/README.md", &machine.read("README.md")).await;
+    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{status}"));
+}
+
+#[tokio::test]
+async fn fleet_examples_check_and_forget_a_machine() {
+    let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
+    let [status, list, forget] = examples("docs/FLEET.md", &[]);
+    let _server = machine.serve(api, local);
+    let peer = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --machine-name web-2");
+    let peer = machine.start(&peer, "[Status] reporting");
+    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
+    machine.run("curl -s $GRAPEVINE_URL/files -H 'X-User-Id: alice' -F 'uploaded=@README.md;filename=app.conf'");
+    assert!(machine.run(&status).contains("2 of 2 machines done"));
+    assert!(peer.terminate().success());
+    let is_stopped = |line: &str| line.contains("web-2") && line.contains("stopped");
+    eventually("the peer is listed as stopped", async || machine.run(&list).lines().any(is_stopped)).await;
+    machine.run(&forget);
+    assert!(!machine.run(&list).contains("web-2"));
 }
 
 #[test]
@@ -166,12 +184,8 @@ async fn tutorial_replicates_across_three_machines() {
     a.run(&upload);
     b.wait_for_file("files/alice/app.conf", "workers = 4\n").await;
     c.wait_for_file("reload.log", "app.conf v1\n").await;
-    eventually("the server lists B and C as holders", async || {
-        let response: HoldersOut = serde_json::from_str(&a.run(check.lines().next().unwrap())).unwrap();
-        [port_b, port_c].iter().all(|port| response.holders.iter().any(|holder| holder.addr.port() == *port))
-    })
-    .await;
-    a.run(&check);
+    let status = a.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{check}"));
+    assert!(status.contains("3 of 3 machines done"), "{status}");
 
     assert!(peer_b.terminate().success());
     fs::write(b.path("files/alice/app.conf"), "local edit").unwrap();
