@@ -7,6 +7,7 @@ use shared::wire::fleet::{MachineState, MachineView};
 use shared::wire::overview::DeliveryCounters;
 
 use super::list;
+use crate::layout::status::Status;
 use crate::model::Model;
 use crate::{format, topology};
 
@@ -24,7 +25,11 @@ pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
         PeerState::Killed => ("✕", "bad"),
     };
     let remote = view.machine.as_ref().filter(|_| !view.state.is_ours());
-    let (glyph, tone, label) = remote.map_or((glyph, tone, state_label(view.state)), machine_state);
+    let (glyph, tone, label) = match remote {
+        Some(machine) => machine_state(machine),
+        None if Status::of(view) == Status::Indirect => (glyph, "ink", Status::Indirect.label()),
+        None => (glyph, tone, state_label(view.state)),
+    };
     // File counts from the census are too old to be accurate.
     let files = view.files.filter(|_| view.state.is_ours() || remote.is_some_and(|machine| !machine.legacy));
     let failed = view.machine.as_ref().map(|machine| machine.files_failed).filter(|count| *count > 0);
@@ -62,7 +67,7 @@ pub fn link_help(model: &Model) -> Option<AnyView> {
     };
     let help = view! {
         <p class="link-help" data-testid="link-help">
-            "Run "<code>{format!("grapevine peer --peer {addr}")}</code>", or join running peers with "
+            "Run "<code>{format!("grapevine peer --peer {addr}")}</code>" or restart with "
             <code>"grapevine serve --peer HOST:PORT"</code>
         </p>
     };
