@@ -18,9 +18,11 @@ use crate::components::peer_graph::palette::Palette;
 /// Above this count, links are drawn faintly so that they do not merge into a grey disc. Selected links still stand
 /// out.
 const MANY_LINKS: usize = 600;
+/// Above this count, even faint links merge, so the map draws only those of the selection.
+const MAX_LINKS: usize = 1500;
 /// Opacity of the links in a ripple, and of the same links in a large one.
 const RIPPLE_OPACITY: f64 = 0.55;
-const CROWDED_OPACITY: f64 = 0.2;
+const CROWDED_OPACITY: f64 = 0.08;
 
 /// Polygons and lines of the marks, in mark radii from the centre.
 type Path = [(f64, f64)];
@@ -114,6 +116,7 @@ impl Painter<'_> {
         let (colour, width) = match self.scene.axis {
             Some(_) if self.scene.links.len() > MANY_LINKS => (&self.palette.news, 1.0),
             Some(_) => (&self.palette.news, 1.4),
+            None if self.scene.links.len() > MAX_LINKS => return,
             None if self.scene.links.len() > MANY_LINKS => (&self.palette.seed, 1.0),
             None => (&self.palette.vine, 1.0),
         };
