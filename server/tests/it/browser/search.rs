@@ -151,6 +151,7 @@ async fn lasso_selects_peers_and_shortcut_toggles_presentation_mode() {
     browser.eval(around).await.unwrap();
     // The selection includes the origin peer.
     browser.wait_for_count("[data-testid='peer-row'] input:checked", 6).await;
+    browser.click("[data-testid='fault-form'] > summary").await;
     browser.click_button("Isolate").await;
     browser.wait_for_text("faults", "partitioned from").await;
     browser.click_button("Heal").await;
