@@ -31,7 +31,7 @@ upload() {
 }
 
 until_so answers
-machines=(web-{1..6} api-{1..4} db-{1..2} cache-{1..2} edge-{ams,nyc})
+machines=(web-{1..4} api-{1..2} db-{1..2} cache-{1..2} edge-{ams,nyc})
 for name in "${machines[@]}"; do
     "$binary" peer --port 0 --peer "127.0.0.1:$((port + 1))" --machine-name "$name" --data-dir "$work/$name" >"$work/$name.log" 2>&1 &
     pids+=($!)
@@ -41,7 +41,7 @@ upload notes.txt 2000
 upload song.ogg 3000000
 upload model.onnx 9000000
 upload release.tar 400000
-curl -sf "$api/recording" | cargo run -q -p dashboard --example ripple >docs/ripple.svg
+curl -sf "$api/recording?format=9" | cargo run -q -p dashboard --example ripple >docs/ripple.svg
 
 # picture FILE PLACE FLAG...
 picture() {

@@ -41,5 +41,8 @@ pub enum MachineSource {
 pub struct Timing {
     /// When the machine received the announcement, in milliseconds since the Unix epoch.
     pub announced_ms: u64,
+    /// When the server committed the version, if known. The event stream counts from here, which is a little later than
+    /// the catalogue's timestamp.
+    pub committed_ms: Option<u64>,
     pub arrival: Arrival,
 }

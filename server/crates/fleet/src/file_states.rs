@@ -90,9 +90,10 @@ impl FileStates {
                 positions.remove(position);
             }
         }
-        if let Some(mut timing) = timing(&report, at_ms).filter(|_| index.is_recent(position)) {
+        if let Some(timing) = timing(&report, at_ms).filter(|_| index.is_recent(position)) {
             // Each report yields a slightly different estimate. Keep the first.
-            timing.announced_ms = self.timings.get(&position).map_or(timing.announced_ms, |first| first.announced_ms);
+            let timing =
+                self.timings.get(&position).map_or(timing, |first| Timing { arrival: timing.arrival, ..*first });
             put(&mut self.timings, position, Some(timing), RECENT_POSITIONS as usize);
         }
         put(&mut self.errors, position, report.error, MAX_DETAILS);
@@ -182,7 +183,11 @@ impl FileStates {
 }
 
 pub(crate) fn timing(report: &FileReport, received_ms: u64) -> Option<Timing> {
-    report.arrival.map(|arrival| Timing { announced_ms: received_ms.saturating_sub(arrival.age_ms), arrival })
+    report.arrival.map(|arrival| Timing {
+        announced_ms: received_ms.saturating_sub(arrival.age_ms),
+        committed_ms: None,
+        arrival,
+    })
 }
 
 /// Sets or removes the value at `position`, keeping only the `limit` highest positions.

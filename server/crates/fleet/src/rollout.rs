@@ -92,7 +92,8 @@ impl Rollout<'_> {
         let Assessment { state, reported, holds, .. } = assessment;
         let progress = reported.and_then(|reported| reported.progress);
         let timing = reported.and_then(|reported| reported.timing);
-        let announced_ms = timing.map(|timing| timing.announced_ms.saturating_sub(stored_ms));
+        let announced_ms =
+            timing.map(|timing| timing.announced_ms.saturating_sub(timing.committed_ms.unwrap_or(stored_ms)));
         let arrival = timing.map(|timing| timing.arrival).unwrap_or_default();
         let after = |ms: Option<u32>| Some(announced_ms?.saturating_add(ms?.into()));
         let held_bytes = match progress {

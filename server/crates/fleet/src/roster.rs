@@ -128,11 +128,6 @@ impl Roster {
         self.refresh_names();
         let rollout = self.rollout_of(file, latest, legacy);
         let counts = rollout.counts(&self.machines);
-        // The event stream counts from the commit, which is a little later than the catalogue's timestamp.
-        let committed_ms = self
-            .hub
-            .read(|overview| overview.files.get(&file.id).filter(|view| view.version == file.version)?.stored_ms);
-        let stored_ms = committed_ms.unwrap_or(file.stored_ms);
         RolloutOut {
             id: file.id.to_string(),
             filename: file.name.clone(),
@@ -144,7 +139,7 @@ impl Roster {
             complete: counts.is_complete(),
             superseded: latest > file.version,
             counts,
-            machines: self.machines.iter().map(|(id, machine)| rollout.row(*id, machine, stored_ms)).collect(),
+            machines: self.machines.iter().map(|(id, machine)| rollout.row(*id, machine, file.stored_ms)).collect(),
         }
     }
 

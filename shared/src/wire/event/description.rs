@@ -113,4 +113,3 @@ impl fmt::Display for Event {
         f.write_str(&self.sentence(&DisplayNames { peer: &PeerId::short, file: &FileId::to_string }))
     }
 }
-

@@ -20,6 +20,8 @@ use crate::roster::Roster;
 const MAX_FOLLOWED: usize = 32;
 /// Time for a machine to connect after the server starts or first learns of it, before it causes a condition.
 const CONNECT_GRACE: Duration = Duration::from_secs(10);
+/// Time for a newly discovered machine to report, before the event stream announces it as offline.
+const JOIN_GRACE: Duration = Duration::from_secs(3);
 /// How far an estimated time may be ahead of the server's clock, as it is if a version's first report was delayed.
 const MAX_LEAD_MS: u64 = 1000;
 /// Number of machines that a condition names.
@@ -61,8 +63,8 @@ impl Roster {
     pub(crate) fn publish_file_counts(&mut self) {
         if std::mem::take(&mut self.files_changed) {
             self.unpublished.extend(self.machines.keys());
-            self.publish_machines();
         }
+        self.publish_machines();
     }
 
     pub(super) fn refresh_names(&mut self) {
@@ -82,6 +84,11 @@ impl Roster {
         self.refresh_names();
         for peer in std::mem::take(&mut self.unpublished) {
             let Some(machine) = self.machines.get_mut(&peer) else { continue };
+            let is_joining = machine.source == MachineSource::Unreported && machine.published.is_none();
+            if is_joining && machine.state_since.elapsed() < JOIN_GRACE {
+                self.unpublished.insert(peer);
+                continue;
+            }
             let view = machine.view(&self.index);
             if machine.published.as_ref() != Some(&view) {
                 let state_changed = machine.published.replace(view.clone()).is_none_or(|old| old.state != view.state);

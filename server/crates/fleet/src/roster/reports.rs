@@ -138,17 +138,26 @@ impl Roster {
         self.touch(ticket.peer);
     }
 
+    fn committed_ms(&self, FileReport { file, revision, .. }: &FileReport) -> Option<u64> {
+        self.hub.read(|overview| overview.files.get(file).filter(|view| view.version == revision.version)?.stored_ms)
+    }
+
     pub(super) fn apply_files(&mut self, peer: PeerId, files: Vec<FileReport>, at_ms: u64) {
         for report in files {
             let position = self.index.position(&report.file, report.revision);
+            let mut committed = None;
             if let Some(position) = position.filter(|position| self.index.is_recent(*position)) {
                 self.publish_report(peer, position, &report, at_ms);
+                committed = self.committed_ms(&report).zip(Some(position));
             }
             let Some(machine) = self.machines.get_mut(&peer) else { return };
             if position.is_none() {
                 self.ahead.insert(peer);
             }
             let is_kept = machine.files.set(&self.index, report, at_ms);
+            if let Some((at_ms, position)) = committed {
+                machine.files.timings.entry(position).and_modify(|timing| timing.committed_ms = Some(at_ms));
+            }
             let Some(open) = &mut machine.connection else { continue };
             if let Some(reported) = &mut open.syncing {
                 reported.extend(position);
