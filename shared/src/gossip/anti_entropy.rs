@@ -1,6 +1,7 @@
 //! Anti-entropy: schedules set reconciliation ([`super::reconcile`]) with neighbours, fetches missing entries and
 //! propagates them to the other neighbours.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::gossip::anti_entropy::fetch::{Fetch, FetchOutcome, Page};
@@ -16,6 +17,10 @@ use crate::wire::peer::{Claim, Fingerprint, PeerMessage, Set, Wanted};
 
 pub mod fetch;
 
+/// Maximum restarts of census reconciliation per link. Expired records can leave a permanent difference, over which two
+/// links could otherwise keep queueing behind each other.
+const MAX_CENSUS_RETRIES: u8 = 32;
+
 #[derive(Debug)]
 pub struct AntiEntropy {
     /// How long a fingerprint mismatch must stay unchanged before it triggers reconciliation.
@@ -23,6 +28,7 @@ pub struct AntiEntropy {
     /// Minimum interval between reconciliations on one link.
     min_interval: Duration,
     fetch: Fetch,
+    census_retries: BTreeMap<LinkId, u8>,
     /// Earliest and latest pending deadlines for reconciling with all neighbours, set when this node fetches recent
     /// updates that they may lack.
     reconcile_all_at: Option<(Instant, Instant)>,
@@ -39,7 +45,13 @@ impl AntiEntropy {
     /// Creates the anti-entropy state. A fingerprint mismatch must last for `grace_period` to trigger reconciliation,
     /// which runs at most once per `min_interval` on each link.
     pub fn new(grace_period: Duration, min_interval: Duration) -> Self {
-        Self { grace_period, min_interval, fetch: Fetch::default(), reconcile_all_at: None }
+        Self {
+            grace_period,
+            min_interval,
+            fetch: Fetch::default(),
+            census_retries: BTreeMap::new(),
+            reconcile_all_at: None,
+        }
     }
 
     /// Starts catalogue reconciliation on `link`, or schedules it if the previous one was too recent.
@@ -141,12 +153,19 @@ impl AntiEntropy {
 
     /// Reconciles with the neighbours that were queued during a fetch and, if the fetch brought new entries, with all
     /// others. Missing entries thus spread in rounds, each costing only as much as the remaining difference.
-    fn after_fetch(&self, fetched: &FetchOutcome, sets: Sets<'_>, rt: &mut Runtime) {
+    fn after_fetch(&mut self, fetched: &FetchOutcome, sets: Sets<'_>, rt: &mut Runtime) {
         let FetchOutcome { link, news, waiting } = fetched;
+        self.census_retries.retain(|link, _| rt.links.get(*link).is_some());
         for (waiting, set) in waiting {
             match set {
                 Set::Catalogue => self.compare_with(*waiting, sets.catalogue, rt),
-                Set::Census => reconcile_census(*waiting, sets.census, rt),
+                Set::Census => {
+                    let retries = self.census_retries.entry(*waiting).or_default();
+                    if *retries < MAX_CENSUS_RETRIES {
+                        *retries += 1;
+                        reconcile_census(*waiting, sets.census, rt);
+                    }
+                }
             }
         }
         if *news {
