@@ -126,7 +126,10 @@ impl Rollout<'_> {
         let share = |held_bytes| format!("{} of {}", format::bytes(held_bytes), format::bytes(self.size_bytes));
         match assessment.state {
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
-            RolloutState::Offline => absence(machine),
+            RolloutState::Offline => match error(assessment).as_deref().and_then(|error| error.lines().next()) {
+                Some(reason) => format!("{}; last error: {reason}", absence(machine)),
+                None => absence(machine),
+            },
             _ if machine.source == MachineSource::Legacy && !machine.info.stores_content => {
                 "too old to report, and holds no bytes without a data directory".to_owned()
             }

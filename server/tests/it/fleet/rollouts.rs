@@ -32,7 +32,8 @@ async fn failed_hook_stays_failed_across_a_crash_until_a_retry_succeeds() {
     let file = fleet.upload("a", b"1").await;
     fleet.wait_for_states(&file, &[("web", Failed)]).await;
     peer.kill();
-    fleet.wait_for_states(&file, &[("web", Offline)]).await;
+    let offline = fleet.wait_for_states(&file, &[("web", Offline)]).await;
+    assert!(offline.machines[0].detail.contains("last error: the hook failed"), "{offline:?}");
     peer.restart();
     let rollout = fleet.wait_for_rollout(&file, |rollout| rollout.done + rollout.counts.failed > 0).await;
     assert_eq!(states(&rollout), [("web", Failed)]);

@@ -40,7 +40,7 @@ pub(super) fn lock(cluster_dir: &Path) -> io::Result<File> {
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
     /// The invitation is invalid, used up or expired. The error deliberately does not reveal which.
-    #[error("no such invitation: it is invalid, used up or expired")]
+    #[error("no such invitation: it is invalid, used up, expired or cancelled")]
     Uninvited,
     #[error("this machine is not a known member; join with a new invitation")]
     Unknown,

@@ -32,6 +32,8 @@ pub(super) enum Download {
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     progress: Option<Progress>,
+    /// The time and byte count of the first progress report since the download started or resumed.
+    first: Option<(Instant, u64)>,
     /// Why the download has stopped.
     error: Option<String>,
     has_failed: bool,
@@ -58,15 +60,22 @@ impl FileStatus {
         }
     }
 
-    pub(super) fn progressed(&mut self, progress: Progress) {
-        self.download = Download::Active(Box::new(Activity { progress: Some(progress), ..Activity::default() }));
+    /// Records progress with its average rate. Chunks complete in bursts, so the momentary rate is misleading.
+    pub(super) fn progressed(&mut self, mut progress: Progress) {
+        let first = self.activity().and_then(|activity| activity.first);
+        if let Some((at, bytes)) = first {
+            let elapsed_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
+            progress.bytes_per_second = progress.held_bytes.saturating_sub(bytes).saturating_mul(1000) / elapsed_ms;
+        }
+        let first = first.or(Some((Instant::now(), progress.held_bytes)));
+        self.download = Download::Active(Box::new(Activity { progress: Some(progress), first, ..Activity::default() }));
     }
 
     pub(super) fn interrupted(&mut self, reason: &str, has_failed: bool) {
         let held_bytes = self.activity().and_then(|activity| activity.progress.as_ref()).map(|last| last.held_bytes);
         let progress = held_bytes.map(|held_bytes| Progress { held_bytes, bytes_per_second: 0, sources: Vec::new() });
         let error = Some(truncated(reason, MAX_TEXT_BYTES).to_owned());
-        self.download = Download::Active(Box::new(Activity { progress, error, has_failed }));
+        self.download = Download::Active(Box::new(Activity { progress, first: None, error, has_failed }));
     }
 
     pub(super) fn downloaded(&mut self, is_durable: bool) {
@@ -107,5 +116,24 @@ impl FileStatus {
             _ => (None, None),
         };
         FileReport { file: file.clone(), revision: self.revision, phase: self.phase(), arrival, progress, error }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use shared::ids::Version;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn download_rate_is_averaged() {
+        let mut status = FileStatus::new(Revision::new(Version::FIRST, None), Download::Queued, false);
+        for held_bytes in [100, 110, 300] {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            status.progressed(Progress { held_bytes, bytes_per_second: 999, sources: Vec::new() });
+        }
+        assert_eq!(status.report(&"f".parse().unwrap()).progress.unwrap().bytes_per_second, 100);
     }
 }

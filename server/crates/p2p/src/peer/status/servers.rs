@@ -97,7 +97,7 @@ async fn keep_connected(
         }
         failures = failures.saturating_add(1);
         if failures == WARN_AFTER {
-            warn!("[Status] failed to report to {addr}: {}; retrying. File delivery is unaffected", explain(&error));
+            warn!("[Status] failed to report to {addr}: {}; retrying", explain(&error));
         } else {
             debug!("[Status] failed to report to {addr}: {}", explain(&error));
         }
