@@ -10,7 +10,7 @@ use crate::recent_frames::now_ms;
 use crate::session::Session;
 use crate::tasks::Task;
 
-const CHECK_INTERVAL_MS: u32 = 100;
+pub(crate) const CHECK_INTERVAL_MS: u32 = 100;
 const MIN_PAUSE_MS: u64 = 400;
 /// Free disk space and the progress of older files change without an event.
 const MAX_PAUSE_MS: u64 = 5000;

@@ -21,6 +21,8 @@ pub enum Rollout {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     pub counts: RolloutCounts,
+    /// Machines known to have the announcement. Never less than `stored`.
+    announced: u32,
     /// Machines that completed the download, including those that have gone offline since.
     stored: u32,
     /// Machines that download no content.
@@ -78,19 +80,22 @@ impl Progress {
             .machines()
             .filter(|(_, machine)| !machine.stores_content && !machine.legacy && machine.addr.is_some());
         let holding = counts.holding.max(count(stored.len())).min(counts.expected);
+        // Content implies the announcement, also on legacy and offline machines. `reached` includes skipped machines.
+        let informed = announced_count(&counts).max(holding).max(counts.reached.saturating_sub(counts.skipped));
         let is_downloading = holding < counts.expected && (counts.pending > 0 || counts.fetching > 0);
         Self {
             counts,
+            announced: informed,
             stored: holding,
             without_storage: count(without_storage.count()).min(counts.expected - holding),
-            last_announced_ms: last(announced, announced_count(&counts)).filter(|_| counts.pending == 0),
+            last_announced_ms: last(announced, informed).filter(|_| counts.pending == 0),
             last_stored_ms: last(stored, holding).filter(|_| !is_downloading),
         }
     }
 
     /// Describes delivery of the announcement, such as `3 of 5 machines, 7 ms after it was stored`.
     pub(crate) fn announcement(&self, noun: &str) -> String {
-        self.stage(announced_count(&self.counts), self.last_announced_ms, noun)
+        self.stage(self.announced, self.last_announced_ms, noun)
     }
 
     /// Describes replication of the content.
@@ -115,4 +120,23 @@ impl Progress {
 /// and then went offline.
 pub(crate) fn announced_count(counts: &RolloutCounts) -> u32 {
     counts.done.saturating_add(counts.fetching).saturating_add(counts.failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::wire::fleet::RolloutState::{Done, Legacy, Offline};
+
+    use super::*;
+    use crate::model::fixture::counts;
+
+    #[test]
+    fn machine_with_the_content_has_the_announcement() {
+        let (overview, times) = (Overview::new(10, true), [Some(3), Some(5)]);
+        let offline = Progress::new(&overview, counts(&[Done, Offline]), &times, &times);
+        assert_eq!(offline.announcement("peer"), "2 of 2 peers, 5 ms after it was stored");
+
+        let probed = RolloutCounts { holding: 2, ..counts(&[Done, Legacy]) };
+        let legacy = Progress::new(&overview, probed, &[Some(3)], &[Some(3)]);
+        assert_eq!(legacy.announcement("peer"), "2 of 2 peers");
+    }
 }

@@ -12,7 +12,6 @@ use shared::wire::replica_view::{CopyState, CopyView};
 
 use crate::format;
 use crate::model::has_roster;
-use crate::model::rollout::Progress;
 pub use crate::model::rollout::Rollout;
 
 /// Status of one stage in a propagation trace.
@@ -136,20 +135,9 @@ impl Trace {
         }
     }
 
-    /// Uses `counts` from the REST API if the event stream has none.
-    #[must_use]
-    pub fn with_counts(self, overview: &Overview, counts: RolloutCounts) -> Self {
-        let progress = self.progress().unwrap_or_else(|| Progress::new(overview, counts, &[], &[]));
-        Self { rollout: Some(Rollout::Counted(progress)), ..self }
-    }
-
-    fn progress(&self) -> Option<Progress> {
-        self.rollout?.progress()
-    }
-
     /// Returns the roster's counts, if known.
     pub fn counts(&self) -> Option<RolloutCounts> {
-        Some(self.progress()?.counts)
+        Some(self.rollout?.progress()?.counts)
     }
 
     /// Returns whether an expected machine has failed or is offline.
@@ -287,7 +275,7 @@ mod tests {
     use shared::wire::fleet::RolloutState::{Done, Failed, Fetching, Legacy, Offline, Pending, Skipped};
 
     use super::*;
-    use crate::model::fixture::{Fleet, counts};
+    use crate::model::fixture::Fleet;
 
     const V1: Version = Version(1);
 
@@ -511,7 +499,6 @@ mod tests {
             fleet.emit(Event::RolloutChanged { file: file(), version: V1, counts: None });
             let now = trace_of(fleet.overview());
             assert_eq!(now.after(Some(&before)).result(), expected);
-            assert!(now.with_counts(fleet.overview(), counts(&[Failed])).is_alarm());
         }
     }
 }

@@ -113,7 +113,8 @@ pub fn ledger(model: &Model) -> String {
 pub fn conditions(model: &Model, utc_offset_min: i32) -> AnyView {
     list(model.overview().into_iter().flat_map(|overview| &overview.conditions).map(|(condition, active)| {
         let since = format::clock(active.since_ms, utc_offset_min);
-        let detail = format!(" since {}: {}", format::whole_seconds(&since), active.detail);
+        let separator = if active.detail.is_empty() { "" } else { ": " };
+        let detail = format!(" since {}{separator}{}", format::whole_seconds(&since), active.detail);
         // Focusable, because the text is truncated to one line until it is hovered or focused.
         view! { <li tabindex="0"><strong>{condition.to_string()}</strong>{detail}</li> }.into_any()
     }))

@@ -6,6 +6,7 @@ use dashboard::api::RestError;
 use dashboard::model::Model;
 use dashboard::route::Tab;
 use dashboard::{format, views};
+use gloo_timers::future::TimeoutFuture;
 use leptos::callback::{Callback, UnsyncCallback};
 use leptos::prelude::*;
 use shared::ids::Version;
@@ -22,7 +23,7 @@ use crate::components::upload::upload_button;
 use crate::pages::file::OneFile;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;
-use crate::refetch::refetch_on_fleet_change;
+use crate::refetch::{CHECK_INTERVAL_MS, refetch_on_fleet_change};
 use crate::rest::files::LARGEST_PAGE;
 use crate::session::Session;
 use crate::user::{curl_auth, parse_user, permissions};
@@ -69,7 +70,7 @@ pub fn Files(session: Session) -> impl IntoView {
     let shown = memo(move || Some(session.view()).filter(|view| view.place == Tab::Files)?.file);
     // The event stream has rollout counts only for recent files.
     let is_listed = move || (session.view().place == Tab::Files && shown.with(Option::is_none)).then_some(());
-    refetch_on_fleet_change(session, is_listed, move |()| async move { listing.fetch_soon() });
+    refetch_on_fleet_change(session, is_listed, move |()| listing.refresh());
     let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
     Some(view! {
         {part(move || shown.get().map(|file| view! { <OneFile session=session file=file actions=actions /> }))}
@@ -307,6 +308,14 @@ impl Listing {
                 self.fetch();
             }
         });
+    }
+
+    /// Schedules a refresh and waits for the request in flight, so that the caller can back off from a slow server.
+    async fn refresh(self) {
+        self.fetch_soon();
+        while self.in_flight.try_get_value() == Some(true) {
+            TimeoutFuture::new(CHECK_INTERVAL_MS).await;
+        }
     }
 
     /// Fetches as many files as are shown, at least a page.

@@ -39,7 +39,7 @@ pub(super) fn panel(session: Session, is_shown: Memo<bool>) -> AnyView {
         later_pages.update(|pages| pages.extend(next));
     });
     let empty = move || match query.get_untracked().as_str() {
-        INCOMPLETE => "No incomplete rollouts.",
+        INCOMPLETE => "No incomplete rollouts among the files you can see.",
         ALL => "No files yet.",
         _ => "No older rollouts.",
     };
