@@ -4,7 +4,7 @@ use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineState;
 use shared::wire::peer_view::PeerView;
 
-/// What a peer's mark shows. Variants are in legend order.
+/// A peer's status in the graph. Variants are in legend order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Status {
     /// Running in the process that serves the dashboard.

@@ -13,7 +13,7 @@ use crate::file_states::FileState;
 use crate::machine::Machine;
 use crate::versions::Slot;
 
-/// What peers that are too old to report hold of a version.
+/// The results of probing legacy peers for one file version.
 #[derive(Debug, Default)]
 pub struct LegacyProbes {
     /// Verified bytes on each peer that responded.
