@@ -62,6 +62,12 @@ pub enum Condition {
     MachinesOffline,
     /// Other machines report conditions of their own.
     MachinesUnhealthy,
+    /// A catalogue commit failed and may or may not be durable. Cleared once its outcome is settled.
+    CommitFailed,
+    /// Updates arrive, but no source of their content accepts a connection.
+    SourceUnreachable,
+    /// Exported files were modified locally.
+    ExportDrift,
 }
 
 /// The start time and latest description of an active condition.
@@ -77,7 +83,7 @@ impl Condition {
     /// Returns whether uploads are rejected while this condition is active.
     pub fn stops_uploads(self) -> bool {
         match self {
-            Self::DiskFull | Self::CatalogueDisplaced => true,
+            Self::DiskFull | Self::CatalogueDisplaced | Self::CommitFailed => true,
             Self::LostContents
             | Self::BadContents
             | Self::CatalogueBehind
@@ -101,7 +107,9 @@ impl Condition {
             | Self::AuthorityUnheard
             | Self::RolloutFailed
             | Self::MachinesOffline
-            | Self::MachinesUnhealthy => false,
+            | Self::MachinesUnhealthy
+            | Self::SourceUnreachable
+            | Self::ExportDrift => false,
         }
     }
 }
@@ -135,6 +143,9 @@ impl fmt::Display for Condition {
             Self::RolloutFailed => "rollout failed",
             Self::MachinesOffline => "machines offline",
             Self::MachinesUnhealthy => "machines unhealthy",
+            Self::CommitFailed => "catalogue commit failed",
+            Self::SourceUnreachable => "content source unreachable",
+            Self::ExportDrift => "exported files modified",
         })
     }
 }

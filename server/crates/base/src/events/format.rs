@@ -47,6 +47,11 @@ impl TryFrom<u32> for StreamFormat {
     }
 }
 
+/// Returns whether release 0.1.0 knows `condition`. Later conditions are appended to the enum.
+fn is_basic(condition: Condition) -> bool {
+    condition <= Condition::AuthorityUnheard
+}
+
 fn is_fleet_event(event: &Event) -> bool {
     match event {
         Event::MachineChanged { .. }
@@ -54,9 +59,7 @@ fn is_fleet_event(event: &Event) -> bool {
         | Event::MachineFinished { .. }
         | Event::RolloutChanged { .. }
         | Event::ExternalBridges { .. } => true,
-        Event::ConditionRaised { condition, .. } | Event::ConditionCleared { condition } => {
-            FLEET_CONDITIONS.contains(condition)
-        }
+        Event::ConditionRaised { condition, .. } | Event::ConditionCleared { condition } => !is_basic(*condition),
         _ => false,
     }
 }
@@ -89,7 +92,7 @@ fn hide_fleet_event(entry: &Entry) -> Entry {
 /// Removes the state that only hidden events update, which would otherwise go stale in the client.
 fn remove_fleet(overview: &mut Overview) {
     overview.external_bridges = None;
-    overview.conditions.retain(|condition, _| !FLEET_CONDITIONS.contains(condition));
+    overview.conditions.retain(|condition, _| is_basic(*condition));
     overview.log.retain(|entry| !is_fleet_event(&entry.event));
     overview.peers.retain(|_, view| view.has_addr());
     for view in overview.peers.values_mut() {
