@@ -7,9 +7,9 @@ const MIN_ID_PREFIX: usize = 6;
 
 /// Returns the machines in `state` whose name, address, version or ID matches `search`, with problems first.
 pub fn matching_machines<'a>(all: &'a [MachineOut], search: &str, state: Option<MachineState>) -> Vec<&'a MachineOut> {
-    let search = search.trim().to_ascii_lowercase();
+    let search = fold(search.trim());
     let is_match = |machine: &&MachineOut| {
-        contains(&machine.name, &search)
+        fold(&machine.name).contains(&search)
             || machine.addr.is_some_and(|addr| addr.to_string().starts_with(&search))
             || machine.version.as_ref().is_some_and(|version| version.starts_with(&search))
             || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(&search))
@@ -23,13 +23,27 @@ pub fn matching_machines<'a>(all: &'a [MachineOut], search: &str, state: Option<
 
 /// Returns the machines whose name or state matches `search`, in the server's order.
 pub fn matching_rollout_rows<'a>(rollout: &'a RolloutOut, search: &str) -> Vec<&'a RolloutMachine> {
-    let search = search.trim().to_ascii_lowercase();
-    let is_match = |row: &&RolloutMachine| contains(&row.name, &search) || row.state.to_string().starts_with(&search);
+    let search = fold(search.trim());
+    let is_match =
+        |row: &&RolloutMachine| fold(&row.name).contains(&search) || row.state.to_string().starts_with(&search);
     rollout.machines.iter().filter(is_match).collect()
 }
 
-fn contains(text: &str, lowercase_search: &str) -> bool {
-    text.to_ascii_lowercase().contains(lowercase_search)
+/// Returns a search key that ignores case and Unicode normalisation form, like the server's search.
+fn fold(text: &str) -> String {
+    if text.is_ascii() { text.to_ascii_lowercase() } else { fold_unicode(text).replace('ς', "σ") }
+}
+
+/// Uses the browser's Unicode tables, which keeps them out of the download.
+#[cfg(target_family = "wasm")]
+fn fold_unicode(text: &str) -> String {
+    js_sys::JsString::from(text).to_lower_case().to_upper_case().to_lower_case().normalize("NFC").into()
+}
+
+#[cfg(not(target_family = "wasm"))]
+fn fold_unicode(text: &str) -> String {
+    use unicode_normalization::UnicodeNormalization as _;
+    text.to_lowercase().to_uppercase().to_lowercase().nfc().collect()
 }
 
 #[cfg(test)]
@@ -54,6 +68,11 @@ mod tests {
             ("04", "web-2", "online", 1),
         ];
         matching_machines(&all.map(machine), search, state).iter().map(|machine| machine.name.clone()).collect()
+    }
+
+    #[test]
+    fn search_ignores_case_and_normalisation_form() {
+        assert_eq!(fold("BU\u{308}RO-1"), fold("büro-1"));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use axum::{Json, Router};
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::unicode::fold;
 use grapevine_p2p::peer::known_files::KnownFiles;
 use grapevine_storage::accounts::AccountRegistry;
 use grapevine_storage::blobs::BlobStore;
@@ -79,8 +80,8 @@ async fn files(
 ) -> Result<Response<Body>, ApiError> {
     let Query(ListQuery { limit, after, name, sort }) = query?;
     let limit = pagination::limit(limit)?;
-    let wanted = name.as_deref().unwrap_or_default().to_ascii_lowercase();
-    let is_wanted = |update: &FileUpdate| update.name.to_ascii_lowercase().contains(&wanted);
+    let wanted = fold(name.as_deref().unwrap_or_default());
+    let is_wanted = |update: &FileUpdate| fold(&update.name).contains(&wanted);
     let mut found = ui.known.which(is_wanted);
     match sort {
         FileOrder::Newest => {}
@@ -128,7 +129,9 @@ async fn download(
     let report = move |error: &BlobError| {
         warn!(error = error as &dyn std::error::Error, name, "download from the peer dashboard failed");
     };
-    download::respond(&request, &file, open, report).await
+    // Peers keep no history, so the previous version may have been stored in the same second.
+    let previous_ms = file.version.previous().map(|_| file.stored_ms);
+    download::respond(&request, &file, previous_ms, open, report).await
 }
 
 impl PeerUi {

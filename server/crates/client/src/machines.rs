@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use grapevine_base::unicode::{fold, nfc};
 use jiff::Timestamp;
 use shared::format::{self, counted, printable};
 use shared::wire::fleet::{MachineCounts, MachineOut};
@@ -68,10 +69,11 @@ pub(crate) fn summary(counts: MachineCounts) -> String {
 
 /// Part of a name only yields suggestions. Otherwise, forgetting `web-1` twice would also forget `web-10`.
 fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, String> {
-    let lower = name.to_lowercase();
+    let lower = fold(name);
     // A full ID takes precedence, because a machine chooses its own name.
     let by_id = machines.iter().find(|machine| machine.id.to_string() == lower);
-    if let Some(machine) = by_id.or_else(|| machines.iter().find(|machine| machine.name == name)) {
+    let equivalent = machines.iter().filter(|machine| nfc(&machine.name) == nfc(name));
+    if let Some(machine) = by_id.or_else(|| equivalent.max_by_key(|machine| machine.name == name)) {
         return Ok(machine);
     }
     let has_prefix = |machine: &&MachineOut| machine.id.to_string().starts_with(&lower);
@@ -81,8 +83,7 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
         [] => format!("no machine has the name or ID {name:?}"),
         several => format!("{} machine IDs start with {name:?}", several.len()),
     };
-    let similar =
-        machines.iter().filter(|machine| has_prefix(machine) || machine.name.to_lowercase().starts_with(&lower));
+    let similar = machines.iter().filter(|machine| has_prefix(machine) || fold(&machine.name).starts_with(&lower));
     let names: Vec<_> = similar.take(MAX_SUGGESTIONS).map(|machine| machine.name.as_str()).collect();
     if names.is_empty() {
         return Err(format!("{problem}; list machines with `grapevine machines`"));

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::pin::pin;
 
 use futures_util::TryStreamExt as _;
+use grapevine_base::unicode::nfc;
 use grapevine_net::tls::Trust;
 use shared::format::printable;
 use shared::ids::UserId;
@@ -29,7 +30,7 @@ pub async fn run(
 ) -> Result<(), RequestError> {
     let client = Client::new(endpoint, trust, user)?;
     // The server matches substrings.
-    let mut named = pin!(client.files(Some(file)).try_filter(|found| ready(found.filename == file)));
+    let mut named = pin!(client.files(Some(file)).try_filter(|found| ready(nfc(&found.filename) == nfc(file))));
     let id = named.try_next().await?.map_or_else(|| file.to_owned(), |found| found.id);
     match client.trace(&id).await {
         Ok(trace) => Ok(trace.lines().try_for_each(|line| writeln!(out, "{}", printable(line)))?),

@@ -6,6 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
+use grapevine_base::unicode::fold;
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
 use shared::wire::fleet::{MachineOut, MachineState};
@@ -55,7 +56,7 @@ pub(crate) async fn list(
 ) -> Result<Response<Body>, ApiError> {
     let Query(query) = query?;
     let limit = pagination::limit(query.limit)?;
-    let search = query.q.as_deref().map(str::to_lowercase);
+    let search = query.q.as_deref().map(fold);
     let mut machines = state.swarm.fleet().machines();
     machines.retain(|machine| {
         query.after.as_ref().is_none_or(|after| machine.name > *after)
@@ -108,9 +109,9 @@ pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `search` must be in lower case.
+/// `search` must be folded.
 fn matches(machine: &MachineOut, search: &str) -> bool {
-    machine.name.to_lowercase().contains(search)
+    fold(&machine.name).contains(search)
         || machine.addr.is_some_and(|addr| addr.to_string().contains(search))
         || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(search))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use grapevine_base::unicode::nfc;
 use shared::wire::fleet::RolloutOut;
 
 use crate::client::Client;
@@ -40,7 +41,7 @@ async fn by_name(client: &Client, file: &str) -> Result<RolloutOut, ClientError>
     // The owner and the name may contain slashes themselves.
     for name in file.match_indices('/').filter_map(|(at, _)| file.get(at + 1..)) {
         let named = client.rollouts(Some(name)).await?;
-        found.extend(named.into_iter().filter(|rollout| qualified_name(rollout) == file));
+        found.extend(named.into_iter().filter(|rollout| nfc(&qualified_name(rollout)) == nfc(file)));
     }
     if found.is_empty() {
         found = client.rollouts(Some(file)).await?;
@@ -49,7 +50,7 @@ async fn by_name(client: &Client, file: &str) -> Result<RolloutOut, ClientError>
     if found.iter().any(is_own) {
         found.retain(is_own);
     }
-    let names: BTreeSet<_> = found.iter().map(qualified_name).collect();
+    let names: BTreeSet<_> = found.iter().map(|rollout| nfc(&qualified_name(rollout)).into_owned()).collect();
     if names.len() > 1 {
         let names = names.into_iter().take(MAX_SUGGESTIONS).collect::<Vec<_>>().join(" or ");
         return Err(ClientError::Unresolved(format!(

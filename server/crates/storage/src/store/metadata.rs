@@ -203,6 +203,23 @@ pub(super) fn newest_after(connection: &Connection, after: &str, limit: u32) -> 
     Ok(select.query_map(params![after, limit], newest)?.collect::<Result<_, _>>()?)
 }
 
+/// Returns the latest versions of up to `limit` files changed after `after`, oldest change first.
+pub(super) fn newest_since(
+    connection: &Connection,
+    after: Option<Stamp>,
+    limit: u32,
+) -> Result<Vec<LatestVersion>, DbError> {
+    let mut select = connection.prepare_cached(select_newest!("v.stamp > ?1 ORDER BY v.stamp LIMIT ?2"))?;
+    let after = after.map_or(-1, |stamp| to_column(stamp.0));
+    Ok(select.query_map(params![after, limit], newest)?.collect::<Result<_, _>>()?)
+}
+
+/// Returns the latest version of a file, even if it is a tombstone.
+pub(super) fn newest_of(connection: &Connection, file: &FileId) -> Result<Option<LatestVersion>, DbError> {
+    let mut select = connection.prepare_cached(select_newest!("f.id = ?1"))?;
+    Ok(select.query_map([file.as_str()], newest)?.next().transpose()?)
+}
+
 /// Returns the latest versions of the `limit` most recently changed files that have no event in the outbox.
 pub(super) fn published_versions(connection: &Connection, limit: u32) -> Result<Vec<(FileId, Version)>, DbError> {
     let mut select = connection.prepare(
@@ -322,7 +339,7 @@ pub(super) fn list_matching(
 ) -> Result<Vec<FileRecord>, DbError> {
     let select = select_versions!(
         "AND v.version = f.version
-         WHERE f.deleted = 0 AND f.id < :after AND (:name IS NULL OR v.name = :name)
+         WHERE f.deleted = 0 AND f.id < :after AND (:name IS NULL OR nfc(v.name) = nfc(:name))
            AND (:user IS NULL OR f.owner = :user OR f.id IN (SELECT file FROM shares WHERE target = :user))
          ORDER BY f.id DESC LIMIT :limit"
     );
@@ -350,7 +367,7 @@ pub(super) fn find(
     let select = format!(
         "{} AND v.version = f.version
          WHERE f.deleted = 0 AND (f.owner = :user OR f.id IN (SELECT file FROM shares WHERE target = :user))
-           AND instr(lower(v.name), lower(:name)) > 0
+           AND (:name = '' OR instr(fold(v.name), fold(:name)) > 0)
            AND (:after IS NULL OR ({key}, f.id) {follows} (
                 SELECT {key}, f.id FROM files f JOIN versions v ON v.file = f.id AND v.version = (
                     SELECT max(version) FROM versions WHERE file = f.id AND version <= f.version - f.deleted)
@@ -450,20 +467,26 @@ pub(super) fn release_blobs(connection: &Connection, file: &FileId) -> Result<Ve
     Ok(blobs)
 }
 
-/// Drops the blob references of all but the newest `kept` versions of a file. Returns the blobs, which other versions
-/// may still reference.
-pub(super) fn prune_versions(connection: &Connection, file: &FileId, kept: u64) -> Result<Vec<ContentHash>, DbError> {
+/// Drops the blob references of all but the newest `kept` versions of a file, except those stored up to
+/// `exempt_until_ms`. Returns the blobs, which other versions may still reference.
+pub(super) fn prune_versions(
+    connection: &Connection,
+    file: &FileId,
+    kept: u64,
+    exempt_until_ms: Option<i64>,
+) -> Result<Vec<ContentHash>, DbError> {
     let oldest = "SELECT version FROM versions WHERE file = ?1 ORDER BY version DESC LIMIT 1 OFFSET ?2";
     let parameters = params![file.as_str(), to_column(kept.saturating_sub(1))];
     let oldest: Option<i64> = connection.prepare_cached(oldest)?.query_row(parameters, |row| row.get(0)).optional()?;
     let Some(oldest) = oldest else { return Ok(Vec::new()) };
-    let select = "SELECT DISTINCT content FROM versions WHERE file = ?1 AND version < ?2 AND content IS NOT NULL";
+    let select = "SELECT DISTINCT content FROM versions
+                  WHERE file = ?1 AND version < ?2 AND stored_ms > ?3 AND content IS NOT NULL";
     let mut select = connection.prepare_cached(select)?;
-    let parameters = params![file.as_str(), oldest];
+    let parameters = params![file.as_str(), oldest, exempt_until_ms.unwrap_or(i64::MIN)];
     let blobs = select.query_map(parameters, |row| parsed(row, 0))?.collect::<Result<Vec<_>, _>>()?;
     if !blobs.is_empty() {
-        let update =
-            "UPDATE versions SET content = NULL, sha256 = NULL, manifest = NULL WHERE file = ?1 AND version < ?2";
+        let update = "UPDATE versions SET content = NULL, sha256 = NULL, manifest = NULL
+                      WHERE file = ?1 AND version < ?2 AND stored_ms > ?3";
         connection.prepare_cached(update)?.execute(parameters)?;
     }
     Ok(blobs)

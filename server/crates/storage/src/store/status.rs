@@ -40,7 +40,8 @@ impl Store {
         self.db.read(find).await
     }
 
-    /// Returns the latest versions of up to `limit` files older than `after`, newest first. `name` must match exactly.
+    /// Returns the latest versions of up to `limit` files older than `after`, newest first. `name` must match exactly,
+    /// apart from its Unicode normalisation form.
     ///
     /// # Errors
     /// Fails on a database error.
