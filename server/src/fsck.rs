@@ -14,7 +14,7 @@ use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashe
 use grapevine_storage::sqlite::DbError;
 use grapevine_storage::sqlite::connections::open_read_only;
 use grapevine_storage::store::error::StoreError;
-use grapevine_storage::store::startup::{CATALOGUE_FILE, TABLES, predates_deletion};
+use grapevine_storage::store::startup::{CATALOGUE_FILE, TABLES, evidence_of_catalogue, leftover_blobs};
 use grapevine_storage::store::{metadata, schema};
 use rusqlite::Connection;
 use shared::format::counted;
@@ -73,6 +73,7 @@ pub fn run(dir: &Path, repair: bool, out: &mut impl Write) -> Result<(), FsckErr
     check.check_temp_files()?;
     check.list_damaged_blobs()?;
     check.check_peers()?;
+    check.check_roster()?;
     let Check { faults: count, repaired, mendable, checked, .. } = check;
     let (checked, faults) = (counted(checked, "blob"), counted(count + repaired, "problem"));
     writeln!(out, "{checked} checked; {faults} found, {repaired} repaired")?;
@@ -135,10 +136,11 @@ impl<W: Write> Check<'_, W> {
     /// Opens and checks the catalogue. Returns `None` if it is missing or corrupt.
     fn catalogue(&mut self) -> Result<Option<Connection>, FsckError> {
         let path = self.dir.join(CATALOGUE_FILE);
+        let evidence = evidence_of_catalogue(self.dir, &self.contents)?;
         if !path.exists() {
-            if self.contents.has_any()? && !peers::is_peer_dir(self.dir) {
+            if let Some(evidence) = evidence.filter(|_| !peers::is_peer_dir(self.dir)) {
                 self.fault(&format!(
-                    "{}: the catalogue is missing, but the data directory contains blobs",
+                    "{}: the catalogue is missing, but the data directory contains {evidence}",
                     path.display()
                 ))?;
             }
@@ -153,6 +155,8 @@ impl<W: Write> Check<'_, W> {
                 return Err(FsckError::Newer(StoreError::NewerCatalogue { path, found, known: schema::VERSION }));
             }
             Ok((_, problems, catalogue)) if problems.is_empty() => return Ok(Some(catalogue)),
+            // The first start was interrupted before it created the tables.
+            Ok((.., catalogue)) if evidence.is_none() && metadata::tables(&catalogue)?.is_empty() => return Ok(None),
             Ok((_, problems, _)) => problems,
             Err(error) => vec![root_cause(&error)],
         };
@@ -219,22 +223,16 @@ impl<W: Write> Check<'_, W> {
 
     /// Finds blobs that no file version references.
     fn check_unreferenced_blobs(&mut self, catalogue: &Connection) -> Result<(), FsckError> {
-        let deleted = deleted_blobs(catalogue)?;
+        let leftovers = leftover_blobs(catalogue, &self.contents)?;
         for hash in hashes_in(&self.dir.join("contents"))? {
             let hash = hash?;
             if metadata::is_used(catalogue, hash)? {
                 continue;
             }
             let path = self.contents.path(hash);
-            if let Some((_, at_ms)) = deleted.iter().find(|(content, _)| *content == hash) {
-                let is_older = predates_deletion(&self.contents, hash, *at_ms);
-                let next = if is_older {
-                    "remove the blob"
-                } else {
-                    "move the blob to contents/lost, as it may have been uploaded again"
-                };
+            if leftovers.contains(&hash) {
                 self.note(&format!(
-                    "{}: belongs to a deleted file; on its next start the server will {next}",
+                    "{}: left by an interrupted upload or deletion; will be removed on the next start",
                     path.display()
                 ))?;
                 continue;
@@ -298,6 +296,10 @@ impl<W: Write> Check<'_, W> {
                 self.fault(&format!("{}: unexpected directory among temporary files; remove it", path.display()))?;
                 continue;
             }
+            // The next start needs this marker to recognise a leftover blob.
+            if hash_from_name(&path).is_some() {
+                continue;
+            }
             let action = if self.repair && fs::remove_file(&path).is_ok() {
                 "removed"
             } else {
@@ -316,14 +318,6 @@ impl<W: Write> Check<'_, W> {
     }
 }
 
-/// Returns the blobs of deleted files with their deletion times. Early schema versions lack this table.
-fn deleted_blobs(catalogue: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
-    if !metadata::tables(catalogue)?.iter().any(|table| table == "forgotten") {
-        return Ok(Vec::new());
-    }
-    metadata::pending_deletions(catalogue)
-}
-
 /// Checks for missing tables, corruption and foreign key violations. Returns one message per problem.
 fn catalogue_problems(catalogue: &Connection) -> Result<Vec<String>, DbError> {
     let tables = metadata::tables(catalogue)?;
@@ -334,6 +328,9 @@ fn catalogue_problems(catalogue: &Connection) -> Result<Vec<String>, DbError> {
         problems.push(line?.replace('\n', " "));
     }
     problems.retain(|line| line != "ok");
+    if problems.is_empty() {
+        problems.extend(schema::dry_run(catalogue).err().map(|error| root_cause(&error)));
+    }
     let mut orphans = catalogue.prepare("SELECT DISTINCT \"table\", parent FROM pragma_foreign_key_check")?;
     let orphans = orphans.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?)))?;
     for orphan in orphans {
@@ -357,7 +354,7 @@ fn verify_blob(path: &Path, hash: ContentHash, size_bytes: Option<u64>) -> Resul
     Ok((hasher.finalize().as_bytes() != &hash.0).then_some(BlobFault::Bytes { read: Inode::of(&found) }))
 }
 
-/// Parses the hash from a quarantined blob's file name, ignoring any numeric suffix.
+/// Parses the hash from the file name of a quarantined blob or a marker, ignoring any suffix.
 fn hash_from_name(path: &Path) -> Option<ContentHash> {
     let name = path.file_name()?.to_str()?;
     name.split('.').next()?.parse().ok()

@@ -1,4 +1,4 @@
-//! Checks peer state databases, export state and the peers' blobs.
+//! Checks peer state databases, export state, the peers' blobs and the roster.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -6,6 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use grapevine_fleet::store::{ROSTER_FILE, member_names};
 use grapevine_p2p::export;
 use grapevine_p2p::peer::state;
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, hashes_in, move_non_directory};
@@ -48,6 +49,19 @@ impl<W: Write> Check<'_, W> {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn check_roster(&mut self) -> Result<(), FsckError> {
+        // Listing the members loads the whole roster, as startup does.
+        let Err(error) = member_names(self.dir) else { return Ok(()) };
+        let path = self.dir.join(ROSTER_FILE);
+        let message = format!("{}: {}", path.display(), root_cause(&error));
+        if error.is_damage() {
+            let action = "quarantined; machines are listed again when they report";
+            self.repairable(&message, action, || quarantine(&path).is_ok())
+        } else {
+            self.fault(&message)
+        }
     }
 
     fn check_peer_state(&mut self, path: &Path) -> Result<(), FsckError> {

@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use grapevine_base::events::Hub;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
-use grapevine_storage::store::schema::{VERSION, version};
+use grapevine_storage::store::schema::VERSION;
 use grapevine_storage::store::{Store, StoreConfig};
 use rusqlite::Connection;
 use shared::ids::{UserId, Version};
@@ -20,13 +20,15 @@ use tempfile::TempDir;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Description, schema version and `sqlite3 grapevine.db .dump` output of each fixture.
-const CATALOGUES: [(&str, u32, &str); 5] = [
+const CATALOGUES: [(&str, u32, &str); 6] = [
     ("version 0 with sent outbox rows", 0, include_str!("catalogues/0-sent.sql")),
     ("version 0 without idempotency keys", 0, include_str!("catalogues/0-no-keys.sql")),
     ("final version 0", 0, include_str!("catalogues/0.sql")),
     // Version 1 changed only the version number.
     ("version 1", 1, include_str!("catalogues/0.sql")),
     ("version 2", 2, include_str!("catalogues/2.sql")),
+    // A dump omits the version number.
+    ("version 2 restored from a dump", 0, include_str!("catalogues/2.sql")),
 ];
 
 /// Creates a data directory with the given catalogue dump and its blobs.
@@ -44,6 +46,11 @@ fn data(catalogue: &str, version: u32) -> TempDir {
 
 async fn open(dir: &Path) -> Result<Store, StoreError> {
     Store::open(dir, StoreConfig::default(), Hub::new(10, true)).await
+}
+
+/// Reads the stored schema version, without inferring it.
+fn version(database: &Connection) -> rusqlite::Result<u32> {
+    database.query_row("PRAGMA user_version", [], |row| row.get(0))
 }
 
 fn alice() -> UserId {

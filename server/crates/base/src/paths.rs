@@ -10,5 +10,7 @@ pub fn quarantine_path(path: &Path) -> PathBuf {
 
 /// Appends `suffix` to the file name.
 pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    PathBuf::from(format!("{}{suffix}", path.display()))
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
 }

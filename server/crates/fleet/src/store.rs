@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
+use grapevine_storage::sqlite::connections::uri;
 use grapevine_storage::sqlite::quarantine::quarantine;
 use rusqlite::{Connection, ErrorCode, OpenFlags, params};
 use shared::ids::{FileId, PeerId, Version};
@@ -48,7 +49,7 @@ impl StoreError {
         Self::Damaged(cause.to_string())
     }
 
-    fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         match self {
             // Errors without a code are values of the wrong type.
             Self::Sqlite(error) => matches!(
@@ -118,7 +119,7 @@ impl Store {
         if self.pending.machines.is_empty() {
             return Ok(());
         }
-        let mut connection = Connection::open(&self.path)?;
+        let mut connection = Connection::open(uri(&self.path))?;
         let transaction = connection.transaction()?;
         transaction.execute_batch(SCHEMA)?;
         transaction.pragma_update(None, "user_version", SCHEMA_VERSION)?;
@@ -155,10 +156,12 @@ fn load(path: &Path) -> Result<Loaded, StoreError> {
     if !path.try_exists()? {
         return Ok(loaded);
     }
-    let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    let connection =
+        Connection::open_with_flags(uri(path), OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_URI)?;
     match connection.pragma_query_value(None, "user_version", |row| row.get(0))? {
-        0 => return Ok(loaded),
-        SCHEMA_VERSION => {}
+        0 if !connection.table_exists(None, "machines")? => return Ok(loaded),
+        // `sqlite3 .dump` omits the version.
+        0 | SCHEMA_VERSION => {}
         newer => return Err(StoreError::Newer(newer)),
     }
     for_each_row(&connection, "SELECT file, position, version, content FROM versions", |row| {

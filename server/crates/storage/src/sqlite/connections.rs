@@ -1,9 +1,14 @@
 //! Opens SQLite connections for the writer and readers, with a fallback for full disks.
 
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use grapevine_base::paths::with_suffix;
+use grapevine_base::unicode::{fold, nfc};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use rusqlite::config::DbConfig;
+use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tracing::warn;
 
@@ -12,6 +17,8 @@ use crate::sqlite::{DbError, wal_check};
 /// How long a statement waits for another process's database lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 const STATEMENT_CACHE_SIZE: usize = 64;
+/// Linux's limit for a chain of symlinks.
+const MAX_SYMLINKS: usize = 40;
 
 /// Whether other processes can open the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,8 +38,17 @@ pub fn quick_check(connection: &Connection) -> Result<(), DbError> {
     if report == "ok" { Ok(()) } else { Err(DbError::Damaged(report.lines().collect::<Vec<_>>().join(" "))) }
 }
 
+/// Returns the path of a database's WAL. SQLite keeps it next to the target of a symlink, even a dangling one. Performs
+/// blocking I/O.
 pub fn wal_path(path: &Path) -> PathBuf {
-    PathBuf::from(format!("{}-wal", path.display()))
+    let follow = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
+    let target = std::iter::successors(Some(path.to_owned()), follow).take(MAX_SYMLINKS + 1).last();
+    with_suffix(target.as_deref().unwrap_or(path), "-wal")
+}
+
+/// Returns the SQLite URI of `path`. Passing the path itself is not safe: SQLite parses one that starts with `file:`.
+pub fn uri(path: &Path) -> String {
+    format!("file:{}", percent_encode(path.as_os_str().as_bytes(), NON_ALPHANUMERIC))
 }
 
 /// Returns whether the database has a non-empty WAL.
@@ -77,9 +93,7 @@ pub fn open_read_only(path: &Path) -> Result<Connection, DbError> {
         return connect_reader(path, Access::Shared);
     }
     // With no WAL to replay, immutable mode stops SQLite from creating its auxiliary files.
-    let name = path.display().to_string().replace('%', "%25").replace('?', "%3f").replace('#', "%23");
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
-    let opened = open_file(Path::new(&format!("file:{name}?immutable=1")), flags, Access::Shared);
+    let opened = open_uri(&format!("{}?immutable=1", uri(path)), OpenFlags::SQLITE_OPEN_READ_ONLY, Access::Shared);
     opened.map_err(|source| DbError::Open { path: path.to_owned(), source })
 }
 
@@ -88,22 +102,30 @@ fn may_be_disk_full(error: &rusqlite::Error) -> bool {
     matches!(code, Some(ErrorCode::DiskFull | ErrorCode::SystemIoFailure | ErrorCode::CannotOpen))
 }
 
-fn open_file(path: &Path, flags: OpenFlags, access: Access) -> rusqlite::Result<Connection> {
-    let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+fn open_uri(uri: &str, flags: OpenFlags, access: Access) -> rusqlite::Result<Connection> {
+    let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_URI;
     let connection = match access {
-        Access::Shared => Connection::open_with_flags(path, flags)?,
-        Access::Exclusive => Connection::open_with_flags_and_vfs(path, flags, "unix-excl")?,
+        Access::Shared => Connection::open_with_flags(uri, flags)?,
+        Access::Exclusive => Connection::open_with_flags_and_vfs(uri, flags, "unix-excl")?,
     };
     connection.busy_timeout(BUSY_TIMEOUT)?;
     connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
+    add_text_function(&connection, "fold", fold)?;
+    add_text_function(&connection, "nfc", |text| nfc(text).into_owned())?;
     Ok(connection)
+}
+
+/// Adds an SQL function for queries. Schemas must not use it, or other programs could not open the database.
+fn add_text_function(connection: &Connection, name: &str, function: fn(&str) -> String) -> rusqlite::Result<()> {
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC | FunctionFlags::SQLITE_DIRECTONLY;
+    connection.create_scalar_function(name, 1, flags, move |call| Ok(call.get_raw(0).as_str().ok().map(function)))
 }
 
 /// Opens a write connection that does not checkpoint on close, because the WAL may belong to a different file. Call
 /// [`enable_wal`] once the database is validated.
 pub(super) fn connect(path: &Path, access: Access) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
-    let connection = open_file(path, flags, access)?;
+    let connection = open_uri(&uri(path), flags, access)?;
     keep_wal_on_close(&connection)?;
     // FULL syncs the WAL on every commit, so commits survive power loss.
     connection.execute_batch("PRAGMA synchronous = FULL; PRAGMA foreign_keys = ON;")?;
@@ -130,6 +152,6 @@ pub(super) fn keep_wal_on_close(connection: &Connection) -> rusqlite::Result<()>
 }
 
 pub(super) fn connect_reader(path: &Path, access: Access) -> Result<Connection, DbError> {
-    let opened = open_file(path, OpenFlags::SQLITE_OPEN_READ_ONLY, access);
+    let opened = open_uri(&uri(path), OpenFlags::SQLITE_OPEN_READ_ONLY, access);
     opened.map_err(|source| DbError::Open { path: path.to_owned(), source })
 }

@@ -5,7 +5,8 @@
 //! - 1: before blobs had manifests
 //! - 2: `schema.sql`
 //!
-//! To change the schema, add a migration and update `schema.sql`. A test checks that both give the same result.
+//! To change the schema, add a migration and update `schema.sql`. A test checks that both give the same result. Also
+//! teach [`version`] to recognise the new schema, because `sqlite3 .dump` omits `user_version`.
 
 use std::path::Path;
 
@@ -24,11 +25,18 @@ type Migration = fn(&Connection) -> Result<(), DbError>;
 /// Migrations, indexed by the version they start from.
 const MIGRATIONS: [Migration; VERSION as usize] = [migrate_to_1, migrate_to_2];
 
-/// Returns the schema version, which is 0 for an empty or unversioned database.
+/// Returns the schema version, inferring it if none is stored. A dump of version 1 is identical to version 0.
 ///
 /// # Errors
 /// Fails on a database error.
 pub fn version(connection: &Connection) -> Result<u32, DbError> {
+    match stored_version(connection)? {
+        0 if connection.column_exists(None, "versions", "manifest")? => Ok(2),
+        stored => Ok(stored),
+    }
+}
+
+fn stored_version(connection: &Connection) -> Result<u32, DbError> {
     Ok(connection.query_row("PRAGMA user_version", [], |row| row.get(0))?)
 }
 
@@ -39,12 +47,41 @@ pub(super) fn create(connection: &Connection) -> Result<(), DbError> {
 
 pub(super) fn migrate(connection: &Connection) -> Result<(), DbError> {
     let from = version(connection)?;
-    if from == VERSION {
-        return Ok(());
+    migrate_from(connection, from)?;
+    if stored_version(connection)? != VERSION {
+        set_version(connection)?;
     }
+    if from != VERSION {
+        info!("migrated the catalogue schema from version {from} to {VERSION}");
+    }
+    Ok(())
+}
+
+/// Checks that startup would accept the catalogue's schema, by migrating an empty copy in memory.
+///
+/// # Errors
+/// Returns the error that startup would report.
+pub fn dry_run(connection: &Connection) -> Result<(), DbError> {
+    let copy = Connection::open_in_memory()?;
+    let select = "SELECT sql FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*' ORDER BY type <> 'table', rowid";
+    for statement in connection.prepare(select)?.query_map([], |row| row.get::<_, String>(0))? {
+        copy.execute(&statement?, [])?;
+    }
+    migrate_from(&copy, version(connection)?)
+}
+
+/// Runs the migrations, then checks that every column of the current schema exists.
+fn migrate_from(connection: &Connection, from: u32) -> Result<(), DbError> {
     MIGRATIONS.iter().skip(usize::try_from(from).unwrap_or(usize::MAX)).try_for_each(|step| step(connection))?;
-    set_version(connection)?;
-    info!("migrated the catalogue schema from version {from} to {VERSION}");
+    let current = Connection::open_in_memory()?;
+    create(&current)?;
+    let select = "SELECT t.name, c.name FROM sqlite_schema t JOIN pragma_table_info(t.name) c WHERE t.type = 'table'";
+    for row in current.prepare(select)?.query_map([], |row| <(String, String)>::try_from(row))? {
+        let (table, column) = row?;
+        if !connection.column_exists(None, table.as_str(), column.as_str())? {
+            return Err(DbError::Damaged(format!("column {table}.{column} is missing")));
+        }
+    }
     Ok(())
 }
 
