@@ -16,6 +16,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use grapevine_base::paths::with_suffix;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use shared::ids::ContentHash;
@@ -290,7 +291,7 @@ pub fn move_non_directory(dir: &Path) -> io::Result<()> {
 }
 
 /// Lists a directory, treating a missing one as empty.
-fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, BlobError>>, BlobError> {
+pub(crate) fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, BlobError>>, BlobError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => None,
         read => Some(read.map_err(BlobError::dir(dir))?),
@@ -313,7 +314,7 @@ pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, 
 
 /// Returns `path` if it is unused, otherwise the first unused `PATH.N`.
 pub fn free_name(path: &Path) -> PathBuf {
-    let numbered = (1..).map(|number: u64| PathBuf::from(format!("{}.{number}", path.display())));
+    let numbered = (1..).map(|number: u64| with_suffix(path, &format!(".{number}")));
     let mut names = std::iter::once(path.to_owned()).chain(numbered);
     names.find(|name| is_free(name)).unwrap_or_else(|| path.to_owned())
 }

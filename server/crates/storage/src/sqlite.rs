@@ -9,32 +9,33 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rusqlite::{Connection, ErrorCode};
-use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::sqlite::connections::{Access, connect_reader, connect_writer, enable_wal, keep_wal_on_close, wal_path};
+use crate::sqlite::connections::{Access, connect_reader, connect_writer, enable_wal, wal_path};
 use crate::sqlite::inode_guard::InodeGuard;
+use crate::sqlite::writer::{Job, Observer, Work, Writer, persist_replayed_commits};
 
 pub mod connections;
 pub mod inode_guard;
 pub mod quarantine;
-mod wal_check;
+pub(crate) mod wal_check;
+mod writer;
 
 /// Capacity of the write queue, enough for a few group commits. Callers wait when it is full.
 const WRITE_QUEUE: usize = 1024;
-/// Maximum jobs per commit, which bounds the latency of the first job.
-const GROUP_LIMIT: usize = 256;
 /// Maximum concurrent readers. An estimate for a small machine.
 const READERS: u32 = 4;
-/// A database error. The failed job's changes were rolled back.
+
+/// A database error. The failed job's changes were rolled back, but see [`DbError::Commit`].
 #[derive(Debug, thiserror::Error)]
 pub enum DbError {
     #[error("failed to open database {path}")]
@@ -51,7 +52,8 @@ pub enum DbError {
     Thread(#[source] std::io::Error),
     #[error("SQL statement failed")]
     Statement(#[from] rusqlite::Error),
-    /// The job succeeded, but its group commit failed.
+    /// The job's commit failed, or an earlier one is still in doubt. The changes may reappear if the process restarts
+    /// before another write succeeds.
     #[error("failed to commit the transaction")]
     Commit(#[source] Arc<rusqlite::Error>),
     #[error("transaction rolled back because another write in the same batch failed")]
@@ -97,7 +99,8 @@ pub struct Db {
     jobs: Sender<Job>,
     readers: Arc<Readers>,
     /// The writer thread, until it is joined.
-    writer: Arc<Mutex<Option<Writer>>>,
+    writer: Arc<Mutex<Option<WriterThread>>>,
+    observer: Arc<OnceLock<Observer>>,
 }
 
 impl fmt::Debug for Db {
@@ -106,20 +109,7 @@ impl fmt::Debug for Db {
     }
 }
 
-/// Sends a job's result to the caller once the outcome of the group commit is known.
-type Completion = Box<dyn FnOnce(Result<(), DbError>) + Send>;
-/// A write job. Receives the connection, or the error that prevented the transaction from starting.
-type Work = Box<dyn FnOnce(Result<&Connection, DbError>) -> Completion + Send>;
-
-enum Job {
-    /// May share a commit with other jobs.
-    Grouped(Work),
-    /// Runs in its own transaction.
-    Alone(Work),
-    Close,
-}
-
-struct Writer {
+struct WriterThread {
     thread: JoinHandle<()>,
     ended: oneshot::Receiver<()>,
 }
@@ -160,16 +150,24 @@ impl Db {
         let (end, ended) = oneshot::channel();
         let inode_guard = InodeGuard::of([path.to_owned(), wal_path(path)]);
         let writer_guard = inode_guard.clone();
+        let observer = Arc::default();
+        let doubt = persist_replayed_commits(&connection).err().map(Arc::new);
+        let writer = Writer { connection, queue, observer: Arc::clone(&observer), doubt };
         let thread = std::thread::Builder::new().name("database".to_owned()).spawn(move || {
-            run_writer(connection, queue, before_writing, &writer_guard);
+            writer.run(before_writing, &writer_guard);
             // Signals that the thread has finished.
             drop(end);
         });
-        let writer = Writer { thread: thread.map_err(DbError::Thread)?, ended };
+        let writer = WriterThread { thread: thread.map_err(DbError::Thread)?, ended };
         let idle = Mutex::new(Vec::with_capacity(READERS as usize));
         let permits = Arc::new(Semaphore::new(READERS as usize));
         let readers = Readers { path: path.to_owned(), inode_guard, access, idle, permits };
-        Ok(Self { jobs, readers: Arc::new(readers), writer: Arc::new(Mutex::new(Some(writer))) })
+        Ok(Self { jobs, readers: Arc::new(readers), writer: Arc::new(Mutex::new(Some(writer))), observer })
+    }
+
+    /// Has the writer call `observer` after each transaction, before its jobs return. Only the first call has an effect.
+    pub(crate) fn observe(&self, observer: impl Fn(Result<&Connection, &rusqlite::Error>) + Send + Sync + 'static) {
+        self.observer.get_or_init(|| Box::new(observer));
     }
 
     /// Finishes queued jobs, checkpoints the WAL and stops the writer. Later jobs fail with [`DbError::Closed`]. Waits
@@ -185,7 +183,7 @@ impl Db {
         // Sending fails only if the writer has already exited.
         drop(self.jobs.send(Job::Close).await);
         let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(Writer { thread, ended }) = writer {
+        if let Some(WriterThread { thread, ended }) = writer {
             // After this signal the thread is finished, so the join does not block.
             drop(ended.await);
             drop(thread.join());
@@ -196,7 +194,7 @@ impl Db {
     /// may still run, atomically.
     ///
     /// # Errors
-    /// Returns the error from `work` or the database. Nothing is changed in either case.
+    /// Returns the error from `work` or the database. Nothing is changed, but see [`DbError::Commit`].
     pub async fn write<T, E>(&self, work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static) -> Result<T, E>
     where
         T: Send + 'static,
@@ -305,89 +303,8 @@ impl Readers {
     }
 }
 
-fn run_writer(connection: Connection, mut queue: Receiver<Job>, before_writing: impl Fn(), inode_guard: &InodeGuard) {
-    let mut left_over = None;
-    while let Some(job) = left_over.take().or_else(|| queue.blocking_recv()) {
-        let (first, alone) = match job {
-            Job::Grouped(work) => (work, false),
-            Job::Alone(work) => (work, true),
-            Job::Close => break,
-        };
-        before_writing();
-        match refuse_displaced(inode_guard) {
-            Ok(()) => left_over = write_group(&connection, first, alone, &mut queue),
-            Err(displaced) => first(Err(displaced))(Ok(())),
-        }
-    }
-    // Fails the remaining jobs with `DbError::Closed`.
-    drop(queue);
-    if let Err(error) = checkpoint(&connection, inode_guard)
-        .and_then(|()| connection.close().map_err(|(_connection, error)| DbError::from(error)))
-    {
-        warn!(error = &error as &dyn std::error::Error, "failed to checkpoint the database's write-ahead log");
-    }
-}
-
 fn refuse_displaced(inode_guard: &InodeGuard) -> Result<(), DbError> {
     inode_guard.displaced().map_or(Ok(()), |path| Err(DbError::Displaced(path.to_owned())))
-}
-
-/// Checkpoints the WAL so that the database file alone is complete. On failure, the data remains safe in the WAL.
-fn checkpoint(connection: &Connection, inode_guard: &InodeGuard) -> Result<(), DbError> {
-    if refuse_displaced(inode_guard).is_err() {
-        // SQLite deletes the WAL by path on close, and that path may now be a different file.
-        keep_wal_on_close(connection)?;
-    }
-    let is_busy: bool = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
-    if is_busy {
-        warn!("an active reader prevented a full checkpoint; copy the -wal file together with the database");
-    }
-    Ok(())
-}
-
-/// Runs and commits one group of jobs. Returns any dequeued job that could not join the group.
-fn write_group(connection: &Connection, first: Work, alone: bool, queue: &mut Receiver<Job>) -> Option<Job> {
-    if let Err(error) = connection.execute_batch("BEGIN IMMEDIATE") {
-        log_error(&error, "failed to begin a database transaction");
-        first(Err(error.into()))(Ok(()));
-        return None;
-    }
-    let mut left_over = None;
-    let changes = connection.total_changes();
-    let mut full = alone;
-    let mut completions = vec![first(Ok(connection))];
-    // Some errors, such as a full disk, roll back the whole transaction, which ends the group.
-    while !full && !connection.is_autocommit() {
-        match queue.try_recv() {
-            Ok(Job::Grouped(work)) => completions.push(work(Ok(connection))),
-            Ok(other) => left_over = Some(other),
-            Err(_empty) => break,
-        }
-        full = left_over.is_some() || completions.len() == GROUP_LIMIT;
-    }
-    let outcome = if connection.is_autocommit() { Err(None) } else { commit(connection, changes).map_err(Some) };
-    for complete in completions {
-        complete(match &outcome {
-            Ok(()) => Ok(()),
-            Err(None) => Err(DbError::RolledBack),
-            Err(Some(error)) => Err(DbError::Commit(Arc::clone(error))),
-        });
-    }
-    left_over
-}
-
-/// Commits the transaction. `changes` is the value of `total_changes` when it began.
-fn commit(connection: &Connection, changes: u64) -> Result<(), Arc<rusqlite::Error>> {
-    let numbered = bump_commit_number_if_changed(connection, changes);
-    numbered.and_then(|()| connection.execute_batch("COMMIT")).map_err(|error| {
-        log_error(&error, "failed to commit a database transaction");
-        if !connection.is_autocommit()
-            && let Err(error) = connection.execute_batch("ROLLBACK")
-        {
-            log_error(&error, "failed to roll back a database transaction");
-        }
-        Arc::new(error)
-    })
 }
 
 /// Returns the schema and user versions, to detect schema changes that `total_changes` does not count.
@@ -399,13 +316,6 @@ fn schema_versions(connection: &Connection) -> rusqlite::Result<(i64, i64)> {
 /// Increments the commit number only if rows changed, so that an empty transaction needs no I/O or disk space.
 fn bump_commit_number_if_changed(connection: &Connection, changes: u64) -> rusqlite::Result<()> {
     if connection.total_changes() == changes { Ok(()) } else { wal_check::bump_commit_number(connection) }
-}
-
-/// Logs an error, except for a full disk, which is already reported as a condition and to the caller.
-fn log_error(error: &rusqlite::Error, message: &str) {
-    if !is_full(error) {
-        tracing::error!(%error, "{message}");
-    }
 }
 
 /// Runs `work` in a savepoint, so that a failure rolls back only its own changes.

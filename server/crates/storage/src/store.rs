@@ -2,14 +2,16 @@
 //! the event are stored together or not at all.
 //!
 //! Renaming a blob into place, inserting the row that references it, and deleting unreferenced blobs all run on the
-//! database's single writer, so these steps never interleave. Blob deletion runs as a separate job after the commit and
-//! sees only committed rows. The commit records the pending deletions, so the next start finishes them after a crash.
-//! Any other unreferenced blob is quarantined, never deleted.
+//! database's single writer, so these steps never interleave. A blob is deleted only once the transaction that released
+//! it, or failed to add it, has a known outcome. The next start finishes such deletions after a crash. Any other
+//! unreferenced blob is quarantined, never deleted.
 
 pub mod bad_blobs;
 mod divergence;
 pub mod error;
 mod idempotency;
+mod in_flight;
+mod inherited;
 pub mod known_queues;
 pub mod maintenance;
 pub mod metadata;
@@ -23,6 +25,7 @@ pub mod status;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -55,6 +58,7 @@ use crate::sqlite::inode_guard::InodeGuard;
 use crate::store::bad_blobs::{BadBlob, BadBlobs};
 use crate::store::divergence::Divergence;
 use crate::store::error::StoreError;
+use crate::store::in_flight::InFlight;
 use crate::store::metadata::{FileRecord, ShareRecord, describe};
 use crate::store::outbox::Change;
 use crate::store::precondition::Precondition;
@@ -116,6 +120,7 @@ struct StoreInner {
     space: Arc<DiskSpace>,
     space_errors: Mutex<LogThrottle>,
     bad_blobs: BadBlobs,
+    in_flight: InFlight,
     hub: Hub,
     key: Key,
     clock: Mutex<Clock>,
@@ -124,6 +129,8 @@ struct StoreInner {
     republishing: Semaphore,
     /// See [`StoreConfig::keep_versions`].
     keep_versions: u64,
+    /// See [`Store::keep_inherited_versions`].
+    keeps_inherited: AtomicBool,
     /// Detects when the lock file is moved, replaced or removed.
     lock: InodeGuard,
     /// Files for which peers have newer versions than the catalogue.
@@ -142,6 +149,7 @@ impl Store {
         let (store, pending_deletions) = task::spawn_blocking(move || Self::open_blocking(&dir, config, hub))
             .await
             .map_err(|_panicked| StoreError::Interrupted)??;
+        store.settle().await;
         store.clear_pending_deletions(pending_deletions).await;
         Ok(store)
     }
@@ -158,24 +166,29 @@ impl Store {
             new_catalogue: config.new_catalogue,
             new_identity: config.new_identity,
         };
-        let (db, Opened { key, last_stamp, pending_deletions }) = startup::open(options)?;
+        let (db, Opened { key, last_stamp, in_flight, pending_deletions }) = startup::open(options)?;
         let inner = StoreInner {
             blobs,
             space,
             space_errors: Mutex::default(),
             bad_blobs: BadBlobs::new(hub.clone()),
+            in_flight,
             hub,
             key,
             clock: Mutex::new(Clock::after(last_stamp)),
             outbox: watch::Sender::new(0),
             republishing: Semaphore::new(1),
             keep_versions: config.keep_versions,
+            keeps_inherited: AtomicBool::new(false),
             lock: InodeGuard::of([dir.join(LOCK_FILE)]),
             divergence: Mutex::default(),
         };
         inner.check_free_space();
         inner.count_lost();
-        Ok((Self { db, inner: Arc::new(inner) }, pending_deletions))
+        let inner = Arc::new(inner);
+        let observer = Arc::clone(&inner);
+        db.observe(move |settled| observer.after_transaction(settled));
+        Ok((Self { db, inner }, pending_deletions))
     }
 
     pub fn contents_dir(&self) -> &Path {
@@ -287,7 +300,7 @@ impl Store {
         let keep = move |connection: &Connection| -> Result<(), StoreError> {
             if metadata::is_used(connection, received.hash)? {
                 metadata::set_sha256(connection, received.hash, received.sha256)?;
-                inner.persist_blob(received)?;
+                inner.persist_blob(connection, received)?;
             }
             Ok(())
         };
@@ -297,13 +310,11 @@ impl Store {
     /// Creates a file, or returns the one that `owner` already created with the idempotency key `key`.
     ///
     /// # Errors
-    /// Fails if `key` was used for a different upload, or on a database or I/O error. Nothing is stored.
+    /// Fails if `key` was used for a different upload, or on a database or I/O error.
     pub async fn create(&self, owner: UserId, new: NewContent, key: Option<String>) -> Result<Created, StoreError> {
-        let hash = new.received.hash;
         let inner = Arc::clone(&self.inner);
-        let result =
-            self.db.write(move |connection| inner.create_idempotent(connection, owner, new, key.as_deref())).await;
-        let created = self.clean_up_on_error(result, &[hash]).await?;
+        let created =
+            self.db.write(move |connection| inner.create_idempotent(connection, owner, new, key.as_deref())).await?;
         if !created.is_repeated {
             self.notify_change(ChangeKind::Uploaded, &created.file, Vec::new());
         }
@@ -316,7 +327,7 @@ impl Store {
     /// the latest version is returned.
     ///
     /// # Errors
-    /// Fails if `user` is not the owner, if the precondition fails, or on a database or I/O error. Nothing is stored.
+    /// Fails if `user` is not the owner, if the precondition fails, or on a database or I/O error.
     pub async fn replace(
         &self,
         file: FileId,
@@ -324,7 +335,6 @@ impl Store {
         precondition: Precondition,
         new: NewContent,
     ) -> Result<FileRecord, StoreError> {
-        let hash = new.received.hash;
         let inner = Arc::clone(&self.inner);
         let replace = move |connection: &Connection| {
             let previous = latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
@@ -332,18 +342,17 @@ impl Store {
                 if !(precondition.was_met_before(previous.version) && new.matches(&previous)) {
                     return Err(refused);
                 }
-                inner.persist_blob(new.received)?;
+                inner.persist_blob(connection, new.received)?;
                 return Ok((previous, None));
             }
             let (file, pruned) = inner.replace(connection, previous, new)?;
             let shared_with = metadata::targets(connection, &file.id)?;
             Ok((file, Some((pruned, shared_with))))
         };
-        let result = self.db.write(replace).await;
-        let (file, change) = self.clean_up_on_error(result, &[hash]).await?;
+        let (file, change) = self.db.write(replace).await?;
         if let Some((pruned, shared_with)) = change {
             self.notify_change(ChangeKind::Updated, &file, shared_with);
-            self.delete_unreferenced(pruned).await;
+            self.clear_pending_deletions(pruned).await;
         }
         Ok(file)
     }
@@ -366,7 +375,7 @@ impl Store {
         };
         let ((tombstone, blobs), shared_with) = self.db.write(delete).await?;
         self.notify_change(ChangeKind::Deleted, &tombstone, shared_with);
-        self.delete_unreferenced(blobs).await;
+        self.clear_pending_deletions(blobs).await;
         Ok(tombstone)
     }
 
@@ -510,46 +519,25 @@ impl Store {
         self.inner.outbox.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// Passes a result through, first deleting the unreferenced blobs in `blobs` if it is an error.
-    async fn clean_up_on_error<T>(
-        &self,
-        result: Result<T, StoreError>,
-        blobs: &[ContentHash],
-    ) -> Result<T, StoreError> {
-        if result.is_err() {
-            self.delete_unreferenced(blobs.to_vec()).await;
-        }
-        result
+    /// Runs an empty transaction, which settles a commit that is in doubt and deletes leftover blobs.
+    async fn settle(&self) {
+        // The writer logs a failure or raises a condition for it.
+        drop(self.db.write_alone(|_connection| Ok::<_, StoreError>(())).await);
     }
 
-    /// Deletes the blobs in `blobs` that no version references. Failures are left for the next start.
-    async fn delete_unreferenced(&self, blobs: Vec<ContentHash>) {
-        if blobs.is_empty() {
-            return;
-        }
-        let inner = Arc::clone(&self.inner);
-        let delete = move |connection: &Connection| -> Result<(), StoreError> {
-            for hash in blobs {
-                if !metadata::is_used(connection, hash)? {
-                    inner.blobs.forget(hash)?;
-                    inner.bad_blobs.gone(hash);
-                }
-                metadata::remove_pending_deletion(connection, hash)?;
-            }
-            Ok(())
-        };
-        if let Err(error) = self.db.write_alone(delete).await {
-            warn!(error = &error as &dyn std::error::Error, "failed to delete unreferenced blobs");
-        }
-    }
-
-    /// Removes the pending-deletion records that were processed at startup.
+    /// Removes the pending-deletion records of `blobs`, except for failed deletions, which the next start retries.
     async fn clear_pending_deletions(&self, blobs: Vec<ContentHash>) {
         if blobs.is_empty() {
             return;
         }
-        let clear = move |connection: &Connection| {
-            blobs.iter().try_for_each(|hash| metadata::remove_pending_deletion(connection, *hash))
+        let inner = Arc::clone(&self.inner);
+        let clear = move |connection: &Connection| -> Result<(), StoreError> {
+            for hash in blobs {
+                if !inner.blobs.path(hash).exists() || metadata::is_used(connection, hash)? {
+                    metadata::remove_pending_deletion(connection, hash)?;
+                }
+            }
+            Ok(())
         };
         if let Err(error) = self.db.write(clear).await {
             warn!(
@@ -585,14 +573,6 @@ fn latest_if_owner(
     Ok(latest)
 }
 
-/// Drops a deleted file's shares and blob references, and schedules the blobs for deletion. Returns the blobs, which
-/// other files may still reference.
-fn release_blobs(connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
-    let blobs = metadata::release_blobs(connection, file)?;
-    metadata::insert_pending_deletions(connection, &blobs, clock::now_ms())?;
-    Ok(blobs)
-}
-
 /// Methods that take a connection run on the database writer, inside a transaction.
 impl StoreInner {
     /// Records that a read found the blob of `file` missing or damaged.
@@ -615,7 +595,7 @@ impl StoreInner {
         if let Some(file) = idempotency::lookup(connection, &owner, key, &new)? {
             if metadata::is_used(connection, new.received.hash)? {
                 // Prefer the freshly hashed copy; the stored one may have been damaged since.
-                self.persist_blob(new.received)?;
+                self.persist_blob(connection, new.received)?;
             }
             return Ok(Created { file, is_repeated: true });
         }
@@ -628,7 +608,7 @@ impl StoreInner {
     fn create(&self, connection: &Connection, owner: UserId, new: NewContent) -> Result<FileRecord, StoreError> {
         let id = Uuid::now_v7().to_string().parse().map_err(|_invalid| StoreError::Interrupted)?;
         let file = new.first_version(id, owner, clock::now_ms());
-        self.persist_blob(new.received)?;
+        self.persist_blob(connection, new.received)?;
         metadata::insert_file(connection, &file)?;
         self.add_version(connection, &file, ChangeKind::Uploaded)?;
         Ok(file)
@@ -650,7 +630,7 @@ impl StoreInner {
             manifest: Some(new.received.manifest.name),
             ..self.next_version(connection, previous, false)?
         };
-        self.persist_blob(new.received)?;
+        self.persist_blob(connection, new.received)?;
         self.add_version(connection, &file, ChangeKind::Updated)?;
         let pruned = self.prune_versions(connection, &file.id)?;
         Ok((file, pruned))
@@ -668,7 +648,7 @@ impl StoreInner {
             manifest: None,
             ..self.next_version(connection, previous, true)?
         };
-        let blobs = release_blobs(connection, &file.id)?;
+        let blobs = self.release_blobs(connection, &file.id)?;
         self.add_version(connection, &file, ChangeKind::Deleted)?;
         Ok((file, blobs))
     }
@@ -678,10 +658,25 @@ impl StoreInner {
     fn prune_versions(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
         let pruned = match self.keep_versions {
             0 => Vec::new(),
-            kept => metadata::prune_versions(connection, file, kept)?,
+            kept => metadata::prune_versions(connection, file, kept, self.exempt_until_ms(connection)?)?,
         };
-        metadata::insert_pending_deletions(connection, &pruned, clock::now_ms())?;
-        Ok(pruned)
+        self.schedule_deletion(connection, pruned)
+    }
+
+    /// Drops a deleted file's shares and blob references. Returns the blobs, which other files may still reference.
+    fn release_blobs(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
+        self.schedule_deletion(connection, metadata::release_blobs(connection, file)?)
+    }
+
+    /// Schedules `blobs` for deletion after the commit, and returns them. Unlike markers, the rows survive power loss.
+    fn schedule_deletion(
+        &self,
+        connection: &Connection,
+        blobs: Vec<ContentHash>,
+    ) -> Result<Vec<ContentHash>, StoreError> {
+        metadata::insert_pending_deletions(connection, &blobs, clock::now_ms())?;
+        blobs.iter().try_for_each(|hash| self.in_flight.mark(connection, &self.blobs, *hash))?;
+        Ok(blobs)
     }
 
     /// Creates or finds a share. The file is returned only if the share is new.
@@ -704,8 +699,9 @@ impl StoreInner {
         Ok((share, Some(file)))
     }
 
-    fn persist_blob(&self, received: StagedBlob) -> Result<(), StoreError> {
+    fn persist_blob(&self, connection: &Connection, received: StagedBlob) -> Result<(), StoreError> {
         let hash = received.hash;
+        self.in_flight.mark(connection, &self.blobs, hash)?;
         self.blobs.keep(received)?;
         self.bad_blobs.gone(hash);
         Ok(())

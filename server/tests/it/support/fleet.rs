@@ -180,6 +180,13 @@ impl Node {
         assert_eq!(self.process().count(format!("{} is in use", self.addr)), 0, "another process took the peer port");
     }
 
+    /// Like [`Self::restart`], with a shared library preloaded for this run only.
+    pub(crate) fn restart_preloading(&mut self, library: &Path) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
+        command.args(&self.args).env("LD_PRELOAD", library);
+        self.process.insert(Process::start_via(command, &[])).wait_for_log(self.startup_line);
+    }
+
     pub(crate) fn kill(&mut self) {
         self.process.take().unwrap().kill();
     }

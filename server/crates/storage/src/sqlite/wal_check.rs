@@ -29,8 +29,13 @@ const PAGE_BYTES: std::ops::RangeInclusive<u32> = 512..=65_536;
 /// Maximum attempts to get a stable read of the WAL. A closing writer appends at most once more, then truncates it.
 const MAX_ATTEMPTS: u32 = 5;
 
+/// Returns the number of the last commit. Numbers wrap around.
+pub(crate) fn commit_number(connection: &Connection) -> rusqlite::Result<i32> {
+    connection.query_row("PRAGMA application_id", [], |row| row.get(0))
+}
+
 pub(super) fn bump_commit_number(connection: &Connection) -> rusqlite::Result<()> {
-    let last: i32 = connection.query_row("PRAGMA application_id", [], |row| row.get(0))?;
+    let last = commit_number(connection)?;
     connection.pragma_update(None, "application_id", last.wrapping_add(1))
 }
 

@@ -13,6 +13,7 @@ use tokio::task;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
+use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::manifests;
 use crate::store::bad_blobs::BadBlob;
 use crate::store::error::StoreError;
@@ -48,6 +49,25 @@ impl Store {
                 "local peers have no files and republishing failed; run `grapevine republish`"
             ),
         }
+    }
+
+    /// Records that the file `read` does not match the hash `content`, if it is the store's copy of a referenced blob.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn report_corrupt(&self, content: ContentHash, read: Inode) -> Result<(), StoreError> {
+        let inner = Arc::clone(&self.inner);
+        let record = move |connection: &Connection| -> Result<(), StoreError> {
+            let is_own = inner.blobs.path(content).symlink_metadata().is_ok_and(|found| Inode::of(&found) == read);
+            if is_own && metadata::is_used(connection, content)? {
+                let files = metadata::files_with(connection, content)?.join(", ");
+                inner
+                    .bad_blobs
+                    .found(vec![BadBlob { content, fault: BlobFault::Bytes { read }, files }], |_found| true);
+            }
+            Ok(())
+        };
+        self.db.write_alone(record).await
     }
 
     async fn run_maintenance(self) {
@@ -90,12 +110,16 @@ impl Store {
             });
             // The runtime has already reported any panic.
             drop(check.await);
+            if self.inner.hub.read(|overview| overview.conditions.contains_key(&Condition::CommitFailed)) {
+                self.settle().await;
+            }
             self.compare_queued().await;
         }
     }
 
     /// Builds and publishes manifests for blobs stored before manifests existed, so that peers can fetch them.
     async fn backfill_manifests(&self) -> Result<(), StoreError> {
+        self.adopt_inherited_files().await?;
         let mut after = String::new();
         let mut chunked = 0_u64;
         while let Some(content) = {
@@ -201,8 +225,8 @@ impl StoreInner {
             Ok(lost) => self.hub.raise(
                 Condition::LostContents,
                 format!(
-                    "contents/lost holds {} unreferenced blobs ({} bytes), from interrupted uploads or from \
-                     files missing from the catalogue. Run `grapevine fsck` to list them",
+                    "contents/lost holds {} unreferenced blobs ({} bytes), from files missing from the \
+                     catalogue or from writes interrupted by a power failure. Run `grapevine fsck` to list them",
                     lost.count, lost.bytes
                 ),
             ),

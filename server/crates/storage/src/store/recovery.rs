@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, FileState};
-use crate::store::{Store, StoreInner, outbox, release_blobs};
+use crate::store::{Store, StoreInner, outbox};
 
 /// Files recovered per transaction, so that other writes are not starved.
 const BATCH_SIZE: usize = 500;
@@ -31,7 +31,7 @@ impl Store {
             let (imported, unused) = self.db.write(move |connection| inner.import_batch(connection, &batch)).await?;
             self.wake_relay();
             files += imported;
-            self.delete_unreferenced(unused).await;
+            self.clear_pending_deletions(unused).await;
         }
         if files > 0 {
             info!("recovered {files} files from peers; missing content will be fetched from them");
@@ -81,7 +81,7 @@ impl StoreInner {
             // Republish an adopted file under this origin, so that it can be recovered again if this catalogue is lost.
             self.add_version(connection, &file, outbox::kind(file.version, update.deleted))?;
         }
-        let Some(content) = file.content else { return release_blobs(connection, &file.id).map(Some) };
+        let Some(content) = file.content else { return self.release_blobs(connection, &file.id).map(Some) };
         self.blobs.find_again(content);
         // Do not prune until the new blob arrives: older versions may be all that is left of the file.
         let is_here = self.blobs.fault(content, file.size_bytes).is_none();

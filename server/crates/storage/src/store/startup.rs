@@ -1,11 +1,13 @@
 //! Store startup: validates or creates the catalogue and runs crash recovery.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine_base::error_chain::root_cause;
 use grapevine_base::identity::Key;
+use grapevine_base::paths::with_suffix;
 use rusqlite::Connection;
 use shared::hybrid_clock::Stamp;
 use shared::ids::ContentHash;
@@ -17,7 +19,8 @@ use crate::blobs::{BlobStore, free_name};
 use crate::sqlite::connections::{has_wal, is_empty, quick_check, wal_path};
 use crate::sqlite::{Db, DbError};
 use crate::store::error::StoreError;
-use crate::store::{metadata, schema};
+use crate::store::in_flight::{self, InFlight};
+use crate::store::{inherited, metadata, schema};
 
 pub const CATALOGUE_FILE: &str = "grapevine.db";
 /// Tables present in every schema version.
@@ -42,7 +45,9 @@ pub(super) struct Opened {
     pub(super) key: Key,
     /// Timestamp of the most recent change.
     pub(super) last_stamp: Stamp,
-    /// Blobs whose pending-deletion rows have been processed but not removed yet.
+    /// Leftover blobs, to be deleted after the first transaction.
+    pub(super) in_flight: InFlight,
+    /// Blobs that have pending-deletion rows.
     pub(super) pending_deletions: Vec<ContentHash>,
 }
 
@@ -77,14 +82,22 @@ fn prepare(connection: &Connection, options: OpenParams<'_>, path: &Path) -> Res
         }
         check(connection)?;
         schema::migrate(connection)?;
+        inherited::mark(connection)?;
     }
     // Validation is complete; the steps below modify the directory.
     options.blobs.make()?;
-    let pending_deletions = finish_pending_deletions(connection, options.blobs)?;
-    options.blobs.tidy(|hash| Ok::<_, StoreError>(metadata::is_used(connection, hash)?))?;
+    let pending_deletions = metadata::pending_deletions(connection)?.into_iter().map(|(hash, _)| hash).collect();
+    let leftovers = leftover_blobs(connection, options.blobs)?;
+    options
+        .blobs
+        .tidy(|hash| Ok::<_, StoreError>(leftovers.contains(&hash) || metadata::is_used(connection, hash)?))?;
+    // The commit that released these blobs may not be durable yet.
+    let in_flight = InFlight::default();
+    leftovers.into_iter().try_for_each(|hash| in_flight.mark(connection, options.blobs, hash))?;
     Ok(Opened {
         key: Key::of(options.dir, options.new_identity)?,
         last_stamp: metadata::last_stamp(connection)?,
+        in_flight,
         pending_deletions,
     })
 }
@@ -102,15 +115,7 @@ fn check(connection: &Connection) -> Result<(), DbError> {
 /// Refuses to create a catalogue if data from a previous one exists, unless `--new-catalogue` is set. This keeps a lost
 /// catalogue from being mistaken for a first start.
 fn ensure_may_create(options: OpenParams<'_>, path: &Path) -> Result<(), StoreError> {
-    let beside = if options.blobs.has_any()? {
-        "file content"
-    } else if has_entries(&options.dir.join("peers")) {
-        "peer state"
-    } else if is_empty(path) && has_wal(path) {
-        "a write-ahead log"
-    } else {
-        return Ok(());
-    };
+    let Some(beside) = evidence_of_catalogue(options.dir, options.blobs)? else { return Ok(()) };
     if options.new_catalogue {
         warn!("creating a new catalogue although the directory contains {beside}");
         return Ok(());
@@ -123,13 +128,28 @@ fn ensure_may_create(options: OpenParams<'_>, path: &Path) -> Result<(), StoreEr
     })
 }
 
+/// Describes the data, if any, that shows that `dir` once had a catalogue. Performs blocking I/O.
+///
+/// # Errors
+/// Fails if the blob directory cannot be read.
+pub fn evidence_of_catalogue(dir: &Path, blobs: &BlobStore) -> Result<Option<&'static str>, BlobError> {
+    let path = dir.join(CATALOGUE_FILE);
+    Ok(if blobs.has_any()? {
+        Some("file content")
+    } else if has_entries(&dir.join("peers")) {
+        Some("peer state")
+    } else {
+        (is_empty(&path) && has_wal(&path)).then_some("a write-ahead log")
+    })
+}
+
 /// Renames the WAL of a missing catalogue, because SQLite would delete it.
 fn quarantine_wal(path: &Path) -> Result<(), StoreError> {
     if !has_wal(path) {
         return Ok(());
     }
     let wal = wal_path(path);
-    let quarantined = free_name(&wal.with_extension("db-wal.lost"));
+    let quarantined = free_name(&with_suffix(&wal, ".lost"));
     warn!("moving the missing catalogue's write-ahead log to {}", quarantined.display());
     Ok(std::fs::rename(wal, quarantined)
         .map_err(BlobError::io("quarantine the previous catalogue's write-ahead log"))?)
@@ -139,16 +159,21 @@ fn has_entries(dir: &Path) -> bool {
     std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-/// Completes blob deletions left pending by the previous run. Keeps blobs newer than their deletion record: they were
-/// uploaded again after this copy of the catalogue was written.
-fn finish_pending_deletions(connection: &Connection, blobs: &BlobStore) -> Result<Vec<ContentHash>, StoreError> {
-    let pending_deletions = metadata::pending_deletions(connection)?;
-    for (hash, at_ms) in &pending_deletions {
-        if predates_deletion(blobs, *hash, *at_ms) && !metadata::is_used(connection, *hash)? {
-            blobs.forget(*hash)?;
-        }
+/// Returns the blobs of interrupted uploads and deletions, which startup deletes unless they are referenced. Omits blobs
+/// newer than their deletion record: they were uploaded again after this copy of the catalogue was written. Performs
+/// blocking I/O.
+///
+/// # Errors
+/// Fails on a database error.
+pub fn leftover_blobs(connection: &Connection, blobs: &BlobStore) -> Result<BTreeSet<ContentHash>, DbError> {
+    let mut leftovers = in_flight::interrupted(connection, blobs)?;
+    leftovers.retain(|hash| blobs.path(*hash).exists());
+    // Early schemas lack this table.
+    if connection.table_exists(None, "forgotten")? {
+        let pending = metadata::pending_deletions(connection)?.into_iter();
+        leftovers.extend(pending.filter(|(hash, at_ms)| predates_deletion(blobs, *hash, *at_ms)).map(|(hash, _)| hash));
     }
-    Ok(pending_deletions.into_iter().map(|(hash, _)| hash).collect())
+    Ok(leftovers)
 }
 
 /// Returns whether a blob definitely predates its deletion record, so that startup may delete it. Performs blocking

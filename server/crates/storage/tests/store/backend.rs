@@ -37,7 +37,9 @@ pub(crate) trait Backend {
 
     fn incomplete_uploads(&self) -> usize;
 
-    /// Writes an unreferenced blob, as a crash before the commit would leave it.
+    fn quarantined_blobs(&self) -> usize;
+
+    /// Writes an unreferenced blob, as a power failure before the commit would leave it.
     fn put(&self, bytes: &[u8]);
 
     fn remove_blob(&self, content: ContentHash);
@@ -93,6 +95,10 @@ impl Backend for DirectoryBackend {
 
     fn incomplete_uploads(&self) -> usize {
         fs::read_dir(self.dir.join("contents/tmp")).unwrap().count()
+    }
+
+    fn quarantined_blobs(&self) -> usize {
+        fs::read_dir(self.dir.join("contents/lost")).map_or(0, Iterator::count)
     }
 
     fn put(&self, bytes: &[u8]) {

@@ -485,7 +485,7 @@ async fn acknowledged_writes_survive_sigkill(backend: &impl Backend) {
                 assert_eq!(hash(&given), version.content.unwrap());
             }
         }
-        assert_eq!(backend.incomplete_uploads(), 0);
+        assert_eq!((backend.incomplete_uploads(), backend.quarantined_blobs()), (0, 0));
         store.close(TIMEOUT).await;
     }
 }

@@ -1,0 +1,118 @@
+//! Tracks the blobs that the current transaction adds or releases, and deletes the unreferenced ones once its outcome is
+//! known.
+//!
+//! Each such blob has an empty marker file, `contents/tmp/HASH.COMMIT.BOOT`, which is removed before the client gets a
+//! response. After a crash, markers distinguish the leftovers of an unacknowledged write from blobs that a stale
+//! catalogue does not know. They are not synced: without its marker, a leftover is merely quarantined.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::sync::{LazyLock, Mutex, PoisonError};
+
+use rusqlite::Connection;
+use shared::ids::ContentHash;
+use shared::wire::condition::Condition;
+use tracing::{debug, warn};
+
+use crate::blobs::{BlobStore, TEMP_DIR, entries};
+use crate::sqlite::DbError;
+use crate::sqlite::wal_check::commit_number;
+use crate::store::error::StoreError;
+use crate::store::{StoreInner, metadata};
+
+/// Changes when the machine restarts. Only Linux provides it.
+static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").as_deref().unwrap_or("unknown").trim().to_owned()
+});
+
+/// The marked blobs and their marker files. Used only by the database writer.
+#[derive(Debug, Default)]
+pub(super) struct InFlight(Mutex<BTreeMap<ContentHash, PathBuf>>);
+
+impl InFlight {
+    /// Marks a blob for deletion unless a version references it when the current transaction has ended.
+    pub(super) fn mark(&self, connection: &Connection, blobs: &BlobStore, hash: ContentHash) -> Result<(), DbError> {
+        let marker = blobs.dir().join(TEMP_DIR).join(format!("{hash}.{}.{}", commit_number(connection)?, *BOOT_ID));
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(hash).or_insert_with(|| {
+            // Not fatal, because deletions must work on a full disk.
+            if let Err(error) = File::create(&marker) {
+                debug!(%error, "failed to create {}", marker.display());
+            }
+            marker
+        });
+        Ok(())
+    }
+}
+
+/// Returns the blobs that the previous run marked in its last transaction on this catalogue. Performs blocking I/O.
+pub(super) fn interrupted(connection: &Connection, blobs: &BlobStore) -> Result<BTreeSet<ContentHash>, DbError> {
+    let commit = commit_number(connection)?;
+    // An unreadable directory is reported when its temporary files are listed.
+    let temp_dir = blobs.dir().join(TEMP_DIR);
+    let markers = entries(&temp_dir).into_iter().flatten().map_while(Result::ok);
+    Ok(markers.filter_map(|entry| marked_blob(entry.file_name().to_str()?, commit, &BOOT_ID)).collect())
+}
+
+/// Parses a marker's name, provided that a catalogue at `commit` shows the outcome of the marker's transaction.
+fn marked_blob(name: &str, commit: i32, boot: &str) -> Option<ContentHash> {
+    let (hash, rest) = name.split_once('.')?;
+    let (marked_commit, marked_boot) = rest.split_once('.')?;
+    let applies = match commit.wrapping_sub(marked_commit.parse().ok()?) {
+        1 => true,
+        // A power failure can bring back the marker of an acknowledged write, which this catalogue may have lost.
+        0 => marked_boot == boot,
+        _ => false,
+    };
+    hash.parse().ok().filter(|_| applies)
+}
+
+impl StoreInner {
+    /// Deletes the marked blobs that are unreferenced. While a commit is in doubt, keeps them all.
+    pub(super) fn after_transaction(&self, settled: Result<&Connection, &rusqlite::Error>) {
+        let connection = match settled {
+            Ok(connection) => connection,
+            Err(error) => {
+                let detail = format!(
+                    "failed to commit to the catalogue: {error}. Changes are refused until a commit succeeds; the \
+                     server retries every second. Check the disk and the kernel log"
+                );
+                return self.hub.raise(Condition::CommitFailed, detail);
+            }
+        };
+        let marked = std::mem::take(&mut *self.in_flight.0.lock().unwrap_or_else(PoisonError::into_inner));
+        for (hash, marker) in marked {
+            if let Err(error) = self.delete_if_unreferenced(connection, hash) {
+                warn!(error = &error as &dyn std::error::Error, content = %hash, "failed to delete an unreferenced blob");
+            }
+            if let Err(error) = fs::remove_file(&marker) {
+                debug!(%error, "failed to remove {}", marker.display());
+            }
+        }
+        self.hub.clear(Condition::CommitFailed);
+    }
+
+    fn delete_if_unreferenced(&self, connection: &Connection, hash: ContentHash) -> Result<(), StoreError> {
+        if !metadata::is_used(connection, hash)? {
+            self.blobs.forget(hash)?;
+            self.bad_blobs.gone(hash);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marker_applies_only_to_the_catalogue_that_wrote_it() {
+        let hash = ContentHash([7; 32]);
+        let applies =
+            |marked: i32, commit, boot| marked_blob(&format!("{hash}.{marked}.a"), commit, boot) == Some(hash);
+        assert_eq!([4, 5, 6, 7].map(|commit| applies(5, commit, "a")), [false, true, true, false]);
+        assert_eq!([4, 5, 6, 7].map(|commit| applies(5, commit, "b")), [false, false, true, false]);
+        assert!(applies(i32::MAX, i32::MIN, "a") && applies(-1, 0, "a"));
+        assert_eq!(marked_blob(".tmpAbc", 0, "a"), None);
+    }
+}
