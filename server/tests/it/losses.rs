@@ -7,12 +7,12 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
-use grapevine_pipeline::bridge;
 use grapevine_pipeline::broker::amqp::inspector::Depths;
 use grapevine_pipeline::broker::amqp::publisher::AmqpPublisher;
 use grapevine_pipeline::broker::amqp::{Amqp, LEGACY_UNROUTED};
 use grapevine_pipeline::broker::{Broker as _, BrokerError, Deliveries as _, Message, Outcome, Publisher as _};
 use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig};
+use grapevine_pipeline::{bridge, relay};
 use grapevine_storage::store::{NewContent, Store, StoreConfig};
 use lapin::options::{
     BasicPublishOptions, ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions,
@@ -34,6 +34,7 @@ use crate::pipeline::Server;
 use crate::support::app::eventually;
 use crate::support::process::applied;
 use crate::support::rabbit::{Access, Rabbit, SharedRabbit};
+use crate::support::recorder::RecordingProxy;
 
 /// Hang timeout for one step, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -108,8 +109,9 @@ async fn publish_to_deleted_queue_is_not_confirmed() {
     publisher.send(vec![sent.clone()]).await.unwrap();
     let outcomes = publisher.settled().await.unwrap();
     assert!(matches!(&outcomes[..], [(id, Outcome::NotTaken(_))] if *id == sent.id), "{outcomes:?}");
-    // A new publisher redeclares the queue, which is how the relay recovers.
-    publish_one(&broker).await;
+    // The retry redeclares the queue.
+    publisher.send(vec![sent.clone()]).await.unwrap();
+    assert_eq!(publisher.settled().await.unwrap(), [(sent.id, Outcome::Taken)]);
     assert_eq!(admin.depth("deleted").await, 1);
 }
 
@@ -209,7 +211,7 @@ async fn expired_message_is_dead_lettered_and_can_be_requeued() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requeue_handles_deleted_and_full_source_queues() {
+async fn requeue_takes_only_own_dead_letters_and_keeps_refused_ones() {
     let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
     let (admin, own) = (AdminClient::on(&rabbit).await, rabbit.broker_on("own"));
     let rejects_one = async |broker: &Amqp| {
@@ -221,27 +223,57 @@ async fn requeue_handles_deleted_and_full_source_queues() {
     };
     rejects_one(&rabbit.broker_on("gone")).await;
     admin.delete_queue("gone").await;
-    assert_eq!(own.requeue().await.unwrap(), 1);
-    assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (1, 0));
+    assert_eq!(own.requeue().await.unwrap(), 0);
+    assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (0, 0));
+    assert_eq!(rabbit.broker_on("gone").requeue().await.unwrap(), 1);
 
     let crammed = rabbit.broker_on("crammed");
     rejects_one(&crammed).await;
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "crammed", "^crammed$", r#"{"max-length":1}"#]).await;
     fill_queue(&mut crammed.publisher().await.unwrap()).await;
-    let refused = explain(&own.requeue().await.unwrap_err());
+    let refused = explain(&crammed.requeue().await.unwrap_err());
     assert!(refused.contains("1 message(s) remain dead-lettered"), "{refused}");
-    assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (1, 1));
+    assert_eq!(crammed.dead_letters().await.unwrap(), 1);
     rabbit.ctl(&["clear_policy", "crammed"]).await;
-    assert_eq!(own.requeue().await.unwrap(), 1);
+    assert_eq!(crammed.requeue().await.unwrap(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_queue_rejects_messages() {
+async fn dead_letter_of_an_older_server_stays_in_the_shared_queue_until_it_upgrades() {
+    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+    // Publishing and consuming declare only the queues of 0.1.0. The name is long enough to be hashed.
+    let (admin, older) = (AdminClient::on(&rabbit).await, rabbit.broker_on(&"older".repeat(30)));
+    publish_one(&older).await;
+    let mut deliveries = older.subscribe().await.unwrap();
+    let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
+    deliveries.reject(poison.tag, "poison").await.unwrap();
+    eventually("the message is dead-lettered", async || admin.depth("grapevine.dead").await == 1).await;
+    let newer = rabbit.broker_on("newer");
+    assert_eq!((newer.requeue().await.unwrap(), newer.dead_letters().await.unwrap()), (0, 0));
+    assert_eq!(admin.depth("grapevine.dead").await, 1);
+    assert_eq!(older.requeue().await.unwrap(), 1);
+    assert_eq!(timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap().id, poison.id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_retries_a_full_queue_without_reconnecting() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("full"));
     rabbit.ctl(&["set_policy", "--apply-to", "queues", "length", "^full$", r#"{"max-length":1}"#]).await;
     let taken = fill_queue(&mut broker.publisher().await.unwrap()).await;
     assert_eq!(admin.depth("full").await, taken, "every confirmed message must be queued");
+
+    let (dir, hub, tasks) = (tempfile::tempdir().unwrap(), Hub::new(10, true), Tasks::default());
+    let store = Store::open(dir.path(), StoreConfig::default(), hub.clone()).await.unwrap();
+    store_file(&store).await;
+    let proxy = RecordingProxy::start(rabbit.port(), &tasks).await;
+    let proxied = Amqp::new(&format!("amqp://127.0.0.1:{}/%2f", proxy.port()), "full").unwrap();
+    tasks.spawn(relay::run(store.clone(), proxied, hub, watch::channel(None).1, tasks.token().clone()));
+    eventually("the message is retried", async || proxy.count("file_id") > 3).await;
+    rabbit.ctl(&["clear_policy", "length"]).await;
+    eventually("the message is queued", async || admin.depth("full").await == taken + 1).await;
+    assert_eq!(proxy.count("grapevine relay"), 1, "each connection sends its name once");
+    tasks.shut_down(TIMEOUT).await;
 }
 
 /// Publishes until the queue is full and returns the number of confirmed messages.
@@ -292,23 +324,25 @@ async fn incompatible_queue_error_names_the_remedy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn purge_is_reported() {
+async fn purged_change_is_reported_and_republished() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("purged"));
     publish_one(&broker).await;
     let monitor = MonitorFixture::on(broker.clone()).await;
-    monitor.hub.emit(Event::FilePublished { file: "f".parse().unwrap(), version: Version::FIRST, owner: None });
+    let file = store_published_file(&monitor.store).await;
     monitor.hub.emit(Event::Bridge { state: PartState::Up });
     monitor.wait_for_condition(Condition::QueueUnread, &["purged"]).await;
     monitor.wait_for_depths(|depths| depths.bridge.messages == 1).await;
     assert!(!monitor.has(Condition::ChangesVanished), "the change is still queued");
+    assert!(monitor.store.outbox_files().await.unwrap().is_empty(), "a queued change must not be republished");
     admin.channel.queue_purge("purged".into(), QueuePurgeOptions::default()).await.unwrap();
     monitor.wait_for_condition(Condition::ChangesVanished, &["1 change(s)", "grapevine republish"]).await;
+    assert_eq!(monitor.store.outbox_files().await.unwrap(), [file.clone()].into());
     let deliveries = broker.subscribe().await.unwrap();
     monitor.wait_until_cleared(Condition::QueueUnread).await;
     drop(deliveries);
     let entry = ([127, 0, 0, 1], 9001).into();
-    monitor.hub.emit(Event::FileForwarded { file: "f".parse().unwrap(), version: Version::FIRST, entry, owner: None });
+    monitor.hub.emit(Event::FileForwarded { file, version: Version::FIRST, entry, owner: None });
     monitor.wait_until_cleared(Condition::ChangesVanished).await;
     monitor.stop().await;
 }
@@ -320,9 +354,7 @@ async fn purge_before_restart_is_reported() {
     drop(broker.publisher().await.unwrap());
     let (dir, hub) = (tempfile::tempdir().unwrap(), Hub::new(10, true));
     let store = Store::open(dir.path(), StoreConfig::default(), hub).await.unwrap();
-    let gone = store_file(&store).await;
-    let sent = store.outbox_pending(0, 10).await.unwrap();
-    store.outbox_sent(sent.iter().map(|row| row.message_id).collect()).await.unwrap();
+    let gone = store_published_file(&store).await;
     // This change is still in the outbox, so it is not missing.
     store_file(&store).await;
     let monitor = MonitorFixture::with(broker, store, dir);
@@ -356,28 +388,29 @@ async fn competing_consumer_is_reported_only_when_changes_go_missing() {
     taken.await.expect("neither consumer received the message").unwrap();
     // Both consumers could be external bridges that forward to this server's peers.
     let peer = PeerId([1; 32]);
-    monitor.hub.emit(Event::FilePublished { file: "came".parse().unwrap(), version: Version::FIRST, owner: None });
+    let came = store_file(&monitor.store).await;
     monitor.hub.emit(Event::UpdateApplied {
         peer,
-        file: "came".parse().unwrap(),
+        file: came,
         version: Version::FIRST,
         deleted: false,
         files: 1,
         owner: None,
     });
+    confirm_outbox(&monitor.store).await;
     monitor.wait_for_depths(|depths| depths.bridge.messages == 0 && depths.bridge.consumers == 2).await;
     assert!(!monitor.has(Condition::QueueShared) && !monitor.has(Condition::ChangesVanished));
     monitor.alone_from.send_replace(Some(Instant::now()));
     monitor.wait_for_depths(|_| true).await;
     assert!(!monitor.has(Condition::QueueShared), "nothing is missing");
-    monitor.hub.emit(Event::FilePublished { file: "gone".parse().unwrap(), version: Version::FIRST, owner: None });
+    let gone = store_published_file(&monitor.store).await;
     monitor
         .wait_for_condition(Condition::QueueShared, &["1 change(s)", "taken", "--queue", "grapevine republish"])
         .await;
     assert!(!monitor.has(Condition::ChangesVanished), "QueueShared already explains the loss");
     monitor.hub.emit(Event::UpdateApplied {
         peer,
-        file: "gone".parse().unwrap(),
+        file: gone,
         version: Version::FIRST,
         deleted: false,
         files: 1,
@@ -480,6 +513,18 @@ async fn store_file(store: &Store) -> FileId {
     store.create("alice".parse().unwrap(), new, None).await.unwrap().file.id
 }
 
+/// Stores a file as if the broker had confirmed its event.
+async fn store_published_file(store: &Store) -> FileId {
+    let file = store_file(store).await;
+    confirm_outbox(store).await;
+    file
+}
+
+async fn confirm_outbox(store: &Store) {
+    let rows = store.outbox_pending(0, 10).await.unwrap();
+    store.outbox_sent(rows.iter().map(|row| row.message_id).collect()).await.unwrap();
+}
+
 /// Publishes one message and asserts that it is confirmed.
 async fn publish_one(broker: &Amqp) {
     let mut publisher = broker.publisher().await.unwrap();
@@ -505,19 +550,19 @@ async fn wait_for_copy(publisher: &mut AmqpPublisher, admin: &AdminClient, queue
 }
 
 /// A direct AMQP connection for changing the broker's state from outside Grapevine.
-struct AdminClient {
+pub(crate) struct AdminClient {
     _connection: Connection,
     channel: Channel,
 }
 
 impl AdminClient {
-    async fn on(rabbit: &Rabbit) -> Self {
+    pub(crate) async fn on(rabbit: &Rabbit) -> Self {
         let connection = Connection::connect(&rabbit.url(), ConnectionProperties::default()).await.unwrap();
         let channel = connection.create_channel().await.unwrap();
         Self { _connection: connection, channel }
     }
 
-    async fn delete_queue(&self, queue: &str) {
+    pub(crate) async fn delete_queue(&self, queue: &str) {
         self.channel.queue_delete(queue.into(), QueueDeleteOptions::default()).await.unwrap();
     }
 
@@ -525,7 +570,7 @@ impl AdminClient {
         self.channel.exchange_delete(exchange.into(), lapin::options::ExchangeDeleteOptions::default()).await.unwrap();
     }
 
-    async fn depth(&self, queue: &str) -> u32 {
+    pub(crate) async fn depth(&self, queue: &str) -> u32 {
         let options = QueueDeclareOptions::durable().passive();
         self.channel.queue_declare(queue.into(), options, FieldTable::default()).await.unwrap().message_count()
     }

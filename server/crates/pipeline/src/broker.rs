@@ -46,7 +46,7 @@ pub enum Outcome {
     Rejected(String),
     /// Dead-lettered after exceeding the redelivery limit.
     DeadLettered(String),
-    /// Refused by the broker for the given reason. The sender should retry later.
+    /// Refused by the broker for the given reason. The sender should retry later with the same publisher.
     NotTaken(String),
 }
 

@@ -1,17 +1,20 @@
 //! Monitors RabbitMQ and raises health conditions for resource alarms, dead letters, queues without consumers, lost
-//! messages and queues abandoned by earlier runs.
+//! messages and queues abandoned by earlier runs. Lost changes are republished.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, ready};
+use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine_base::clock;
+use futures_util::FutureExt as _;
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
+use grapevine_base::log_throttle::LogThrottle;
 use grapevine_storage::store::Store;
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
+use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -20,12 +23,11 @@ use tracing::{debug, info, warn};
 use crate::broker::BrokerError;
 use crate::broker::amqp::inspector::{Depth, Depths, Inspector};
 use crate::broker::amqp::{Amqp, LEGACY_UNROUTED};
-use crate::queue_monitor::loss_detector::{LossDetector, LostChanges, can_observe_forwarding};
+use crate::queue_monitor::loss_detector::{Cause, LossDetector, MAX_ATTEMPTS};
+use crate::queue_monitor::republisher::Republisher;
 
 mod loss_detector;
-
-/// Maximum number of files published by earlier runs to check against the peers: half of the event bus's file limit.
-const MAX_INHERITED: u32 = 50_000;
+mod republisher;
 
 #[derive(Debug, Clone)]
 pub struct QueueMonitorConfig {
@@ -37,7 +39,7 @@ pub struct QueueMonitorConfig {
     pub unread_after: Duration,
     /// How long a confirmed change may go unforwarded before it counts as lost.
     pub vanished_after: Duration,
-    /// Time until an unforwarded change counts as lost, if the queue has consumers besides this process's bridge.
+    /// Replaces `vanished_after` if the queue has no consumer, or has consumers besides this process's bridge.
     pub taken_after: Duration,
 }
 
@@ -67,11 +69,25 @@ pub struct QueueMonitorDeps {
     pub alone_from: watch::Receiver<Option<Instant>>,
 }
 
-/// Monitors the broker until `token` is cancelled.
+/// Monitors the broker until `token` is cancelled, for a process without an origin peer.
 pub async fn run(deps: QueueMonitorDeps, config: QueueMonitorConfig, token: CancellationToken) {
+    run_with_origin(deps, || ready(Some(Vec::new())), config, token).await;
+}
+
+/// Monitors the broker until `token` is cancelled. `origin` fetches the origin peer's catalogue, which shows the changes
+/// that have reached the overlay, or `None` if the peer does not respond.
+pub async fn run_with_origin<F>(
+    deps: QueueMonitorDeps,
+    origin: impl Fn() -> F + Send + Sync + 'static,
+    config: QueueMonitorConfig,
+    token: CancellationToken,
+) where
+    F: Future<Output = Option<Vec<Arc<FileUpdate>>>> + Send + 'static,
+{
     let QueueMonitorDeps { broker, store, hub, depths, alone_from } = deps;
     let alarms = watch_alarms(broker.alarm(), hub.clone());
-    let loss_detector = LossDetector::new(config.taken_after, config.vanished_after, clock::now_ms());
+    let detector = LossDetector::new(config.taken_after, config.vanished_after);
+    let republisher = Republisher::new(store.clone(), hub.clone(), Box::new(move || origin().boxed()), detector);
     let monitor = QueueMonitor {
         broker,
         store,
@@ -81,7 +97,9 @@ pub async fn run(deps: QueueMonitorDeps, config: QueueMonitorConfig, token: Canc
         config,
         unread_since: None,
         other_consumers: 0,
-        loss_detector,
+        shared_at: None,
+        republisher,
+        republish_failures: LogThrottle::default(),
     };
     let both = async { tokio::join!(alarms, monitor.watch_queues()) };
     token.run_until_cancelled_owned(both).await;
@@ -117,12 +135,14 @@ struct QueueMonitor {
     unread_since: Option<Instant>,
     /// Last logged number of consumers other than the local bridge.
     other_consumers: u32,
-    loss_detector: LossDetector,
+    /// When such a consumer was last seen.
+    shared_at: Option<Instant>,
+    republisher: Republisher,
+    republish_failures: LogThrottle,
 }
 
 impl QueueMonitor {
     async fn watch_queues(mut self) -> Infallible {
-        self.load_published().await;
         loop {
             let Err(error) = self.poll_queues().await;
             // The relay already reports broker outages.
@@ -140,17 +160,19 @@ impl QueueMonitor {
         loop {
             let depths = inspector.depths().await?;
             self.publish_depths(Some(depths));
-            self.check_depths(depths);
+            self.check_depths(depths, inspector.dead_letter_queue());
             self.check_other_consumers(depths.bridge);
             let is_due = Instant::now() >= search_at;
-            if is_due || self.loss_detector.has_seen_others(clock::now_ms()) {
-                self.check_lost_changes(depths.bridge);
+            let is_shared = self.shared_at.is_some_and(|at| at.elapsed() <= self.config.vanished_after);
+            if is_due || is_shared || depths.bridge.consumers == 0 || self.republisher.is_catching_up() {
+                self.check_lost_changes(depths.bridge, is_shared).await;
             }
             if is_due {
                 search_at = Instant::now() + self.config.search_every;
                 self.check_abandoned_queues(&mut inspector, &mut abandoned).await?;
             }
             sleep(self.config.look_every).await;
+            inspector.sort_dead_letters().await?;
         }
     }
 
@@ -163,10 +185,12 @@ impl QueueMonitor {
         }
     }
 
-    fn check_depths(&mut self, depths: Depths) {
+    fn check_depths(&mut self, depths: Depths, dead_letter_queue: &str) {
         if depths.dead_letters > 0 {
-            let detail = "the RabbitMQ queue grapevine.dead holds messages that could not be forwarded; their x-death \
-             header gives the reason. Retry them with POST /requeue or from the dashboard";
+            let detail = format!(
+                "the RabbitMQ queue {dead_letter_queue} holds messages that could not be forwarded; their x-death \
+                 header gives the reason. Retry them with POST /requeue or from the dashboard"
+            );
             self.hub.raise(Condition::DeadLetters, detail);
         } else {
             self.hub.clear(Condition::DeadLetters);
@@ -185,16 +209,6 @@ impl QueueMonitor {
         }
     }
 
-    /// Loads the versions published by earlier runs, so that their loss is still detected after a restart.
-    async fn load_published(&mut self) {
-        match self.store.handed_over(MAX_INHERITED).await {
-            Ok(versions) => self.loss_detector.inherit(versions),
-            Err(error) => {
-                warn!(error = &error as &dyn std::error::Error, "failed to load previously published versions");
-            }
-        }
-    }
-
     /// Logs when other consumers share the queue with the local bridge. This is harmless if all of them feed the same
     /// overlay, so no condition is raised until changes go missing. Skipped without a local bridge.
     fn check_other_consumers(&mut self, queue: Depth) {
@@ -203,7 +217,7 @@ impl QueueMonitor {
         }
         let others = queue.consumers.saturating_sub(1);
         if others > 0 {
-            self.loss_detector.saw_others(clock::now_ms());
+            self.shared_at = Some(Instant::now());
         }
         if others == self.other_consumers {
             return;
@@ -220,16 +234,14 @@ impl QueueMonitor {
         }
     }
 
-    /// Raises conditions for confirmed changes that left the queue without reaching the local bridge or a local peer.
-    /// Skipped while messages are queued or deferred, because they may still arrive.
-    fn check_lost_changes(&mut self, queue: Depth) {
-        let (now_ms, loss_detector) = (clock::now_ms(), &mut self.loss_detector);
-        let missing = self.hub.read(|overview| {
-            let is_observable = can_observe_forwarding(overview);
-            let held = overview.conditions.contains_key(&Condition::ChangesDeferred);
-            (is_observable && !held && queue.messages == 0).then(|| loss_detector.missing(overview, now_ms))
-        });
-        let Some(LostChanges { taken, vanished }) = missing else { return };
+    /// Republishes changes that left the queue without reaching a peer, and raises a condition until they arrive.
+    async fn check_lost_changes(&mut self, queue: Depth, is_shared: bool) {
+        if let Err(error) = self.republisher.check(queue, is_shared).await
+            && let Some(line) = self.republish_failures.failed(&explain(&error), Instant::now())
+        {
+            warn!("[Broker] failed to republish lost changes: {line}");
+        }
+        let (taken, vanished) = (self.republisher.lost(Cause::Taken), self.republisher.lost(Cause::Vanished));
         let queue = self.broker.queue();
         self.set_condition(
             Condition::QueueShared,
@@ -247,7 +259,8 @@ impl QueueMonitor {
                 format!(
                     "{vanished} change(s) confirmed by RabbitMQ left the queue {queue} without reaching the \
                      bridge or a peer. The queue was purged or deleted, a bridge to other peers consumed \
-                     them, or they were dead-lettered. Run `grapevine republish` to resend them"
+                     them, or they were dead-lettered. The server resends each up to {MAX_ATTEMPTS} times; if this \
+                     persists, fix the cause and run `grapevine republish`"
                 )
             }),
         );

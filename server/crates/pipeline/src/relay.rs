@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use grapevine_base::deadline::at;
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_base::log_throttle::LogThrottle;
@@ -47,7 +48,7 @@ pub async fn run<B: Broker>(
         changes,
         rng,
         failures: 0,
-        refused: false,
+        retry_at: None,
         outage: LogThrottle::default(),
         state: None,
         in_flight: BTreeMap::new(),
@@ -63,8 +64,6 @@ enum RelayError {
     Broker(#[from] BrokerError),
     #[error("failed to access the outbox")]
     Store(#[from] StoreError),
-    #[error("the broker refused a message: {0}")]
-    Refused(String),
 }
 
 struct Relay {
@@ -75,8 +74,8 @@ struct Relay {
     rng: Rng,
     /// Consecutive failures since a message was last settled.
     failures: u32,
-    /// Whether the last attempt connected but had a message refused.
-    refused: bool,
+    /// When to resume sending after the broker refused a message.
+    retry_at: Option<Instant>,
     outage: LogThrottle,
     /// The relay's last reported state.
     state: Option<PartState>,
@@ -100,19 +99,21 @@ impl Relay {
             self.in_flight.clear();
             self.cursor = 0;
             let Err(error) = self.connect_and_pump(&broker).await;
-            self.refused = matches!(error, RelayError::Refused(_));
-            self.report(PartState::Down { reason: explain(&error) });
-            let delay = RECONNECT_BACKOFF.delay(self.failures, &mut self.rng);
-            self.failures = self.failures.saturating_add(1);
-            sleep(delay).await;
+            sleep(self.back_off(explain(&error))).await;
         }
+    }
+
+    /// Reports a failure and returns the delay before the next attempt.
+    fn back_off(&mut self, reason: String) -> Duration {
+        self.report(PartState::Down { reason });
+        let delay = RECONNECT_BACKOFF.delay(self.failures, &mut self.rng);
+        self.failures = self.failures.saturating_add(1);
+        delay
     }
 
     async fn connect_and_pump<B: Broker>(&mut self, broker: &B) -> Result<std::convert::Infallible, RelayError> {
         let mut publisher = broker.publisher().await?;
-        if !self.refused {
-            self.report(PartState::Up);
-        }
+        self.report(PartState::Up);
         let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -120,6 +121,7 @@ impl Relay {
             tokio::select! {
                 outcomes = publisher.settled() => self.settle(outcomes?).await?,
                 () = changed(&mut self.changes) => {}
+                () = at(self.retry_at) => self.retry_at = None,
                 _ = poll.tick() => {}
             }
         }
@@ -128,7 +130,7 @@ impl Relay {
     /// Sends pending rows until the window is full.
     async fn fill(&mut self, publisher: &mut impl Publisher) -> Result<(), RelayError> {
         let capacity = WINDOW.saturating_sub(self.in_flight.len());
-        if capacity == 0 {
+        if capacity == 0 || self.retry_at.is_some() {
             return Ok(());
         }
         if self.in_flight.is_empty() {
@@ -139,6 +141,9 @@ impl Relay {
         let mut messages = Vec::with_capacity(rows.len());
         for mut row in rows {
             self.cursor = row.seq;
+            if self.in_flight.contains_key(&row.message_id) {
+                continue;
+            }
             row.event.content_at = row.event.manifest.and(*self.content_at.borrow());
             match message(&row) {
                 Ok(message) => {
@@ -173,16 +178,24 @@ impl Relay {
                     self.report_dead_letter(id, &reason);
                     self.dead_letter(id, reason).await?;
                 }
-                Outcome::NotTaken(reason) => refusal = Some(reason),
+                Outcome::NotTaken(reason) => {
+                    self.in_flight.remove(&id);
+                    refusal = Some(reason);
+                }
             }
         }
         if !confirmed.is_empty() {
             self.failures = 0;
-            self.report(PartState::Up);
             self.store.outbox_sent(confirmed.iter().copied().collect()).await?;
             self.in_flight.retain(|id, _| !confirmed.contains(id));
         }
-        refusal.map_or(Ok(()), |reason| Err(RelayError::Refused(reason)))
+        if let Some(reason) = refusal {
+            self.cursor = 0;
+            self.retry_at = Some(Instant::now() + self.back_off(format!("the broker refused a message: {reason}")));
+        } else if !confirmed.is_empty() {
+            self.report(PartState::Up);
+        }
+        Ok(())
     }
 
     /// Marks an outbox row as a dead letter so that it is not sent again.

@@ -176,7 +176,8 @@ impl Rabbit {
         self.node = Some(spawned.await.unwrap());
         let broker = self.broker();
         wait_for("RabbitMQ", async || broker.dead_letters().await.is_ok()).await;
-        wait_for("the quorum queue registry", async || self.has_registered(DEFAULT_QUEUE)).await;
+        let declared_last = format!("grapevine.dead.{DEFAULT_QUEUE}");
+        wait_for("the quorum queue registry", async || self.has_registered(&declared_last)).await;
     }
 
     /// Sends SIGKILL and waits on a blocking thread, because the exit can take seconds under load.
@@ -197,11 +198,10 @@ impl Rabbit {
 
     async fn purge_dead_letters(&self) {
         // Connecting also declares any exchange or queue that an earlier test deleted.
-        if self.broker().dead_letters().await.unwrap() > 0 {
-            let connection = Connection::connect(&self.url(), ConnectionProperties::default()).await.unwrap();
-            let channel = connection.create_channel().await.unwrap();
-            channel.queue_purge("grapevine.dead".into(), QueuePurgeOptions::default()).await.unwrap();
-        }
+        self.broker().waiting().await.unwrap();
+        let connection = Connection::connect(&self.url(), ConnectionProperties::default()).await.unwrap();
+        let channel = connection.create_channel().await.unwrap();
+        channel.queue_purge("grapevine.dead".into(), QueuePurgeOptions::default()).await.unwrap();
     }
 
     fn print_logs_if_panicking(&self) {

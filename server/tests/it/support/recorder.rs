@@ -53,6 +53,10 @@ impl RecordingProxy {
         self.record.lock().unwrap().len()
     }
 
+    pub(crate) fn count(&self, text: &str) -> usize {
+        self.record.lock().unwrap().windows(text.len()).filter(|window| *window == text.as_bytes()).count()
+    }
+
     pub(crate) fn contains(&self, text: &str) -> bool {
         self.record.lock().unwrap().windows(text.len()).any(|window| window == text.as_bytes())
     }

@@ -8,7 +8,6 @@ use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grapevine_net::tls::Trust;
@@ -16,23 +15,23 @@ use lapin::options::{BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions}
 use lapin::types::{FieldTable, ShortString};
 use lapin::uri::{AMQPScheme, AMQPUri};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use url::{Host, Url};
 use uuid::{Builder, Uuid};
 
+use crate::broker::amqp::dead_letters::DeadLetters;
 use crate::broker::amqp::deliveries::AmqpDeliveries;
 use crate::broker::amqp::inspector::Inspector;
 use crate::broker::amqp::publisher::AmqpPublisher;
 use crate::broker::{Broker, BrokerError, PREFETCH};
 
+mod dead_letters;
 pub mod deliveries;
 pub mod inspector;
 mod message;
 mod mirror;
 pub mod publisher;
-mod requeue;
 mod topology;
 mod transport;
 
@@ -55,8 +54,6 @@ pub struct Amqp {
     queue: ShortString,
     /// Trusted CA certificates. Required for `amqps`.
     trust: Option<Trust>,
-    /// Whether the last connection attempt timed out.
-    unresponsive: Arc<AtomicBool>,
     /// The reason for the active resource alarm, if any.
     alarm: Arc<watch::Sender<Option<String>>>,
 }
@@ -80,7 +77,7 @@ impl Amqp {
         match ShortString::try_new(queue) {
             Ok(queue) if !queue.as_str().is_empty() => {
                 let alarm = Arc::new(watch::Sender::new(None));
-                Ok(Self { uri, queue, trust: None, unresponsive: Arc::default(), alarm })
+                Ok(Self { uri, queue, trust: None, alarm })
             }
             Ok(_) | Err(_) => Err(BrokerError::QueueName),
         }
@@ -116,25 +113,20 @@ impl Amqp {
     /// Fails if the broker is unreachable.
     pub async fn inspector(&self) -> Result<Inspector, BrokerError> {
         let (connection, channel) = self.connect("grapevine inspection").await?;
-        Ok(Inspector::new(connection, channel, self.queue.clone()))
+        let dead_letters = Box::pin(DeadLetters::open(&connection, self)).await?;
+        let mut inspector = Inspector::new(connection, channel, self.queue.clone(), dead_letters);
+        inspector.sort_dead_letters().await?;
+        Ok(inspector)
     }
 
-    /// Checks over a raw socket that a previously unresponsive broker responds again. lapin leaks a thread and a socket
-    /// for each abandoned handshake, so it must not be used to probe.
-    async fn probe(&self) -> Result<(), BrokerError> {
-        let probing = async {
-            let mut stream = transport::dial(&self.uri).await?;
-            if self.is_encrypted() {
-                // Going further would need a TLS handshake, so settle for an accepted connection.
-                return Ok(());
-            }
-            stream.write_all(b"AMQP\x00\x00\x09\x01").await?;
-            stream.read_u8().await.map(drop)
-        };
-        match timeout(CONNECT_TIMEOUT, probing).await {
-            Ok(answered) => answered.map_err(|error| failed(CONNECTING, error)),
-            Err(_elapsed) => Err(BrokerError::TimedOut { doing: CONNECTING }),
-        }
+    /// Moves this queue's dead letters back to it and returns the count. Messages that still cannot be forwarded are
+    /// dead-lettered again.
+    ///
+    /// # Errors
+    /// Fails if the broker is unreachable or the queue refuses a message, which then remains a dead letter.
+    pub async fn requeue(&self) -> Result<u64, BrokerError> {
+        let (connection, _channel) = self.connect("grapevine requeue").await?;
+        Box::pin(async { DeadLetters::open(&connection, self).await?.requeue().await }).await
     }
 
     /// Connects, declares the topology and opens a channel.
@@ -142,12 +134,7 @@ impl Amqp {
         let properties = ConnectionProperties::default().with_connection_name(name.into());
         // The connect and declare futures are large; box them to keep callers' futures small.
         let connecting = Box::pin(transport::connect(self.uri.clone(), self.trust.as_ref(), properties));
-        if self.unresponsive.load(Ordering::Relaxed) {
-            self.probe().await?;
-        }
-        let connected = with_timeout(CONNECT_TIMEOUT, CONNECTING, connecting).await;
-        self.unresponsive.store(matches!(connected, Err(BrokerError::TimedOut { .. })), Ordering::Relaxed);
-        let connection = connected?;
+        let connection = with_timeout(CONNECT_TIMEOUT, CONNECTING, connecting).await?;
         Box::pin(topology::declare(&connection, &self.queue, &self.uri.vhost)).await?;
         let channel = request(CONNECTING, connection.create_channel()).await?;
         Ok((connection, channel))
@@ -165,8 +152,7 @@ impl Broker for Amqp {
 
     async fn publisher(&self) -> Result<AmqpPublisher, BrokerError> {
         let (connection, channel) = self.connect("grapevine relay").await?;
-        let confirming = channel.confirm_select(ConfirmSelectOptions::default());
-        request("enabling publisher confirms", confirming).await?;
+        enable_confirms(&channel).await?;
         Ok(AmqpPublisher::new(self.clone(), connection, channel))
     }
 
@@ -181,12 +167,18 @@ impl Broker for Amqp {
     }
 
     async fn waiting(&self) -> Result<u64, BrokerError> {
-        Ok(self.inspector().await?.depths().await?.bridge.messages)
+        // Bridges call this. They must not open an inspector, which would take the dead letters from a 0.1.0 server.
+        let (_connection, channel) = self.connect("grapevine inspection").await?;
+        Ok(inspector::depth(&channel, self.queue.clone()).await?.messages)
     }
 
     async fn dead_letters(&self) -> Result<u64, BrokerError> {
         Ok(self.inspector().await?.depths().await?.dead_letters)
     }
+}
+
+async fn enable_confirms(channel: &Channel) -> Result<(), BrokerError> {
+    request("enabling publisher confirms", channel.confirm_select(ConfirmSelectOptions::default())).await
 }
 
 fn parse_message_id(properties: &BasicProperties) -> Option<Uuid> {

@@ -1,205 +1,182 @@
-//! Counts changes that RabbitMQ confirmed but that never reached the local bridge or a local peer.
+//! Decides which undelivered changes are lost and when to republish them. Does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shared::ids::{FileId, Version};
-use shared::wire::event::PartState;
-use shared::wire::overview::Overview;
+use tokio::time::Instant;
 
-/// Counts of lost changes by probable cause.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct LostChanges {
-    /// Changes probably taken from the queue by a consumer other than this server's bridge.
-    pub(super) taken: usize,
-    /// Changes that left the queue without reaching a peer, with no competing consumer known to explain the loss.
-    pub(super) vanished: usize,
+/// Times that one process republishes a version. Limits the duplicates of a change that peers always refuse.
+pub(super) const MAX_ATTEMPTS: u32 = 5;
+/// Growth of the delay between attempts.
+const BACKOFF_FACTOR: u32 = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// A consumer other than this server's bridge probably took the change.
+    Taken,
+    /// No competing consumer explains the loss.
+    Vanished,
+}
+
+/// The circumstances in which the queue was found empty.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct EmptyQueue {
+    /// A consumer may hold unacknowledged messages, which the queue depth omits.
+    pub(super) has_consumers: bool,
+    /// Whether the queue recently had a consumer besides this server's bridge.
+    pub(super) is_shared: bool,
+    /// Whether the server would learn of a delivery. If not, a change is republished once and not reported as lost.
+    pub(super) is_observable: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct LossDetector {
-    taken_after_ms: u64,
-    vanished_after_ms: u64,
-    started_ms: u64,
-    /// Versions published by earlier runs that no local peer is known to have.
-    inherited: BTreeMap<FileId, Version>,
-    /// When a consumer other than this server's bridge was last seen on the queue.
-    shared_ms: Option<u64>,
+    short_timeout: Duration,
+    long_timeout: Duration,
+    undelivered: BTreeMap<FileId, Undelivered>,
+}
+
+#[derive(Debug)]
+struct Undelivered {
+    version: Version,
+    /// When the change was first found in neither the outbox nor the queue, since it was last published.
+    missing_since: Option<Instant>,
+    attempts: u32,
+    lost: Option<Cause>,
 }
 
 impl LossDetector {
-    /// A change counts as lost once `vanished_after` has passed since its confirmation, or `taken_after` if another
-    /// consumer shared the queue.
-    pub(super) fn new(taken_after: Duration, vanished_after: Duration, now_ms: u64) -> Self {
-        Self {
-            taken_after_ms: millis(taken_after),
-            vanished_after_ms: millis(vanished_after),
-            started_ms: now_ms,
-            inherited: BTreeMap::new(),
-            shared_ms: None,
+    /// A change is lost once it has been missing for `long_timeout`, or for `short_timeout` if the queue is shared or
+    /// has no consumer.
+    pub(super) fn new(short_timeout: Duration, long_timeout: Duration) -> Self {
+        Self { short_timeout, long_timeout, undelivered: BTreeMap::new() }
+    }
+
+    pub(super) fn tracked(&self) -> usize {
+        self.undelivered.len()
+    }
+
+    /// Tracks a change, replacing any earlier version of the file.
+    pub(super) fn track(&mut self, file: FileId, version: Version) {
+        if self.undelivered.get(&file).is_none_or(|change| change.version < version) {
+            self.undelivered.insert(file, Undelivered { version, missing_since: None, attempts: 0, lost: None });
         }
     }
 
-    /// Sets the file versions that the broker presumably confirmed before this process started.
-    pub(super) fn inherit(&mut self, versions: Vec<(FileId, Version)>) {
-        self.inherited = versions.into_iter().collect();
+    /// Records that a peer has `version` of `file`.
+    pub(super) fn delivered(&mut self, file: &FileId, version: Version) {
+        if self.undelivered.get(file).is_some_and(|change| change.version <= version) {
+            self.undelivered.remove(file);
+        }
     }
 
-    /// Records that the queue has a consumer other than this server's bridge.
-    pub(super) fn saw_others(&mut self, now_ms: u64) {
-        self.shared_ms = Some(now_ms);
+    pub(super) fn forget_if(&mut self, is_delivered: impl Fn(&FileId, Version) -> bool) {
+        self.undelivered.retain(|file, change| !is_delivered(file, change.version));
     }
 
-    /// Returns whether another consumer was seen recently enough to explain new losses.
-    pub(super) fn has_seen_others(&self, now_ms: u64) -> bool {
-        self.shared_ms.is_some_and(|shared_ms| now_ms.saturating_sub(shared_ms) <= self.vanished_after_ms)
-    }
-
-    /// Counts the lost changes. Valid only while the queue is empty.
-    pub(super) fn missing(&mut self, overview: &Overview, now_ms: u64) -> LostChanges {
-        let (mut missing, is_older) =
-            (LostChanges::default(), |at_ms: u64, by_ms| now_ms.saturating_sub(at_ms) > by_ms);
-        for at_ms in unforwarded(overview) {
-            if self.shared_ms.is_some_and(|shared_ms| at_ms <= shared_ms) {
-                missing.taken += usize::from(is_older(at_ms, self.taken_after_ms));
-            } else {
-                missing.vanished += usize::from(is_older(at_ms, self.vanished_after_ms));
+    /// Marks overdue changes as lost and returns those to republish.
+    pub(super) fn due(
+        &mut self,
+        queue: EmptyQueue,
+        is_in_outbox: impl Fn(&FileId) -> bool,
+        now: Instant,
+    ) -> Vec<FileId> {
+        let mut due = Vec::new();
+        for (file, change) in &mut self.undelivered {
+            if is_in_outbox(file) || (!queue.is_observable && change.attempts > 0) {
+                change.missing_since = None;
+                continue;
+            }
+            let timeout = match change.attempts.checked_sub(1) {
+                Some(retries) => self.long_timeout.saturating_mul(BACKOFF_FACTOR.saturating_pow(retries)),
+                None if queue.is_shared || !queue.has_consumers => self.short_timeout,
+                None => self.long_timeout,
+            };
+            if now.duration_since(*change.missing_since.get_or_insert(now)) < timeout {
+                continue;
+            }
+            if queue.is_observable {
+                change.lost = Some(if queue.is_shared { Cause::Taken } else { Cause::Vanished });
+            }
+            if change.attempts < MAX_ATTEMPTS {
+                due.push(file.clone());
             }
         }
-        self.inherited.retain(|file, version| !is_accounted_for(overview, file, *version));
-        if is_older(self.started_ms, self.vanished_after_ms) {
-            missing.vanished += self.inherited.len();
+        due
+    }
+
+    pub(super) fn republished(&mut self, files: &[FileId]) {
+        for file in files {
+            if let Some(change) = self.undelivered.get_mut(file) {
+                change.attempts += 1;
+                change.missing_since = None;
+            }
         }
-        missing
     }
-}
 
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns whether this process can observe forwarding, through its own bridge or its peers.
-pub(super) fn can_observe_forwarding(overview: &Overview) -> bool {
-    match &overview.bridge {
-        Some(state) => *state == PartState::Up,
-        None => overview.running() > 0,
+    /// Counts the changes that were lost and have not arrived since.
+    pub(super) fn lost(&self, cause: Cause) -> usize {
+        self.undelivered.values().filter(|change| change.lost == Some(cause)).count()
     }
-}
-
-/// Yields the confirmation time of each latest version that was neither forwarded nor received by a local peer.
-fn unforwarded(overview: &Overview) -> impl Iterator<Item = u64> {
-    let views = overview.files.values().filter(|view| view.forwarded_ms.is_none());
-    let views = views.filter(|view| view.holders.values().all(|holding| holding.version < view.version));
-    views.filter_map(|view| view.published_ms)
-}
-
-/// Returns whether an earlier run's version has reached a peer or the bridge, or this run now tracks the file.
-fn is_accounted_for(overview: &Overview, file: &FileId, version: Version) -> bool {
-    overview.files.get(file).is_some_and(|view| {
-        let is_known = view.holders.values().any(|holding| holding.version >= version);
-        is_known || view.stored_ms.is_some() || view.published_ms.is_some() || view.forwarded_ms.is_some()
-    })
 }
 
 #[cfg(test)]
 mod tests {
-    use shared::ids::PeerId;
-    use shared::wire::event::{Entry, Event};
-
     use super::*;
 
-    const TIMEOUT_MS: u64 = 10;
-    const LATER_MS: u64 = 1000;
+    const CONSUMED: EmptyQueue = EmptyQueue { has_consumers: true, is_shared: false, is_observable: true };
 
-    fn new_detector() -> LossDetector {
-        LossDetector::new(Duration::ZERO, Duration::from_millis(TIMEOUT_MS), 0)
+    fn file() -> FileId {
+        "f".parse().unwrap()
     }
 
-    fn emit(overview: &mut Overview, at_ms: u64, event: Event) {
-        overview.apply(Entry { seq: overview.seq + 1, at_ms, event });
-    }
-
-    fn published(file: &str) -> Event {
-        Event::FilePublished { file: file.parse().unwrap(), version: Version::FIRST, owner: None }
-    }
-
-    fn forwarded(file: &str) -> Event {
-        let entry = ([127, 0, 0, 1], 9001).into();
-        Event::FileForwarded { file: file.parse().unwrap(), version: Version::FIRST, entry, owner: None }
-    }
-
-    fn applied(file: &str) -> Event {
-        Event::UpdateApplied {
-            peer: PeerId([1; 32]),
-            file: file.parse().unwrap(),
-            version: Version::FIRST,
-            deleted: false,
-            files: 1,
-            owner: None,
-        }
+    /// Checks one undelivered change every second for a day. Returns the seconds at which it was republished.
+    fn simulate(queue: EmptyQueue, is_in_outbox: bool) -> (Vec<u64>, LossDetector) {
+        let mut detector = LossDetector::new(Duration::from_secs(5), Duration::from_mins(1));
+        let start = Instant::now();
+        let is_republished = |second: &u64| {
+            // A rescan must not reset the attempts.
+            detector.track(file(), Version(2));
+            let due = detector.due(queue, |_| is_in_outbox, start + Duration::from_secs(*second));
+            detector.republished(&due);
+            !due.is_empty()
+        };
+        ((0..86_400).filter(is_republished).collect(), detector)
     }
 
     #[test]
-    fn unforwarded_change_is_lost_after_timeout() {
-        let (mut overview, mut detector) = (Overview::new(10, true), new_detector());
-        emit(&mut overview, 1, published("f"));
-        emit(&mut overview, 2, published("g"));
-        emit(&mut overview, 3, forwarded("g"));
-        assert_eq!(
-            detector.missing(&overview, TIMEOUT_MS),
-            LostChanges::default(),
-            "the change may still be in flight"
-        );
-        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges { taken: 0, vanished: 1 });
-        emit(&mut overview, 4, forwarded("f"));
-        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges::default());
+    fn attempts_back_off_and_end() {
+        let (seconds, detector) = simulate(CONSUMED, false);
+        assert_eq!(seconds, [60, 121, 362, 1323, 5164]);
+        assert_eq!(detector.lost(Cause::Vanished), 1);
     }
 
     #[test]
-    fn loss_is_detected_sooner_on_a_shared_queue() {
-        let (mut overview, mut detector) = (Overview::new(10, true), new_detector());
-        emit(&mut overview, 1, published("f"));
-        detector.saw_others(2);
-        assert_eq!(detector.missing(&overview, 3), LostChanges { taken: 1, vanished: 0 });
-        // Published after the other consumer was last seen.
-        emit(&mut overview, 4, published("g"));
-        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges { taken: 1, vanished: 1 });
-        emit(&mut overview, 5, applied("f"));
-        emit(&mut overview, 6, applied("g"));
-        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges::default(), "late arrivals are not lost");
+    fn loss_is_detected_sooner_on_a_shared_or_unconsumed_queue() {
+        let (seconds, detector) = simulate(EmptyQueue { is_shared: true, ..CONSUMED }, false);
+        assert_eq!((seconds[0], detector.lost(Cause::Taken), detector.lost(Cause::Vanished)), (5, 1, 0));
+        assert_eq!(simulate(EmptyQueue { has_consumers: false, ..CONSUMED }, false).0[..2], [5, 66]);
     }
 
     #[test]
-    fn change_from_earlier_run_is_lost_if_no_peer_has_it() {
-        let (mut overview, mut detector) = (Overview::new(10, true), new_detector());
-        detector.inherit(["f", "g", "h"].map(|file| (file.parse().unwrap(), Version::FIRST)).into());
-        emit(&mut overview, 1, applied("g"));
-        assert_eq!(
-            detector.missing(&overview, TIMEOUT_MS),
-            LostChanges::default(),
-            "the changes may still be in flight"
-        );
-        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges { taken: 0, vanished: 2 });
-        // Published again.
-        emit(&mut overview, LATER_MS, published("f"));
-        assert_eq!(detector.missing(&overview, LATER_MS), LostChanges { taken: 0, vanished: 1 });
-        emit(&mut overview, LATER_MS, forwarded("f"));
-        emit(&mut overview, LATER_MS, applied("h"));
-        assert_eq!(detector.missing(&overview, 2 * LATER_MS), LostChanges::default());
+    fn change_in_the_outbox_is_not_lost() {
+        let (seconds, detector) = simulate(CONSUMED, true);
+        assert_eq!((seconds.len(), detector.lost(Cause::Vanished)), (0, 0));
     }
 
     #[test]
-    fn forwarding_is_observed_through_local_bridge_or_peers() {
-        let (mut overview, mut detector) = (Overview::new(10, false), new_detector());
-        assert!(!can_observe_forwarding(&overview), "there is no local bridge or peer");
-        let (peer, addr) = (PeerId([1; 32]), ([127, 0, 0, 1], 9001).into());
-        emit(&mut overview, 1, Event::PeerStarted { peer, addr, files: 0 });
-        assert!(can_observe_forwarding(&overview));
-        emit(&mut overview, 1, published("f"));
-        assert_eq!(detector.missing(&overview, LATER_MS).vanished, 1);
-        emit(&mut overview, 1, applied("f"));
-        assert_eq!(detector.missing(&overview, LATER_MS).vanished, 0, "a local peer has the change");
-        emit(&mut overview, 1, Event::Bridge { state: PartState::Down { reason: "no broker".to_owned() } });
-        assert!(!can_observe_forwarding(&overview), "forwarding is not observable while the local bridge is down");
+    fn unobservable_change_is_republished_once_without_an_alarm() {
+        let (seconds, detector) = simulate(EmptyQueue { is_observable: false, ..CONSUMED }, false);
+        assert_eq!((seconds, detector.lost(Cause::Vanished)), (vec![60], 0));
+    }
+
+    #[test]
+    fn older_version_is_not_a_delivery() {
+        let (_, mut detector) = simulate(CONSUMED, false);
+        detector.delivered(&file(), Version(1));
+        assert_eq!(detector.tracked(), 1);
+        detector.delivered(&file(), Version(2));
+        assert_eq!(detector.tracked(), 0);
     }
 }

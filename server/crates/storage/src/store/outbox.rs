@@ -1,6 +1,8 @@
 //! The transactional outbox. An event is inserted in the same transaction as its change and deleted once the broker
 //! confirms it. Events that the broker loses can be regenerated from the catalogue.
 
+use std::collections::BTreeSet;
+
 use grapevine_base::clock;
 use rusqlite::{Connection, Row, params};
 use shared::hybrid_clock::Stamp;
@@ -107,6 +109,51 @@ impl Store {
         }
     }
 
+    /// Enqueues an event for the latest version or tombstone of each of `files`.
+    ///
+    /// # Errors
+    /// Fails on a database error or a full disk. Earlier batches remain enqueued.
+    pub async fn republish_files(&self, files: &[FileId]) -> Result<(), StoreError> {
+        for batch in files.chunks(REPUBLISH_BATCH_SIZE as usize) {
+            if self.inner.space.is_low() {
+                return Err(BlobError::NoRoom.into());
+            }
+            let (batch, origin) = (batch.to_vec(), self.inner.key.peer());
+            let enqueue = move |connection: &Connection| {
+                for file in &batch {
+                    if let Some(newest) = metadata::newest_of(connection, file)? {
+                        republish_version(connection, &newest, origin)?;
+                    }
+                }
+                Ok::<_, StoreError>(())
+            };
+            self.db.write(enqueue).await?;
+            self.wake_relay();
+        }
+        Ok(())
+    }
+
+    /// Returns the latest versions, including tombstones, of up to `limit` files changed after `after`, oldest first.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn changes_after(
+        &self,
+        after: Option<Stamp>,
+        limit: u32,
+    ) -> Result<Vec<(FileId, Version, Stamp)>, StoreError> {
+        let changes = self.db.read(move |connection| metadata::newest_since(connection, after, limit)).await?;
+        Ok(changes.into_iter().map(|newest| (newest.file.id, newest.file.version, newest.stamp)).collect())
+    }
+
+    /// Returns the files that have an event in the outbox.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn outbox_files(&self) -> Result<BTreeSet<FileId>, StoreError> {
+        self.db.read(|connection| Ok(files(connection).map_err(DbError::from)?)).await
+    }
+
     /// Records a blob's new manifest and republishes the files whose latest version references the blob.
     pub(super) async fn set_manifest(&self, content: ContentHash, manifest: ManifestHash) -> Result<(), StoreError> {
         let origin = self.inner.key.peer();
@@ -140,6 +187,12 @@ fn pending(connection: &Connection, after: i64, limit: u32) -> rusqlite::Result<
          WHERE dead_reason IS NULL AND seq > ?1 ORDER BY seq LIMIT ?2",
     )?;
     select.query_map(params![after, limit], row)?.collect()
+}
+
+fn files(connection: &Connection) -> rusqlite::Result<BTreeSet<FileId>> {
+    let mut select =
+        connection.prepare_cached("SELECT event ->> 'file_id' AS file FROM outbox WHERE file IS NOT NULL")?;
+    select.query_map([], |row| row.get::<_, String>(0)?.parse().map_err(|error| column_error(0, error)))?.collect()
 }
 
 fn row(row: &Row<'_>) -> rusqlite::Result<OutboxRow> {
@@ -201,7 +254,11 @@ fn republish_batch(
 }
 
 /// Enqueues another event for a file's latest version.
-fn republish_version(connection: &Connection, newest: &LatestVersion, origin: PeerId) -> Result<(), DbError> {
+pub(super) fn republish_version(
+    connection: &Connection,
+    newest: &LatestVersion,
+    origin: PeerId,
+) -> Result<(), DbError> {
     let LatestVersion { file, stamp, is_deleted } = newest;
     let kind = kind(file.version, *is_deleted);
     add(connection, Change { kind, file, stamp: *stamp, origin, target: None })

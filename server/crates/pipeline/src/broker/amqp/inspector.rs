@@ -1,14 +1,12 @@
 //! Queries RabbitMQ queue depths over a dedicated connection.
 
-use lapin::options::QueueDeclareOptions;
-use lapin::types::{FieldTable, ShortString};
+use lapin::types::ShortString;
 use lapin::{Channel, Connection};
 
 use crate::broker::BrokerError;
+use crate::broker::amqp::dead_letters::DeadLetters;
 use crate::broker::amqp::request;
-use crate::broker::amqp::topology::{DEAD_QUEUE, NOT_FOUND, refusal};
-
-const QUERYING: &str = "querying queue depth";
+use crate::broker::amqp::topology::{self, NOT_FOUND, QUERYING, refusal};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Depth {
@@ -28,6 +26,7 @@ pub struct Inspector {
     connection: Connection,
     channel: Channel,
     queue: ShortString,
+    dead_letters: DeadLetters,
 }
 
 impl std::fmt::Debug for Inspector {
@@ -37,8 +36,17 @@ impl std::fmt::Debug for Inspector {
 }
 
 impl Inspector {
-    pub(super) fn new(connection: Connection, channel: Channel, queue: ShortString) -> Self {
-        Self { connection, channel, queue }
+    pub(super) fn new(connection: Connection, channel: Channel, queue: ShortString, dead_letters: DeadLetters) -> Self {
+        Self { connection, channel, queue, dead_letters }
+    }
+
+    pub(crate) fn dead_letter_queue(&self) -> &str {
+        self.dead_letters.queue().as_str()
+    }
+
+    /// Collects new dead letters, so that [`Self::depths`] counts them.
+    pub(crate) async fn sort_dead_letters(&mut self) -> Result<(), BrokerError> {
+        Box::pin(self.dead_letters.sort()).await
     }
 
     /// Returns the depths of the bridge queue and the dead-letter queue.
@@ -47,7 +55,7 @@ impl Inspector {
     /// Fails if the broker is unreachable or a queue is missing. Reconnecting declares it again.
     pub async fn depths(&self) -> Result<Depths, BrokerError> {
         let bridge = self.query(self.queue.clone()).await?;
-        let dead_letters = self.query(DEAD_QUEUE.into()).await?.messages;
+        let dead_letters = self.query(self.dead_letters.queue().clone()).await?.messages;
         Ok(Depths { bridge, dead_letters })
     }
 
@@ -73,7 +81,6 @@ impl Inspector {
 
 /// Returns the depth of an existing queue.
 pub(super) async fn depth(channel: &Channel, queue: ShortString) -> Result<Depth, BrokerError> {
-    let options = QueueDeclareOptions::durable().passive();
-    let declared = request(QUERYING, channel.queue_declare(queue, options, FieldTable::default())).await?;
+    let declared = topology::query(channel, queue).await?;
     Ok(Depth { messages: declared.message_count().into(), consumers: declared.consumer_count() })
 }

@@ -18,17 +18,22 @@ use uuid::Uuid;
 
 use crate::broker::amqp::message::{PUBLISHING, properties, routing_key};
 use crate::broker::amqp::mirror::Mirror;
-use crate::broker::amqp::{Amqp, RESPONSE_TIMEOUT, failed, parse_message_id};
+use crate::broker::amqp::{Amqp, RESPONSE_TIMEOUT, enable_confirms, failed, parse_message_id, request, topology};
 use crate::broker::{BrokerError, Message, Outcome, Publisher};
 
 pub struct AmqpPublisher {
     /// Dropping the connection aborts in-flight publishes.
-    _connection: Connection,
+    connection: Connection,
     channel: Channel,
     queue: ShortString,
+    vhost: String,
     events: Pin<Box<dyn Stream<Item = Event> + Send>>,
     alarm: Arc<watch::Sender<Option<String>>>,
     batch: Batch,
+    /// Messages that the broker refused in the last batch.
+    refused: BTreeSet<Uuid>,
+    /// Whether the last batch had returned messages.
+    is_queue_missing: bool,
     mirror: Mirror,
     /// Deadline for the next confirm.
     deadline: Instant,
@@ -83,12 +88,23 @@ impl AmqpPublisher {
     /// Creates a publisher. `channel` must be in confirm mode.
     pub(super) fn new(broker: Amqp, connection: Connection, channel: Channel) -> Self {
         let events = Box::pin(connection.events_listener());
-        let (queue, alarm) = (broker.queue.clone(), broker.alarm.clone());
+        let (queue, vhost, alarm) = (broker.queue.clone(), broker.uri.vhost.clone(), broker.alarm.clone());
         let (batch, mirror, deadline) = (Batch::default(), Mirror::new(broker), Instant::now());
-        Self { _connection: connection, channel, queue, events, alarm, batch, mirror, deadline }
+        let (refused, is_queue_missing) = (BTreeSet::new(), false);
+        Self { connection, channel, queue, vhost, events, alarm, batch, refused, is_queue_missing, mirror, deadline }
     }
 
-    /// Starts a mandatory publish to the bridge queue, and queues a best-effort copy for the mirror.
+    /// Prepares a retry on the same connection. RabbitMQ remembers per channel that a queue is full, even after its
+    /// length limit is removed, so the retry needs a new channel.
+    async fn recover(&mut self) -> Result<(), BrokerError> {
+        if self.is_queue_missing {
+            Box::pin(topology::declare(&self.connection, &self.queue, &self.vhost)).await?;
+        }
+        self.channel = request(PUBLISHING, self.connection.create_channel()).await?;
+        enable_confirms(&self.channel).await
+    }
+
+    /// Starts a mandatory publish to the bridge queue. Except for a retry, queues a best-effort copy for the mirror.
     fn start(&mut self, message: Message) -> Result<(), BrokerError> {
         let (id, properties) = (message.id, properties(&message, routing_key(&message)?));
         let (channel, queue, body) = (self.channel.clone(), self.queue.clone(), message.body.clone());
@@ -101,7 +117,9 @@ impl AmqpPublisher {
             };
             (id, confirmed)
         }));
-        self.mirror.add(message);
+        if !self.refused.contains(&id) {
+            self.mirror.add(message);
+        }
         Ok(())
     }
 
@@ -127,8 +145,12 @@ impl AmqpPublisher {
 
 impl Publisher for AmqpPublisher {
     async fn send(&mut self, messages: Vec<Message>) -> Result<(), BrokerError> {
+        if !self.refused.is_empty() {
+            self.recover().await?;
+        }
         self.deadline = Instant::now() + RESPONSE_TIMEOUT;
         messages.into_iter().try_for_each(|message| self.start(message))?;
+        self.refused.clear();
         // Poll now, so that publishing starts even if the caller never awaits the outcomes.
         while let Some(Some(confirmed)) = self.batch.confirming.next().now_or_never() {
             self.batch.record(confirmed)?;
@@ -151,7 +173,10 @@ impl Publisher for AmqpPublisher {
                 () = at(deadline) => return Err(BrokerError::TimedOut { doing: PUBLISHING }),
             }
         }
-        Ok(self.batch.finish())
+        self.is_queue_missing = !self.batch.returned.is_empty();
+        let outcomes = self.batch.finish();
+        self.refused = outcomes.iter().filter(|(_, outcome)| *outcome != Outcome::Taken).map(|(id, _)| *id).collect();
+        Ok(outcomes)
     }
 }
 

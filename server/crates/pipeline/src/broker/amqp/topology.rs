@@ -3,7 +3,7 @@
 //! ```text
 //!   relay ──▶ default exchange (mandatory) ──▶ grapevine.bridge ──▶ bridge
 //!     │                                          │ rejected, expired or over the delivery limit
-//!     │                                          └─▶ grapevine.dlx ──▶ grapevine.dead
+//!     │                                          └─▶ grapevine.dlx ──▶ grapevine.dead ──▶ grapevine.dead.<queue>
 //!     └─ mirror ─▶ grapevine.files (topic) ──▶ third-party queues
 //! ```
 //!
@@ -15,7 +15,7 @@ use lapin::options::{
     ExchangeDeclareOptions, ExchangeDeleteOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions,
 };
 use lapin::types::{AMQPValue, FieldTable, ShortString};
-use lapin::{Channel, Connection, ErrorKind, ExchangeKind};
+use lapin::{Channel, Connection, ErrorKind, ExchangeKind, Queue};
 use tracing::{info, warn};
 
 use crate::broker::amqp::request;
@@ -27,14 +27,21 @@ const ALL_FILE_EVENTS: &str = "file.#";
 /// Exchange and queue in which earlier releases collected unroutable messages.
 pub(super) const LEGACY_UNROUTED: &str = "grapevine.unrouted";
 const DEAD_EXCHANGE: &str = "grapevine.dlx";
+/// Receives the dead letters of every bridge queue in the virtual host.
 pub(super) const DEAD_QUEUE: &str = "grapevine.dead";
+/// RabbitMQ 4 defaults to 20 and counts each inspection of a dead letter. Version 3 lacks its "unlimited" value, -1.
+const DEAD_LETTER_DELIVERY_LIMIT: i64 = 1_000_000_000;
+/// Longer queue names are hashed, to leave space for the prefix and the virtual host within RabbitMQ's 255 bytes.
+const MAX_SUFFIX_BYTES: usize = 128;
 
 /// Reply codes (AMQP 0-9-1, section 1.2, "constants").
+pub(super) const ACCESS_REFUSED: u16 = 403;
 pub(super) const NOT_FOUND: u16 = 404;
 const RESOURCE_LOCKED: u16 = 405;
 const PRECONDITION_FAILED: u16 = 406;
 
 const DECLARING: &str = "declaring exchanges and queues";
+pub(super) const QUERYING: &str = "querying queue depth";
 
 /// Declares the exchanges and queues. Idempotent, but fails with [`BrokerError::Taken`] on conflicting settings.
 pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost: &str) -> Result<(), BrokerError> {
@@ -61,6 +68,33 @@ pub(super) async fn declare(connection: &Connection, queue: &ShortString, vhost:
         }
         Err(error) => Err(error),
     }
+}
+
+/// Returns the name of the queue that stores the dead letters of `queue`.
+pub(super) fn dead_letter_queue(queue: &str) -> ShortString {
+    if queue.len() > MAX_SUFFIX_BYTES {
+        return format!("{DEAD_QUEUE}.{}", blake3::hash(queue.as_bytes())).into();
+    }
+    format!("{DEAD_QUEUE}.{queue}").into()
+}
+
+pub(super) async fn declare_dead_letter_queue(
+    connection: &Connection,
+    name: &ShortString,
+    vhost: &str,
+) -> Result<(), BrokerError> {
+    let channel = request(DECLARING, connection.create_channel()).await?;
+    let mut arguments = quorum();
+    arguments.insert("x-delivery-limit".into(), AMQPValue::LongLongInt(DEAD_LETTER_DELIVERY_LIMIT));
+    insert(&mut arguments, "x-overflow", "reject-publish");
+    let declared = declare_queue(&channel, name, arguments).await;
+    declared.map_err(|error| map_conflict(error, format!("the queue {name}"), delete_command(name.as_str(), vhost)))
+}
+
+/// Returns the message and consumer counts of an existing queue.
+pub(super) async fn query(channel: &Channel, queue: ShortString) -> Result<Queue, BrokerError> {
+    let options = QueueDeclareOptions::durable().passive();
+    request(QUERYING, channel.queue_declare(queue, options, FieldTable::default())).await
 }
 
 /// Recreates `grapevine.files` without the alternate exchange that earlier releases set, since exchange arguments are
@@ -91,8 +125,7 @@ async fn recreate_files_exchange(connection: &Connection, queue: &ShortString) -
 
 /// Deletes a retired queue if it is empty. Otherwise the queue monitor reports it.
 async fn delete_if_empty(channel: &Channel, queue: &str) -> Result<(), BrokerError> {
-    let query = channel.queue_declare(queue.into(), QueueDeclareOptions::durable().passive(), FieldTable::default());
-    match request(DECLARING, query).await {
+    match query(channel, queue.into()).await {
         Ok(declared) if declared.message_count() == 0 => {
             let deleting = channel.queue_delete(queue.into(), QueueDeleteOptions::default());
             request(DECLARING, deleting).await.map(drop)
