@@ -10,7 +10,9 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use shared::ids::PeerId;
 use tracing::warn;
 
+use crate::error_chain::explain;
 use crate::paths::quarantine_path;
+use crate::pem::{self, PemError};
 use crate::private_file;
 
 pub const IDENTITY_FILE: &str = "identity.key";
@@ -28,6 +30,8 @@ pub enum KeyError {
     Damaged(PathBuf),
     #[error("{0} is accessible to other users: run chmod 600 {0}")]
     Exposed(PathBuf),
+    #[error("failed to load the key {0}")]
+    Pem(PathBuf, #[source] PemError),
 }
 
 /// An Ed25519 key pair (RFC 8032). Cheap to clone.
@@ -70,10 +74,11 @@ impl Key {
         if !is_new {
             match Self::read(&path) {
                 Err(KeyError::File { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
-                Err(KeyError::Damaged(_)) => {
+                Err(error @ (KeyError::Damaged(_) | KeyError::Pem(..))) => {
                     let quarantined = quarantine_path(&path);
                     fs::rename(&path, &quarantined).map_err(|source| KeyError::File { path: path.clone(), source })?;
                     warn!(
+                        error = explain(&error),
                         "{} was not a valid key and was moved to {}; generating a new peer ID",
                         path.display(),
                         quarantined.display()
@@ -97,11 +102,19 @@ impl Key {
             return Err(damaged());
         }
         let bytes = fs::read(path).map_err(|source| KeyError::File { path: path.to_owned(), source })?;
-        String::from_utf8(bytes).ok().and_then(|text| Self::from_pem(&text)).ok_or_else(damaged)
+        match pem::private_key(&bytes) {
+            Ok(der) => Self::from_der(&der).ok_or_else(damaged),
+            Err(PemError::NoKey) => Err(damaged()),
+            Err(cause) => Err(KeyError::Pem(path.to_owned(), cause)),
+        }
     }
 
     pub fn from_pem(text: &str) -> Option<Self> {
-        KeyPair::from_pem(text).ok().and_then(Self::from_pair)
+        Self::from_der(&pem::private_key(text.as_bytes()).ok()?)
+    }
+
+    fn from_der(der: &PrivateKeyDer<'_>) -> Option<Self> {
+        KeyPair::try_from(der).ok().and_then(Self::from_pair)
     }
 
     /// Like [`Key::read`], but requires owner-only file permissions. Blocking.
