@@ -1,33 +1,37 @@
 //! TLS outside the cluster PKI: trust roots for outbound connections, the HTTPS certificate and an optionally encrypted
 //! stream. The crypto provider (aws-lc-rs) is passed explicitly, so no process-wide default is needed.
 
+use std::fs;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
+use grapevine_base::pem::{self, PemError};
 use grapevine_base::private_file::FileStamp;
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::pki_types::{self, ServerName};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tracing::{info, warn};
 
+use crate::tls::validity::Validity;
+
 pub mod self_signed;
+pub(crate) mod validity;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     #[error("failed to read PEM file {path}")]
-    File { path: PathBuf, source: pem::Error },
+    File { path: PathBuf, source: pki_types::pem::Error },
     #[error("no CA certificate found in {0}")]
     Empty(PathBuf),
     #[error("no system CA certificates found; install them (on Debian, the ca-certificates package) or pass --ca-file")]
     NoAuthorities,
-    #[error("the key in {0} does not match the certificate")]
+    #[error("the key in {0} does not match the certificate; in a chain, the server's certificate must come first")]
     Mismatch(PathBuf),
     #[error("failed to generate a self-signed certificate")]
     Make(#[from] rcgen::Error),
@@ -35,6 +39,14 @@ pub enum TrustError {
     Write(PathBuf, #[source] io::Error),
     #[error("failed to configure TLS")]
     Setup(#[from] rustls::Error),
+    #[error("failed to load {0}")]
+    Pem(PathBuf, #[source] PemError),
+    #[error("expected the path of a PEM file but found its content; save it to a file and pass the path")]
+    ContentAsPath,
+    #[error("the certificate in {0} is not valid X.509 v3; reissue it with a subjectAltName extension")]
+    Certificate(PathBuf, #[source] rustls::Error),
+    #[error("the key in {0} is damaged or unsupported; use RSA with at least 2048 bits, ECDSA or Ed25519")]
+    Key(PathBuf, #[source] rustls::Error),
 }
 
 /// The CAs trusted for outbound TLS connections. Cheap to clone.
@@ -51,10 +63,10 @@ impl Trust {
     pub fn new(ca_file: Option<&Path>) -> Result<Self, TrustError> {
         let mut roots = RootCertStore::empty();
         if let Some(path) = ca_file {
-            let failed = |source| TrustError::File { path: path.to_owned(), source };
-            for certificate in CertificateDer::pem_file_iter(path).map_err(failed)? {
-                roots.add_parsable_certificates([certificate.map_err(failed)?]);
-            }
+            match load(path, pem::certificates) {
+                Err(TrustError::Pem(path, PemError::NoCertificate)) => return Err(TrustError::Empty(path)),
+                certificates => roots.add_parsable_certificates(certificates?),
+            };
         } else {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
@@ -95,7 +107,13 @@ pub fn strip_brackets(host: &str) -> &str {
 /// Adds the host and a suggested remedy to a TLS handshake error.
 pub fn handshake_error(host: &str, error: &io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    if let Some(reason) = cause.and_then(validity::explain) {
+        return io::Error::new(error.kind(), format!("TLS handshake with {host} failed: {reason}"));
+    }
     let hint = match cause {
+        Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
+            "; connect with one of those names, or reissue the certificate"
+        }
         Some(rustls::Error::InvalidCertificate(reason)) if format!("{reason:?}").contains("CaUsedAsEndEntity") => {
             "; the server presented a CA certificate: recreate it with -addext basicConstraints=critical,CA:FALSE"
         }
@@ -162,21 +180,28 @@ fn file_stamps(certificate: &Path, key: &Path) -> Option<[FileStamp; 2]> {
     Some([FileStamp::of(certificate).ok()?, FileStamp::of(key).ok()?])
 }
 
+fn load<T>(path: &Path, parse: fn(&[u8]) -> Result<T, PemError>) -> Result<T, TrustError> {
+    match fs::read(path) {
+        Ok(file) => parse(&file).map_err(|cause| TrustError::Pem(path.to_owned(), cause)),
+        Err(_) if path.to_string_lossy().contains("-----BEGIN") => Err(TrustError::ContentAsPath),
+        Err(error) => Err(TrustError::File { path: path.to_owned(), source: pki_types::pem::Error::Io(error) }),
+    }
+}
+
 fn load_server_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TrustError> {
-    let failed = |path: &Path| {
-        let path = path.to_owned();
-        move |source| TrustError::File { path, source }
-    };
-    let certificates =
-        CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect).map_err(failed(certificate))?;
-    let (path, key) = (key, PrivateKeyDer::from_pem_file(key).map_err(failed(key))?);
+    let chain = load(certificate, pem::certificates)?;
+    // Not fatal: the local clock may be wrong, and a renewed file is loaded without a restart.
+    if let Some(problem) = chain.iter().find_map(|link| Validity::of(link)?.problem()) {
+        warn!("a certificate in {} {problem}; renew it or correct this machine's clock", certificate.display());
+    }
     let mut config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_single_cert(certificates, key)
+        .with_single_cert(chain, load(key, pem::private_key)?)
         .map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => TrustError::Mismatch(path.to_owned()),
-            error => error.into(),
+            rustls::Error::InconsistentKeys(_) => TrustError::Mismatch(key.to_owned()),
+            rustls::Error::InvalidCertificate(_) => TrustError::Certificate(certificate.to_owned(), error),
+            _ => TrustError::Key(key.to_owned(), error),
         })?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))

@@ -9,6 +9,7 @@ use shared::wire::revocations::RevocationList;
 use crate::pki::certificates::{self, Member};
 use crate::pki::credentials::TlsContext;
 use crate::pki::revocations::Revocations;
+use crate::tls::validity;
 
 /// Maximum plaintext size of a TLS record (RFC 8446, section 5.1).
 const RECORD_BYTES: usize = 16 * 1024;
@@ -130,19 +131,15 @@ pub(super) fn explain(error: &Error) -> String {
     let known = match error {
         error if is_unknown_ca(error) => CA_MISMATCH,
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => CA_MISMATCH,
-        Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
-            "the remote certificate has expired"
-        }
-        Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
-            "the remote certificate is not valid yet: check the clocks of both machines"
-        }
         Error::InvalidCertificate(CertificateError::Other(_)) => "the remote certificate does not permit this use",
         Error::NoCertificatesPresented => "the remote end presented no certificate",
         Error::InvalidMessage(_) => "the remote end does not use TLS, which this cluster requires",
         Error::PeerIncompatible(_) => "the remote end uses an incompatible TLS version",
         Error::AlertReceived(AlertDescription::CertificateRequired) => "the remote end requires a client certificate",
-        Error::AlertReceived(AlertDescription::CertificateExpired) => "this machine's certificate has expired",
-        other => return other.to_string(),
+        Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            "this machine's certificate has expired, or the clock of either machine is wrong"
+        }
+        other => return validity::explain(other).unwrap_or_else(|| other.to_string()),
     };
     known.to_owned()
 }

@@ -6,17 +6,20 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-use grapevine_base::private_file;
+use grapevine_base::error_chain::explain;
+use grapevine_base::{pem, private_file};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
 use rustls::client::verify_server_name;
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
+use tracing::{info, warn};
 
-use crate::tls::TrustError;
+use crate::tls::validity::Validity;
+use crate::tls::{TrustError, load};
 
 pub const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
+const BACKUP_SUFFIX: &str = ".previous";
 /// Validity period. Some systems reject longer ones (Apple support article 103214).
 const VALIDITY: Duration = Duration::from_hours(825 * 24);
 /// The certificate is backdated by this much to tolerate clock skew.
@@ -24,45 +27,112 @@ const CLOCK_SKEW: Duration = Duration::from_hours(24);
 /// Age at which the self-signed certificate is replaced at startup. Clients must then trust the new one.
 const MAX_AGE: Duration = Duration::from_hours(400 * 24);
 
-/// Returns the paths of the certificate and key in `dir`. Generates both if they are missing, old, or do not cover
-/// `host` and `names`. Blocking.
+/// Returns the paths of the certificate and key in `dir`, generating them if necessary. Blocking.
+///
+/// A new certificate covers `host`, `names` and the machine's IP addresses. An existing one is replaced, with a warning,
+/// only if it is unusable, old, or does not cover `host` and `names`.
 ///
 /// # Errors
 /// Fails if they cannot be generated or written.
 pub fn files(dir: &Path, host: IpAddr, names: impl Iterator<Item = String>) -> Result<(PathBuf, PathBuf), TrustError> {
-    let (certificate, key) = (dir.join(CERTIFICATE), dir.join(KEY));
-    let own = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter();
-    let listens = (!host.is_unspecified()).then(|| host.to_string());
-    // The system's host name may not be valid in a certificate.
-    let all = own.chain(listens).chain(names).filter(|name| ServerName::try_from(name.as_str()).is_ok());
-    let all: BTreeSet<String> = all.collect();
-    if key.exists() && is_recent(&certificate) && covers(&certificate, &all) {
-        return Ok((certificate, key));
+    files_with_host_names(dir, host, names, Vec::new())
+}
+
+/// Like [`files`], and also covers `host_names`. Like addresses, these can change without an operator, so they never
+/// cause a certificate that clients trust to be replaced.
+///
+/// # Errors
+/// Fails if the files cannot be generated or written.
+pub fn files_with_host_names(
+    dir: &Path,
+    host: IpAddr,
+    names: impl Iterator<Item = String>,
+    host_names: Vec<String>,
+) -> Result<(PathBuf, PathBuf), TrustError> {
+    let (path, key) = (dir.join(CERTIFICATE), dir.join(KEY));
+    let loopback = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    let required = valid_names(names.chain(loopback).chain((!host.is_unspecified()).then(|| host.to_string())));
+    let addresses = interface_addresses();
+    let reason = match reusable(&path, &key, &required) {
+        Ok(certificate) => {
+            let served = addresses.iter().filter(|ip| host.is_unspecified() && (host.is_ipv6() || ip.is_ipv4()));
+            if let Some(missing) =
+                uncovered(&certificate, &valid_names(served.map(IpAddr::to_string).chain(host_names)))
+            {
+                warn!(
+                    "the self-signed certificate {} does not cover {missing}; if clients need that, delete the file, \
+                     restart and give them the new certificate",
+                    path.display()
+                );
+            }
+            return Ok((path, key));
+        }
+        Err(reason) => reason,
+    };
+    let existed = path.exists();
+    let names = valid_names(addresses.iter().map(IpAddr::to_string).chain(host_names).chain(required));
+    generate(dir, &names)?;
+    if existed {
+        warn!(
+            "replaced the self-signed certificate {}: {reason}. Clients must trust the new one; the old files have the \
+             suffix {BACKUP_SUFFIX}",
+            path.display()
+        );
+    } else {
+        info!("created the self-signed certificate {} for {}", path.display(), names.join(", "));
     }
-    let mut params = CertificateParams::new(Vec::from_iter(all))?;
+    Ok((path, key))
+}
+
+/// Returns the existing certificate, or the reason to replace it.
+fn reusable(path: &Path, key: &Path, required: &[String]) -> Result<CertificateDer<'static>, String> {
+    let certificate = load(path, pem::certificate).map_err(|error| explain(&error))?;
+    if !key.exists() {
+        return Err(format!("{KEY} was missing"));
+    }
+    if Validity::of(&certificate).is_some_and(|validity| validity.age() > MAX_AGE + CLOCK_SKEW) {
+        return Err("it was due for renewal".to_owned());
+    }
+    match uncovered(&certificate, required) {
+        Some(missing) => Err(format!("it did not cover {missing}")),
+        None => Ok(certificate),
+    }
+}
+
+fn generate(dir: &Path, names: &[String]) -> Result<(), TrustError> {
+    let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, "Grapevine");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
     params.not_after = (SystemTime::now() + VALIDITY - CLOCK_SKEW).into();
     let pair = KeyPair::generate()?;
-    let made = params.self_signed(&pair)?.pem();
+    let certificate = params.self_signed(&pair)?.pem();
     let failed = |error: io::Error| TrustError::Write(dir.to_owned(), error);
     private_file::create_dir(dir).map_err(failed)?;
-    private_file::write(&key, pair.serialize_pem().as_bytes()).map_err(failed)?;
+    for name in [CERTIFICATE, KEY].into_iter().filter(|name| dir.join(name).exists()) {
+        fs::rename(dir.join(name), dir.join(format!("{name}{BACKUP_SUFFIX}"))).map_err(failed)?;
+    }
+    private_file::write(&dir.join(KEY), pair.serialize_pem().as_bytes()).map_err(failed)?;
     // The certificate is public, and a partly written one is regenerated.
-    fs::write(&certificate, made).map_err(failed)?;
-    Ok((certificate, key))
+    fs::write(dir.join(CERTIFICATE), certificate).map_err(failed)
 }
 
-/// Returns whether the certificate is valid for all `names`.
-fn covers(certificate: &Path, names: &BTreeSet<String>) -> bool {
-    let Ok(certificate) = CertificateDer::from_pem_file(certificate) else { return false };
-    let Ok(certificate) = ParsedCertificate::try_from(&certificate) else { return false };
-    let is_in = |name: &ServerName<'_>| verify_server_name(&certificate, name).is_ok();
-    names.iter().all(|name| ServerName::try_from(name.as_str()).is_ok_and(|name| is_in(&name)))
+fn interface_addresses() -> Vec<IpAddr> {
+    let interfaces = if_addrs::get_if_addrs()
+        .inspect_err(|error| warn!("failed to list IP addresses for the certificate: {error}; use --allowed-host"));
+    interfaces.unwrap_or_default().iter().map(if_addrs::Interface::ip).collect()
 }
 
-fn is_recent(path: &Path) -> bool {
-    let made = fs::metadata(path).and_then(|found| found.modified());
-    made.is_ok_and(|made| made.elapsed().unwrap_or_default() < MAX_AGE)
+/// Sorts and deduplicates `names`. Drops those that a certificate cannot hold, as a system's host name may be.
+fn valid_names(names: impl Iterator<Item = String>) -> Vec<String> {
+    let valid: BTreeSet<_> = names.filter(|name| ServerName::try_from(name.as_str()).is_ok()).collect();
+    valid.into_iter().collect()
+}
+
+/// Lists the `names` for which the certificate is not valid, if any.
+fn uncovered(certificate: &CertificateDer<'_>, names: &[String]) -> Option<String> {
+    let parsed = ParsedCertificate::try_from(certificate).ok();
+    let verify = |name: &str| verify_server_name(parsed.as_ref()?, &ServerName::try_from(name).ok()?).ok();
+    let missing: Vec<_> = names.iter().map(String::as_str).filter(|name| verify(name).is_none()).collect();
+    (!missing.is_empty()).then(|| missing.join(", "))
 }

@@ -1,0 +1,98 @@
+//! HTTPS certificates as operators save them, and the lifetime of the self-signed certificate.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use grapevine_base::pem;
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use rustls::client::verify_server_name;
+use rustls::server::ParsedCertificate;
+
+use crate::support::ports::free_ports;
+use crate::support::process::Process;
+use crate::support::unshare::unshare;
+
+const GRAPEVINE: &str = env!("CARGO_BIN_EXE_grapevine");
+const SERVE: &str = "serve --peers 0 --peer-port 0 --data-dir data";
+const READY: &str = "open https://";
+
+fn start(mut command: Command, dir: &Path, args: &str) -> Process {
+    command.current_dir(dir);
+    Process::start_via(command, &args.split_whitespace().collect::<Vec<_>>())
+}
+
+fn serve(dir: &Path, port: u16, certificate: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Process {
+    fs::write(dir.join("cert"), certificate).unwrap();
+    fs::write(dir.join("key"), key).unwrap();
+    start(Command::new(GRAPEVINE), dir, &format!("{SERVE} --port {port} --tls-cert cert --tls-key key"))
+}
+
+fn client(dir: &Path, port: u16) -> Process {
+    start(Command::new(GRAPEVINE), dir, &format!("machines --url https://localhost:{port} --ca-file cert"))
+}
+
+/// Returns a certificate and its key as PEM.
+fn issue(expiry_year: i32) -> (String, String) {
+    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(["localhost".to_owned()]).unwrap());
+    params.not_after = date_time_ymd(expiry_year, 1, 1);
+    (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+}
+
+#[test]
+fn server_and_client_accept_pem_without_line_breaks() {
+    let (dir, [port], (certificate, key)) = (tempfile::tempdir().unwrap(), free_ports(), issue(4000));
+    let server = serve(dir.path(), port, format!("\u{feff}{certificate:?}"), key.replace('\n', " "));
+    server.wait_for_log(READY);
+    assert!(client(dir.path(), port).wait().success());
+}
+
+#[test]
+fn unusable_files_are_refused_with_the_cause() {
+    let (dir, (certificate, key)) = (tempfile::tempdir().unwrap(), issue(4000));
+    let der = pem::certificate(certificate.as_bytes()).unwrap();
+    for (certificate, key, cause) in [
+        (key.as_bytes(), certificate.clone(), "swapped"),
+        (der.as_ref(), key.clone(), "is DER"),
+        (certificate.as_bytes(), issue(4000).1, "does not match the certificate"),
+        (certificate.as_bytes(), key.replace("PRIVATE", "ENCRYPTED PRIVATE"), "passphrase"),
+        (certificate.as_bytes(), key[..150].replace('\n', " "), "copied in full"),
+    ] {
+        let server = serve(dir.path(), 0, certificate, key);
+        let message = server.wait_for_log(cause);
+        assert!(message.len() < 200, "the message may quote the file: {message}");
+        assert_eq!(server.wait().code(), Some(2));
+    }
+}
+
+#[test]
+fn expired_certificate_is_reported_by_server_and_client() {
+    let (dir, [port], (certificate, key)) = (tempfile::tempdir().unwrap(), free_ports(), issue(2020));
+    let server = serve(dir.path(), port, certificate, key);
+    server.wait_for_logs(&["expired at 2020-01-01", READY]);
+    client(dir.path(), port).wait_for_log("has expired: it was valid until 2020-01-01");
+}
+
+#[test]
+fn self_signed_certificate_covers_addresses_and_is_never_replaced_silently() {
+    let dir = tempfile::tempdir().unwrap();
+    let boot = |host: &str, address: &str, flags: &str, expected: &str| {
+        let mut command = unshare(&["--uts", "--net"])?;
+        let script = format!("hostname {host} && ip link set lo up && ip address add {address} dev lo && exec \"$@\"");
+        command.args(["sh", "-c", &script, "sh", GRAPEVINE]);
+        let args = format!("{SERVE} --tls-self-signed --host 0.0.0.0 --allow-unauthenticated {flags}");
+        start(command, dir.path(), &args).wait_for_logs(&[expected, READY]);
+        Some(fs::read(dir.path().join("data/tls.crt")).unwrap())
+    };
+    let Some(first) = boot("one", "192.0.2.1", "", "created the self-signed certificate") else { return };
+    let der = pem::certificate(&first).unwrap();
+    for name in ["one", "192.0.2.1", "localhost"] {
+        verify_server_name(&ParsedCertificate::try_from(&der).unwrap(), &name.try_into().unwrap()).unwrap();
+    }
+    assert_eq!(boot("two", "192.0.2.2", "", "does not cover 192.0.2.2, two").unwrap(), first);
+    assert_ne!(boot("two", "192.0.2.2", "--allowed-host files", "did not cover files. Clients must").unwrap(), first);
+    assert_eq!(fs::read(dir.path().join("data/tls.crt.previous")).unwrap(), first);
+
+    fs::write(dir.path().join("data/tls.crt"), issue(2020).0).unwrap();
+    boot("two", "192.0.2.2", "", "due for renewal");
+}
