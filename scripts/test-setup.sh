@@ -31,8 +31,9 @@ install_axe() {
 have_rabbitmq() { [ -x "$RABBITMQ" ]; }
 have_nginx() { have nginx || [ -x /usr/sbin/nginx ]; } # not in everybody's PATH
 have_browser() { have chromium && have chromedriver; }
+have_network_tools() { (PATH=$PATH:/usr/sbin && have ip && have nft); }
 have_compiler() { have c++; }
-have_all() { have_rabbitmq && have_nginx && have_browser; }
+have_all() { have_rabbitmq && have_nginx && have_browser && have faketime; }
 
 restore_guard() {
     as_root rm -f "$GUARD"
@@ -64,12 +65,16 @@ if [ "${1:-}" = --compiler ]; then
     exit
 fi
 have_axe || install_axe
+have sqlite3 || { have apt-get && apt_install sqlite3; } || die "the tests need sqlite3 in PATH"
+have_network_tools || { have apt-get && apt_install iproute2 nftables; } || die "the tests need ip (iproute2) and nft (nftables)"
+have strace || { have apt-get && apt_install strace; } || die "the tests need strace"
 if ! have_all; then
-    have apt-get || die "the tests need RabbitMQ (with $RABBITMQ), nginx, and chromium and chromedriver of one version in
+    have apt-get || die "the tests need RabbitMQ (with $RABBITMQ), nginx, faketime, and chromium and chromedriver of one version in
        PATH. Install them with your distribution's package manager."
     have_rabbitmq || install_quietly rabbitmq-server
     have_nginx || install_quietly nginx
     have_browser || apt_install chromium chromium-driver
-    have_all || die "$RABBITMQ, nginx, chromium or chromedriver is still missing after installation"
+    have faketime || apt_install faketime
+    have_all || die "$RABBITMQ, nginx, faketime, chromium or chromedriver is still missing after installation"
 fi
 say "RabbitMQ, nginx, Chromium, ChromeDriver and axe-core are installed"

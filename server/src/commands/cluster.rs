@@ -1,14 +1,15 @@
 //! `grapevine cluster`: manages cluster membership and the certificate authority (CA).
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::io::Write as _;
+use std::io::{BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
+use grapevine_base::{clock, text};
 use grapevine_fleet::store::member_names;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::admin::{self, Revoked};
@@ -35,6 +36,8 @@ use crate::output::Output;
 const RENEWAL_OVERDUE: Duration = Duration::from_hours(48);
 /// Timeout for checking that a peer listens at the invitation's address.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Limit for a recovery key on standard input.
+const MAX_KEY_INPUT_BYTES: u64 = 4096;
 /// Default port of a server's first local peer.
 const DEFAULT_PEER_PORT: u16 = 9001;
 /// A documentation address (RFC 5737, section 3), used only for a route lookup. No packets are sent to it.
@@ -113,7 +116,7 @@ fn invitations(Invitations { json, directory }: &Invitations) -> anyhow::Result<
 fn cancel(Cancel { id, directory }: &Cancel) -> anyhow::Result<()> {
     let id = match id.parse() {
         Ok(EncodedInvitation(invitation)) => open_invitations::id_of(invitation.secret),
-        Err(_not_an_invitation) => id.clone(),
+        Err(_not_an_invitation) => text::unquote(id).to_owned(),
     };
     let InvitationOut { id, .. } = admin::cancel(&directory.data_dir, &id).map_err(BadInput::from)?;
     Ok(writeln!(Output::default(), "Cancelled invitation {id:.8}. Machines that joined with it stay members.")?)
@@ -231,9 +234,17 @@ fn restore(Restore { backup: file, recovery_key, directory }: Restore) -> anyhow
 
 fn prompt_recovery_key() -> anyhow::Result<RecoveryKey> {
     writeln!(std::io::stderr(), "Enter the recovery key printed by `grapevine cluster backup`:")?;
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line)?;
-    Ok(line.parse().map_err(BadInput::RecoveryKey)?)
+    let stdin = std::io::stdin();
+    let (mut input, mut bytes) = (stdin.lock().take(MAX_KEY_INPUT_BYTES), Vec::new());
+    // A key in a file may be wrapped over several lines.
+    loop {
+        let is_last = input.read_until(b'\n', &mut bytes)? == 0 || stdin.is_terminal();
+        let decoded = text::decode(&bytes).map_err(|error| format!("failed to read the recovery key: {error}"));
+        let key = decoded.and_then(|text| text.parse::<RecoveryKey>());
+        if key.is_ok() || is_last {
+            return Ok(key.map_err(BadInput::RecoveryKey)?);
+        }
+    }
 }
 
 async fn renew_through(Renew { address, directory }: Renew) -> anyhow::Result<()> {
@@ -295,11 +306,11 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
 
 fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
     let verifier = ReceiptVerifier::of(&directory.data_dir).map_err(BadInput::from)?;
-    let text = fs::read(receipts).map_err(|error| BadInput::Unreadable(receipts.clone(), error))?;
-    let response = serde_json::from_slice(&text).map_err(|error| BadInput::NoReceipts(receipts.clone(), error));
+    let bytes = fs::read(receipts).map_err(|error| BadInput::Unreadable(receipts.clone(), error))?;
+    let response = text::parse_json(&bytes).map_err(|error| BadInput::NoReceipts(receipts.clone(), error));
     let hash = |file: &PathBuf| hash_of(file).map_err(|error| BadInput::Unreadable(file.clone(), error));
     let (response, expected): (ReceiptsOut, _) = (response?, file.as_ref().map(hash).transpose()?);
-    let (mut out, mut valid) = (Output::default(), 0);
+    let (mut out, mut valid, mut signers) = (Output::default(), 0, BTreeSet::new());
     for encoded in &response.receipts {
         match verifier.check(encoded) {
             Ok(proof) if expected.is_some_and(|expected| expected != proof.receipt.content) => {
@@ -307,6 +318,7 @@ fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
             }
             Ok(proof) => {
                 valid += 1;
+                signers.insert(proof.peer);
                 writeln!(out, "{}", format_proof(&proof))?;
             }
             Err(error) => writeln!(out, "invalid receipt: {}", explain(&error))?,
@@ -314,6 +326,17 @@ fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
     }
     let all = response.receipts.len();
     anyhow::ensure!(valid == all && all > 0, "verification failed: {valid} of {all} receipts are valid");
+    // Not a failure: a peer need not select the file, and the number of queried peers is unsigned.
+    if signers.len() < response.asked {
+        writeln!(
+            std::io::stderr(),
+            "Only {} of {} queried peers signed a receipt ({} did not respond). Use `grapevine status` to check that \
+             every machine has the file.",
+            signers.len(),
+            response.asked,
+            response.silent
+        )?;
+    }
     Ok(())
 }
 

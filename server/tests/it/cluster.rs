@@ -3,6 +3,7 @@
 mod authority;
 mod autoscaling;
 mod handshake_flood;
+mod pasted_input;
 mod secrets;
 
 use std::io;

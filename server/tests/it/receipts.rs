@@ -30,12 +30,15 @@ async fn receipts_verify_unless_tampered_or_from_another_cluster() {
     std::fs::write(&plan, "plan").unwrap();
     std::fs::write(&other, "plot").unwrap();
     let verify = |issued: &ReceiptsOut, file: &Path, data_dir: &Path| {
-        std::fs::write(&receipts, serde_json::to_vec(issued).unwrap()).unwrap();
+        std::fs::write(&receipts, format!("\u{feff}{}", serde_json::to_string(issued).unwrap())).unwrap();
         let [receipts, file, data_dir] = [&receipts, file, data_dir].map(|path| path.to_str().unwrap());
         run(&["verify", receipts, "--file", file, "--data-dir", data_dir])
     };
     let (code, output) = verify(&issued, &plan, dir.path());
     assert!(code == 0 && output.matches(" held 4 bytes with the BLAKE3 hash ").count() == 3, "{output}");
+    let repeated = ReceiptsOut { receipts: vec![issued.receipts[0].clone(); 3], ..issued.clone() };
+    let (code, output) = verify(&repeated, &plan, dir.path());
+    assert!(code == 0 && output.contains("Only 1 of 3 queried peers signed"), "{output}");
     let (code, output) = verify(&issued, &other, dir.path());
     assert!(
         code == 1 && output.contains("does not match --file") && output.contains("0 of 3 receipts are valid"),

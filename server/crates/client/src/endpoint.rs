@@ -5,6 +5,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use axum::http::{HeaderValue, Uri};
+use grapevine_base::secret::{self, TOKEN_PREFIX};
+use grapevine_base::text::unquote;
 use grapevine_net::dial::{self, HostPort, Resolver};
 use grapevine_net::tls::{self, Stream, Trust};
 use tokio::time::timeout;
@@ -42,7 +44,11 @@ impl FromStr for Token {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let value = HeaderValue::try_from(format!("Bearer {}", text.trim()));
+        let value = HeaderValue::try_from(match secret::extract(text, TOKEN_PREFIX) {
+            Some(token) => format!("Bearer {TOKEN_PREFIX}{token}"),
+            // An authenticating proxy may use another format.
+            None => format!("Bearer {}", unquote(text)),
+        });
         let mut value = value.map_err(|_secret| "the token contains invalid characters".to_owned())?;
         value.set_sensitive(true);
         Ok(Self(value))
@@ -58,7 +64,12 @@ impl FromStr for Endpoint {
 
     /// Accepts the server's base URL, dashboard URL or WebSocket URL.
     fn from_str(url: &str) -> Result<Self, InvalidEndpoint> {
-        let invalid = || InvalidEndpoint(url.to_owned());
+        let url = unquote(url);
+        let invalid = || InvalidEndpoint(secret::redact(url));
+        // A misplaced token would otherwise be sent to the resolver as a host name.
+        if url.starts_with(TOKEN_PREFIX) && secret::redact(url) != url {
+            return Err(invalid());
+        }
         let with_scheme = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
         let uri: Uri = with_scheme.parse().map_err(|_invalid| invalid())?;
         let (encrypted, default_port) = match uri.scheme_str() {
@@ -73,7 +84,9 @@ impl FromStr for Endpoint {
         // The path without a trailing `/ui` or `/ws` is the reverse proxy's prefix.
         let path = uri.path().trim_end_matches('/');
         let base = path.strip_suffix("/ui").or(path.strip_suffix("/ws")).unwrap_or(path).to_owned();
-        Ok(Self { authority: authority.to_string(), place, encrypted, base, host, token: None })
+        // A user name and password in the URL are not used, and must not reach messages.
+        let authority = authority.as_str().rsplit('@').next().unwrap_or_default().to_owned();
+        Ok(Self { authority, place, encrypted, base, host, token: None })
     }
 }
 
@@ -134,7 +147,8 @@ mod tests {
             assert_eq!(check(url), at("h", "h:443", true, "/vine"), "{url}");
         }
         assert_eq!(check("http://[::1]"), at("[::1]", "[::1]:80", false, ""));
-        for invalid in ["ftp://h", "http://", "http:///ui", ""] {
+        assert_eq!(check("'http://me:password@h'"), at("h", "h:80", false, ""));
+        for invalid in ["gvt_0123456789ab_secret", "ftp://h", "http://", "http:///ui", ""] {
             assert_eq!(check(invalid), None, "{invalid}");
         }
     }

@@ -18,7 +18,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
-use grapevine_base::private_file;
+use grapevine_base::{private_file, text};
 use rustix::system::uname;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::enrolment::{Admission, Invitation, Role, Status};
@@ -152,7 +152,8 @@ impl Cluster {
         let Some((key, admission, authority)) = load_membership(dir)? else { return Ok(None) };
         let peers = watch::Sender::new(peers_of(dir, &admission)?);
         let machine = Arc::new(Machine::new(key, &admission, authority, &dir.join(DIR))?);
-        let name = fs::read_to_string(dir.join(DIR).join(NAME_FILE)).ok().filter(|name| !name.is_empty());
+        let name = text::read(&dir.join(DIR).join(NAME_FILE)).ok();
+        let name = name.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty());
         let member = Member { machine, role: admission.role, name, peers };
         Ok(Some(Self { name: admission.cluster, member: Some(Arc::new(member)) }))
     }
@@ -401,7 +402,7 @@ fn load_membership(dir: &Path) -> Result<Option<(Key, Admission, Option<Authorit
 pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
     let path = member_file(dir);
     match fs::read(&path) {
-        Ok(bytes) => match serde_json::from_slice(&bytes) {
+        Ok(bytes) => match text::parse_json(&bytes) {
             Ok(admission) => Ok(Some(admission)),
             Err(error) => Err(ClusterError::Damaged(path, error.to_string())),
         },

@@ -3,6 +3,8 @@
 //! CLI commands edit the file while the server runs. The server checks it for changes on every request, so revocation
 //! takes effect immediately.
 
+pub mod sessions;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,8 +13,9 @@ use std::{fs, io};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use grapevine_base::clock;
 use grapevine_base::private_file::{self, FileStamp};
+use grapevine_base::secret::{self, TOKEN_PREFIX};
+use grapevine_base::{clock, text};
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, Token, UserRole};
 use tokio::task::spawn_blocking;
@@ -20,8 +23,7 @@ use tracing::warn;
 
 pub const FILE: &str = "users.json";
 const LOCK: &str = "users.lock";
-/// Token prefix, which lets people and secret scanners recognise a token.
-const TOKEN_PREFIX: &str = "gvt";
+const ID_DIGITS: usize = 12;
 const SECRET_BYTES: usize = 32;
 /// Minimum interval between updates of a token's last-used time.
 const LAST_USED_INTERVAL: Duration = Duration::from_mins(1);
@@ -118,14 +120,14 @@ impl AccountRegistry {
     pub fn signed_in(&self, token: &str) -> Result<Option<SignedIn>, AccountsError> {
         let Some(accounts) = self.now()? else { return Ok(None) };
         let Some((id, found)) = verify_token(&accounts, token) else { return Ok(None) };
-        let Some(role) = accounts.users.get(&found.user) else { return Ok(None) };
+        Ok(self.use_token(&accounts, id, found))
+    }
+
+    /// Records the use of a valid token and returns its identity.
+    fn use_token(&self, accounts: &Accounts, id: &str, token: &Token) -> Option<SignedIn> {
+        let role = *accounts.users.get(&token.user)?;
         self.record_use(id);
-        Ok(Some(SignedIn {
-            user: found.user.clone(),
-            role: *role,
-            reads_only: found.reads_only,
-            token: Some(id.to_owned()),
-        }))
+        Some(SignedIn { user: token.user.clone(), role, reads_only: token.reads_only, token: Some(id.to_owned()) })
     }
 
     /// Looks up the role of a user authenticated by a trusted proxy. On a server without accounts, the role is `user`.
@@ -185,7 +187,8 @@ impl AccountRegistry {
 
 /// Verifies the token `text` and returns its ID and record.
 fn verify_token<'a>(accounts: &'a Accounts, text: &str) -> Option<(&'a str, &'a Token)> {
-    let (id, secret) = text.strip_prefix(TOKEN_PREFIX)?.strip_prefix('_')?.split_once('_')?;
+    let text = secret::extract(text, TOKEN_PREFIX)?;
+    let (id, secret) = text.split_once('_')?;
     let (id, token) = accounts.tokens.get_key_value(id)?;
     let expected = blake3::Hash::from_hex(&token.secret_hash).ok()?;
     // `blake3::Hash` compares in constant time.
@@ -206,14 +209,14 @@ pub fn load(dir: &Path) -> Result<Option<Accounts>, AccountsError> {
 
 fn read(path: &Path) -> Result<Option<Accounts>, AccountsError> {
     let failed = |error| AccountsError::File(path.to_owned(), error);
-    let text = match fs::read(path) {
+    let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(failed)?,
     };
     if private_file::is_exposed(path).map_err(failed)? {
         return Err(AccountsError::Exposed(path.to_owned()));
     }
-    serde_json::from_slice(&text).map(Some).map_err(|error| AccountsError::Damaged(path.to_owned(), error))
+    text::parse_json(&bytes).map(Some).map_err(|error| AccountsError::Damaged(path.to_owned(), error))
 }
 
 /// Adds a user and returns whether it is the first. Performs blocking I/O.
@@ -276,7 +279,7 @@ pub fn create_token(
     let mut secret = [0; SECRET_BYTES];
     getrandom::fill(&mut secret)?;
     // Keep the public ID short enough to type.
-    let (secret, id) = (BASE64_URL_SAFE_NO_PAD.encode(secret), format!("{:012x}", getrandom::u64()? >> 16));
+    let (secret, id) = (BASE64_URL_SAFE_NO_PAD.encode(secret), format!("{:0ID_DIGITS$x}", getrandom::u64()? >> 16));
     let created_ms = clock::now_ms();
     let until = |lifetime: Duration| created_ms.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX));
     change(dir, |accounts| {
@@ -294,7 +297,14 @@ pub fn create_token(
         accounts.tokens.insert(id.clone(), token);
         Ok(())
     })?;
-    Ok(format!("{TOKEN_PREFIX}_{id}_{secret}"))
+    Ok(format!("{TOKEN_PREFIX}{id}_{secret}"))
+}
+
+/// Returns the public ID from `pasted`, which is an ID or a whole token. Truncates other text, which may be a secret.
+pub fn token_id(pasted: &str) -> String {
+    let token = secret::extract(pasted, TOKEN_PREFIX);
+    let id = token.as_deref().and_then(|token| token.split('_').next()).unwrap_or(text::unquote(pasted));
+    if id.len() > ID_DIGITS { format!("{id:.4}…") } else { id.to_owned() }
 }
 
 /// Revokes the token with the public ID `id`. Performs blocking I/O.
@@ -303,7 +313,7 @@ pub fn create_token(
 /// Fails if the token does not exist or the file cannot be updated.
 pub fn revoke_token(dir: &Path, id: &str) -> Result<(), AccountsError> {
     let removed = |accounts: &mut Accounts| accounts.tokens.remove(id).map(drop);
-    change(dir, |accounts| removed(accounts).ok_or_else(|| AccountsError::NoToken(id.to_owned())))
+    change(dir, |accounts| removed(accounts).ok_or_else(|| AccountsError::NoToken(secret::redact(id))))
 }
 
 /// Reads, modifies and writes the accounts file under an exclusive lock.

@@ -264,7 +264,7 @@ impl Authority {
     pub(super) fn back_up(&self, by: PeerId) -> io::Result<Backup> {
         let members =
             self.0.registry.all()?.into_iter().map(|(machine, record)| (machine, record.to_string())).collect();
-        let (cluster, key) = (self.0.cluster.clone(), fs::read_to_string(self.0.dir.join(KEY))?);
+        let (cluster, key) = (self.0.cluster.clone(), key_chain::read(&self.0.dir)?);
         Ok(Backup { by, cluster, key, members, revoked: self.revocation_list()? })
     }
 

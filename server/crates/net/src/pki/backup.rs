@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use grapevine_base::identity::Key;
 use grapevine_base::private_file;
+use grapevine_base::secret::{self, RECOVERY_KEY_PREFIX};
 use shared::ids::PeerId;
 use shared::wire::enrolment::{self, Backup, Role, Status};
 
@@ -23,8 +24,6 @@ use crate::pki::{
 
 /// Header of a backup file, including the format version.
 const MAGIC: &[u8] = b"grapevine authority 1\n";
-/// Prefix that makes an encoded recovery key recognisable.
-const KEY_PREFIX: &str = "gvk1.";
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -62,7 +61,7 @@ impl fmt::Debug for RecoveryKey {
 
 impl fmt::Display for RecoveryKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{KEY_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(self.0))
+        write!(f, "{RECOVERY_KEY_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(self.0))
     }
 }
 
@@ -71,10 +70,8 @@ impl FromStr for RecoveryKey {
 
     /// Parses a recovery key. Errors never include the input, which is secret.
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text
-            .trim()
-            .strip_prefix(KEY_PREFIX)
-            .ok_or_else(|| format!("a recovery key must start with {KEY_PREFIX}"))?;
+        let text = secret::extract(text, RECOVERY_KEY_PREFIX)
+            .ok_or_else(|| format!("a recovery key must start with {RECOVERY_KEY_PREFIX}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
         bytes.map(Self).ok_or_else(|| "invalid recovery key: check that it was copied in full".to_owned())
     }

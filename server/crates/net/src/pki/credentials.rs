@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
 use grapevine_base::identity::{Key, KeyError};
+use grapevine_base::pem::{self, PemError};
 use rustls::client::{Resumption, WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WantsServerCert, WebPkiClientVerifier};
 use rustls::version::TLS13;
@@ -43,8 +43,12 @@ pub enum CredentialsError {
     Key(#[from] KeyError),
     #[error("failed to create a certificate")]
     Certificate(#[from] rcgen::Error),
+    /// From release 0.1.0. Replaced by [`Self::Malformed`], which cannot quote its input.
+    #[doc(hidden)]
     #[error("failed to parse a certificate")]
-    Pem(#[from] pem::Error),
+    Pem(#[from] rustls::pki_types::pem::Error),
+    #[error("failed to parse a cluster certificate")]
+    Malformed(#[from] PemError),
     #[error("failed to configure TLS")]
     Setup(#[from] rustls::Error),
     #[error("this machine's certificate does not match its key: remove cluster/member.json and join again")]
@@ -57,11 +61,11 @@ pub enum CredentialsError {
 
 /// Returns the public key of the CA that issued `admission`.
 pub(super) fn ca_public_key(admission: &Admission) -> Result<[u8; 32], CredentialsError> {
-    Ok(certificates::public_key(&CertificateDer::from_pem_slice(admission.authority.as_bytes())?)?)
+    Ok(certificates::public_key(&pem::certificate(admission.authority.as_bytes())?)?)
 }
 
 pub(super) fn machine_certificate(admission: &Admission) -> Result<CertificateDer<'static>, CredentialsError> {
-    Ok(CertificateDer::from_pem_slice(admission.certificate.as_bytes())?)
+    Ok(pem::certificate(admission.certificate.as_bytes())?)
 }
 
 /// Builds a verifier for member certificates issued by `authority`.
@@ -73,7 +77,7 @@ pub(super) fn member_verifier(authority: Arc<RootCertStore>) -> Result<Arc<dyn C
 /// Builds a root store from the CA's PEM certificate.
 pub(super) fn root_store(authority: &str) -> Result<Arc<RootCertStore>, CredentialsError> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(authority.as_bytes())?)?;
+    roots.add(pem::certificate(authority.as_bytes())?)?;
     Ok(Arc::new(roots))
 }
 

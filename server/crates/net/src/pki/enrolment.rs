@@ -40,6 +40,7 @@ use crate::pki::certificates::{self, LeafKind};
 use crate::pki::credentials::{CredentialsError, ENROLMENT_ALPN, ca_public_key, machine_certificate};
 use crate::pki::key_chain;
 use crate::pki::open_invitations::join_request;
+use crate::tls::validity;
 
 /// Timeout for the whole exchange, on either side.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,7 +128,11 @@ async fn connect_to_ca(
 }
 
 fn explain_handshake_error(error: io::Error) -> io::Error {
-    let reason = match error.get_ref().and_then(|error| error.downcast_ref()) {
+    let cause = error.get_ref().and_then(|error| error.downcast_ref());
+    if let Some(reason) = cause.and_then(validity::explain) {
+        return io::Error::other(reason);
+    }
+    let reason = match cause {
         Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
             "that machine does not hold the CA key"
         }

@@ -5,10 +5,8 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use grapevine_base::secret::{self, INVITATION_PREFIX as PREFIX};
 use shared::wire::enrolment::{self, Invitation};
-
-/// Prefix of an encoded invitation, including the format version.
-const PREFIX: &str = "gv1.";
 
 /// An invitation that displays and parses as a single base64url token.
 #[derive(Clone, PartialEq, Eq)]
@@ -32,7 +30,7 @@ impl FromStr for EncodedInvitation {
 
     /// Parses an encoded invitation. Errors never include the input, which is secret.
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.trim().strip_prefix(PREFIX).ok_or_else(|| format!("an invitation must start with {PREFIX}"))?;
+        let text = secret::extract(text, PREFIX).ok_or_else(|| format!("an invitation must start with {PREFIX}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text);
         let invitation = bytes.ok().and_then(|bytes| enrolment::read(&bytes).ok());
         invitation.map(Self).ok_or_else(|| "invalid invitation: check that it was copied in full".to_owned())

@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use grapevine_base::private_file;
+use grapevine_base::{pem, private_file};
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 use crate::pki::certificates::{self, MAX_MISSED_ROTATIONS};
 
@@ -32,6 +31,11 @@ pub(super) fn add_earlier_key(cluster_dir: &Path, key: [u8; 32]) -> io::Result<(
     private_file::write(&cluster_dir.join(EARLIER_KEYS), keys.as_flattened())
 }
 
+/// Reads the CA key file as normalised PEM. Blocking.
+pub(super) fn read(cluster_dir: &Path) -> io::Result<String> {
+    pem::normalise(&fs::read(cluster_dir.join(KEY))?).map_err(io::Error::other)
+}
+
 /// Writes the CA key file and clears the superseded marker. Blocking.
 pub(super) fn install(cluster_dir: &Path, key: &[u8]) -> io::Result<()> {
     clear_superseded(cluster_dir)?;
@@ -51,10 +55,9 @@ pub(super) fn superseded_file(cluster_dir: &Path) -> PathBuf {
 
 /// Parses the cross-certificates from a CA key file (PEM), newest first.
 pub(super) fn parse_cross_certificates(file: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
-    CertificateDer::pem_slice_iter(file)
-        .take(MAX_MISSED_ROTATIONS.into())
-        .collect::<Result<_, _>>()
-        .map_err(io::Error::other)
+    let mut certificates = pem::sections(file).map_err(io::Error::other)?;
+    certificates.truncate(MAX_MISSED_ROTATIONS.into());
+    Ok(certificates)
 }
 
 /// Follows cross-certificates from the `known` CA public key to the newest one.

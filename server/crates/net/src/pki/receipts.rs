@@ -9,6 +9,7 @@ use std::time::Duration;
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use grapevine_base::secret;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use shared::ids::{ClusterName, ContentHash, PeerId};
@@ -74,7 +75,7 @@ impl ReceiptVerifier {
     /// # Errors
     /// Fails if it is malformed, or its certificate chain or signature is invalid.
     pub fn check(&self, encoded: &str) -> Result<VerifiedReceipt, ReceiptError> {
-        let bytes = encoded.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
+        let bytes = secret::extract(encoded, PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
         let receipt: Receipt = bytes.and_then(|bytes| enrolment::read(&bytes).ok()).ok_or(ReceiptError::Damaged)?;
         let certificates = receipt.certificates.each_ref().map(|bytes| CertificateDer::from(bytes.as_slice()));
         let [leaf, intermediate] = &certificates;

@@ -4,7 +4,6 @@
 //! Other CA machines do not switch, because an attacker with the old key could trigger that. They detect and report the
 //! rotation.
 
-use std::fs;
 use std::path::Path;
 
 use futures_util::future::join_all;
@@ -16,10 +15,10 @@ use crate::dial::HostPort;
 use crate::pki::admin::{lock_ca, members_of};
 use crate::pki::authority::Authority;
 use crate::pki::credentials::CredentialsError;
-use crate::pki::key_chain::{install, superseded_file};
+use crate::pki::key_chain::{self, install, superseded_file};
 use crate::pki::member_registry::MemberRecord;
 use crate::pki::renewal::sign_own;
-use crate::pki::{ClusterError, authority_key, certificates, enrolment, load_membership};
+use crate::pki::{ClusterError, certificates, enrolment, load_membership};
 
 /// PEM header of a certificate (RFC 7468, section 5.1).
 const PEM_HEADER: &str = "-----BEGIN CERTIFICATE-----";
@@ -41,7 +40,7 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
     let key = Key::generate()?;
     let certificate = certificates::cross_sign(former.cluster(), &key, former.key()).map_err(CredentialsError::from)?;
     let own = Key::read_private(&dir.join(IDENTITY_FILE))?.peer();
-    let rotated = fs::read_to_string(authority_key(dir)).and_then(|text| {
+    let rotated = key_chain::read(&cluster_dir).and_then(|text| {
         let earlier = text.find(PEM_HEADER).and_then(|at| text.get(at..)).unwrap_or_default();
         let text = [&key.pair().serialize_pem(), &certificate.pem(), earlier].concat();
         let authority = Authority::from_key(&cluster_dir, former.cluster(), key, text.as_bytes())?;
