@@ -6,6 +6,7 @@ pub mod commands;
 mod compat;
 pub mod config;
 pub mod fsck;
+pub mod init;
 pub mod logging;
 pub mod output;
 

@@ -4,15 +4,24 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::secret;
 use grapevine_client::status::Incomplete;
 use server::config::{self, ConfigError, Settings};
-use server::{commands, logging, output};
+use server::{commands, init, logging, output};
 use tracing::info;
 
 /// Exit status for usage and configuration errors.
 const BAD_INPUT: u8 = 2;
 
 fn main() -> ExitCode {
+    if rustix::process::getpid().is_init() {
+        match init::run() {
+            Ok(status) => return status,
+            Err(error) => {
+                drop(writeln!(std::io::stderr(), "grapevine: warning: cannot reap orphans as PID 1: {error}"))
+            }
+        }
+    }
     let Settings { cli, notes } = match config::read(std::env::args_os(), |name| std::env::var_os(name)) {
         Ok(settings) => settings,
         Err(ConfigError::Help(error)) => {
@@ -36,7 +45,10 @@ fn main() -> ExitCode {
 
 /// Prints a one-line error to standard error, regardless of the log filter.
 fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
+    // Errors quote their input, and any argument may be a misplaced secret.
+    let args: Vec<_> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let message = secret::redact_with_args(&explain(error.as_ref()), &args);
     // Standard error may already be closed.
-    drop(writeln!(std::io::stderr(), "grapevine: error: {}", explain(error.as_ref())));
+    drop(writeln!(std::io::stderr(), "grapevine: error: {message}"));
     ExitCode::from(code)
 }

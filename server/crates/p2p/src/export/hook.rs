@@ -1,5 +1,6 @@
 //! Runs the user's export hook without a shell, passing the file's details as arguments and environment variables.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -8,9 +9,15 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::update::FileUpdate;
 use tokio::process::Command;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::export::stderr_tail::StderrTail;
+
+pub mod executable;
+
+/// Exit status of `env` when it cannot find a script's interpreter.
+const NOT_FOUND_STATUS: i32 = 127;
 
 /// A program to run for each exported version.
 #[derive(Debug, Clone)]
@@ -65,8 +72,16 @@ impl Hook {
         let mut command = Command::new(&self.path);
         command.args(variables.iter().map(|(_, value)| value)).envs(variables).stdin(Stdio::null()).process_group(0);
         command.stderr(Stdio::piped());
-        let mut child =
-            command.spawn().map_err(|error| format!("failed to start the hook {}: {error}", self.path.display()))?;
+        let mut child = match command.spawn() {
+            Ok(child) => child,
+            Err(error) => {
+                let cause = self.diagnose().await.unwrap_or_else(|| match error.kind() {
+                    ErrorKind::NotFound => "its interpreter or dynamic loader is missing".to_owned(),
+                    _ => error.to_string(),
+                });
+                return Err(format!("failed to start the hook {}: {cause}", self.path.display()));
+            }
+        };
         let mut group = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
         let mut stderr = StderrTail::new(child.stderr.take().ok_or("failed to capture the hook's standard error")?);
         let ended = stderr.copy_until(timeout(self.limit, child.wait())).await;
@@ -77,10 +92,20 @@ impl Hook {
         let output = stderr.finish();
         let reason = match ended {
             Ok(Ok(status)) if status.success() => return Ok(()),
+            Ok(Ok(status)) if status.code() == Some(NOT_FOUND_STATUS) => {
+                let cause = self.diagnose().await.map(|cause| format!(": {cause}"));
+                format!("the hook failed with {status}{}", cause.unwrap_or_default())
+            }
             Ok(Ok(status)) => format!("the hook failed with {status}"),
             Ok(Err(error)) => format!("failed to wait for the hook: {error}"),
             Err(_elapsed) => format!("the hook timed out and was killed after {:?}", self.limit),
         };
         Err(format!("{reason} ({})\n{output}", self.path.display()).trim_end().to_owned())
+    }
+
+    /// Repeats the startup check, because the program may have changed since.
+    async fn diagnose(&self) -> Option<String> {
+        let path = self.path.clone();
+        spawn_blocking(move || executable::check(&path)).await.ok()?.err().map(|cause| cause.to_string())
     }
 }

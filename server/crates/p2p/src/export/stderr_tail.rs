@@ -4,12 +4,16 @@ use std::fs::File;
 use std::future::pending;
 use std::io::{self, Write as _};
 
+use anstream::adapter::StripBytes;
+use grapevine_base::secret;
 use rustix::io::Errno;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{ChildStderr, Command};
 use tracing::warn;
 
 const TAIL_BYTES: usize = 1024;
+/// More than the tail, so that a secret that begins before the tail is still recognised.
+const RETAINED_BYTES: usize = 8 * TAIL_BYTES;
 /// The default capacity of a pipe.
 const PIPE_BYTES: usize = 64 * 1024;
 
@@ -18,11 +22,13 @@ pub(super) struct StderrTail {
     pipe: ChildStderr,
     buffer: Vec<u8>,
     tail: Vec<u8>,
+    /// Removes ANSI escape sequences, which may span reads.
+    escapes: StripBytes,
 }
 
 impl StderrTail {
     pub(super) fn new(pipe: ChildStderr) -> Self {
-        Self { pipe, buffer: vec![0; PIPE_BYTES], tail: Vec::new() }
+        Self { pipe, buffer: vec![0; PIPE_BYTES], tail: Vec::new(), escapes: StripBytes::new() }
     }
 
     /// Copies output until `exit` completes.
@@ -54,14 +60,14 @@ impl StderrTail {
             warn!("[Export] failed to forward the output of a hook's background process: {error}");
         }
         // Replacing invalid UTF-8 can lengthen the text.
-        let mut text = String::from_utf8_lossy(&self.tail).into_owned();
+        let mut text = secret::redact(&String::from_utf8_lossy(&self.tail));
         text.split_off(text.ceil_char_boundary(text.len().saturating_sub(TAIL_BYTES)))
     }
 
     fn record(&mut self, count: usize) {
         let bytes = self.buffer.get(..count).unwrap_or_default();
-        self.tail.extend_from_slice(bytes);
-        self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES));
+        self.escapes.strip_next(bytes).for_each(|plain| self.tail.extend_from_slice(plain));
+        self.tail.drain(..self.tail.len().saturating_sub(RETAINED_BYTES));
         // A closed log must not fail the hook.
         drop(io::stderr().write_all(bytes));
     }
