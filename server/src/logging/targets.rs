@@ -28,6 +28,8 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_net::pki", "server::cluster"),
     ("grapevine_p2p", "server"),
     ("grapevine_p2p::export::directory", "server::export::folder"),
+    ("grapevine_p2p::export::state", "server::export::folder"),
+    ("grapevine_p2p::export::worker", "server::export"),
     ("grapevine_p2p::peer::listener", "server::peer::door"),
     ("grapevine_p2p::peer::metrics", "server::peer::counts"),
     ("grapevine_p2p::repair", "server::mender"),

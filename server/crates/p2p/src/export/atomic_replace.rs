@@ -10,6 +10,7 @@ use std::io;
 use cap_std::fs::Dir;
 use rustix::fs::{RenameFlags, renameat_with};
 use rustix::io::Errno;
+use tracing::warn;
 
 /// Name of the temporary file. Exported names never start with a dot, so it cannot collide.
 pub(super) const TEMP_NAME: &str = ".grapevine-new";
@@ -21,12 +22,21 @@ pub(super) const MINE: &str = ".mine";
 /// Replaces `name` with [`TEMP_NAME`]. The old file is deleted if its hash is in `exported_hashes`, and preserved
 /// otherwise. Fails if another process creates `name` concurrently.
 pub(super) fn replace(dir: &Dir, name: &str, exported_hashes: &[String]) -> io::Result<()> {
+    rename(dir, TEMP_NAME, dir, name, exported_hashes)
+}
+
+/// Like [`replace`], with the file `from` in `source`. The move passes through a third name, so the two names may
+/// differ only in case on a file system that ignores case.
+pub(super) fn rename(source: &Dir, from: &str, dir: &Dir, name: &str, exported_hashes: &[String]) -> io::Result<()> {
     clean_up_displaced(dir, name, exported_hashes)?;
     let displaced = displaced_name(name);
-    dir.rename(TEMP_NAME, dir, &displaced)?;
+    source.rename(from, dir, &displaced)?;
     match renameat_with(dir, &displaced, dir, name, RenameFlags::EXCHANGE) {
         // There is no file to replace.
         Err(Errno::NOENT) => rename_no_replace(dir, &displaced, name),
+        Err(error) if is_unsupported(error) && dir.symlink_metadata(name).is_err() => {
+            rename_no_replace(dir, &displaced, name)
+        }
         // Without atomic exchange, the file is briefly absent.
         Err(error) if is_unsupported(error) => {
             dir.rename(&displaced, dir, TEMP_NAME)?;
@@ -53,9 +63,9 @@ fn rename_no_replace(dir: &Dir, from: &str, name: &str) -> io::Result<()> {
     }
 }
 
-/// Whether the error means that the file system does not support a rename flag.
+/// Whether the error means that the file system or a seccomp filter rejects a rename flag.
 fn is_unsupported(error: Errno) -> bool {
-    matches!(error, Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP)
+    matches!(error, Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM)
 }
 
 /// Deletes `name` if its hash is in `exported_hashes`, and renames it to `NAME.mine` otherwise.
@@ -74,35 +84,23 @@ pub(super) fn clean_up_displaced(dir: &Dir, name: &str, exported_hashes: &[Strin
     if dir.symlink_metadata(&displaced).is_err() {
         return Ok(());
     }
-    if has_any_hash(dir, &displaced, exported_hashes)? {
+    if hash_at(dir, &displaced)?.is_some_and(|hash| exported_hashes.contains(&hash)) {
         return dir.remove_file(&displaced);
     }
     let numbered = (1_u32..).map(|number| format!("{name}{MINE}.{number}"));
     for mine in std::iter::once(format!("{name}{MINE}")).chain(numbered) {
         match rename_no_replace(dir, &displaced, &mine) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            named => return named,
+            named => return named.inspect(|()| warn!("[Export] kept the local version of {name} as {mine}")),
         }
     }
     Ok(())
 }
 
-pub(super) fn has_any_hash(dir: &Dir, name: &str, hashes: &[String]) -> io::Result<bool> {
-    for content in hashes {
-        if has_hash(dir, name, content)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Whether `name` is a regular file with the hash `content`.
-pub(super) fn has_hash(dir: &Dir, name: &str, content: &str) -> io::Result<bool> {
-    let found = dir.symlink_metadata(name);
-    if !found.is_ok_and(|found| found.is_file()) {
-        return Ok(false);
-    }
-    Ok(hash_of(dir.open(name)?.into_std())? == content)
+/// Returns the hash of `name`, or `None` if it is not a regular file.
+pub(super) fn hash_at(dir: &Dir, name: &str) -> io::Result<Option<String>> {
+    let is_file = dir.symlink_metadata(name).is_ok_and(|found| found.is_file());
+    is_file.then(|| hash_of(dir.open(name)?.into_std())).transpose()
 }
 
 /// Returns the file's BLAKE3 hash in hex.

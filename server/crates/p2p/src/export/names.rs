@@ -1,13 +1,67 @@
 //! Converts untrusted file and owner names into safe path components.
 
+use std::fmt;
+
 use shared::ids::FileId;
+use shared::wire::update::FileUpdate;
 use unicode_normalization::UnicodeNormalization as _;
 
 /// Maximum name length in bytes. The rest of the file system's 255 is reserved for prefixes and suffixes.
 const MAX_BYTES: usize = 200;
 
+/// `OWNER/NAME`, relative to the export directory.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ExportPath {
+    pub(super) owner: String,
+    pub(super) name: String,
+}
+
+/// Equal for paths that collide: a hash of the owner and the name's [`key`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Slot([u8; 32]);
+
+impl ExportPath {
+    /// Returns the path of a file that collides with no other.
+    pub(super) fn preferred(update: &FileUpdate) -> Self {
+        Self {
+            owner: component(update.owner.as_ref().map_or("", |owner| owner.as_str())),
+            name: component(&update.name),
+        }
+    }
+
+    /// Returns this path, then this path with one ID suffix, with two, and so on.
+    pub(super) fn candidates(self, file: &FileId) -> impl Iterator<Item = Self> {
+        std::iter::successors(Some(self), move |path| Some(path.with_id(file)))
+    }
+
+    pub(super) fn with_id(&self, file: &FileId) -> Self {
+        Self { owner: self.owner.clone(), name: with_id(&self.name, file) }
+    }
+
+    pub(super) fn slot(&self) -> Slot {
+        Slot(blake3::hash(format!("{}/{}", self.owner, key(&self.name)).as_bytes()).into())
+    }
+
+    /// Explains why this path does not have the uploaded name, if it does not.
+    pub(super) fn rename_reason(&self, update: &FileUpdate) -> Option<&'static str> {
+        if self.name == update.name {
+            None
+        } else if self.name == component(&update.name) {
+            Some("the name is hidden, too long or unsafe in a path")
+        } else {
+            Some("an older file has the same name")
+        }
+    }
+}
+
+impl fmt::Display for ExportPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.owner, self.name)
+    }
+}
+
 /// Sanitises `text` into one path component that cannot escape its directory.
-pub(super) fn component(text: &str) -> String {
+fn component(text: &str) -> String {
     let is_special = |c: char| c == '/' || c == '\\' || c.is_control();
     let mut name: String = text.chars().map(|c| if is_special(c) { '_' } else { c }).collect();
     // A leading dot could mean `..`, a hidden file or one of our temporary files. Some systems strip trailing dots and
@@ -22,7 +76,7 @@ pub(super) fn component(text: &str) -> String {
 }
 
 /// Resolves a name collision by inserting the end of the file ID before the extension.
-pub(super) fn with_id(name: &str, file: &FileId) -> String {
+fn with_id(name: &str, file: &FileId) -> String {
     let id = component(file.as_str());
     let start = id.len().saturating_sub(12);
     let tail = id.get(id.ceil_char_boundary(start)..).unwrap_or_default();

@@ -34,14 +34,34 @@ pub struct StatusConfig {
 
 /// Passes an exporter's results to the peers that share it. Clones share state.
 #[derive(Debug, Clone, Default)]
-pub struct ExportResults(Arc<Mutex<Vec<Weak<Tracker>>>>);
+pub struct ExportResults(Arc<Mutex<Subscribers>>);
+
+#[derive(Debug, Default)]
+struct Subscribers {
+    trackers: Vec<Weak<Tracker>>,
+    /// Detail of the `ExportDrift` condition, kept for peers that start later.
+    drift: Option<String>,
+}
 
 impl ExportResults {
     pub(crate) fn publish(&self, update: &FileUpdate, result: Result<(), &str>) {
-        self.trackers().retain(|tracker| tracker.upgrade().inspect(|live| live.exported(update, result)).is_some());
+        self.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.exported(update, result));
     }
 
-    fn trackers(&self) -> MutexGuard<'_, Vec<Weak<Tracker>>> {
+    pub(crate) fn set_drift(&self, detail: Option<String>) {
+        let mut subscribers = self.lock();
+        subscribers.trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.set_drift(detail.clone()));
+        subscribers.drift = detail;
+    }
+
+    fn subscribe(&self, tracker: &Arc<Tracker>) {
+        let mut subscribers = self.lock();
+        tracker.set_drift(subscribers.drift.clone());
+        subscribers.trackers.retain(|known| known.strong_count() > 0);
+        subscribers.trackers.push(Arc::downgrade(tracker));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Subscribers> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -87,9 +87,7 @@ impl Tracker {
             // A server's local peers come and go with its configuration.
             ephemeral: peer.data_dir.is_none() || status.fleet.is_some(),
             stores_content: policy.is_some(),
-            patterns: policy.and_then(|policy| policy.follow.patterns()).filter(|patterns| {
-                patterns.len() <= MAX_ITEMS && patterns.iter().all(|pattern| pattern.len() <= MAX_TEXT_BYTES)
-            }),
+            patterns: policy.and_then(|policy| policy.follow.patterns()),
             download_limit: policy.and_then(|policy| policy.down.limit()),
             free_bytes: None,
             neighbours: Vec::new(),
@@ -108,7 +106,7 @@ impl Tracker {
             servers: watch::Sender::default(),
         });
         if let Some(exports) = &status.exports {
-            exports.trackers().push(Arc::downgrade(&tracker));
+            exports.subscribe(&tracker);
         }
         Ok(tracker)
     }
@@ -160,6 +158,13 @@ impl Tracker {
         self.modify(update, |status| status.exported(result));
     }
 
+    pub(super) fn set_drift(&self, detail: Option<String>) {
+        self.notify(Some(match detail {
+            Some(detail) => ConditionChange::Raise(Condition::ExportDrift, detail),
+            None => ConditionChange::Clear(&[Condition::ExportDrift]),
+        }));
+    }
+
     fn initial_status(&self, update: &FileUpdate) -> FileStatus {
         let download = match &self.follow {
             Some(follow) if !follow.wants(&update.name) => Download::Skipped,
@@ -192,6 +197,16 @@ impl Tracker {
             drop(state);
             self.changed.send_replace(());
         }
+    }
+
+    /// Applies a change of condition, if any, and wakes the senders.
+    fn notify(&self, condition: Option<ConditionChange>) {
+        match condition {
+            Some(ConditionChange::Raise(condition, detail)) => drop(self.lock().conditions.insert(condition, detail)),
+            Some(ConditionChange::Clear(ended)) => self.lock().conditions.retain(|active, _| !ended.contains(active)),
+            None => {}
+        }
+        self.changed.send_replace(());
     }
 
     fn add_server(&self, server: PeerId, announced: SocketAddr) {
@@ -248,12 +263,7 @@ impl Observer for Tracker {
             _ if condition.is_none() => return,
             _ => {}
         }
-        match condition {
-            Some(ConditionChange::Raise(condition, detail)) => drop(self.lock().conditions.insert(condition, detail)),
-            Some(ConditionChange::Clear(ended)) => self.lock().conditions.retain(|active, _| !ended.contains(active)),
-            None => {}
-        }
-        self.changed.send_replace(());
+        self.notify(condition);
     }
 
     fn stopped(&self, _at: PeerEndpoint, state: PeerState, _stats: &Stats) {
@@ -283,6 +293,7 @@ impl Observer for Tracker {
             ContentEvent::Waits { update, reason } => {
                 self.modify(update, |status| status.interrupted(reason, is_disk_problem(reason)));
             }
+            ContentEvent::Unreachable(detail) => self.notify(Some(conditions::unreachable(detail.clone()))),
             ContentEvent::Failed { update, reason } => self.modify(update, |status| status.interrupted(reason, true)),
             ContentEvent::Gone(_) | ContentEvent::Damaged { .. } | ContentEvent::Left { .. } => {}
         }
