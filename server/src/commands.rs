@@ -18,12 +18,15 @@ use grapevine_net::pki::ClusterError;
 use grapevine_net::tls::{Trust, TrustError};
 use grapevine_p2p::export::hook::Hook;
 use grapevine_p2p::export::{self, ExportConfig, Exporter};
+use grapevine_p2p::transfer::scrub::{self, ScrubConfig};
+use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
 use grapevine_p2p::transfer::throttle::Throttle;
 use grapevine_p2p::transfer::{Follow, TransferPolicy};
 use grapevine_pipeline::bridge::{self, BridgeConfig};
 use grapevine_pipeline::broker::BrokerError;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_storage::accounts::AccountsError;
+use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::gossip::config::Config;
 use shared::ids::ClusterName;
@@ -32,6 +35,7 @@ use shared::wire::lab::LabConfig;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
+use tracing::warn;
 
 use crate::cli::bridge::Bridge;
 use crate::cli::concurrency::Concurrency;
@@ -162,6 +166,8 @@ pub fn run(command: Command) -> anyhow::Result<()> {
         Command::Cluster(command) => data_dir::check_ownership(command.data_dir())?,
         Command::User(command) => data_dir::check_ownership(command.data_dir())?,
         Command::Token(command) => data_dir::check_ownership(command.data_dir())?,
+        Command::Serve(flags) => warn_about_patterns(&flags.contents),
+        Command::Peer(flags) => warn_about_patterns(&flags.contents),
         _ => {}
     }
     let command = match command {
@@ -319,11 +325,17 @@ async fn start_exporter(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) ->
     if flags.export.is_none() && program.is_none() {
         return Ok(None);
     }
-    let (exporter, token) = (Arc::new(Exporter::default()), tasks.token().clone());
+    let (exporter, token) = (Arc::new(Exporter::new(&transfer_policy(flags))), tasks.token().clone());
     let config = ExportConfig { state: data_dir.join(export::STATE_FILE), folder: flags.export.clone(), program };
     let work = export::start(config, Arc::clone(&exporter), token).await.context("failed to start exporting files")?;
     tasks.spawn(work);
     Ok(Some(exporter))
+}
+
+fn warn_about_patterns(flags: &ContentFlags) {
+    for warning in flags.content.warnings() {
+        warn!("{warning}");
+    }
 }
 
 fn transfer_policy(flags: &ContentFlags) -> TransferPolicy {
@@ -331,13 +343,23 @@ fn transfer_policy(flags: &ContentFlags) -> TransferPolicy {
         follow: match &flags.content {
             ContentSelection::All => Follow::All,
             ContentSelection::None => Follow::Nothing,
-            ContentSelection::Matching(pattern) => Follow::Matching(pattern.clone()),
+            ContentSelection::Matching(pattern) => Follow::Filter([pattern.clone()].into_iter().collect()),
+            ContentSelection::Filter(filter) => Follow::Filter(filter.clone()),
         },
         up: Throttle::new(flags.upload_limit).into(),
         down: Throttle::new(flags.download_limit).into(),
         quota_bytes: flags.disk_quota,
         keep_free_bytes: flags.keep_free,
     }
+}
+
+fn start_scrub(flags: &ContentFlags, data_dir: &Path, blobs: &SharedBlobs, store: Option<Store>, tasks: &Tasks) {
+    let config = ScrubConfig {
+        data_dir: data_dir.to_owned(),
+        interval: flags.scrub_interval,
+        bytes_per_second: flags.scrub_limit,
+    };
+    tasks.spawn(scrub::run(config, blobs.clone(), store, tasks.token().clone()));
 }
 
 fn check_exposure(host: IpAddr, is_allowed: bool) -> Result<(), BadInput> {

@@ -2,8 +2,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use glob::Pattern;
 use grapevine_base::clock;
+use grapevine_base::name_filter::NameFilter;
 use roaring::RoaringBitmap;
 use shared::format::printable;
 use shared::ids::PeerId;
@@ -23,7 +23,7 @@ pub(crate) struct Machine {
     pub(crate) source: MachineSource,
     pub(crate) info: MachineInfo,
     /// The compiled `info.patterns`.
-    patterns: Option<Vec<Pattern>>,
+    filter: Option<NameFilter>,
     /// The unique display name.
     pub(crate) name: String,
     /// The cluster member that issued the peer's certificate.
@@ -70,7 +70,7 @@ impl Machine {
         Self {
             source: MachineSource::Unreported,
             info,
-            patterns: None,
+            filter: None,
             name: String::new(),
             member: None,
             state: MachineState::Offline,
@@ -108,8 +108,7 @@ impl Machine {
 
     pub(crate) fn set_info(&mut self, info: MachineInfo) {
         // With an unreadable pattern the machine is expected to have every file, until it reports otherwise.
-        let compile = |patterns: &Vec<String>| patterns.iter().map(|pattern| Pattern::new(pattern).ok()).collect();
-        self.patterns = info.patterns.as_ref().and_then(compile);
+        self.filter = info.patterns.as_deref().and_then(NameFilter::from_report);
         self.info = info;
     }
 
@@ -132,7 +131,7 @@ impl Machine {
 
     /// Returns whether the machine's last known filter selects a file name.
     pub(crate) fn selects(&self, name: &str) -> bool {
-        self.patterns.as_ref().is_none_or(|patterns| patterns.iter().any(|pattern| pattern.matches(name)))
+        self.filter.as_ref().is_none_or(|filter| filter.matches(name))
     }
 
     fn addr(&self) -> Option<SocketAddr> {
@@ -146,7 +145,7 @@ impl Machine {
 
     fn files_behind(&self, index: &VersionIndex) -> Option<u32> {
         let unreported = self.files.unreported(index);
-        let unreported = if self.patterns.is_some() {
+        let unreported = if self.filter.is_some() {
             let names = unreported.iter().filter_map(|position| index.live_name(position));
             u32::try_from(names.filter(|name| self.selects(name)).count())
         } else {

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use glob::Pattern;
+use grapevine_base::name_filter::NameFilter;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::credentials::Credentials;
@@ -35,17 +36,24 @@ mod blob_dir;
 mod blob_file;
 mod blob_refs;
 mod connecting;
+mod contacts;
+mod damage_reports;
 mod delta;
 pub mod events;
+mod file_io;
 mod inventory;
+mod liveness;
 mod local_blob;
 mod mailbox;
 mod reader;
 mod recv_buffer;
 mod responder;
+pub mod scrub;
 mod session;
 pub mod shared_blobs;
+pub(crate) mod space_budget;
 pub mod throttle;
+mod verifier;
 mod writer;
 
 /// Maximum incoming transfer connections per peer. Further ones are closed, and their peers try elsewhere or retry.
@@ -82,6 +90,8 @@ pub enum Follow {
     All,
     /// Downloads files whose names match the pattern.
     Matching(Pattern),
+    /// Downloads files whose names match any of several patterns.
+    Filter(NameFilter),
     /// Replicates metadata only.
     Nothing,
     /// Downloads nothing and serves the blobs that the server's store writes to the directory.
@@ -89,11 +99,12 @@ pub enum Follow {
 }
 
 impl Follow {
-    /// Returns the file name patterns to download, or `None` for all files.
+    /// Returns the patterns for a status report, or `None` for all files and for a filter too large to report.
     pub(crate) fn patterns(&self) -> Option<Vec<String>> {
         match self {
             Self::All => None,
-            Self::Matching(pattern) => Some(vec![pattern.to_string()]),
+            Self::Matching(pattern) => NameFilter::from_iter([pattern.clone()]).to_report(),
+            Self::Filter(filter) => filter.to_report(),
             Self::Nothing | Self::Origin => Some(Vec::new()),
         }
     }
@@ -101,7 +112,8 @@ impl Follow {
     pub(crate) fn wants(&self, name: &str) -> bool {
         match self {
             Self::All => true,
-            Self::Matching(pattern) => pattern.matches(name),
+            Self::Matching(pattern) => NameFilter::from_iter([pattern.clone()]).matches(name),
+            Self::Filter(filter) => filter.matches(name),
             Self::Nothing | Self::Origin => false,
         }
     }
@@ -119,7 +131,7 @@ pub async fn decline(connection: Connection) {
         let bulk = connection.detach()?.attach()?;
         // Unread input would cause a reset that discards the reply.
         bulk.read(&mut [0; 1024]).await?;
-        let reason = "this peer does not store file content".to_owned();
+        let reason = blob_client::NO_CONTENT.to_owned();
         Ok::<_, LinkError>(bulk.write_all(&encode(&ContentMessage::Goodbye { reason })?).await?)
     };
     // The remote peer may have disconnected.
@@ -147,6 +159,7 @@ impl Transfer {
 
     /// Hands an incoming connection to the transfer task.
     pub fn take(&self, connection: Connection) {
+        connection.keep_alive();
         // A connection that cannot move to the transfer runtime is closed.
         if let Ok(connection) = connection.detach() {
             self.mailbox.connected(connection);
