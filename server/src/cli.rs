@@ -1,8 +1,11 @@
 //! Command-line definition: commands, flags, defaults, environment variables and validation.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use clap::{Arg, Args, Parser, Subcommand, value_parser};
+use grapevine_base::flag_values::path;
+use grapevine_base::secret;
 use grapevine_bench::args::Bench;
 use grapevine_client::endpoint::{Endpoint, Token};
 use shared::ids::{ClusterName, UserId};
@@ -26,6 +29,7 @@ pub mod accounts;
 pub mod bridge;
 pub mod cluster;
 pub mod concurrency;
+mod content_selection;
 pub mod contents;
 pub mod fsck;
 pub mod limits;
@@ -45,7 +49,7 @@ const DEFAULT_URL: &str = "http://127.0.0.1:8000";
 pub(crate) const URL_FLAG: &str = "url_flag";
 
 /// Upload a file once and distribute it to every machine.
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(
     name = "grapevine",
     version,
@@ -63,18 +67,27 @@ pub struct Cli {
     /// TOML file with flag values. Use one table per command, such as `[serve]` or `[bench.gossip]`, and put global
     /// options before the first table. Flags override environment variables, which override the file. Empty variables
     /// are ignored.
-    #[arg(long, global = true, value_name = "FILE", env = "GRAPEVINE_CONFIG", help_heading = GLOBAL_OPTIONS, display_order = 1000)]
+    #[arg(long, global = true, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CONFIG", help_heading = GLOBAL_OPTIONS, display_order = 1000)]
     pub config: Option<PathBuf>,
     /// Log output format.
-    #[arg(long, global = true, value_enum, default_value = "human", env = "GRAPEVINE_LOG_FORMAT",
+    #[arg(long, global = true, value_enum, ignore_case = true, default_value = "human", env = "GRAPEVINE_LOG_FORMAT",
         help_heading = GLOBAL_OPTIONS, display_order = 1001)]
     pub log_format: LogFormat,
     #[command(subcommand)]
     pub command: Command,
 }
 
+impl fmt::Debug for Cli {
+    /// Omits the secrets that are plain strings, such as the broker's password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { config, log_format, command } = self;
+        f.write_str(&secret::redact(&format!("Cli({config:?}, {log_format:?}, {command:?})")))
+    }
+}
+
 /// Top-level `grapevine` commands.
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "parsed once, and boxing `Peer` would change a released type")]
 pub enum Command {
     /// Run the server: REST API, dashboard, broker, bridge, local peers and concurrency lab.
     #[command(after_help = "Examples:\n  \
@@ -159,7 +172,7 @@ pub enum Command {
 #[derive(Debug, Clone, Args)]
 pub struct CaFlags {
     /// PEM file of CA certificates to trust for amqps, https and wss URLs, instead of the system trust store.
-    #[arg(long, value_name = "FILE", env = "GRAPEVINE_CA_FILE")]
+    #[arg(long, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CA_FILE")]
     pub ca_file: Option<PathBuf>,
 }
 

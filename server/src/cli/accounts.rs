@@ -4,11 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use grapevine_base::flag_values::period;
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
 
 use crate::cli::cluster::DataDirFlag;
-use crate::cli::values::{one_of, time};
+use crate::cli::values::one_of;
 
 /// Subcommands of `grapevine user`.
 #[derive(Debug, Subcommand)]
@@ -113,7 +114,7 @@ pub struct CreateToken {
     #[arg(long, env = "GRAPEVINE_TOKEN_READ_ONLY")]
     pub read_only: bool,
     /// Token lifetime, e.g. 30m, 12h or 90d. By default, the token is valid until revoked.
-    #[arg(long, value_name = "TIME", value_parser = time, env = "GRAPEVINE_TOKEN_EXPIRES")]
+    #[arg(long, value_name = "DURATION", value_parser = period, env = "GRAPEVINE_TOKEN_EXPIRES")]
     pub expires: Option<Duration>,
     #[command(flatten)]
     pub directory: DataDirFlag,

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use grapevine_base::flag_values::path;
 use grapevine_net::dial::HostPort;
 use shared::ids::ClusterName;
 
@@ -30,7 +31,7 @@ pub struct Bridge {
     pub queue: String,
     /// Data directory with this machine's cluster credentials. Without it, the bridge connects to peers
     /// unauthenticated.
-    #[arg(long, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
+    #[arg(long, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub authorities: CaFlags,

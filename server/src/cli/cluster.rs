@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use grapevine_base::flag_values::{path, period};
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::backup::RecoveryKey;
 use grapevine_net::pki::invitation::EncodedInvitation;
 use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
 
-use crate::cli::values::{machine_name, one_of, time, uses};
+use crate::cli::values::{machine_name, one_of, uses};
 
 /// Default value of `--data-dir`.
 pub const DATA_DIR: &str = "grapevine-data";
@@ -92,7 +93,7 @@ impl Cluster {
 #[derive(Debug, Clone, Args)]
 pub struct DataDirFlag {
     /// Data directory of this machine's server or peer.
-    #[arg(long, default_value = DATA_DIR, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
+    #[arg(long, default_value = DATA_DIR, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: PathBuf,
 }
 
@@ -114,7 +115,7 @@ pub struct Invite {
     #[arg(long, default_value_t = Role::Peer, value_parser = one_of(Role::ALL), env = "GRAPEVINE_CLUSTER_ROLE")]
     pub role: Role,
     /// Invitation lifetime, e.g. 90s, 30m, 12h or 7d.
-    #[arg(long, default_value = "1h", value_name = "TIME", value_parser = time, env = "GRAPEVINE_CLUSTER_EXPIRES")]
+    #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = period, env = "GRAPEVINE_CLUSTER_EXPIRES")]
     pub expires: Duration,
     /// Number of machines that can join with this invitation: 1 to 100, or unlimited.
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = uses, env = "GRAPEVINE_CLUSTER_USES")]
@@ -186,7 +187,7 @@ pub struct Revoke {
 #[derive(Debug, Args)]
 pub struct Backup {
     /// Backup file to write. Store it separately from the recovery key: anyone with both can enrol machines.
-    #[arg(value_name = "FILE", env = "GRAPEVINE_CLUSTER_BACKUP")]
+    #[arg(value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CLUSTER_BACKUP")]
     pub backup: PathBuf,
     #[command(flatten)]
     pub directory: DataDirFlag,
@@ -196,7 +197,7 @@ pub struct Backup {
 #[derive(Debug, Args)]
 pub struct Restore {
     /// Backup file written by `cluster backup`.
-    #[arg(value_name = "FILE", env = "GRAPEVINE_CLUSTER_BACKUP")]
+    #[arg(value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CLUSTER_BACKUP")]
     pub backup: PathBuf,
     /// Recovery key printed by `cluster backup`. Omit it to be prompted, which is safer: other local users can see
     /// command-line arguments.
@@ -220,10 +221,10 @@ pub struct Renew {
 #[derive(Debug, Args)]
 pub struct Verify {
     /// JSON file saved from `GET /files/{id}/receipts`.
-    #[arg(value_name = "RECEIPTS", env = "GRAPEVINE_CLUSTER_RECEIPTS")]
+    #[arg(value_name = "RECEIPTS", value_parser = path(), env = "GRAPEVINE_CLUSTER_RECEIPTS")]
     pub receipts: PathBuf,
     /// Local copy of the file. Receipts for different content count as invalid.
-    #[arg(long, value_name = "FILE", env = "GRAPEVINE_CLUSTER_FILE")]
+    #[arg(long, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CLUSTER_FILE")]
     pub file: Option<PathBuf>,
     #[command(flatten)]
     pub directory: DataDirFlag,

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
+use grapevine_base::flag_values::milliseconds_in;
 use shared::wire::lab::LabConfig;
 
 /// Arguments of `grapevine concurrency`. Ranges and defaults come from `LabConfig`, as in the REST API.
@@ -39,10 +40,10 @@ pub struct Concurrency {
         value_parser = within(LabConfig::PACKETS), env = "GRAPEVINE_CONCURRENCY_ITEMS"
     )]
     pub items: u32,
-    /// Maximum time to produce or consume one item, in milliseconds. The minimum is a quarter of this.
+    /// Maximum time to produce or consume one item, in milliseconds or with a unit. The minimum is a quarter of this.
     #[arg(
-        long, value_name = "MS", default_value_t = LabConfig::default().work_ms,
-        value_parser = within(LabConfig::WORK_MS), env = "GRAPEVINE_CONCURRENCY_PACE"
+        long, value_name = "DURATION", default_value_t = LabConfig::default().work_ms,
+        value_parser = milliseconds_in(LabConfig::WORK_MS), env = "GRAPEVINE_CONCURRENCY_PACE"
     )]
     pub pace: u32,
     /// Number of threads in the race condition demo.
@@ -51,10 +52,10 @@ pub struct Concurrency {
         value_parser = within(LabConfig::THREADS), env = "GRAPEVINE_CONCURRENCY_RACE_THREADS"
     )]
     pub race_threads: u32,
-    /// Run time of each synchronisation method in the race condition demo, in milliseconds.
+    /// Run time of each synchronisation method in the race condition demo, in milliseconds or with a unit.
     #[arg(
-        long, value_name = "MS", default_value_t = LabConfig::default().race_ms,
-        value_parser = within(LabConfig::RACE_MS), env = "GRAPEVINE_CONCURRENCY_RACE_MS"
+        long, value_name = "DURATION", default_value_t = LabConfig::default().race_ms,
+        value_parser = milliseconds_in(LabConfig::RACE_MS), env = "GRAPEVINE_CONCURRENCY_RACE_MS"
     )]
     pub race_ms: u32,
     /// Seed for the work durations; random by default. Thread scheduling remains nondeterministic.

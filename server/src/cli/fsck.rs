@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use grapevine_base::flag_values::path;
 
 use crate::cli::cluster::DATA_DIR;
 
@@ -10,7 +11,7 @@ use crate::cli::cluster::DATA_DIR;
 #[derive(Debug, Args)]
 pub struct Fsck {
     /// Data directory to check. Stop its server or peer first.
-    #[arg(long, default_value = DATA_DIR, value_name = "DIR", env = "GRAPEVINE_DATA_DIR")]
+    #[arg(long, default_value = DATA_DIR, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: PathBuf,
     /// Repair problems where possible: restore blobs from `contents/lost`, quarantine damaged or unreferenced blobs and
     /// damaged peer state, and remove temporary files. Without this flag no data changes, though a `lock` file and

@@ -4,12 +4,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
+use grapevine_base::flag_values::path;
 use grapevine_net::dial::HostPort;
 use shared::ids::{FileId, Version};
 
 use crate::cli::OverlayFlags;
 use crate::cli::cluster::JoinFlags;
-use crate::cli::contents::{ContentFlags, ContentSelection};
+use crate::cli::contents::ContentFlags;
 use crate::cli::values::{dialable, injection, machine_name};
 
 /// Arguments of `grapevine peer`.
@@ -40,7 +41,7 @@ pub struct Peer {
     pub inject: Vec<(FileId, Version)>,
     /// Directory for the peer's identity, catalogue and file content. Without it, the peer keeps its state in memory
     /// and downloads no files.
-    #[arg(long, value_name = "DIR", env = "GRAPEVINE_DATA_DIR", help_heading = "Storage")]
+    #[arg(long, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DATA_DIR", help_heading = "Storage")]
     pub data_dir: Option<PathBuf>,
     /// Generate a new identity key and peer ID, keeping all other data. Use once after copying another peer's data
     /// directory. Rejected on cluster members, where a copy must join as a new machine.
@@ -75,7 +76,7 @@ impl Peer {
             "--new-identity requires --data-dir, where the peer stores its identity"
         } else if exports {
             "--export and --on-held require --data-dir, where the peer stores downloaded files"
-        } else if matches!(self.contents.content, ContentSelection::Matching(_)) {
+        } else if !self.contents.content.patterns().is_empty() {
             "--content requires --data-dir, where the peer stores downloaded files"
         } else {
             return None;

@@ -1,10 +1,10 @@
 //! The flags of `grapevine republish`.
 
 use clap::Args;
+use grapevine_base::flag_values::period;
 use grapevine_client::endpoint::Endpoint;
 use jiff::Timestamp;
 
-use crate::cli::values::time;
 use crate::cli::{ClientFlags, DEFAULT_URL};
 
 /// Arguments of `grapevine republish`.
@@ -22,11 +22,11 @@ pub struct Republish {
 }
 
 fn since(text: &str) -> Result<Timestamp, String> {
-    if let Ok(time) = text.parse() {
+    if let Ok(time) = text.trim().parse() {
         return Ok(time);
     }
     let message = "expected an RFC 3339 timestamp or an age such as 90s, 30m, 12h or 7d";
-    let ago = time(text).map_err(|_neither| message.to_owned())?;
+    let ago = period(text).map_err(|_neither| message.to_owned())?;
     Timestamp::now().checked_sub(ago).map_err(|error| error.to_string())
 }
 

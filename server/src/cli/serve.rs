@@ -1,20 +1,20 @@
 //! The flags of `grapevine serve`.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::http::HeaderName;
 use clap::{Args, value_parser};
 use grapevine_api::public_url::{AllowedHost, BasePath};
-use grapevine_base::flag_values::duration;
+use grapevine_base::flag_values::{duration, path, size_in};
 use grapevine_net::dial::HostPort;
 use ipnet::IpNet;
 
 use crate::cli::cluster::DATA_DIR;
 use crate::cli::contents::ContentFlags;
 use crate::cli::limits::LimitFlags;
-use crate::cli::values::{amqp_url, machine_name, net, queue};
+use crate::cli::values::{amqp_url, dialable, machine_name, net, queue};
 use crate::cli::{CaFlags, OverlayFlags};
 
 /// Upper bound for `--peers` and `--max-peers`. Measurements cover up to 1,000 peers in one process.
@@ -43,6 +43,10 @@ pub struct Serve {
     /// Port of the first local peer. The others use consecutive ports; 0 picks free ports.
     #[arg(long, default_value_t = 9001, env = "GRAPEVINE_PEER_PORT", help_heading = "Local peers")]
     pub peer_port: u16,
+    /// Address at which other machines reach `--peer-port`, if it differs from the listen address, as behind NAT. The
+    /// other local peers and the origin peer advertise the following ports.
+    #[arg(long, value_name = "IP:PORT", value_parser = dialable, env = "GRAPEVINE_ADVERTISE", help_heading = "Local peers")]
+    pub advertise: Option<SocketAddr>,
     /// Maximum number of local peers running at once.
     #[arg(long, default_value_t = 32, value_name = "COUNT",
         value_parser = value_parser!(u32).range(..=i64::from(MAX_LOCAL_PEERS)),
@@ -57,16 +61,20 @@ pub struct Serve {
         help_heading = "Local peers"
     )]
     pub contacts: Vec<HostPort>,
-    /// Number of versions to keep per file, including the latest. Older versions can no longer be downloaded.
+    /// Number of versions to keep per file, including the latest. Older versions can no longer be downloaded. Versions
+    /// stored before release 0.1.0 are kept unless this option is set.
     #[arg(long, default_value_t = 10, value_name = "COUNT", value_parser = value_parser!(u64).range(1..),
         env = "GRAPEVINE_KEEP_VERSIONS", help_heading = "Storage")]
     pub keep_versions: u64,
+    /// Whether `keep_versions` comes from a flag, a variable or the configuration file.
+    #[arg(skip)]
+    pub keep_versions_given: bool,
     /// Directory for file content, the catalogue and the local peers' state.
-    #[arg(long, default_value = DATA_DIR, value_name = "DIR", env = "GRAPEVINE_DATA_DIR", help_heading = "Storage")]
+    #[arg(long, default_value = DATA_DIR, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DATA_DIR", help_heading = "Storage")]
     pub data_dir: PathBuf,
-    /// Maximum size of an uploaded file, in bytes.
-    #[arg(long, default_value_t = 64 << 30, value_name = "BYTES",
-        value_parser = value_parser!(u64).range(1..=i64::MAX.unsigned_abs()),
+    /// Maximum size of an uploaded file, e.g. 10GiB.
+    #[arg(long, default_value_t = 64 << 30, value_name = "SIZE",
+        value_parser = size_in::<u64>(1..=i64::MAX.unsigned_abs()),
         env = "GRAPEVINE_MAX_UPLOAD_BYTES", help_heading = "Storage")]
     pub max_upload_bytes: u64,
     /// Store a separate copy of each file per local peer. By default, local peers share one copy through hard links.
@@ -74,8 +82,8 @@ pub struct Serve {
     pub own_copies: bool,
     /// Disk space reserved so that deletions, journals and shutdown still work on a full disk. Allocated as a file in
     /// the data directory; 0 disables the reserve.
-    #[arg(long, default_value_t = 32 << 20, value_name = "BYTES",
-        value_parser = value_parser!(u64).range(..=MAX_RESERVE_BYTES),
+    #[arg(long, default_value_t = 32 << 20, value_name = "SIZE",
+        value_parser = size_in::<u64>(0..=MAX_RESERVE_BYTES),
         env = "GRAPEVINE_DISK_RESERVE_BYTES", help_heading = "Storage")]
     pub disk_reserve_bytes: u64,
     /// Create an empty catalogue if it is missing from a data directory that still has file content or peer state. The
@@ -113,10 +121,10 @@ pub struct Serve {
     #[arg(long, value_name = "PATH", default_value_t, env = "GRAPEVINE_BASE_PATH", help_heading = "Reverse proxy")]
     pub base_path: BasePath,
     /// Serve HTTPS with this PEM certificate chain. The file is reloaded when it changes. Requires `--tls-key`.
-    #[arg(long, value_name = "FILE", env = "GRAPEVINE_TLS_CERT", help_heading = "HTTPS")]
+    #[arg(long, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_TLS_CERT", help_heading = "HTTPS")]
     pub tls_cert: Option<PathBuf>,
     /// PEM private key for `--tls-cert`.
-    #[arg(long, value_name = "FILE", env = "GRAPEVINE_TLS_KEY", help_heading = "HTTPS")]
+    #[arg(long, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_TLS_KEY", help_heading = "HTTPS")]
     pub tls_key: Option<PathBuf>,
     /// Serve HTTPS with a self-signed certificate, saved as `tls.crt` in the data directory. Clients must trust it
     /// explicitly, e.g. with `curl --cacert`.
@@ -169,6 +177,12 @@ impl Serve {
         }
         if self.no_bridge && self.amqp_url.is_none() {
             return Some("--no-bridge requires --amqp-url and a separate `grapevine bridge` process".to_owned());
+        }
+        if self.advertise.is_some() && peer_port == 0 {
+            return Some("--advertise requires a fixed --peer-port, to which that address is forwarded".to_owned());
+        }
+        if let Some(first) = self.advertise.filter(|first| u32::from(u16::MAX - first.port()) < peers) {
+            return Some(format!("--advertise {first} with --peers {peers} needs ports above 65535: use a lower port"));
         }
         if peer_port == 0 || peers == 0 {
             return None;

@@ -18,7 +18,7 @@ pub struct Status {
     pub file: Option<String>,
     /// Wait up to this long for completion, such as 30s or 2m. The wait continues through failures, which machines may
     /// retry, and server restarts. With FILE it stays on one version; without, it includes later uploads.
-    #[arg(long, value_name = "TIME", value_parser = duration, env = "GRAPEVINE_STATUS_WAIT")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_STATUS_WAIT")]
     pub wait: Option<Duration>,
     /// Version of FILE to check. Defaults to the latest.
     #[arg(long, value_name = "N", env = "GRAPEVINE_STATUS_VERSION")]

@@ -3,14 +3,13 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use grapevine_base::flag_values::size;
+use grapevine_base::text::unquote;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::open_invitations::{MAX_USES, UNLIMITED_USES};
+use grapevine_p2p::export::hook::executable;
 use ipnet::IpNet;
-use jiff::{Span, SpanRelativeTo};
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
 use shared::ids::{FileId, Version};
@@ -24,29 +23,9 @@ pub(super) fn net(text: &str) -> Result<IpNet, String> {
         .map_err(|_error| "expected an IP address or a network such as 10.0.0.0/8".to_owned())
 }
 
-/// Parses a non-zero rate in bytes per second, with the same suffixes as a size.
-pub(super) fn rate(text: &str) -> Result<u64, String> {
-    size(text).and_then(|bytes| if bytes > 0 { Ok(bytes) } else { Err("rate must be greater than 0".to_owned()) })
-}
-
-/// Checks that a program exists, either at the given path or in `PATH`.
+/// Checks that a program, given as a path or a name in `PATH`, can start.
 pub(super) fn program(text: &str) -> Result<PathBuf, String> {
-    let is_in_path = |dir: PathBuf| dir.join(text).is_file();
-    let exists = if text.contains('/') {
-        Path::new(text).is_file()
-    } else {
-        std::env::var_os("PATH").is_some_and(|paths| std::env::split_paths(&paths).any(is_in_path))
-    };
-    if exists {
-        return Ok(text.into());
-    }
-    Err(match text.split_once(' ') {
-        _ if Path::new(text).is_file() => {
-            format!("program not found in PATH; use ./{text} for the file in the current directory")
-        }
-        Some(_) => "program not found; to pass arguments, wrap the command in a script".to_owned(),
-        None => "program not found".to_owned(),
-    })
+    executable::check(Path::new(text)).map(|()| text.into()).map_err(|error| error.to_string())
 }
 
 /// Parses one of `values` by its display name.
@@ -55,14 +34,6 @@ where
     T: ToString + FromStr<Err = String> + Clone + Send + Sync + 'static,
 {
     PossibleValuesParser::new(values.map(|value| value.to_string())).try_map(|name| name.parse::<T>())
-}
-
-/// Parses a positive duration with a unit, such as 90s, 30m, 12h or 7d.
-pub(super) fn time(text: &str) -> Result<Duration, String> {
-    let span: Span = text.parse().map_err(|_other| "expected a duration such as 90s, 30m, 12h or 7d".to_owned())?;
-    let time = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|error| error.to_string())?;
-    let time: Duration = time.try_into().map_err(|_negative| "duration must not be negative".to_owned())?;
-    if time.is_zero() { Err("duration must be greater than 0".to_owned()) } else { Ok(time) }
 }
 
 /// Parses a machine name, trimming surrounding whitespace.
@@ -97,6 +68,7 @@ pub(super) fn injection(text: &str) -> Result<(FileId, Version), String> {
 
 /// Validates an AMQP URL. The error omits the URL, which may contain a password.
 pub(super) fn amqp_url(text: &str) -> Result<String, String> {
+    let text = unquote(text);
     let read = text.parse::<AMQPUri>();
     read.map_err(|_may_contain_password| "expected amqp[s]://USER:PASSWORD@HOST:PORT/VHOST".to_owned())?;
     Ok(text.to_owned())
@@ -112,15 +84,6 @@ pub(super) fn queue(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn size_accepts_binary_units() {
-        assert_eq!(["7", "64MiB", "2 GiB"].map(size), [Ok(7), Ok(64 << 20), Ok(2 << 30)]);
-        for invalid in ["", "MiB", "-1", "1.5GiB", "5 apples", "99999999999TiB"] {
-            assert!(size(invalid).is_err(), "{invalid}");
-        }
-        assert!(rate("0KiB").is_err());
-    }
 
     #[test]
     fn machine_name_is_trimmed_and_bounded() {

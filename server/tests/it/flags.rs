@@ -13,6 +13,8 @@ use tempfile::NamedTempFile;
 
 use crate::support::ports::free_ports;
 
+mod value_formats;
+
 /// Non-default values for flags whose sample cannot be derived from the default.
 const SAMPLES: &[(&str, &str)] = &[
     ("address", "127.0.0.1:9"),

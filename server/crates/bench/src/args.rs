@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use grapevine_base::flag_values::{count, seconds, size};
+use grapevine_base::flag_values::{count, seconds, size, size_in};
 
 /// Subcommands of `grapevine bench`.
 #[derive(Debug, Subcommand)]
@@ -48,17 +48,17 @@ pub struct BenchGossip {
         env = "GRAPEVINE_BENCH_PHASES"
     )]
     pub phases: Vec<Phase>,
-    /// Size of each update, in bytes.
-    #[arg(long, default_value_t = 100, value_name = "BYTES", value_parser = count(64..=1000), env = "GRAPEVINE_BENCH_PAYLOAD")]
+    /// Size of each update.
+    #[arg(long, default_value_t = 100, value_name = "SIZE", value_parser = size_in::<usize>(64..=1000), env = "GRAPEVINE_BENCH_PAYLOAD")]
     pub payload: usize,
     /// Number of files initially in each peer's catalogue.
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = count(0..=10_000_000), env = "GRAPEVINE_BENCH_FILES")]
     pub files: usize,
     /// Settling time before measuring. New peers finish their initial membership shuffles within 40 seconds.
-    #[arg(long, default_value = "40", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_REST")]
+    #[arg(long, default_value = "40", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_REST")]
     pub rest: Duration,
     /// Duration of the `idle` phase. The default spans several of the longest heartbeat intervals.
-    #[arg(long, default_value = "20", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE")]
+    #[arg(long, default_value = "20", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE")]
     pub idle: Duration,
     /// Updates sent by a fixed peer in the `alone` phase. Random peers then send the same number.
     #[arg(long, default_value_t = 40, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_ROUNDS")]
@@ -70,7 +70,7 @@ pub struct BenchGossip {
     #[arg(long, default_value_t = 64, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_WINDOW")]
     pub window: usize,
     /// How long one process is paused in the `stop` phase.
-    #[arg(long, default_value = "10", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_STOP")]
+    #[arg(long, default_value = "10", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_STOP")]
     pub stop: Duration,
     /// Updates per second in the `stop` phase.
     #[arg(long, default_value_t = 100, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_STOP_RATE")]
@@ -82,13 +82,13 @@ pub struct BenchGossip {
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = count(1..=1000), env = "GRAPEVINE_BENCH_RUNS")]
     pub runs: usize,
     /// Duration of the network partition in the `split` phase.
-    #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_SPLIT")]
+    #[arg(long, default_value = "60", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_SPLIT")]
     pub split: Duration,
     /// Updates sent in the `versions` phase, round-robin over 10,000 files.
     #[arg(long, default_value_t = 1_000_000, value_name = "N", value_parser = count(1..=100_000_000), env = "GRAPEVINE_BENCH_VERSIONS")]
     pub versions: usize,
     /// Duration of the CPU load in the `busy` phase.
-    #[arg(long, default_value = "600", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY")]
+    #[arg(long, default_value = "600", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY")]
     pub busy: Duration,
     /// Random seed.
     #[arg(long, default_value_t = 1, value_name = "S", env = "GRAPEVINE_BENCH_SEED")]
@@ -143,13 +143,13 @@ pub struct BenchFleet {
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = count(1..=256), env = "GRAPEVINE_BENCH_RUNS")]
     pub runs: usize,
     /// Settling time before measuring.
-    #[arg(long, default_value = "15", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_REST")]
+    #[arg(long, default_value = "15", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_REST")]
     pub rest: Duration,
     /// Duration of each idle measurement.
-    #[arg(long, default_value = "30", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE")]
+    #[arg(long, default_value = "30", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE")]
     pub idle: Duration,
     /// Duration of the CPU load, during which no peer process should appear offline.
-    #[arg(long, default_value = "600", value_name = "SECONDS", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY")]
+    #[arg(long, default_value = "600", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY")]
     pub busy: Duration,
     /// Print the results as one JSON object.
     #[arg(long, env = "GRAPEVINE_BENCH_JSON")]
