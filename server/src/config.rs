@@ -5,16 +5,22 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
+use grapevine_base::secret::redact;
+use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
-use toml::{Table, Value};
 
 use crate::cli::{self, Cli, URL_FLAG};
+use crate::config::file::{ConfigFile, dotted};
+use crate::config::keys::arg_name;
+
+mod file;
+mod keys;
 
 /// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
 const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
@@ -39,7 +45,7 @@ pub enum ConfigError {
     Read { path: PathBuf, source: std::io::Error },
     #[error("the configuration file {path} is not valid TOML: line {line}: {reason}")]
     Syntax { path: PathBuf, line: usize, reason: String },
-    #[error("the configuration file {path} has an unknown key {key:?}")]
+    #[error("the configuration file {path} has an unknown key {:?}{}", redact(.key), keys::hint(.key))]
     UnknownKey {
         path: PathBuf,
         /// Dotted path, such as `serve.port`.
@@ -58,8 +64,12 @@ pub fn read(
     let args: Vec<OsString> = args.into_iter().collect();
     let mut layers = Layers { variable: &variable, presets: Vec::new(), service_links: BTreeMap::new() };
     let mut definition = Cli::command();
-    if let Some(path) = layers.config_path(&args) {
-        definition = layers.with_file(definition, &path)?;
+    // A lenient first pass finds the file and the command, while required flags may still be missing.
+    if let Ok(lenient) = layers.with_environment(definition.clone()).ignore_errors(true).try_get_matches_from(&args)
+        && let Ok(Some(path)) = innermost(&lenient).try_get_one::<PathBuf>("config")
+    {
+        let file = ConfigFile::read(path, &definition)?;
+        definition = layers.with_file(definition, &file, "", &lenient)?;
     }
     let mut command = layers.with_environment(definition.clone());
     let matches = command.try_get_matches_from_mut(&args).map_err(|error| match error.kind() {
@@ -73,10 +83,18 @@ pub fn read(
     let mut cli =
         Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
     apply_url_flag(&mut cli.command, &matches)?;
+    if let cli::Command::Serve(serve) = &mut cli.command {
+        serve.keep_versions_given = innermost(&matches).value_source("keep_versions") == Some(ValueSource::CommandLine)
+            || layers.presets.iter().any(|preset| preset.flag == "keep-versions");
+    }
     match cli.command.contradiction() {
         Some(message) => Err(ConfigError::Flags(message)),
         None => Ok(Settings { notes: layers.notes(&definition, &matches), cli }),
     }
+}
+
+fn innermost(matches: &ArgMatches) -> &ArgMatches {
+    matches.subcommand().map_or(matches, |(_, child)| innermost(child))
 }
 
 /// Lets `--url` stand in for a positional URL. clap cannot give one argument both forms.
@@ -115,14 +133,6 @@ struct Preset {
 }
 
 impl Layers<'_> {
-    /// Extracts `--config` or `GRAPEVINE_CONFIG` without validating the other arguments.
-    fn config_path(&mut self, args: &[OsString]) -> Option<PathBuf> {
-        let command = self.with_environment(Cli::command()).ignore_errors(true);
-        let matches = command.try_get_matches_from(args).ok()?;
-        let child = matches.subcommand().and_then(|(_, child)| child.try_get_one::<PathBuf>("config").ok().flatten());
-        child.or_else(|| matches.try_get_one::<PathBuf>("config").ok().flatten()).cloned()
-    }
-
     /// Applies environment variables in place of clap, in order to skip empty values and Kubernetes service links.
     fn with_environment(&mut self, command: Command) -> Command {
         command.mut_args(|arg| self.with_variable(arg)).mut_subcommands(|child| self.with_environment(child))
@@ -134,7 +144,7 @@ impl Layers<'_> {
         }
         let Some(name) = arg.get_env().and_then(OsStr::to_str).map(str::to_owned) else { return arg };
         arg = arg.env(Resettable::Reset);
-        match (self.variable)(&name).filter(|value| !value.is_empty()) {
+        match (self.variable)(&name).map(unquote_variable).filter(|value| !value.is_empty()) {
             None => arg,
             // The positional URL reads the same variable.
             Some(_) if arg.get_id() == URL_FLAG => arg,
@@ -146,51 +156,39 @@ impl Layers<'_> {
         }
     }
 
-    fn with_file(&mut self, command: Command, path: &Path) -> Result<Command, ConfigError> {
-        let text =
-            std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let file: Table = text.parse().map_err(|error: toml::de::Error| ConfigError::Syntax {
-            path: path.to_owned(),
-            line: error
-                .span()
-                .and_then(|span| text.get(..span.start))
-                .map_or(1, |before| before.lines().count().max(1)),
-            reason: error.message().replace('\n', "; "),
-        })?;
-        self.with_table(command, file, "", path)
-    }
-
-    /// Applies a TOML table to `command`. `name` is the table's dotted path, used in errors.
-    fn with_table(
+    /// Applies the file to `command`, whose table is `table`, and to the subcommand that `matches` selects.
+    fn with_file(
         &mut self,
         mut command: Command,
-        table: Table,
-        name: &str,
-        path: &Path,
+        file: &ConfigFile<'_>,
+        table: &str,
+        matches: &ArgMatches,
     ) -> Result<Command, ConfigError> {
-        for (key, value) in table {
-            let name = if name.is_empty() { key.clone() } else { format!("{name}.{key}") };
-            let unknown = || ConfigError::UnknownKey { path: path.to_owned(), key: name.clone() };
-            if let Value::Table(child) = value {
-                let subcommand = command.find_subcommand(&key).cloned().ok_or_else(unknown)?;
-                let subcommand = self.with_table(subcommand, child, &name, path)?;
-                // The key may be an alias, but `mut_subcommand` accepts only the primary name.
-                let primary_name = subcommand.get_name().to_owned();
-                command = command.mut_subcommand(primary_name, |_| subcommand);
-            } else {
-                let flag = find_arg(&command, &key).ok_or_else(unknown)?;
-                let values = to_arg_values(value).ok_or_else(unknown)?;
-                let source = path.display().to_string();
-                // Unlike `mut_arg`, this keeps positional arguments in order.
-                command = command.mut_args(|arg| {
-                    if *arg.get_id() == flag { self.preset(arg, values.clone(), &source) } else { arg }
-                });
-            }
+        let mut values = BTreeMap::new();
+        // The positional URL reads the same key.
+        for arg in command.get_arguments().filter(|arg| arg.get_id() != URL_FLAG) {
+            values.extend(file.values(table, arg)?.map(|texts| (arg.get_id().clone(), texts)));
+        }
+        let source = file.path.display().to_string();
+        // Unlike `mut_arg`, this keeps positional arguments in order.
+        command = command.mut_args(|arg| match values.remove(arg.get_id()) {
+            Some(texts) => self.preset(arg, texts.into_iter().map(OsString::from).collect(), &source),
+            None => arg,
+        });
+        if let Some((name, matches)) = matches.subcommand()
+            && let Some(child) = command.find_subcommand_mut(name)
+        {
+            *child = self.with_file(child.clone(), file, &dotted(table, name), matches)?;
         }
         Ok(command)
     }
 
-    fn preset(&mut self, arg: Arg, values: Vec<OsString>, source: &str) -> Arg {
+    fn preset(&mut self, arg: Arg, mut values: Vec<OsString>, source: &str) -> Arg {
+        if let Some(delimiter) = arg.get_value_delimiter() {
+            let lists: Vec<_> = values.iter().map(|list| list.to_string_lossy().into_owned()).collect();
+            let items = lists.iter().flat_map(|list| list.split(delimiter)).map(unquote);
+            values = items.filter(|item| !item.is_empty()).map(OsString::from).collect();
+        }
         let flag = arg_name(&arg).to_owned();
         let from = |value: &OsString| Preset { flag: flag.clone(), value: value.clone(), source: source.to_owned() };
         self.presets.extend(values.iter().map(from));
@@ -214,7 +212,8 @@ impl Layers<'_> {
         if is_secret(command, &flag) && !value.is_empty() {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
         }
-        let message = error.render().to_string();
+        let rendered = error.render().to_string();
+        let message = redact(&rendered);
         let message = message.strip_prefix("error: ").unwrap_or(&message);
         let hints = ["Usage:", "For more information"];
         let paragraphs =
@@ -224,7 +223,7 @@ impl Layers<'_> {
         format!("{line}{}", source.unwrap_or_default())
     }
 
-    /// Returns a log message for each ignored Kubernetes variable that the selected command would have read.
+    /// Returns a log message for each ignored Kubernetes variable and unexpanded path of the selected command.
     fn notes(&self, definition: &Command, matches: &ArgMatches) -> Vec<String> {
         let read = variables(definition, matches);
         let links = self.service_links.iter().filter(|(name, _)| read.contains(&OsStr::new(name)));
@@ -232,8 +231,18 @@ impl Layers<'_> {
             let value = value.to_string_lossy();
             format!("{name}={value} is ignored because it looks like a service address injected by Kubernetes")
         };
-        links.map(note).collect()
+        links.map(note).chain(unexpanded_paths(innermost(matches))).collect()
     }
+}
+
+fn unexpanded_paths(matches: &ArgMatches) -> impl Iterator<Item = String> {
+    let paths = matches.ids().filter_map(|id| matches.try_get_one::<PathBuf>(id.as_str()).ok().flatten());
+    paths.filter(|path| path.to_string_lossy().starts_with(['~', '$'])).map(|path| {
+        format!(
+            "the path {0} is not expanded and means ./{0}; use an absolute path for another location",
+            path.display()
+        )
+    })
 }
 
 /// Returns the environment variables that the selected command reads.
@@ -247,6 +256,15 @@ fn variables<'a>(command: &'a Command, matches: &ArgMatches) -> Vec<&'a OsStr> {
     variables
 }
 
+/// Removes the quotes that `docker run --env-file` keeps, and the carriage return of a file with CRLF line endings.
+fn unquote_variable(value: OsString) -> OsString {
+    match value.to_str() {
+        // In `'a','b'` the outer quotes are not a pair.
+        Some(text) if !text.contains("',") && !text.contains("\",") => unquote(text).into(),
+        _ => value,
+    }
+}
+
 fn is_service_link(name: &str, value: &OsStr) -> bool {
     let value = value.to_string_lossy();
     name.ends_with("_PORT") && SERVICE_SCHEMES.iter().any(|scheme| value.starts_with(scheme))
@@ -258,182 +276,5 @@ fn is_secret(command: &Command, flag: &str) -> bool {
         || command.get_subcommands().any(|child| is_secret(child, flag))
 }
 
-/// Finds the argument for a TOML key. Excludes `config`, because configuration files cannot be nested.
-fn find_arg(command: &Command, name: &str) -> Option<clap::Id> {
-    let flag = command.get_arguments().find(|arg| arg_name(arg) == name && name != "config")?;
-    Some(flag.get_id().clone())
-}
-
-fn arg_name(arg: &Arg) -> &str {
-    arg.get_long().unwrap_or(arg.get_id().as_str())
-}
-
-/// Converts a TOML scalar or array to argument values.
-fn to_arg_values(value: Value) -> Option<Vec<OsString>> {
-    let text = match value {
-        Value::String(text) => text,
-        Value::Integer(number) => number.to_string(),
-        Value::Float(number) => number.to_string(),
-        Value::Boolean(flag) => flag.to_string(),
-        Value::Array(values) => return values.into_iter().map(|one| to_arg_values(one)?.pop()).collect(),
-        Value::Datetime(_) | Value::Table(_) => return None,
-    };
-    Some(vec![text.into()])
-}
-
 #[cfg(test)]
-mod tests {
-    use std::io::Write;
-
-    use super::*;
-
-    fn read_with(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<Settings, ConfigError> {
-        let mut config = tempfile::NamedTempFile::new().unwrap();
-        config.write_all(file.as_bytes()).unwrap();
-        let path = config.path().to_str().unwrap().to_owned();
-        let args = ["grapevine", "serve", "--config", &path].into_iter().chain(flags.iter().copied());
-        let variable = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into());
-        read(args.map(OsString::from), variable)
-    }
-
-    fn port(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> u16 {
-        let cli::Command::Serve(serve) = read_with(file, flags, variables).unwrap().cli.command else {
-            panic!("expected the serve command")
-        };
-        serve.port
-    }
-
-    fn error_message(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> String {
-        read_with(file, flags, variables).unwrap_err().to_string()
-    }
-
-    #[test]
-    fn precedence_is_flag_env_file_default() {
-        let (file, variable) = ("[serve]\nport = 8100", ("GRAPEVINE_PORT", "8200"));
-        assert_eq!(port("", &[], &[]), 8000);
-        assert_eq!(port(file, &[], &[]), 8100);
-        assert_eq!(port(file, &[], &[variable]), 8200);
-        assert_eq!(port(file, &["--port", "8300"], &[variable]), 8300);
-    }
-
-    #[test]
-    fn way_is_an_alias_of_trace() {
-        for (command, table) in [("trace", "trace"), ("trace", "way"), ("way", "trace"), ("way", "way")] {
-            let mut config = tempfile::NamedTempFile::new().unwrap();
-            writeln!(config, "[{table}]\nuser = 'alice'").unwrap();
-            let args = ["grapevine", command, "--config", config.path().to_str().unwrap()];
-            let variable = |name: &str| (name == "GRAPEVINE_FILE").then(|| OsString::from("plan.txt"));
-            let settings = read(args.map(OsString::from), variable).unwrap();
-            let cli::Command::Way(flags) = settings.cli.command else { panic!("expected the trace command") };
-            assert_eq!(flags.file, "plan.txt");
-            assert_eq!(flags.user.unwrap().as_str(), "alice");
-        }
-    }
-
-    #[test]
-    fn file_key_keeps_positional_arguments_in_order() {
-        let mut config = tempfile::NamedTempFile::new().unwrap();
-        writeln!(config, "[trace]\nfile = 'plan.txt'").unwrap();
-        for (positional, file, authority) in [
-            (&[][..], "plan.txt", "127.0.0.1:8000"),
-            (&["other.txt"][..], "other.txt", "127.0.0.1:8000"),
-            (&["other.txt", "http://127.0.0.1:8100"][..], "other.txt", "127.0.0.1:8100"),
-        ] {
-            let args = ["grapevine", "trace", "--config", config.path().to_str().unwrap()];
-            let settings = read(args.iter().chain(positional).map(OsString::from), |_: &str| None).unwrap();
-            let cli::Command::Way(flags) = settings.cli.command else { panic!("expected the trace command") };
-            assert_eq!((flags.file.as_str(), flags.url.authority.as_str()), (file, authority));
-        }
-    }
-
-    #[test]
-    fn url_on_the_command_line_overrides_variable_and_file() {
-        let mut config = tempfile::NamedTempFile::new().unwrap();
-        writeln!(config, "[watch]\nurl = 'file'\n[machines]\nurl = 'file'").unwrap();
-        for (line, variable, expected) in [
-            ("watch", "", "file"),
-            ("watch", "variable", "variable"),
-            ("watch given", "variable", "given"),
-            ("watch --url given", "variable", "given"),
-            ("machines forget a", "", "file"),
-            ("machines --url given forget a", "variable", "given"),
-            ("machines forget a --url given", "variable", "given"),
-        ] {
-            let line = format!("grapevine {line} --config {}", config.path().display());
-            let variable = |name: &str| (name == "GRAPEVINE_URL").then(|| variable.into());
-            let url = match read(line.split(' ').map(OsString::from), variable).unwrap().cli.command {
-                cli::Command::Watch(flags) => flags.url,
-                cli::Command::Machines(flags) => flags.server.url,
-                other => panic!("unexpected command {other:?}"),
-            };
-            assert_eq!(url.authority, expected, "{line}");
-        }
-    }
-
-    #[test]
-    fn unknown_key_is_rejected() {
-        for (file, key) in [
-            ("[serve]\nprot = 1", "serve.prot"),
-            ("[server]\nport = 1", "server"),
-            ("port = 1", "port"),
-            ("[bench.gossips]\nnodes = 2", "bench.gossips"),
-            ("config = 'other'", "config"),
-        ] {
-            let message = error_message(file, &[], &[]);
-            assert!(message.ends_with(&format!("has an unknown key {key:?}")), "{message}");
-        }
-    }
-
-    #[test]
-    fn toml_syntax_error_reports_line_number() {
-        let message = error_message("[serve]\nport = 1\nport = = 2\n", &[], &[]);
-        assert!(message.contains("line 3: ") && !message.contains('\n'), "{message}");
-    }
-
-    #[test]
-    fn invalid_value_error_names_its_source() {
-        let message = "invalid value '70000' for '--port <PORT>': 70000 is not in 0..=65535";
-        assert_eq!(error_message("", &["--port", "70000"], &[]), message);
-        assert_eq!(error_message("", &[], &[("GRAPEVINE_PORT", "70000")]), format!("{message} (from GRAPEVINE_PORT)"));
-        let from_file = error_message("[serve]\nport = 70000", &[], &[]);
-        assert!(from_file.starts_with(&format!("{message} (from /")), "{from_file}");
-        assert_eq!(
-            error_message("", &["--prot", "1"], &[]),
-            "unexpected argument '--prot' found; tip: a similar argument exists: '--port'"
-        );
-    }
-
-    #[test]
-    fn errors_and_help_omit_passwords() {
-        let url = "http://me:secret@broker/";
-        for message in [
-            error_message("", &["--amqp-url", url], &[]),
-            error_message("", &[], &[("GRAPEVINE_AMQP_URL", url)]),
-            error_message(&format!("[serve]\namqp-url = '{url}'"), &[], &[]),
-        ] {
-            assert!(message.contains("--amqp-url") && !message.contains("secret"), "{message}");
-        }
-        let right = "amqp://me:secret@broker/";
-        let help = read_with(&format!("[serve]\namqp-url = '{right}'"), &["--help"], &[("GRAPEVINE_AMQP_URL", right)]);
-        let help = help.unwrap_err().to_string();
-        assert!(help.contains("--amqp-url") && !help.contains("secret"), "{help}");
-    }
-
-    #[test]
-    fn kubernetes_service_links_are_ignored_and_logged() {
-        let link = ("GRAPEVINE_PORT", "tcp://10.0.0.7:8000");
-        let others = [("GRAPEVINE_SERVICE_HOST", "10.0.0.7"), ("GRAPEVINE_PORT_8000_TCP", "tcp://10.0.0.7:8000")];
-        let variables = [link, ("GRAPEVINE_PEER_PORT", "tcp://10.0.0.8:9001"), others[0], others[1]];
-        let Settings { cli, notes } = read_with("", &[], &variables).unwrap();
-        let cli::Command::Serve(serve) = cli.command else { panic!("expected the serve command") };
-        assert_eq!((serve.port, serve.peer_port), (8000, 9001));
-        assert_eq!(notes.len(), 2, "{notes:?}");
-        assert!(notes.iter().any(|note| note.starts_with("GRAPEVINE_PORT=tcp://10.0.0.7:8000 is ")), "{notes:?}");
-        assert_eq!(port("[serve]\nport = 8100", &[], &[link]), 8100);
-        // Commands that do not read the variable log nothing about it.
-        let variable = |name: &str| (name == link.0).then(|| link.1.into());
-        let watch = read(["grapevine", "watch"].map(OsString::from), variable).unwrap();
-        assert_eq!(watch.notes, [""; 0]);
-        assert!(read_with("", &[], &[("GRAPEVINE_PORT", "http://10.0.0.7")]).is_err());
-    }
-}
+mod tests;

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::absolute;
 
 use grapevine_base::clock;
-use grapevine_storage::accounts::{add_user, change_role, create_token, load, remove_user, revoke_token};
+use grapevine_storage::accounts::{add_user, change_role, create_token, load, remove_user, revoke_token, token_id};
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::wire::accounts::Accounts;
 
@@ -58,8 +58,7 @@ pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
             writeln!(out, "{token}")?;
         }
         Token::Revoke(flags) => {
-            // A full token has the form `gvt_<id>_<secret>`.
-            let id = flags.id.split('_').nth(1).unwrap_or(&flags.id);
+            let id = &token_id(&flags.id);
             revoke_token(&flags.directory.data_dir, id).map_err(BadInput::from)?;
             writeln!(out, "Revoked token {id}.")?;
         }

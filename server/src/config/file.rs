@@ -1,0 +1,103 @@
+//! Reads the TOML configuration file and selects the values that apply to one command.
+
+use std::any::TypeId;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, ArgAction, Command};
+use grapevine_base::text;
+use toml::{Table, Value};
+
+use crate::config::ConfigError;
+use crate::config::keys::{DATA_DIR, arg_name, find_arg, normalise};
+
+/// A configuration file whose keys are all known. Values are checked only for the command that runs.
+pub(super) struct ConfigFile<'a> {
+    pub(super) path: &'a Path,
+    /// Values by table and flag name. A table is named by its dotted command path, and the top level by `""`.
+    tables: BTreeMap<String, Table>,
+}
+
+impl<'a> ConfigFile<'a> {
+    pub(super) fn read(path: &'a Path, root: &Command) -> Result<Self, ConfigError> {
+        let text = text::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+        // The error's `Display` quotes the line, which may contain a secret.
+        let table = text.parse().map_err(|error: toml::de::Error| ConfigError::Syntax {
+            path: path.to_owned(),
+            line: error.span().and_then(|span| text.get(..span.start)).map_or(1, |before| before.split('\n').count()),
+            reason: error.message().replace('\n', "; "),
+        })?;
+        let mut file = Self { path, tables: BTreeMap::new() };
+        file.add_table("", table, root)?;
+        Ok(file)
+    }
+
+    fn add_table(&mut self, name: &str, table: Table, command: &Command) -> Result<(), ConfigError> {
+        let mut values = Table::new();
+        for (key, value) in table {
+            let (flag, key) = (normalise(&key), dotted(name, &key));
+            match (value, command.find_subcommand(&flag)) {
+                (Value::Table(table), Some(child)) => self.add_table(&dotted(name, child.get_name()), table, child)?,
+                (value, _) if find_arg(command, &flag).is_some() || (name.is_empty() && flag == DATA_DIR) => {
+                    if values.insert(flag, value).is_some() {
+                        return Err(self.invalid(&key, "it is set twice with different spellings"));
+                    }
+                }
+                _ => return Err(ConfigError::UnknownKey { path: self.path.to_owned(), key }),
+            }
+        }
+        self.tables.entry(name.to_owned()).or_default().extend(values);
+        Ok(())
+    }
+
+    /// Returns the values of `arg` for the command whose table is `table`, or `None` if the file does not set it.
+    pub(super) fn values(&self, table: &str, arg: &Arg) -> Result<Option<Vec<String>>, ConfigError> {
+        let flag = arg_name(arg);
+        let fallbacks = if flag == DATA_DIR { self.data_dir_tables(table) } else { &[] };
+        let mut tables = std::iter::once(&table).chain(fallbacks);
+        let found = tables.find_map(|table| Some((table, self.tables.get(*table)?.get(flag)?)));
+        let Some((table, value)) = found else { return Ok(None) };
+        to_arg_values(value, arg).map(Some).map_err(|reason| self.invalid(&dotted(table, flag), reason))
+    }
+
+    /// Returns the tables from which a command inherits `data-dir`, in order. Administrative commands must reach the
+    /// directory of the process that this file starts.
+    fn data_dir_tables(&self, table: &str) -> &'static [&'static str] {
+        match table.split('.').next() {
+            Some("serve" | "peer" | "bridge") => &[""],
+            Some("cluster" | "fsck") if !self.tables.contains_key("serve") => &["peer", "bridge", ""],
+            _ => &["serve", ""],
+        }
+    }
+
+    fn invalid(&self, key: &str, reason: &str) -> ConfigError {
+        ConfigError::Flags(format!("the configuration file {} has an invalid {key:?}: {reason}", self.path.display()))
+    }
+}
+
+pub(super) fn dotted(table: &str, key: &str) -> String {
+    if table.is_empty() { key.to_owned() } else { format!("{table}.{key}") }
+}
+
+/// Converts a TOML value to argument values, rejecting types that would be misread as text.
+fn to_arg_values(value: &Value, arg: &Arg) -> Result<Vec<String>, &'static str> {
+    // `export = 0` is an attempt to switch exports off, whereas `data-dir = 1` can only name a directory.
+    let needs_string = arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() && arg_name(arg) != DATA_DIR;
+    let text = match value {
+        Value::String(text) => text.clone(),
+        Value::Boolean(switch) if matches!(arg.get_action(), ArgAction::SetTrue) => switch.to_string(),
+        Value::Boolean(_) => return Err("it is not a switch; give it a value or remove the key"),
+        Value::Integer(_) | Value::Float(_) if needs_string => return Err("expected a path in quotes, not a number"),
+        Value::Integer(number) => number.to_string(),
+        Value::Float(number) => number.to_string(),
+        Value::Datetime(time) => time.to_string(),
+        Value::Array(items) if items.len() > 1 && !matches!(arg.get_action(), ArgAction::Append) => {
+            return Err("expected one value, not a list");
+        }
+        Value::Array(items) => {
+            return Ok(items.iter().map(|item| to_arg_values(item, arg)).collect::<Result<Vec<_>, _>>()?.concat());
+        }
+        Value::Table(_) => return Err("expected a value, not a table"),
+    };
+    Ok(vec![text])
+}
