@@ -1,5 +1,6 @@
 //! Logging setup. Common field names: `peer.id`, `peer.addr`, `file.id`, `error`, `duration_ms`, `offences`.
 
+mod directives;
 mod targets;
 
 use std::ffi::OsStr;
@@ -7,8 +8,10 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::Once;
 
 use clap::ValueEnum;
+use grapevine_base::text::unquote;
 use rustix::process::{Signal, getpid, kill_process};
-use tracing_subscriber::filter::{LevelFilter, Targets, filter_fn};
+use tracing::warn;
+use tracing_subscriber::filter::{LevelFilter, filter_fn};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -35,8 +38,8 @@ pub enum LogOutput {
 /// `RUST_LOG` sets the filter. The default is `info`. `lapin` is always silenced
 /// because the relay and the bridge already report lost connections.
 pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
-    let directives: Option<Targets> = std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok());
-    let directives = directives.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
+    let variable = std::env::var("RUST_LOG").unwrap_or_default();
+    let (directives, unknown) = directives::parse(unquote(&variable));
     let directives = directives.with_target("lapin", LevelFilter::OFF);
     let max_level = directives.iter().map(|(_, level)| level).chain(directives.default_level()).max();
     // `filter_fn` evaluates each call site once and caches the result.
@@ -51,6 +54,9 @@ pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
     match format {
         LogFormat::Human => subscriber.with(lines.with_target(false)).init(),
         LogFormat::Json => subscriber.with(lines.json().event_format(targets::StableJson)).init(),
+    }
+    for directive in unknown {
+        warn!("RUST_LOG has no valid level in {directive:?}; use off, error, warn, info, debug, trace or MODULE=LEVEL");
     }
 }
 
