@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::dial::network;
 
-/// Maximum number of tracked addresses. Reaching it resets all counts.
+/// Maximum number of tracked addresses. Exceeding it resets all counts.
 const MAX_ADDRESSES: usize = 4096;
 
 /// A fixed-window rate limiter keyed by IP address.
@@ -29,15 +29,12 @@ impl RateLimiter {
 
     /// Starts a new window for `address` with a count of one.
     pub fn begin(&self, address: IpAddr) {
-        self.lock().insert(network(address), (1, Instant::now()));
+        self.lock_for(address).insert(network(address), (1, Instant::now()));
     }
 
     /// Records an event for `address` and returns whether the limit is now exceeded.
     pub fn count(&self, address: IpAddr) -> bool {
-        let mut counts = self.lock();
-        if counts.len() >= MAX_ADDRESSES {
-            counts.clear();
-        }
+        let mut counts = self.lock_for(address);
         let (count, since) = counts.entry(network(address)).or_insert((0, Instant::now()));
         if since.elapsed() >= self.window {
             (*count, *since) = (0, Instant::now());
@@ -50,6 +47,15 @@ impl RateLimiter {
     pub fn is_full(&self, address: IpAddr) -> bool {
         let is_full = |(count, since): &(u32, Instant)| *count >= self.limit && since.elapsed() < self.window;
         self.lock().get(&network(address)).is_some_and(is_full)
+    }
+
+    /// Locks the counts and ensures that there is capacity for `address`.
+    fn lock_for(&self, address: IpAddr) -> MutexGuard<'_, HashMap<IpAddr, (u32, Instant)>> {
+        let mut counts = self.lock();
+        if counts.len() >= MAX_ADDRESSES && !counts.contains_key(&network(address)) {
+            counts.clear();
+        }
+        counts
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, (u32, Instant)>> {
@@ -80,6 +86,10 @@ mod tests {
         let limiter = RateLimiter::new(0, Duration::from_mins(1));
         for address in 0..20_000_u32 {
             assert!(limiter.count(IpAddr::V4(address.into())));
+        }
+        assert!(limiter.lock().len() <= MAX_ADDRESSES);
+        for address in 0..20_000_u32 {
+            limiter.begin(IpAddr::V4(address.into()));
         }
         assert!(limiter.lock().len() <= MAX_ADDRESSES);
     }
