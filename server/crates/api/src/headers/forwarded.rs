@@ -41,7 +41,7 @@ impl Proxies {
         let lines = parts.headers.get_all(FORWARDED_FOR).iter();
         let entries: Vec<&[u8]> = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).collect();
         // A trusted proxy writes only valid addresses, so ignore everything left of an invalid entry.
-        let read = |text: &&[u8]| std::str::from_utf8(text).ok()?.trim().parse().ok();
+        let read = |text: &&[u8]| parse_hop(std::str::from_utf8(text).ok()?.trim());
         let hops: Vec<IpAddr> = remote_ip(parts).into_iter().chain(entries.iter().rev().map_while(read)).collect();
         hops.iter().find(|address| !self.trusts(**address)).or(hops.last()).copied()
     }
@@ -57,6 +57,12 @@ impl Proxies {
         }
         Ok(Some(name.parse()?))
     }
+}
+
+/// Parses an `X-Forwarded-For` entry. Some proxies append the client's port or put an IPv6 address in brackets.
+fn parse_hop(entry: &str) -> Option<IpAddr> {
+    let bare = entry.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(entry);
+    bare.parse().or_else(|_has_port| entry.parse().map(|address: SocketAddr| address.ip())).ok()
 }
 
 /// Returns the remote address of the TCP connection.
@@ -98,6 +104,10 @@ mod tests {
         for (from, forwarded, address) in [
             ("10.0.0.1", &["203.0.113.7"][..], "203.0.113.7"),
             ("::ffff:10.0.0.1", &["203.0.113.7"], "203.0.113.7"),
+            ("10.0.0.1", &["203.0.113.7:4711, 10.0.0.2:80"], "203.0.113.7"),
+            ("10.0.0.1", &["[2001:db8::7]:4711, [::1]"], "2001:db8::7"),
+            ("10.0.0.1", &["2001:db8::7:80"], "2001:db8::7:80"),
+            ("10.0.0.1", &["1.1.1.1, 203.0.113.7:x"], "10.0.0.1"),
             // The client forged the first entry.
             ("10.0.0.1", &["1.1.1.1, 203.0.113.7, 10.0.0.2"], "203.0.113.7"),
             ("10.0.0.1", &["1.1.1.1", "203.0.113.7"], "203.0.113.7"),
