@@ -201,7 +201,8 @@ pub mod http {
         }
     }
     pub mod upload {
-        pub use grapevine_api::extract::multipart::{may_contain as may_have, receive, refuse_encoded};
+        pub use grapevine_api::extract::multipart::{may_contain as may_have, receive};
+        pub use grapevine_api::headers::content::refuse_encoded;
     }
     pub mod window {
         pub use grapevine_api::peer_ui::PeerUi as Window;

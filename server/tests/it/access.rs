@@ -153,6 +153,17 @@ async fn download_link_names_a_user_but_grants_nothing() {
 }
 
 #[tokio::test]
+async fn sharing_requires_an_existing_account() {
+    let app = App::start().await;
+    let path = format!("/shares/{}", app.upload("ann", "a", "x").await.id);
+    let [ann, bob] = ["ann", "bob"].map(|name| add_user_with_token(&app.dir, name, UserRole::User));
+    for (token, target, status) in [(&ann, "bbo", 422), (&bob, "bbo", 404), (&ann, "bob", 201), (&bob, "bbo", 403)] {
+        let share = app.request(Method::POST, &path).bearer_auth(token).json(&json!({ "target_user_id": target }));
+        assert_eq!(share.send().await.unwrap().status(), status);
+    }
+}
+
+#[tokio::test]
 async fn admins_manage_users_and_tokens_over_the_api() {
     let app = App::start().await;
     let anonymous =

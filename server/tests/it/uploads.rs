@@ -79,6 +79,7 @@ async fn file_name_encodings_are_decoded() {
     for (name, expected) in [
         (&b"filename=\"\xe4.txt\""[..], "ä.txt"),
         ("filename=\"ä.txt\"".as_bytes(), "ä.txt"),
+        (b"filename=\"a %22b%22.txt\"", "a \"b\".txt"),
         (b"filename*=UTF-8''%e2%82%ac%20rates.txt", "€ rates.txt"),
         (b"filename=\"EUR rates.txt\"; filename*=UTF-8''%e2%82%ac%20rates.txt", "€ rates.txt"),
     ] {

@@ -81,6 +81,8 @@ pub enum ApiError {
     /// The body is truncated or does not match its media type.
     #[error("malformed request body: {0}")]
     BrokenBody(String),
+    #[error("the received content does not match {0}; nothing was changed, so check the digest and retry")]
+    DigestMismatch(&'static str),
     #[error("timed out reading the request body")]
     TooSlow,
     #[error("an upload with this Idempotency-Key is in progress; retry when it has finished")]
@@ -118,6 +120,8 @@ pub enum ApiError {
         "the catalogue was moved, replaced or removed while the server was running; nothing was changed (see /ready)"
     )]
     Displaced,
+    #[error("failed to commit to the catalogue; the change may still take effect. Retry when /ready succeeds")]
+    CommitFailed,
     /// An unexpected server error. Its cause is logged but not sent to the client.
     #[error("internal server error; see the server log")]
     Internal(#[source] Box<dyn Error + Send + Sync>),
@@ -151,6 +155,7 @@ impl ApiError {
             }
             Self::EncodedBody => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "encoded-body", "Unsupported content encoding"),
             Self::BrokenBody(_) => (StatusCode::BAD_REQUEST, "broken-body", "Malformed request body"),
+            Self::DigestMismatch(_) => (StatusCode::BAD_REQUEST, "digest-mismatch", "Digest mismatch"),
             Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too-slow", "Request timeout"),
             Self::KeyAtWork => (StatusCode::CONFLICT, "key-at-work", "Upload in progress"),
             Self::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key-reused", "Idempotency key already used"),
@@ -169,6 +174,7 @@ impl ApiError {
             Self::BadContent(_) => {
                 (StatusCode::INTERNAL_SERVER_ERROR, "bad-content", "File content missing or corrupt")
             }
+            Self::CommitFailed => (StatusCode::SERVICE_UNAVAILABLE, "commit-failed", "Commit failed"),
             Self::Displaced => (StatusCode::SERVICE_UNAVAILABLE, "catalogue-displaced", "Catalogue unavailable"),
             Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "Internal error"),
         }
@@ -285,6 +291,7 @@ impl From<StoreError> for ApiError {
             StoreError::SharedWithOwner => Self::Invalid(error.to_string()),
             StoreError::NoMoreVersions | StoreError::Republishing => Self::Conflict(error.to_string()),
             StoreError::Db(DbError::Displaced(_)) => Self::Displaced,
+            StoreError::Db(DbError::Commit(_)) => Self::CommitFailed,
             StoreError::Db(_)
             | StoreError::NoCatalogue { .. }
             | StoreError::EmptyCatalogue { .. }

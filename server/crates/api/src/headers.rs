@@ -1,6 +1,9 @@
 //! Parsing and generation of HTTP headers.
 
+pub mod content;
+pub(crate) mod cookies;
 pub(crate) mod csp;
+pub(crate) mod digest;
 pub mod disposition;
 pub mod forwarded;
 pub mod idempotency;

@@ -4,13 +4,14 @@ use axum::body::Body;
 use axum::extract::{FromRequest, OptionalFromRequest, Request};
 use axum::http::{HeaderMap, header};
 use futures_util::StreamExt as _;
+use grapevine_base::text;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::AppState;
 use crate::error::ApiError;
-use crate::extract::multipart::refuse_encoded;
+use crate::headers::content;
 
 const MAX_BODY_BYTES: usize = 64 * 1024;
 
@@ -30,8 +31,7 @@ impl<T: DeserializeOwned> FromRequest<AppState> for JsonBody<T> {
         if !is_json(&parts.headers) {
             return Err(ApiError::UnsupportedMediaType("send the body as application/json".to_owned()));
         }
-        refuse_encoded(&parts.headers)?;
-        parse(&read(state, body).await?)
+        parse(&read(state, &parts.headers, body).await?)
     }
 }
 
@@ -41,8 +41,7 @@ impl<T: DeserializeOwned> OptionalFromRequest<AppState> for JsonBody<T> {
 
     async fn from_request(request: Request, state: &AppState) -> Result<Option<Self>, ApiError> {
         let (parts, body) = request.into_parts();
-        refuse_encoded(&parts.headers)?;
-        let bytes = read(state, body).await?;
+        let bytes = read(state, &parts.headers, body).await?;
         if bytes.trim_ascii().is_empty() {
             return Ok(None);
         }
@@ -55,10 +54,11 @@ impl<T: DeserializeOwned> OptionalFromRequest<AppState> for JsonBody<T> {
 
 /// Parses a JSON object. Rejects arrays, which serde would accept as positional struct fields.
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<JsonBody<T>, ApiError> {
-    if bytes.trim_ascii().starts_with(b"[") {
+    let text = text::decode(bytes).map_err(|error| ApiError::Invalid(format!("failed to decode the body: {error}")))?;
+    if text.trim_ascii().starts_with('[') {
         return Err(ApiError::Invalid("send the body as a JSON object".to_owned()));
     }
-    let mut json = serde_json::Deserializer::from_slice(bytes);
+    let mut json = serde_json::Deserializer::from_str(&text);
     let value = serde_path_to_error::deserialize(&mut json).map_err(|error| ApiError::Invalid(error.to_string()))?;
     json.end().map_err(|error| ApiError::Invalid(error.to_string()))?;
     Ok(JsonBody(value))
@@ -71,7 +71,8 @@ fn is_json(headers: &HeaderMap) -> bool {
     essence == "application/json" || (essence.starts_with("application/") && essence.ends_with("+json"))
 }
 
-async fn read(state: &AppState, body: Body) -> Result<Vec<u8>, ApiError> {
+async fn read(state: &AppState, headers: &HeaderMap, body: Body) -> Result<Vec<u8>, ApiError> {
+    let mut digests = content::check(headers)?;
     let mut chunks = body.into_data_stream();
     let collect = async {
         let mut bytes = Vec::new();
@@ -82,6 +83,8 @@ async fn read(state: &AppState, body: Body) -> Result<Vec<u8>, ApiError> {
             }
             bytes.extend_from_slice(&chunk);
         }
+        digests.update(&bytes);
+        digests.verify()?;
         Ok(bytes)
     };
     timeout(state.config.limits.body_time, collect).await.map_err(|_elapsed| ApiError::TooSlow)?

@@ -23,6 +23,8 @@ use tokio::time::{Instant, timeout};
 use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::multipart::epilogue::Epilogue;
+use crate::headers::content;
+use crate::headers::digest::Digests;
 use crate::headers::disposition::FormField;
 use crate::headers::single_value::single;
 use crate::min_rate::MinRate;
@@ -35,15 +37,15 @@ const MAX_OVERHEAD_BYTES: u64 = 64 * 1024;
 /// Writes the file in a multipart body to disk.
 ///
 /// # Errors
-/// Fails if the body does not contain exactly one file, is too large, malformed or too slow, or if a disk write fails.
-/// No partial file remains.
+/// Fails if the body does not contain exactly one file, is too large, malformed or too slow, if a digest does not
+/// match, or if a disk write fails. No partial file remains.
 pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Result<NewContent, ApiError> {
-    refuse_encoded(headers)?;
+    let digests = content::check(headers)?;
     let (bytes_max, announced) = (state.config.max_upload_bytes, content_length(headers));
     if announced.is_some_and(|bytes| bytes > bytes_max.saturating_add(MAX_OVERHEAD_BYTES)) {
         return Err(ApiError::TooLarge(bytes_max));
     }
-    let form = Form::new(state, headers, body)?;
+    let form = Form::new(state, headers, body, digests)?;
     state.store.admit(announced.unwrap_or_default()).await?;
     form.receive(state).await
 }
@@ -58,26 +60,19 @@ pub fn may_contain(headers: &HeaderMap, size_bytes: u64) -> bool {
         .is_none_or(|bytes| (size_bytes..=size_bytes.saturating_add(MAX_OVERHEAD_BYTES)).contains(&bytes))
 }
 
-/// Rejects compressed request bodies.
-///
-/// # Errors
-/// Fails if `Content-Encoding` is anything other than `identity`.
-pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), ApiError> {
-    let codings = headers.get_all(header::CONTENT_ENCODING);
-    let is_plain = codings.iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(b"identity"));
-    if is_plain { Ok(()) } else { Err(ApiError::EncodedBody) }
-}
-
 struct Form {
     multipart: Multipart<'static>,
     body: SharedBody,
     /// Bytes that the parser may still read before it must yield file data.
     allowance: Arc<AtomicU64>,
     min_rate: MinRate,
+    /// The request's digests, applied to the file alone. RFC 9530 applies them to the whole body, but a client such as
+    /// `curl -F` cannot hash a body that has a random boundary.
+    file_digests: Digests,
 }
 
 impl Form {
-    fn new(state: &AppState, headers: &HeaderMap, body: Body) -> Result<Self, ApiError> {
+    fn new(state: &AppState, headers: &HeaderMap, body: Body, digests: Digests) -> Result<Self, ApiError> {
         let content_type = single(headers, &header::CONTENT_TYPE)?.and_then(|value| value.to_str().ok());
         let boundary = multer::parse_boundary(content_type.unwrap_or_default())
             .map_err(|_other| ApiError::UnsupportedMediaType("send the file as multipart/form-data".to_owned()))?;
@@ -85,9 +80,11 @@ impl Form {
         let body = SharedBody(Arc::new(Mutex::new(BodyState {
             body: body.into_data_stream(),
             epilogue: Epilogue::new(&boundary),
+            digests: digests.clone(),
         })));
         let chunks = BoundedBody { body: body.clone(), allowance: Arc::clone(&allowance), should_yield: false };
-        Ok(Self { multipart: Multipart::new(chunks, boundary), body, allowance, min_rate: state.config.limits.pace() })
+        let min_rate = state.config.limits.pace();
+        Ok(Self { multipart: Multipart::new(chunks, boundary), body, allowance, min_rate, file_digests: digests })
     }
 
     async fn receive(mut self, state: &AppState) -> Result<NewContent, ApiError> {
@@ -103,17 +100,21 @@ impl Form {
             }
             let name = checked_name(form_field.filename)?;
             let content_type = field.content_type().map_or_else(|| DEFAULT_MEDIA_TYPE.to_owned(), ToString::to_string);
+            let mut part_digests = content::check(field.headers())?;
             let mut content = state.store.receive(state.config.max_upload_bytes).await?;
             while let Some(chunk) = self.next_chunk(&mut field).await? {
+                part_digests.update(&chunk);
+                self.file_digests.update(&chunk);
                 content.write(chunk).await?;
             }
+            part_digests.verify()?;
             file = Some(NewContent { name, content_type, received: content.finish().await? });
         }
         self.finish().await?;
         file.ok_or_else(|| ApiError::Invalid(format!("the body has no file in a field named {}", FIELDS.join(" or "))))
     }
 
-    /// Reads the rest of the body and checks that it is complete and has no data after the closing boundary.
+    /// Reads the rest of the body and checks that it is complete, ends at the closing boundary and matches its digests.
     async fn finish(&mut self) -> Result<(), ApiError> {
         let mut rest =
             BoundedBody { body: self.body.clone(), allowance: Arc::clone(&self.allowance), should_yield: false };
@@ -121,7 +122,7 @@ impl Form {
         if self.body.lock().epilogue.has_trailing_data() {
             return Err(ApiError::BrokenBody("unexpected data after the closing multipart boundary".to_owned()));
         }
-        Ok(())
+        self.body.lock().digests.verify_either(&self.file_digests)
     }
 
     async fn field(&mut self) -> Result<Option<Field<'static>>, ApiError> {
@@ -185,6 +186,7 @@ struct SharedBody(Arc<Mutex<BodyState>>);
 struct BodyState {
     body: BodyDataStream,
     epilogue: Epilogue,
+    digests: Digests,
 }
 
 impl SharedBody {
@@ -193,6 +195,7 @@ impl SharedBody {
         let next = Pin::new(&mut state.body).poll_next(context);
         if let Poll::Ready(Some(Ok(chunk))) = &next {
             state.epilogue.feed(chunk);
+            state.digests.update(chunk);
         }
         next
     }

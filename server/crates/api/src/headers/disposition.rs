@@ -95,13 +95,14 @@ fn skip_past<'a>(rest: &mut &'a [u8], end: u8) -> Option<&'a [u8]> {
 
 /// Consumes a quoted string, starting after its opening quote.
 ///
-/// Browsers encode a quote as `%22` (WHATWG HTML, 4.10.21.8), other clients as `\"`. Any other backslash is literal,
-/// because old browsers send Windows paths.
+/// Browsers and curl encode a quote as `%22` (WHATWG HTML, 4.10.21.8), other clients as `\"`. They escape neither
+/// backslashes nor percent signs, so any others are literal.
 fn unquoted(rest: &mut &[u8]) -> Vec<u8> {
     let mut value = Vec::new();
     loop {
         match rest {
-            [b'\\', b'"', more @ ..] => {
+            // A quote at the end of the header closes the string, even after a backslash.
+            [b'\\', b'"', more @ ..] | [b'%', b'2', b'2', more @ ..] if !more.is_empty() => {
                 value.push(b'"');
                 *rest = more;
             }
@@ -177,7 +178,10 @@ mod tests {
             (b"form-data;NAME=\"file\" ; FileName=\"a;b=c.txt\"", file("a;b=c.txt")),
             (b"form-data; filename=\"a\"; name=\"file\"", file("a")),
             (b"form-data; name=\"file\"; filename=\"a\\\"b\"", file("a\"b")),
-            (b"form-data; name=\"file\"; filename=\"a%22b\"", file("a%22b")),
+            (b"form-data; name=\"file\"; filename=\"a%22b\"", file("a\"b")),
+            (b"form-data; name=\"file\"; filename=\"%22100%25%20%22\"", file("\"100%25%20\"")),
+            (b"form-data; name=\"file\"; filename*=UTF-8''a%2522b", file("a%22b")),
+            (b"form-data; name=\"file\"; filename=\"a\\\"", file("a\\")),
             (b"form-data; name=\"file\"; filename=\"C:\\dir\\a.txt\"", file("C:\\dir\\a.txt")),
             ("form-data; name=\"file\"; filename=\"ä.txt\"".as_bytes(), file("ä.txt")),
             (b"form-data; name=\"file\"; filename=\"\xe4.txt\"", file("ä.txt")),

@@ -57,13 +57,14 @@ pub struct ListQuery {
 #[utoipa::path(post, path = "/files", tag = "files", security(("user" = [])),
     params(("idempotency-key" = Option<String>, Header,
         description = "A unique string of up to 255 characters. Uploading the same file with the same key within 24 hours \
-         returns the original response")),
+         returns the original response"),
+        ("repr-digest" = Option<String>, Header, description = "Digest of the file to verify, as `sha-256=:BASE64:`")),
     request_body(content = UploadForm, content_type = "multipart/form-data"),
     responses(
         (status = 201, description = "File stored", body = FileOut,
             headers(("location" = String, description = "The file's path"), ("etag" = String, description = "`\"1\"`"),
                 ("idempotency-replayed" = String, description = "`true` if an earlier request created the file"))),
-        (status = 400, description = "Malformed or incomplete body, or invalid idempotency key"),
+        (status = 400, description = "Malformed or partial body, digest mismatch, or invalid idempotency key"),
         (status = 401, description = "Authentication required"),
         (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
@@ -73,7 +74,7 @@ pub struct ListQuery {
         (status = 415, description = "The body must be uncompressed multipart/form-data"),
         (status = 422, description = "The body does not contain exactly one file, the file name is invalid, or the idempotency key was \
          used for another file"),
-        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
     ))]
 pub(crate) async fn upload(
@@ -139,12 +140,13 @@ pub(crate) async fn list(
 #[utoipa::path(put, path = "/files/{id}", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"),
         ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`"),
-        ("if-none-match" = Option<String>, Header, description = "Return 412 if this `ETag` matches")),
+        ("if-none-match" = Option<String>, Header, description = "Return 412 if this `ETag` matches"),
+        ("repr-digest" = Option<String>, Header, description = "Digest of the file to verify, as `sha-256=:BASE64:`")),
     request_body(content = UploadForm, content_type = "multipart/form-data"),
     responses(
         (status = 200, description = "File stored", body = FileOut,
             headers(("etag" = String, description = "The new version in quotes"))),
-        (status = 400, description = "Malformed or incomplete body"),
+        (status = 400, description = "Malformed or partial body, or digest mismatch"),
         (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may replace the file"),
         (status = 404, description = "The file does not exist, or you do not have access"),
@@ -154,7 +156,7 @@ pub(crate) async fn list(
         (status = 415, description = "The body must be uncompressed multipart/form-data"),
         (status = 422, description = "The body does not contain exactly one file, or the file name is invalid"),
         (status = 428, description = "If-Match is missing"),
-        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
     ))]
 pub(crate) async fn replace(
@@ -190,7 +192,7 @@ pub(crate) async fn replace(
         (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 428, description = "If-Match is missing"),
-        (status = 503, description = "Writes are disabled because the catalogue was moved or removed"),
+        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full and the reserved space is used up"),
     ))]
 pub(crate) async fn delete(
@@ -207,7 +209,7 @@ pub(crate) async fn delete(
 }
 
 /// Returns the file if `user` owns it. This is an early check; the write transaction checks again.
-async fn owned_file(state: &AppState, id: &str, user: &UserId) -> Result<FileRecord, ApiError> {
+pub(crate) async fn owned_file(state: &AppState, id: &str, user: &UserId) -> Result<FileRecord, ApiError> {
     let file = state.store.file(file_id(id)?, user.clone(), None).await?;
     if file.owner == *user { Ok(file) } else { Err(ApiError::NotOwner) }
 }

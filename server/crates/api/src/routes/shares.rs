@@ -11,6 +11,7 @@ use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::middleware::auth::Caller;
+use crate::routes::files::owned_file;
 use crate::{AppState, file_id};
 
 /// Share a file with another user
@@ -26,7 +27,7 @@ use crate::{AppState, file_id};
         (status = 408, description = "Timed out reading the request body"),
         (status = 413, description = "The body is larger than 64 KiB"),
         (status = 415, description = "The body must be uncompressed application/json"),
-        (status = 422, description = "The user ID is missing, invalid or the owner's, or a field is unknown"),
+        (status = 422, description = "The user ID is missing, invalid, the owner's or without an account, or a field is unknown"),
     ))]
 pub(crate) async fn share(
     State(state): State<AppState>,
@@ -35,6 +36,13 @@ pub(crate) async fn share(
     body: Result<JsonBody<ShareIn>, ApiError>,
 ) -> Result<(StatusCode, Json<ShareOut>), ApiError> {
     let (file, target) = (file_id(&id)?, body?.0.target_user_id.trim().parse::<UserId>()?);
+    if state.accounts.now()?.is_some_and(|accounts| !accounts.users.contains_key(&target)) {
+        // Access errors take precedence.
+        owned_file(&state, &id, &user).await?;
+        return Err(ApiError::Invalid(format!(
+            "cannot share with {target}: no such account; check the name, or ask an admin to add the user"
+        )));
+    }
     let store = state.store.clone();
     // Use a task so that the event is emitted even if the client disconnects.
     let task = state.tasks.spawn(async move { store.share(file, user, target).await });
