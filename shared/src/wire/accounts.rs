@@ -55,6 +55,15 @@ pub struct Accounts {
     pub tokens: BTreeMap<String, Token>,
 }
 
+/// The stored record of a browser sign-in. The session ID itself is never stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionRecord {
+    /// Public ID of the token that was used to sign in.
+    pub token: String,
+    /// Expiry time, in milliseconds since the Unix epoch.
+    pub expires_ms: u64,
+}
+
 /// The stored record of an API token. The secret itself is never stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {

@@ -1,6 +1,6 @@
 //! Authentication and role-based authorisation.
 //!
-//! With accounts, clients send a token in the `Authorization` header or in the cookie set by `/signin`. Without
+//! With accounts, clients send a token in the `Authorization` header, or the session cookie from `/signin`. Without
 //! accounts, the server trusts `X-User-Id` and grants full access, so it should listen only on loopback.
 
 use std::borrow::Cow;
@@ -15,6 +15,7 @@ use axum::http::{HeaderMap, HeaderName, Method, Response, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Redirect};
 use grapevine_net::rate_limit::RateLimiter;
+use grapevine_storage::accounts::sessions::Sessions;
 use grapevine_storage::accounts::{AccountRegistry, AccountsError, SignedIn};
 use grapevine_storage::store::status::FileScope;
 use shared::ids::UserId;
@@ -22,6 +23,7 @@ use shared::wire::accounts::UserRole;
 use shared::wire::rest::USER_HEADER;
 
 use crate::error::ApiError;
+use crate::headers::cookies;
 use crate::headers::forwarded::{Proxies, header_text};
 use crate::headers::single_value::single;
 use crate::middleware::audit::{AuditEntry, AuditLog};
@@ -86,13 +88,11 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 36] = [
 ];
 
 /// Path prefixes served without authentication. These pages contain no secrets.
-const PUBLIC_PATHS: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json", "/signin", "/signout"];
+pub(crate) const PUBLIC_PATHS: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json", "/signin", "/signout"];
 /// Downloads accept the query parameter `user` in place of `X-User-Id`, because a link cannot set headers.
 const DOWNLOAD_ROUTES: [&str; 2] = ["/files/{id}", "/peers/{id}/files/{file_id}"];
 /// Unauthenticated requests for this path are redirected to the sign-in page.
 const DASHBOARD: &str = "/ui/";
-/// Name of the cookie that holds a browser's token.
-pub(crate) const COOKIE: &str = "grapevine";
 
 impl Permission {
     fn required_for(path: &str, method: &Method) -> Self {
@@ -120,10 +120,11 @@ fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// Authenticates requests by token or trusted proxy header. Clones share state.
+/// Authenticates requests by token, session or trusted proxy header. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Authenticator {
     accounts: AccountRegistry,
+    pub(crate) sessions: Sessions,
     /// Counts invalid tokens per client address.
     failures: Arc<RateLimiter>,
     pub(crate) uses_tls: bool,
@@ -135,7 +136,7 @@ impl Authenticator {
     pub fn new(accounts: AccountRegistry, uses_tls: bool, proxies: Proxies) -> Self {
         let audit = accounts.dir().map(AuditLog::new);
         let failures = Arc::new(RateLimiter::new(MAX_FAILURES, FAILURE_WINDOW));
-        Self { accounts, failures, uses_tls, proxies, audit }
+        Self { sessions: Sessions::load(accounts.clone()), accounts, failures, uses_tls, proxies, audit }
     }
 
     /// Returns the client's address, taking trusted proxies into account.
@@ -152,8 +153,27 @@ impl Authenticator {
         })
     }
 
+    /// Verifies the bearer token or, without one, the cookies. Adds the session, if any, to the request's extensions.
+    fn verify_credentials(&self, parts: &mut Parts) -> Result<SignedIn, ApiError> {
+        if let Some(token) = bearer(&parts.headers)? {
+            return self.verify_token(&token, self.address(parts));
+        }
+        let mut refusal = ApiError::NoToken;
+        for (_name, id) in cookies::sessions(&parts.headers) {
+            if let Some(session) = self.sessions.find(id)
+                && let Some(identity) = session.identity()?
+            {
+                parts.extensions.insert(session);
+                return Ok(identity);
+            }
+            // Not counted as a failed attempt: browsers also send expired sessions and those of other servers.
+            refusal = ApiError::WrongToken;
+        }
+        self.verify_token(cookies::token(&parts.headers).ok_or(refusal)?, self.address(parts))
+    }
+
     /// Authenticates a request. Returns `None` if neither accounts nor proxy authentication are configured.
-    fn identify(&self, parts: &Parts) -> Result<Option<SignedIn>, ApiError> {
+    fn identify(&self, parts: &mut Parts) -> Result<Option<SignedIn>, ApiError> {
         // A bearer token takes precedence over the proxy header because it may be read-only.
         if let Some(user) = self.proxies.user(parts)?
             && bearer(&parts.headers)?.is_none()
@@ -167,8 +187,7 @@ impl Authenticator {
         if self.accounts.now()?.is_none() && !self.proxies.authenticates_users() {
             return Ok(None);
         }
-        let token = token(&parts.headers)?.ok_or(ApiError::NoToken)?;
-        let mut signed_in = self.verify_token(&token, self.address(parts))?;
+        let mut signed_in = self.verify_credentials(parts)?;
         // Admins may act as any user.
         if let Some(user) = requested_user(parts)?
             && user != signed_in.user
@@ -194,7 +213,7 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
     let (mut parts, body) = request.into_parts();
     let path = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
     if path.as_deref() == Some(DASHBOARD)
-        && matches!(authenticator.identify(&parts), Err(error) if error.needs_sign_in())
+        && matches!(authenticator.identify(&mut parts), Err(error) if error.needs_sign_in())
     {
         return Redirect::to("../signin").into_response();
     }
@@ -204,7 +223,7 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
         return next.run(Request::from_parts(parts, body)).await;
     }
     let (from, method, path) = (authenticator.address(&parts), parts.method.clone(), parts.uri.path().to_owned());
-    let (identity, response) = match authenticator.identify(&parts) {
+    let (identity, response) = match authenticator.identify(&mut parts) {
         Ok(None) => return next.run(Request::from_parts(parts, body)).await,
         Ok(Some(identity))
             if !permission.is_granted_to(identity.role) || (identity.reads_only && !is_read(&method)) =>
@@ -222,22 +241,11 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
     response
 }
 
-/// Returns the bearer token (RFC 6750, section 2.1), falling back to the sign-in cookie.
-fn token(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
-    Ok(bearer(headers)?.or_else(|| cookie(headers)))
-}
-
 /// Returns the bearer token in `Authorization`. Other schemes are ignored because they may be meant for a proxy.
 fn bearer(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     let value = single(headers, &header::AUTHORIZATION)?.and_then(|value| value.to_str().ok()?.split_once(' '));
     let token = value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     Ok(token.map(|(_, token)| token.trim().to_owned()))
-}
-
-fn cookie(headers: &HeaderMap) -> Option<String> {
-    let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-    let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
-    cookies.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
 }
 
 /// Returns the user that the request names, unverified. The header takes precedence because a proxy may have set it.

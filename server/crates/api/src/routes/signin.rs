@@ -1,19 +1,22 @@
-//! Browser sign-in, which stores a token in a cookie. Browsers cannot set `Authorization` on a WebSocket handshake.
+//! Browser sign-in, which exchanges a token for a session cookie. Browsers cannot set `Authorization` on a WebSocket.
 
 use axum::body::Body;
 use axum::extract::State;
 use axum::extract::rejection::FormRejection;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Response, StatusCode, header};
-use axum::response::{Html, IntoResponse as _, Redirect};
+use axum::http::{HeaderMap, Response, StatusCode};
+use axum::response::{AppendHeaders, Html, IntoResponse as _, Redirect};
 use axum::routing::get;
 use axum::{Form, Router};
+use grapevine_storage::accounts::SignedIn;
+use grapevine_storage::accounts::sessions::{Session, Sessions};
 use serde::Deserialize;
+use tokio::task::spawn_blocking;
 
 use crate::error::ApiError;
-use crate::headers::csp;
+use crate::headers::{cookies, csp};
 use crate::middleware::audit::AuditEntry;
-use crate::middleware::auth::{Authenticator, COOKIE};
+use crate::middleware::auth::Authenticator;
 
 const PAGE: &str = include_str!("signin.html");
 const ERROR_PLACEHOLDER: &str = "<!--error-->";
@@ -21,7 +24,7 @@ const ERROR_PLACEHOLDER: &str = "<!--error-->";
 const WELCOME: &str = include_str!("welcome.html");
 const USER_PLACEHOLDER: &str = "USER";
 
-#[derive(Debug, Deserialize)]
+#[derive(Deserialize)]
 struct SignInForm {
     token: String,
 }
@@ -39,14 +42,7 @@ async fn sign_in(
     let Ok(Form(SignInForm { token })) = form else { return page("Enter a token.") };
     let token = token.trim();
     match authenticator.verify_token(token, authenticator.address(&parts)) {
-        Ok(signed_in) => {
-            // URL encoding leaves no character that could end the HTML attribute.
-            let user: String = url::form_urlencoded::byte_serialize(signed_in.user.as_str().as_bytes()).collect();
-            let origin = parts.headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes);
-            let is_secure = authenticator.uses_tls || origin.starts_with(b"https:");
-            let secure = if is_secure { "; Secure" } else { "" };
-            (cookie(&format!("{token}{secure}")), Html(WELCOME.replace(USER_PLACEHOLDER, &user))).into_response()
-        }
+        Ok(identity) => start_session(authenticator, &parts.headers, identity).await.into_response(),
         Err(error @ (ApiError::WrongToken | ApiError::TooManyAttempts)) => {
             let (from, path) = (authenticator.address(&parts), parts.uri.path().to_owned());
             let (identity, method, status) = (None, parts.method, StatusCode::UNAUTHORIZED);
@@ -57,13 +53,31 @@ async fn sign_in(
     }
 }
 
-async fn sign_out() -> Response<Body> {
-    (cookie("; Max-Age=0"), Redirect::to("signin")).into_response()
+async fn start_session(
+    authenticator: Authenticator,
+    headers: &HeaderMap,
+    identity: SignedIn,
+) -> Result<Response<Body>, ApiError> {
+    let (sessions, token) = (authenticator.sessions, identity.token.ok_or(ApiError::NoToken)?);
+    end_sessions(&sessions, headers).await?;
+    let id = spawn_blocking(move || sessions.start(&token)).await??;
+    // URL encoding leaves no character that could end the HTML attribute.
+    let user: String = url::form_urlencoded::byte_serialize(identity.user.as_str().as_bytes()).collect();
+    let cookies = AppendHeaders(cookies::set(headers, &id, authenticator.uses_tls));
+    Ok((cookies, Html(WELCOME.replace(USER_PLACEHOLDER, &user))).into_response())
 }
 
-/// Builds the `Set-Cookie` header. The cookie is hidden from scripts and sent only with same-site requests.
-fn cookie(value: &str) -> [(header::HeaderName, String); 1] {
-    [(header::SET_COOKIE, format!("{COOKIE}={value}; HttpOnly; SameSite=Strict; Path=/"))]
+async fn sign_out(State(authenticator): State<Authenticator>, headers: HeaderMap) -> Result<Response<Body>, ApiError> {
+    let names = end_sessions(&authenticator.sessions, &headers).await?;
+    Ok((AppendHeaders(cookies::clear(&headers, &names)), Redirect::to("signin")).into_response())
+}
+
+/// Ends the client's sessions with this server and returns the names of their cookies.
+async fn end_sessions<'a>(sessions: &Sessions, headers: &'a HeaderMap) -> Result<Vec<&'a str>, ApiError> {
+    let (names, own): (Vec<_>, Vec<_>) =
+        cookies::sessions(headers).filter_map(|(name, id)| Some((name, sessions.find(id)?))).unzip();
+    spawn_blocking(move || own.into_iter().for_each(Session::end)).await?;
+    Ok(names)
 }
 
 fn page(error: &str) -> Response<Body> {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -18,9 +19,10 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use grapevine_base::events::format::StreamFormat;
 use grapevine_base::events::frame::Frame;
 use grapevine_base::events::subscription::Subscription;
+use grapevine_storage::accounts::sessions::Session;
 use grapevine_storage::accounts::{AccountRegistry, SignedIn};
 use serde::Deserialize;
-use shared::wire::stream::{HEARTBEAT, StreamPosition};
+use shared::wire::stream::{HEARTBEAT, StreamPosition, VERSION};
 use tokio::select;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
@@ -83,6 +85,7 @@ pub(crate) struct RecordingQuery {
 pub(crate) async fn stream(
     State(state): State<MonitorState>,
     identity: Option<Extension<SignedIn>>,
+    session: Option<Extension<Session>>,
     query: Result<Query<StreamQuery>, QueryRejection>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response<Body>, ApiError> {
@@ -93,6 +96,7 @@ pub(crate) async fn stream(
     let subscriber = Subscriber {
         visibility: Visibility::for_client(&state, identity.as_ref()),
         identity,
+        session: session.map(|Extension(session)| session),
         accounts: state.accounts,
         compressed,
         format,
@@ -126,6 +130,7 @@ type Sink = SplitSink<WebSocket, Message>;
 
 struct Subscriber {
     identity: Option<SignedIn>,
+    session: Option<Session>,
     accounts: AccountRegistry,
     visibility: Visibility,
     compressed: bool,
@@ -150,11 +155,16 @@ async fn serve(
     let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut last_received, mut last_snapshot) = (Instant::now(), None::<Instant>);
+    let opened = last_received;
     let end = loop {
         let sent = select! {
             () = token.cancelled() => break End::Shutdown,
             message = messages.next() => match message {
                 Some(Ok(message)) if !matches!(message, Message::Close(_)) => { last_received = Instant::now(); Ok(()) }
+                Some(Err(_)) if subscriber.format == StreamFormat::Basic && opened.elapsed() < HEARTBEAT => {
+                    count_early_abort();
+                    break End::Disconnected;
+                }
                 Some(_) | None => break End::Disconnected,
             },
             _ = ping.tick() => {
@@ -177,6 +187,19 @@ async fn serve(
     close(&mut sink, end).await;
 }
 
+/// Logs a hint, once, if clients keep dropping the connection right after the snapshot. A `watch` that reads stream
+/// format 1 does so in a loop. Its request is identical to that of release 0.1.0, so it cannot be given its own format.
+fn count_early_abort() {
+    const HINT_AFTER: u64 = 10;
+    static ABORTS: AtomicU64 = AtomicU64::new(0);
+    if ABORTS.fetch_add(1, Ordering::Relaxed) + 1 == HINT_AFTER {
+        warn!(
+            "clients keep dropping /ws right after the snapshot; `grapevine watch` from before release 0.1.0 does this \
+             because it reads stream format 1, not {VERSION}: upgrade it, or run it with --json"
+        );
+    }
+}
+
 fn message(frame: &Frame, compressed: bool) -> io::Result<Message> {
     let json = frame.json()?;
     let is_large = u64::try_from(json.len()).is_ok_and(|length| length >= MIN_COMPRESS_BYTES);
@@ -186,7 +209,7 @@ fn message(frame: &Frame, compressed: bool) -> io::Result<Message> {
 impl Subscriber {
     async fn send(&mut self, sink: &mut Sink, frame: Arc<Frame>) -> Result<(), End> {
         // Heartbeats ensure that this check runs at least every two seconds.
-        if !self.accounts.lets_stay(self.identity.as_ref()) {
+        if !self.accounts.lets_stay(self.identity.as_ref()) || !self.session.as_ref().is_none_or(Session::is_active) {
             return Err(End::Unauthorised);
         }
         let visible = self.visibility.filter_frame(frame).await.map_err(io::Error::other);
@@ -213,7 +236,7 @@ async fn close(sink: &mut Sink, end: End) {
         End::Disconnected => debug!("event stream client disconnected"),
         End::Stuck => debug!("dropped a slow or unresponsive event stream client"),
         End::Shutdown => send_close(sink, close_code::AWAY, "the server is shutting down").await,
-        End::Unauthorised => send_close(sink, close_code::POLICY, "the token is no longer valid").await,
+        End::Unauthorised => send_close(sink, close_code::POLICY, "the session or token is no longer valid").await,
     }
 }
 
