@@ -3,10 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use reqwest::multipart::{Form, Part};
 use reqwest::{Method, Response};
 use shared::wire::rest::FileOut;
 
 use crate::support::app::App;
+use crate::support::fleet::Fleet;
 
 async fn call(app: &App, method: &Method, path: &str, headers: &[(&str, &str)]) -> Response {
     let call = app.request_as("alice", method.clone(), path);
@@ -78,6 +80,49 @@ async fn preconditions_follow_rfc_9110() {
 }
 
 #[tokio::test]
+async fn date_shared_by_two_versions_validates_neither() {
+    let app = App::start().await;
+    let id = app.upload("alice", "a", "one").await.id;
+    app.put("alice", &id, "*", "two").send().await.unwrap().error_for_status().unwrap();
+    let catalogue = rusqlite::Connection::open(app.dir.join("grapevine.db")).unwrap();
+    for (change, query, expected) in [
+        ("UPDATE versions SET stored_ms = 5000 + version", "", [200, 412, 200]),
+        ("", "?version=2", [304, 206, 200]),
+        ("UPDATE versions SET stored_ms = 4999 WHERE version = 1", "", [304, 206, 200]),
+        ("DELETE FROM versions WHERE version = 1", "", [200, 412, 200]),
+    ] {
+        catalogue.execute_batch(change).unwrap();
+        let path = format!("/files/{id}{query}");
+        let first = app.get("alice", &path).await;
+        let (date, range) = (header(&first, "last-modified"), ("range", "bytes=1-"));
+        let requests: [&[_]; 3] =
+            [&[("if-modified-since", date)], &[("if-unmodified-since", date), range], &[("if-range", date), range]];
+        for (headers, status) in requests.into_iter().zip(expected) {
+            assert_eq!(call(&app, &Method::GET, &path, headers).await.status(), status, "{change} {headers:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metadata_etag_tracks_the_rollout_and_works_in_if_match() {
+    let fleet = Fleet::cluster(0, &[]);
+    let file = fleet.upload("a", b"one").await;
+    let request = |method, rest: &str| fleet.request(method, &format!("/files/{}{rest}", file.id));
+    let tag = async || header(&request(Method::GET, "/meta").send().await.unwrap(), "etag").to_owned();
+    let status = async |request: reqwest::RequestBuilder| request.send().await.unwrap().status();
+    let first = tag().await;
+    let _peers = fleet.peers(1).await;
+    fleet.wait_for_rollout(&file, |rollout| rollout.complete).await;
+    assert_eq!(status(request(Method::GET, "/meta").header("if-none-match", &first)).await, 200);
+    assert_eq!(status(request(Method::GET, "/meta").header("if-match", &first)).await, 200);
+    for (content, expected) in [("two", 200), ("three", 412)] {
+        let form = Form::new().part("file", Part::text(content).file_name("a"));
+        assert_eq!(status(request(Method::PUT, "").header("if-match", &first).multipart(form)).await, expected);
+    }
+    assert_eq!(status(request(Method::DELETE, "").header("if-match", tag().await)).await, 204);
+}
+
+#[tokio::test]
 async fn range_of_empty_file_returns_whole_file() {
     let app = App::start().await;
     let path = format!("/files/{}", app.upload("alice", "empty", "").await.id);
@@ -143,7 +188,9 @@ async fn responses_set_cache_headers_and_revalidate() {
 #[tokio::test]
 async fn json_is_compressed_but_file_content_is_not() {
     let app = App::start().await;
-    let content = app.upload("alice", "a", vec![b'x'; 100_000]).await;
+    let part = Part::bytes(vec![b'1'; 100_000]).file_name("a.json").mime_str("application/json").unwrap();
+    let upload = app.request_as("alice", Method::POST, "/files").multipart(Form::new().part("file", part));
+    let content: FileOut = upload.send().await.unwrap().json().await.unwrap();
     for n in 0..10 {
         app.upload("alice", &n.to_string(), "x").await;
     }

@@ -135,7 +135,7 @@ async fn versions_are_kept_until_the_file_is_deleted() {
     let history: Vec<FileOut> = app.get("alice", &format!("{path}/history")).await.json().await.unwrap();
     assert_eq!(history.iter().map(|file| file.version).collect::<Vec<_>>(), [2, 1]);
     let meta = app.get("alice", &format!("{path}/meta")).await;
-    assert!(header(&meta, "etag").starts_with("W/"), "the ETag must be weak because it includes replication progress");
+    assert!(header(&meta, "etag").starts_with("\"2-"), "the ETag must cover the version and replication progress");
     let delete = app.request_as("alice", Method::DELETE, &path).header("if-match", "\"2\"").send().await.unwrap();
     assert_eq!(delete.status(), 204);
     for gone in [path.clone(), format!("{path}?version=1"), format!("{path}/meta"), format!("{path}/history")] {

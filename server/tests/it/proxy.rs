@@ -227,7 +227,7 @@ async fn forwarded_headers_are_ignored() {
 
 #[test]
 fn base_path_that_shadows_a_route_is_rejected() {
-    for path in ["/files", "/files/x", "/ui", "/docs/", "/lab", "/openapi.json"] {
+    for path in ["/files", "/files/x", "/ui", "/docs/", "/lab", "/openapi.json", "/signin", "/signout/x"] {
         assert!(grapevine_api::conflicting_route(&path.parse().unwrap()).is_some(), "{path}");
     }
     assert_eq!(grapevine_api::conflicting_route(&"/grapevine/files".parse().unwrap()), None);

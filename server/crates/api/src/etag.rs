@@ -1,12 +1,22 @@
 //! Entity tag parsing (RFC 9110, section 8.8.3). A file's strong `ETag` is its quoted version number.
+//!
+//! The tag of its metadata is `"VERSION-HASH"`: caches compare all of it, and preconditions on the file only the version.
 
 use axum::http::{HeaderMap, HeaderName};
 use grapevine_storage::store::precondition::Versions;
 use shared::ids::Version;
 
+const HASH_DIGITS: usize = 32;
+
 /// Formats the `ETag` of a file version.
 pub fn of(version: Version) -> String {
     format!("\"{version}\"")
+}
+
+/// Formats the quoted tag of a JSON response. Pass `version` if the response describes that file version.
+pub(crate) fn of_json(body: &[u8], version: Option<Version>) -> String {
+    let prefix = version.map(|version| format!("{version}-")).unwrap_or_default();
+    format!("\"{prefix}{:.HASH_DIGITS$}\"", blake3::hash(body).to_hex().as_str())
 }
 
 /// The value of an `If-Match` or `If-None-Match` header.
@@ -81,7 +91,9 @@ impl Tag {
     }
 
     fn version(&self) -> Option<Version> {
-        let number = std::str::from_utf8(self.opaque.strip_prefix(b"\"")?.strip_suffix(b"\"")?).ok()?;
+        let text = std::str::from_utf8(self.opaque.strip_prefix(b"\"")?.strip_suffix(b"\"")?).ok()?;
+        let is_hash = |hash: &str| hash.len() == HASH_DIGITS && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let number = text.split_once('-').filter(|(_, hash)| is_hash(hash)).map_or(text, |(number, _)| number);
         // Tags are opaque: `+1` and `01` do not match `1`.
         number.parse().ok().filter(|version: &Version| version.to_string() == number)
     }
@@ -147,6 +159,7 @@ mod tests {
         assert_eq!(strong(&["\"1\", \"2\""]), versions(&[1, 2]));
         assert_eq!(strong(&[" , \"1\"\t,,\"2\" ,"]), versions(&[1, 2]));
         assert_eq!(strong(&["\"1\"", "\"2\""]), versions(&[1, 2]));
+        assert_eq!(strong(&[&of_json(b"{}", Some(Version(3))), &of_json(b"{}", None), "\"4-5\""]), versions(&[3]));
         assert_eq!(strong(&["*"]), Versions::Any);
         assert_eq!(strong(&[" * "]), Versions::Any);
         assert_eq!(strong(&["\"x,*,y\""]), versions(&[]), "a quoted asterisk is literal");

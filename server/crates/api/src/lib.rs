@@ -177,7 +177,7 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
         .layer(from_fn_with_state(authenticator, auth::check))
         .layer(from_fn_with_state(config, origin_check::check))
         .layer(from_fn(cache::apply))
-        .layer(CompressionLayer::new().compress_when(SizeAbove::new(MIN_COMPRESS_BYTES).and(is_json)))
+        .layer(CompressionLayer::new().compress_when(SizeAbove::new(MIN_COMPRESS_BYTES).and(may_compress)))
         .layer(CatchPanicLayer::custom(error::panicked))
         .layer(TraceLayer::new_for_http())
         .with_state(state);
@@ -187,14 +187,15 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
 /// Returns a route that rules out `base_path`, if any.
 pub fn conflicting_route(base_path: &BasePath) -> Option<String> {
     let api = api().into_openapi();
-    let others = ["/ui", "/docs", "/openapi.json"].map(str::to_owned);
+    let others = auth::PUBLIC_PATHS.map(str::to_owned);
     let reserved = api.paths.paths.into_keys().filter(|path| !UNRESERVED_ROUTES.contains(&path.as_str()));
     reserved.chain(others).find(|path| base_path.is_taken_by(path))
 }
 
-/// Restricts compression to JSON, because entity tags and ranges of file content refer to the uploaded bytes.
-fn is_json(_status: StatusCode, _version: Version, headers: &HeaderMap, _extensions: &Extensions) -> bool {
+/// Restricts compression to JSON without a strong `ETag`. Strong tags, ranges and digests refer to exact bytes.
+fn may_compress(_status: StatusCode, _version: Version, headers: &HeaderMap, _extensions: &Extensions) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes() == b"application/json")
+        && headers.get(header::ETAG).is_none_or(|tag| tag.as_bytes().starts_with(b"W/"))
 }
 
 /// Returns the routes listed in the OpenAPI document.

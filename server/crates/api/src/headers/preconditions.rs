@@ -17,11 +17,17 @@ use crate::etag::{Tag, Tags};
 /// # Errors
 /// Returns 412 if `If-Match` or `If-Unmodified-Since` fails.
 pub fn is_not_modified(headers: &HeaderMap, file: &FileRecord) -> Result<bool, ApiError> {
-    check_if_match(headers, file)?;
-    let stored_s = file.stored_ms / 1000;
+    is_cached(headers, file, None)
+}
+
+/// Like [`is_not_modified`], for a URL that used to serve another version, stored no later than `previous_ms`. A date
+/// that could be that version's `Last-Modified` does not validate this one (section 8.8.2.2).
+pub(crate) fn is_cached(headers: &HeaderMap, file: &FileRecord, previous_ms: Option<u64>) -> Result<bool, ApiError> {
+    let modified_s = (file.stored_ms / 1000).max(previous_ms.map_or(0, |ms| ms / 1000 + 1));
+    check_if_match(headers, file.version, modified_s)?;
     Ok(match Tags::read(headers, &header::IF_NONE_MATCH) {
         Some(tags) => tags.weak_versions().contains(file.version),
-        None => date(headers, &header::IF_MODIFIED_SINCE).is_some_and(|since_s| stored_s <= since_s),
+        None => date(headers, &header::IF_MODIFIED_SINCE).is_some_and(|since_s| modified_s <= since_s),
     })
 }
 
@@ -30,7 +36,7 @@ pub fn is_not_modified(headers: &HeaderMap, file: &FileRecord) -> Result<bool, A
 /// # Errors
 /// Returns 412 if a precondition fails, or 428 if `If-Match` is missing.
 pub fn for_write(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition, ApiError> {
-    check_if_match(headers, file)?;
+    check_if_match(headers, file.version, file.stored_ms / 1000)?;
     let others =
         Tags::read(headers, &header::IF_NONE_MATCH).map_or(Versions::OneOf(Vec::new()), |tags| tags.weak_versions());
     if others.contains(file.version) {
@@ -56,13 +62,12 @@ pub fn if_range_matches(headers: &HeaderMap, version: Version) -> bool {
 }
 
 /// Evaluates `If-Match` or, if that is absent, `If-Unmodified-Since`.
-fn check_if_match(headers: &HeaderMap, file: &FileRecord) -> Result<(), ApiError> {
-    let stored_s = file.stored_ms / 1000;
+fn check_if_match(headers: &HeaderMap, version: Version, modified_s: u64) -> Result<(), ApiError> {
     let holds = match Tags::read(headers, &header::IF_MATCH) {
-        Some(tags) => tags.strong_versions().contains(file.version),
-        None => date(headers, &header::IF_UNMODIFIED_SINCE).is_none_or(|since_s| stored_s <= since_s),
+        Some(tags) => tags.strong_versions().contains(version),
+        None => date(headers, &header::IF_UNMODIFIED_SINCE).is_none_or(|since_s| modified_s <= since_s),
     };
-    if holds { Ok(()) } else { Err(ApiError::VersionMismatch(file.version)) }
+    if holds { Ok(()) } else { Err(ApiError::VersionMismatch(version)) }
 }
 
 /// Parses an HTTP date header (RFC 9110, section 5.6.7) into Unix seconds. Ignores invalid or repeated headers.
@@ -187,6 +192,21 @@ mod tests {
         ];
         for (lines, expected) in table {
             assert_eq!(check(lines), *expected, "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn date_of_the_previous_version_never_validates() {
+        for (previous_ms, date, is_current) in [
+            (STORED_MS - 251, AT, true),
+            (STORED_MS - 250, AT, false),
+            (STORED_MS, AFTER, true),
+            // The clock was set back between the versions.
+            (STORED_MS + 1000, AFTER, false),
+        ] {
+            let check = |name| is_cached(&headers(&[(name, date)]), &file(), Some(previous_ms));
+            assert_eq!(check("if-modified-since").unwrap(), is_current, "{previous_ms} {date}");
+            assert_eq!(check("if-unmodified-since").is_ok(), is_current, "{previous_ms} {date}");
         }
     }
 

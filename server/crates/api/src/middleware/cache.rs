@@ -8,20 +8,25 @@ use axum::http::{HeaderValue, Method, Response, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::IntoResponse;
 use http_body::Body as _;
+use shared::ids::Version;
 use shared::wire::rest::USER_HEADER;
 
 use crate::MIN_COMPRESS_BYTES;
 use crate::error::{self, ApiError};
-use crate::etag::Tags;
+use crate::etag::{self, Tags};
 
 /// Largest JSON body that gets an `ETag`. Estimated from a full page of files with long names.
 const MAX_ETAG_BODY_BYTES: usize = 2 << 20;
+
+/// Response extension for JSON that describes one file version. Its `ETag` then works in `If-Match` for that file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Describes(pub(crate) Version);
 
 /// Sets `Cache-Control`, `Vary` and `ETag` on the response.
 pub async fn apply(request: Request, next: Next) -> Response<Body> {
     // HEAD responses still have their body here; it is dropped later.
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let scope = CacheScope::of(request.uri().path());
+    let scope = CacheScope::of(request.uri().path(), is_read);
     let if_match = Tags::read(request.headers(), &header::IF_MATCH);
     let if_none_match = Tags::read(request.headers(), &header::IF_NONE_MATCH);
     let mut response = next.run(request).await;
@@ -57,13 +62,15 @@ enum CacheScope {
 }
 
 impl CacheScope {
-    fn of(path: &str) -> Self {
+    fn of(path: &str, is_read: bool) -> Self {
         match path.trim_start_matches('/').split('/').next().unwrap_or_default() {
+            // Only a new token's response contains the secret.
+            "tokens" if !is_read => Self::Uncached,
             "events" | "files" | "machines" | "me" | "recording" | "rollouts" | "shares" | "tokens" | "users" => {
                 Self::Private
             }
             "peers" if path.contains("/files/") => Self::Private,
-            "health" | "ready" => Self::Uncached,
+            "health" | "ready" | "signin" | "signout" => Self::Uncached,
             "ui" | "docs" => Self::Asset,
             _ => Self::Shared,
         }
@@ -91,11 +98,13 @@ fn is_untagged_json(response: &Response<Body>) -> bool {
     is_json && is_small && !headers.contains_key(header::ETAG)
 }
 
-/// Adds an `ETag` hashed from the body and evaluates the preconditions. The tag is weak because the body may be
-/// compressed later.
+/// Adds an `ETag` hashed from the body and evaluates the preconditions. Without [`Describes`], the tag is weak so
+/// that the body can be compressed later.
 async fn with_etag(response: Response<Body>, if_match: Option<Tags>, if_none_match: Option<Tags>) -> Response<Body> {
+    let version = response.extensions().get().map(|Describes(version)| *version);
     // Strong comparison: no weak tag matches (RFC 9110, section 13.1.1).
-    if if_match.is_some_and(|tags| tags != Tags::Any) {
+    let matches = |tags: Tags| version.map_or(tags == Tags::Any, |version| tags.strong_versions().contains(version));
+    if !if_match.is_none_or(matches) {
         return ApiError::PreconditionFailed.into_response();
     }
     let (mut parts, body) = response.into_parts();
@@ -103,8 +112,8 @@ async fn with_etag(response: Response<Body>, if_match: Option<Tags>, if_none_mat
         Ok(bytes) => bytes,
         Err(error) => return ApiError::Internal(error.into()).into_response(),
     };
-    let opaque = format!("\"{}\"", &blake3::hash(&bytes).to_hex().get(..32).unwrap_or_default());
-    if let Ok(tag) = HeaderValue::try_from(format!("W/{opaque}")) {
+    let (opaque, is_weak) = (etag::of_json(&bytes, version), version.is_none());
+    if let Ok(tag) = HeaderValue::try_from(if is_weak { format!("W/{opaque}") } else { opaque.clone() }) {
         parts.headers.insert(header::ETAG, tag);
     }
     if if_none_match.is_some_and(|tags| tags.have(&opaque)) {
@@ -112,7 +121,7 @@ async fn with_etag(response: Response<Body>, if_match: Option<Tags>, if_none_mat
         parts.headers.remove(header::CONTENT_TYPE);
         parts.headers.remove(header::CONTENT_LENGTH);
         // Send the same `Vary` as the full response, which could be compressed.
-        if u64::try_from(bytes.len()).is_ok_and(|length| length >= MIN_COMPRESS_BYTES) {
+        if is_weak && u64::try_from(bytes.len()).is_ok_and(|length| length >= MIN_COMPRESS_BYTES) {
             parts.headers.append(header::VARY, HeaderValue::from_static(header::ACCEPT_ENCODING.as_str()));
         }
         return Response::from_parts(parts, Body::empty());

@@ -72,21 +72,33 @@ pub(crate) async fn download(
     request: Parts,
 ) -> Result<Response<Body>, ApiError> {
     let version = query?.0.version.map(|version| version.to_string().parse::<Version>()).transpose()?;
-    let file = state.store.file(file_id(&id)?, user, version).await?;
+    let file = state.store.file(file_id(&id)?, user.clone(), version).await?;
+    let has_date =
+        [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE].iter().any(|name| request.headers.contains_key(name));
+    let previous_ms = if has_date && version.is_none() && file.version.previous().is_some() {
+        let (_latest, older) = state.store.history(file.id.clone(), user, Some(file.version), 1).await?;
+        // A pruned version may have been stored in the same second.
+        let previous = older.first().filter(|older| Some(older.version) == file.version.previous());
+        Some(previous.unwrap_or(&file).stored_ms)
+    } else {
+        None
+    };
     let (store, requested) = (state.store.clone(), file.clone());
     let open = async |part| Ok(state.store.open_content(&file, part).await?);
-    respond(&request, &file, open, move |error| store.report_content(&requested, error)).await
+    respond(&request, &file, previous_ms, open, move |error| store.report_content(&requested, error)).await
 }
 
-/// Builds a download response. `open` opens the requested byte range, and `report` receives streaming errors.
+/// Builds a download response. `open` opens the requested byte range, and `report` receives streaming errors. For
+/// `previous_ms`, see [`preconditions::is_cached`].
 pub(crate) async fn respond(
     request: &Parts,
     file: &FileRecord,
+    previous_ms: Option<u64>,
     open: impl AsyncFnOnce(Range<u64>) -> Result<BlobReader, ApiError>,
     report: impl Fn(&BlobError) + Send + 'static,
 ) -> Result<Response<Body>, ApiError> {
     let headers = &request.headers;
-    if preconditions::is_not_modified(headers, file)? {
+    if preconditions::is_cached(headers, file, previous_ms)? {
         // These headers replace the cached ones, so the default policy would lift the sandbox.
         let policy = [(header::CONTENT_SECURITY_POLICY, csp::DOWNLOAD)];
         return Ok((StatusCode::NOT_MODIFIED, policy, [(header::ETAG, etag::of(file.version))]).into_response());

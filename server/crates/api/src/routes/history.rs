@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::{Extension, Query, State};
 use axum::http::Response;
 use axum::response::IntoResponse;
 use dashboard::terminal;
@@ -17,6 +17,7 @@ use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::{Caller, StatusScope};
+use crate::middleware::cache::Describes;
 use crate::routes::files::{describe, describe_latest};
 use crate::{AppState, file_id, probe};
 
@@ -33,13 +34,12 @@ pub struct HistoryQuery {
 
 /// Get a file's metadata
 ///
-/// The `ETag` identifies this response and also changes with the rollout. To replace or delete the file, send the
-/// quoted `version` in `If-Match` instead.
+/// The `ETag` changes with the rollout, but remains valid in `If-Match` for as long as the version is the latest.
 #[utoipa::path(get, path = "/files/{id}/meta", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID")),
     responses(
         (status = 200, description = "Metadata of the latest version", body = FileOut,
-            headers(("etag" = String, description = "Weak ETag of this response"))),
+            headers(("etag" = String, description = "The version and a hash of this response"))),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),
         (status = 404, description = "The file does not exist, or you do not have access"),
@@ -48,9 +48,9 @@ pub(crate) async fn meta(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(id): Path<String>,
-) -> Result<Json<FileOut>, ApiError> {
+) -> Result<(Extension<Describes>, Json<FileOut>), ApiError> {
     let file = state.store.file(file_id(&id)?, user, None).await?;
-    Ok(Json(describe_latest(state.swarm.fleet(), &file)))
+    Ok((Extension(Describes(file.version)), Json(describe_latest(state.swarm.fleet(), &file))))
 }
 
 /// Trace a file's propagation
