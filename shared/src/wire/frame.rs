@@ -5,7 +5,7 @@
 //! broadcast with an unknown payload.
 
 use crate::ids::ClusterName;
-use crate::wire::peer::PeerMessage;
+use crate::wire::peer::{MAJOR, MINOR, PeerMessage};
 
 pub mod kinds;
 
@@ -19,6 +19,9 @@ const TYPICAL_FRAME_BYTES: usize = 256;
 /// Buffer capacity that an idle decoder retains. Small because most links are idle.
 const IDLE_BUFFER_BYTES: usize = 512;
 const LENGTH_BYTES: usize = 4;
+const HELLO_KIND: u8 = 0;
+/// The oldest minor version with the current message layout, that of release 0.1.0.
+const OLDEST_MINOR: u16 = 3;
 
 /// An error encoding or decoding a gossip frame. The stream is unusable after a decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +41,12 @@ pub enum FrameError {
     },
     #[error("{what} has length {len}, exceeding the limit of {max}")]
     Limit { what: &'static str, len: usize, max: usize },
+    /// Both ends log this message, so it does not say which end is which.
+    #[error(
+        "peer protocol version {major}.{minor} is incompatible with {MAJOR}.{MINOR}; upgrade the older process (see \
+         docs/UPGRADING.md)"
+    )]
+    Version { major: u16, minor: u16 },
 }
 
 /// Encodes `message` as one frame.
@@ -68,9 +77,15 @@ pub fn encode(message: &PeerMessage) -> Result<Vec<u8>, FrameError> {
 /// Fails if the payload is malformed or a field exceeds its limit.
 pub fn decode(payload: &[u8]) -> Result<PeerMessage, FrameError> {
     let (&kind, fields) = payload.split_first().ok_or(FrameError::Empty)?;
-    let message = PeerMessage::read(kind, fields)?;
+    let message = PeerMessage::read(kind, fields).map_err(|error| version_mismatch(kind, fields).unwrap_or(error))?;
     message.check()?;
     Ok(message)
+}
+
+/// Explains an undecodable hello by its version numbers, which come first in every version of the protocol.
+fn version_mismatch(kind: u8, fields: &[u8]) -> Option<FrameError> {
+    let (major, minor, _cluster): (u16, u16, &str) = postcard::from_bytes(fields).ok()?;
+    (kind == HELLO_KIND && (major != MAJOR || minor < OLDEST_MINOR)).then_some(FrameError::Version { major, minor })
 }
 
 /// Splits a byte stream into frames. Buffers at most one frame plus the most recently pushed bytes.

@@ -11,7 +11,7 @@ use grapevine_net::tls::{Stream, Trust};
 use shared::backoff::Backoff;
 use shared::format::printable;
 use shared::rng::Rng;
-use shared::wire::stream::{FLEET_VERSION, HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition};
+use shared::wire::stream::{FLEET_VERSION, HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition, VERSION};
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -165,6 +165,18 @@ fn handshake_message(error: &tungstenite::Error) -> String {
     ClientError::from_response(response.status(), location, response.body().as_deref().unwrap_or_default()).to_string()
 }
 
+/// Explains why a frame cannot be decoded, by its format version if it has an unsupported one.
+fn decode_message(frame: &str, error: &serde_json::Error) -> String {
+    let format = serde_json::from_str::<serde_json::Value>(frame).ok().and_then(|frame| frame.get("format")?.as_u64());
+    match format.filter(|format| ![VERSION, FLEET_VERSION].map(u64::from).contains(format)) {
+        Some(format) => format!(
+            "the server sends stream format {format}, but this client reads {VERSION} and {FLEET_VERSION}; upgrade the \
+             older one, or use --json"
+        ),
+        None => format!("failed to parse an event stream frame (the server may be newer): {error}"),
+    }
+}
+
 fn timeout_message() -> String {
     format!("no data received from the server for {} s", HEARTBEAT_TIMEOUT.as_secs())
 }
@@ -197,9 +209,7 @@ async fn print_frames(
                 match (&mut printer, frame) {
                     (None, _) => print_json(&text, out)?,
                     (Some(printer), Ok(frame)) => printer.print(&frame, out)?,
-                    (Some(_), Err(error)) => {
-                        return Ok(format!("failed to parse an event stream frame (the server may be newer): {error}"));
-                    }
+                    (Some(_), Err(error)) => return Ok(decode_message(&text, &error)),
                 }
             }
             Some(Ok(Message::Ping(_))) => drop(socket.flush().await),
@@ -236,6 +246,13 @@ fn print_json(text: &str, out: &mut impl Write) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unsupported_stream_format_is_named() {
+        let message = |frame| decode_message(frame, &serde_json::from_str::<StreamFrame>(frame).unwrap_err());
+        assert!(message(r#"{"type":"snapshot","format":1}"#).starts_with("the server sends stream format 1, but"));
+        assert!(message(r#"{"type":"snapshot","format":8}"#).starts_with("failed to parse"));
+    }
 
     #[test]
     fn json_output_has_one_line_per_entry_or_snapshot() {
