@@ -117,13 +117,13 @@ fn open(
     Ok(Running { xhr, _on_progress: on_progress, _on_sent: on_sent, _on_end: on_end })
 }
 
-/// Builds a body that refers to `file` without reading it. `FormData` would rename the file by encoding quotes as `%22`.
+/// Builds a body that refers to `file` without reading it. With `FormData`, a literal `%22` would become a quote.
 fn multipart_body(file: &File, name: &str, boundary: &str) -> Result<Blob, JsValue> {
-    let name = name.replace('"', "\\\"").replace('\r', "%0D").replace('\n', "%0A");
+    let name = String::from(js_sys::encode_uri_component(name)).replace('\'', "%27");
     let media_type = file.type_();
     let media_type = if media_type.is_empty() { "application/octet-stream" } else { &media_type };
     let head = format!(
-        "--{boundary}\r\nContent-Disposition: form-data; name=\"uploaded\"; filename=\"{name}\"\r\n\
+        "--{boundary}\r\nContent-Disposition: form-data; name=\"uploaded\"; filename*=UTF-8''{name}\r\n\
          Content-Type: {media_type}\r\n\r\n"
     );
     Blob::new_with_blob_sequence(&js_sys::Array::of3(&head.into(), file, &format!("\r\n--{boundary}--\r\n").into()))
