@@ -141,6 +141,11 @@ impl Node {
         self.rt.links.neighbours().map(|neighbour| neighbour.peer)
     }
 
+    /// Returns the address at which this node reached `peer`, if it dialled their link.
+    pub fn dialled_addr(&self, peer: PeerId) -> Option<SocketAddr> {
+        self.rt.links.get(self.rt.links.with(peer)?)?.dialled_addr()
+    }
+
     /// Returns each neighbour's ID, its round-trip time if measured, and whether its link uses eager push.
     pub fn active_view(&self) -> impl Iterator<Item = (PeerId, Option<Duration>, bool)> {
         self.rt.links.neighbours().map(|neighbour| {
@@ -217,6 +222,13 @@ impl Node {
         let report = self.liveness.check(self.updates.catalogue().total(), &mut self.rt);
         for peer in report.suspects {
             self.tree.publish(Payload::Suspect(peer.into()), self.rt.now, &mut self.rt.rng);
+        }
+        let is_neighbour = |id: LinkId| self.rt.links.neighbours().any(|neighbour| neighbour.link == id);
+        if report.dead.iter().any(|(id, _)| is_neighbour(*id)) {
+            // If this node's own address has changed, its other links are dead too.
+            for id in self.rt.links.neighbour_links() {
+                liveness::probe(id, &mut self.rt);
+            }
         }
         for (id, reason) in report.dead {
             self.disconnect(id, reason, CloseKind::Broken);

@@ -67,9 +67,12 @@ impl AddressBook {
         if !self.is_dialable(&addr) {
             return false;
         }
-        if self.knows(&addr) {
+        if let Some(contact) = self.take(&addr) {
+            if contact.state == DialState::Idle {
+                self.evict_if_full(AddressPool::Passive, rng);
+            }
             // The peer may have recovered. Its dial backoff still applies.
-            self.change(&addr, |contact| contact.in_passive_view = true);
+            self.put(addr, Contact { in_passive_view: true, ..contact });
             return false;
         }
         self.evict_if_full(AddressPool::Passive, rng);
@@ -308,3 +311,29 @@ impl Counts {
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::AddressPool as Standing;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pools_stay_within_their_limits() {
+        let addr = |port: u16| SocketAddr::from(([10, 0, 0, 1], port));
+        let (mut rng, now) = (Rng::from_seed(1), Instant::START);
+        let mut book = AddressBook::new(addr(99), Views { passive: 4, reserve: 6, ..Views::default() });
+        for _ in 0..2000 {
+            let addr = addr(rng.pick(1..16).unwrap());
+            match rng.below(8) {
+                0 => book.lost(addr, now, &mut rng),
+                1 => book.released(addr, now, &mut rng),
+                2 => book.linked(addr, now),
+                _ => {
+                    book.learn(addr, now, &mut rng);
+                    assert!(book.is_in_use(&addr) || book.passive_view().any(|passive| passive == addr));
+                }
+            }
+            assert_eq!(book.passive(), book.passive_view().count());
+            assert!(book.passive() <= 4 && book.idle(AddressPool::Reserve).count() <= 6, "{book:?}");
+        }
+    }
+}

@@ -146,6 +146,8 @@ impl Node {
                 true
             }
             LinkChoice::Old(existing) => {
+                // The peer may have dialled because it lost the existing link, for example to an address change.
+                liveness::probe(existing, &mut self.rt);
                 let dialled = self.rt.links.get(id).and_then(Link::dialled_addr);
                 self.disconnect(id, Reason::AnotherLink, CloseKind::Peacefully);
                 self.membership.contacts.is_also_at(existing, [Some(addr), dialled], &mut self.rt);
