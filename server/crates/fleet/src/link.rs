@@ -4,12 +4,12 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 use grapevine_net::connection::bulk::Bulk;
-use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
+use grapevine_net::connection::{Connection, HELLO_TIMEOUT, WRITE_TIMEOUT};
 use grapevine_net::dial::{HostPort, Resolver};
 use grapevine_net::pki::credentials::Credentials;
 use shared::format::printable;
 use shared::ids::PeerId;
-use shared::wire::status::{FIRST_BYTE, MAX_FRAME_BYTES, Message, OFFLINE_AFTER, ServerMessage, StatusError};
+use shared::wire::status::{FIRST_BYTE, MAX_FRAME_BYTES, Message, ServerMessage, StatusError};
 use tokio::time::timeout;
 use tokio_util::codec::{Decoder as _, Encoder as _, LengthDelimitedCodec};
 
@@ -54,8 +54,9 @@ impl Link {
         if credentials.uses_tls() && !connection.is_api_member() {
             return Err(LinkError::NotAServer);
         }
-        // Servers do not respond to heartbeats, so TCP must detect one that has vanished.
-        connection.limit_unacknowledged(OFFLINE_AFTER);
+        // Servers do not respond to heartbeats, so TCP must detect a dead path, in time to reconnect before the server
+        // counts this machine as offline.
+        connection.limit_unacknowledged(WRITE_TIMEOUT);
         connection.write_all(&[FIRST_BYTE]).await?;
         let mut link = Self::new(connection)?;
         match timeout(HELLO_TIMEOUT, link.receive()).await.map_err(io::Error::from)? {

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rustix::net::sockopt;
 use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
 use shared::wire::frame;
@@ -49,6 +50,10 @@ const DIAL_NAME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write may stall before the connection counts as broken. Slightly longer than the idle timeout of a link.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// TCP keepalive settings that detect a dead path after 6 s, about when gossip has reconnected.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_PROBES: u32 = 3;
 const READ_BYTES: usize = 16 * 1024;
 /// Read size when peeking at the first byte.
 const PEEK_BYTES: usize = 1024;
@@ -225,8 +230,20 @@ impl Connection {
     pub fn limit_unacknowledged(&self, limit: Duration) {
         let limit_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
         #[cfg(target_os = "linux")]
-        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&self.stream, limit_ms) {
+        if let Err(error) = sockopt::set_tcp_user_timeout(&self.stream, limit_ms) {
             tracing::debug!("failed to set TCP_USER_TIMEOUT for {}: {error}", self.remote);
+        }
+    }
+
+    /// Makes the connection fail if its path dies while it has nothing to send, and keeps NAT mappings open. The remote
+    /// kernel responds to the probes, so a slow or rate-limited process is unaffected. Best effort.
+    pub fn keep_alive(&self) {
+        let enabled = sockopt::set_tcp_keepidle(&self.stream, KEEPALIVE_IDLE)
+            .and_then(|()| sockopt::set_tcp_keepintvl(&self.stream, KEEPALIVE_INTERVAL))
+            .and_then(|()| sockopt::set_tcp_keepcnt(&self.stream, KEEPALIVE_PROBES))
+            .and_then(|()| sockopt::set_socket_keepalive(&self.stream, true));
+        if let Err(error) = enabled {
+            tracing::debug!("failed to enable TCP keepalive for {}: {error}", self.remote);
         }
     }
 

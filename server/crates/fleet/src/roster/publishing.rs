@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shared::format::counted;
+use shared::format::{counted, printable};
 use shared::ids::{FileId, PeerId};
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
@@ -181,20 +181,24 @@ impl Roster {
     }
 
     pub(crate) fn publish_conditions(&self) {
-        self.set_condition(Condition::RolloutFailed, "grapevine status", |machine| {
+        self.set_condition(Condition::RolloutFailed, "run `grapevine status` for details", |machine| {
             machine.is_online() && machine.files_failed(&self.index) > 0
         });
-        self.set_condition(Condition::MachinesOffline, "grapevine machines", |machine| {
+        self.set_condition(Condition::MachinesOffline, "run `grapevine machines` for details", |machine| {
             machine.state == MachineState::Offline
                 && (machine.was_online || machine.state_since.elapsed() >= CONNECT_GRACE)
         });
+        let cause = self.machines.values().find_map(unreachable_source).unwrap_or_default();
+        self.set_condition(Condition::SourceUnreachable, &printable(cause), |machine| {
+            unreachable_source(machine).is_some()
+        });
         // The conditions of local peers are the server's own.
-        self.set_condition(Condition::MachinesUnhealthy, "grapevine machines", |machine| {
+        self.set_condition(Condition::MachinesUnhealthy, "run `grapevine machines` for details", |machine| {
             machine.source == MachineSource::Remote && !machine.info.conditions.is_empty()
         });
     }
 
-    fn set_condition(&self, condition: Condition, command: &str, is_affected: impl Fn(&Machine) -> bool) {
+    fn set_condition(&self, condition: Condition, advice: &str, is_affected: impl Fn(&Machine) -> bool) {
         let affected = self.machines.values().filter(|machine| is_affected(machine));
         let mut names: Vec<&str> = affected.map(|machine| &*machine.name).collect();
         if names.is_empty() {
@@ -204,7 +208,7 @@ impl Roster {
         let count = counted(u64::try_from(names.len()).unwrap_or(u64::MAX), "machine");
         let more = if names.len() > MAX_NAMED { ", …" } else { "" };
         names.truncate(MAX_NAMED);
-        let detail = format!("{count} ({}{more}); run `{command}` for details", names.join(", "));
+        let detail = format!("{count} ({}{more}); {advice}", names.join(", "));
         // Log only the start of a condition, not every machine that it spreads to.
         if self.hub.read(|overview| overview.conditions.contains_key(&condition)) {
             self.hub.begin(condition, detail);
@@ -227,4 +231,10 @@ fn transfer_event(peer: PeerId, report: &FileReport, was_held: bool, is_held: bo
     let Progress { held_bytes, bytes_per_second, sources } = report.progress.clone()?;
     let from = sources.into_iter().collect();
     Some(Event::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner })
+}
+
+/// Returns the message of an online machine's [`Condition::SourceUnreachable`].
+fn unreachable_source(machine: &Machine) -> Option<&str> {
+    let reported = machine.info.conditions.iter().find(|condition| condition.name == "source_unreachable")?;
+    machine.is_online().then_some(&reported.detail)
 }

@@ -55,6 +55,8 @@ const SAVE_ADDRS_DELAY: Duration = Duration::from_secs(1);
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Interval between wall clock readings. Well below the threshold for reporting clock skew.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// The start of the message of [`shared::wire::frame::FrameError::Version`].
+const VERSION_MISMATCH: &str = "peer protocol version";
 /// Backoff after `accept` fails, usually because file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -364,8 +366,9 @@ impl Actor {
     fn conn_event(&mut self, event: ConnEvent) -> usize {
         match event {
             ConnEvent::Dialled { addr, connection: Ok(connection) } => {
+                let remote = connection.remote();
                 let link = self.open(connection, self.initial_codec());
-                self.feed(Input::LinkUp { link, remote: addr, dialled: Some(addr) });
+                self.feed(Input::LinkUp { link, remote, dialled: Some(addr) });
             }
             ConnEvent::Dialled { addr, connection: Err(error) } => {
                 self.feed(Input::DialFailed { addr, reason: error.to_string() });
@@ -404,6 +407,14 @@ impl Actor {
                 self.feed(Input::LinkDown { link, reason });
             }
             ConnEvent::Unreadable { link, reason } => {
+                if reason.contains(VERSION_MISMATCH) {
+                    // Older versions can decode a goodbye. The link closes whether or not it is sent.
+                    self.send(
+                        &[link],
+                        &PeerMessage::Goodbye { reason: reason.clone(), leaving: false, others: Vec::new() },
+                    );
+                    self.links.write(link);
+                }
                 self.links.close(link);
                 self.feed(Input::Unreadable { link, reason });
             }
@@ -500,7 +511,7 @@ impl Actor {
             self.save_addrs_at.get_or_insert_with(|| tokio::time::Instant::now() + SAVE_ADDRS_DELAY);
         }
         if let Some(transfer) = &self.context.transfer {
-            notify_transfers(transfer, event);
+            notify_transfers(transfer, &self.node, event);
         }
         self.observers.observe(self.endpoint, event);
     }
@@ -564,9 +575,12 @@ fn has_content(update: &FileUpdate) -> bool {
 }
 
 /// Forwards membership changes to the transfer task, which uses them to find blob sources.
-fn notify_transfers(transfer: &Transfer, event: &NodeEvent) {
+fn notify_transfers(transfer: &Transfer, node: &Node, event: &NodeEvent) {
     match event {
-        NodeEvent::NeighbourUp { peer, addr, content: true } => transfer.news().neighbour(*peer, Some(*addr)),
+        NodeEvent::NeighbourUp { peer, addr, content: true } => {
+            // Behind a forwarded port, the dialled address works and the advertised one may not.
+            transfer.news().neighbour(*peer, Some(node.dialled_addr(*peer).unwrap_or(*addr)));
+        }
         NodeEvent::NeighbourDown { peer, .. } => transfer.news().neighbour(*peer, None),
         NodeEvent::Recorded { record } => transfer.news().told(record.peer, (!record.left).then_some(record.addr)),
         NodeEvent::Unrecorded { peer } => transfer.news().told(*peer, None),

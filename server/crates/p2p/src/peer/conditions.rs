@@ -70,6 +70,13 @@ pub(super) fn change(at: PeerEndpoint, event: &NodeEvent) -> Option<ConditionCha
     })
 }
 
+pub(super) fn unreachable(detail: Option<String>) -> ConditionChange {
+    match detail {
+        Some(detail) => ConditionChange::Raise(Condition::SourceUnreachable, detail),
+        None => ConditionChange::Clear(&[Condition::SourceUnreachable]),
+    }
+}
+
 /// Conditions that are cleared when a peer stops.
 pub(super) const CLEAR_ON_STOP: ConditionChange =
     ConditionChange::Clear(&[Condition::PeerAlone, Condition::SameIdentity, Condition::ClockWrong]);

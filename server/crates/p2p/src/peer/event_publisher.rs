@@ -115,7 +115,9 @@ impl Observer for EventPublisher {
                 }
                 return;
             }
-            ContentEvent::Left { .. }
+            // The roster raises `SourceUnreachable` for local and remote peers together.
+            ContentEvent::Unreachable(_)
+            | ContentEvent::Left { .. }
             | ContentEvent::Stored(..)
             | ContentEvent::Gone(_)
             | ContentEvent::Damaged { .. } => return,

@@ -127,6 +127,7 @@ impl Observer for PeerLogger {
             ContentEvent::Left { peer, fault } => {
                 debug!(peer.addr = %me, "[P2P] stopped downloading from peer {}: {fault}", peer.short());
             }
+            ContentEvent::Unreachable(detail) => self.log_condition(at, conditions::unreachable(detail.clone())),
             ContentEvent::Kept(files, _) => {
                 debug!(peer.addr = %me, files = files.len(), "[P2P] file content is already on disk");
             }

@@ -10,7 +10,7 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::credentials::Credentials;
 use grapevine_storage::blobs::damage::Inode;
 use shared::content::fetch::Fetcher;
-use shared::content::io::{Input, Output, RequestId, SourceFault, SourceId, State};
+use shared::content::io::{Input, Output, RequestId, SourceId, State};
 use shared::ids::{ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::time::Instant;
@@ -22,21 +22,29 @@ use tokio::time::sleep_until;
 use tracing::debug;
 
 use crate::fault_injection::InjectedFaults;
+use crate::transfer::actor::connections::is_excluded;
 use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::actor::reachability::Reachability;
 use crate::transfer::announce::{self, Announcer};
 use crate::transfer::blob_dir::BlobDir;
 use crate::transfer::blob_refs::BlobRefs;
-use crate::transfer::connecting::{Contacts, Context};
-use crate::transfer::events::{ContentEvent, NO_SPACE, Progress, Reporter, is_disk_problem};
+use crate::transfer::connecting::Context;
+use crate::transfer::contacts::Contacts;
+use crate::transfer::events::{NO_SPACE, Progress, Reporter, is_disk_problem};
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::mailbox::{Mailbox, PendingChanges};
 use crate::transfer::session::{Event, Link};
+use crate::transfer::space_budget::SpaceBudget;
 use crate::transfer::{MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy};
 
+mod connections;
+mod corruption;
 mod downloads;
 mod maintenance;
+mod reachability;
 mod removal;
 mod reports;
+mod space;
 
 /// Capacity of the connection event queue. A full queue applies backpressure to remote peers.
 const EVENT_QUEUE: usize = 1024;
@@ -47,8 +55,6 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// A gap this long between event loop iterations, which normally run every [`MAINTENANCE_INTERVAL`], means that the
 /// process was suspended.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(1500);
-/// Idle time after which unused outgoing connections are closed.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Delay before a download is reported as stalled, to allow time for connecting.
 const STALL_REPORT_DELAY: Duration = Duration::from_secs(2);
 
@@ -71,6 +77,7 @@ pub(super) struct Actor {
     files: BlobRefs,
     inventory: Arc<BlobInventory>,
     contacts: Contacts,
+    reachability: Reachability,
     links: BTreeMap<SourceId, Link>,
     inbound_permits: Arc<Semaphore>,
     last_source: u64,
@@ -82,7 +89,8 @@ pub(super) struct Actor {
     previous: BTreeMap<ManifestHash, Vec<ManifestHash>>,
     /// Pending downloads for which a peer has offered at least one chunk.
     offered: BTreeSet<ManifestHash>,
-    /// Blobs that the origin peer awaits from the server's store, with the inode of any corrupt copy.
+    /// Blobs that the origin peer awaits from the server's store, with the inode of any corrupt copy. At other
+    /// peers, corrupt copies that could not be moved.
     missing: BTreeMap<ManifestHash, Option<Inode>>,
     /// Files whose blobs were found on disk and have not been reported yet.
     already_stored: Vec<Arc<FileUpdate>>,
@@ -100,6 +108,7 @@ pub(super) struct Actor {
     retry_at: BTreeMap<ManifestHash, tokio::time::Instant>,
     maintenance_at: tokio::time::Instant,
     busy_at: tokio::time::Instant,
+    space: SpaceBudget,
     space_checked_at: Option<tokio::time::Instant>,
     /// Position of the periodic scan over complete blobs.
     scan_cursor: ManifestHash,
@@ -139,6 +148,7 @@ impl Actor {
             files: BlobRefs::default(),
             inventory,
             contacts: Contacts::default(),
+            reachability: Reachability::default(),
             links: BTreeMap::new(),
             inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)),
             last_source: 0,
@@ -157,6 +167,7 @@ impl Actor {
             busy_blobs: BTreeSet::new(),
             retry_at: BTreeMap::new(),
             maintenance_at: now,
+            space: SpaceBudget::Unlimited,
             space_checked_at: None,
             scan_cursor: ManifestHash([0; 32]),
             missing_cursor: ManifestHash([0; 32]),
@@ -224,8 +235,15 @@ impl Actor {
         self.report_progress(now);
         if now >= self.maintenance_at {
             self.maintenance_at = now + MAINTENANCE_INTERVAL;
+            self.close_dead();
+            self.check_origins(now);
             self.run_maintenance(now);
         }
+    }
+
+    /// Returns the time on the fetcher's clock.
+    fn clock(&self) -> Instant {
+        Instant::START + self.clock_origin.elapsed()
     }
 
     /// Excludes time when this process was suspended or starved of CPU, so that sources do not time out because of it.
@@ -239,7 +257,7 @@ impl Actor {
 
     fn apply_changes(&mut self, changes: PendingChanges) {
         for (peer, addr) in changes.neighbours {
-            self.contacts.set_neighbour(peer, addr);
+            self.on_neighbour_changed(peer, addr);
         }
         for (peer, addr) in changes.others {
             self.contacts.set_other(peer, addr);
@@ -258,65 +276,6 @@ impl Actor {
         self.report_already_stored();
     }
 
-    fn next_source(&mut self) -> SourceId {
-        self.last_source += 1;
-        SourceId(self.last_source)
-    }
-
-    fn dial(&mut self, peer: PeerId, addr: std::net::SocketAddr) {
-        let source = self.next_source();
-        debug!(%peer, %addr, "opening a transfer connection");
-        self.tasks.spawn(self.context.clone().dial(source, peer, addr));
-    }
-
-    fn send(&self, source: SourceId, message: ContentMessage) {
-        if let Some(link) = self.links.get(&source) {
-            link.send(message);
-        }
-    }
-
-    /// Registers a connection. Of two connections to one peer, both sides keep the one dialled by the smaller ID. If
-    /// the same peer dialled both, it has lost the older one, so the newer wins.
-    fn on_connected(&mut self, source: SourceId, link: Link) {
-        let peer = link.peer;
-        debug!(%peer, "transfer connection opened");
-        if link.dialled.is_some() {
-            self.contacts.dialled(peer, true, &mut self.rng);
-        }
-        let dialler = |link: &Link| if link.dialled.is_some() { self.me } else { link.peer };
-        let other = self.links.iter().find(|(_, other)| other.peer == peer);
-        if let Some((other, is_better)) = other.map(|(other, old)| (*other, dialler(&link) <= dialler(old))) {
-            if !is_better {
-                return link.close("duplicate connection");
-            }
-            self.close(other, "duplicate connection");
-        }
-        self.links.insert(source, link);
-        self.feed(Input::SourceUp { source, peer });
-    }
-
-    fn close(&mut self, source: SourceId, reason: &str) {
-        if let Some(link) = self.links.remove(&source) {
-            link.close(reason);
-            self.announcer.closed(source);
-            self.feed(Input::SourceDown { source });
-        }
-    }
-
-    /// Closes outgoing connections that neither side is using.
-    fn close_idle(&mut self, now: tokio::time::Instant) {
-        if now < self.busy_at + IDLE_TIMEOUT {
-            return;
-        }
-        let idle = self
-            .links
-            .iter()
-            .filter(|(source, link)| link.dialled.is_some() && !self.announcer.is_interested(**source));
-        for source in idle.map(|(source, _)| *source).collect::<Vec<_>>() {
-            self.close(source, "no downloads pending");
-        }
-    }
-
     fn handle_events(&mut self, event: Event) {
         self.handle_event(event);
         for _ in 1..MAX_BATCH_EVENTS {
@@ -330,10 +289,12 @@ impl Actor {
             Event::Up { source, link } => self.on_connected(source, link),
             Event::DialFailed { peer, reason } => {
                 debug!(%peer, reason, "failed to open a transfer connection");
-                self.contacts.dialled(peer, false, &mut self.rng);
+                self.contacts.lost(peer, reason, &mut self.rng);
             }
             Event::Message { source, message } => self.handle_message(source, message),
             Event::Received { source, request, bytes, chunk } => {
+                self.mark_alive(source, None);
+                self.reachability.progressed();
                 self.feed(Input::Bytes { source, request, count: bytes });
                 let Some(received) = chunk else { return };
                 if received.is_valid {
@@ -354,7 +315,7 @@ impl Actor {
             Event::Down { source, reason } => {
                 if let Some(link) = self.links.remove(&source) {
                     debug!(peer = %link.peer, reason = explain(&reason), "transfer connection closed");
-                    self.contacts.dialled(link.peer, false, &mut self.rng);
+                    self.contacts.lost(link.peer, explain(&reason), &mut self.rng);
                     self.announcer.closed(source);
                     self.feed(Input::SourceDown { source });
                 }
@@ -363,6 +324,7 @@ impl Actor {
     }
 
     fn handle_message(&mut self, source: SourceId, message: ContentMessage) {
+        self.mark_alive(source, Some(&message));
         match message {
             ContentMessage::Interest { manifest } => {
                 if !self.announcer.subscribe(source, manifest) {
@@ -415,7 +377,7 @@ impl Actor {
     /// Passes an input to the fetcher and executes its outputs.
     fn feed(&mut self, input: Input) {
         self.discount_suspension(tokio::time::Instant::now());
-        self.fetcher.handle(Instant::START + self.clock_origin.elapsed(), input);
+        self.fetcher.handle(self.clock(), input);
         while let Some(output) = self.fetcher.poll_output() {
             self.execute(output);
         }
@@ -451,30 +413,6 @@ impl Actor {
         }
     }
 
-    /// Disconnects a source that the fetcher has dropped.
-    fn drop_source(&mut self, source: SourceId, peer: PeerId, fault: SourceFault) {
-        self.contacts.dialled(peer, false, &mut self.rng);
-        if let Some(link) = self.links.remove(&source) {
-            link.close(&fault.to_string());
-        }
-        self.announcer.closed(source);
-        self.report(ContentEvent::Left { peer, fault });
-    }
-
-    /// Dials the origin and other peers when no connected peer has a blob. Does nothing while neighbours are being
-    /// dialled.
-    fn seek(&mut self, manifest: ManifestHash) {
-        let Some(origin) = self.files.referring_to(manifest).next().map(|update| update.origin) else { return };
-        if self.contacts.is_dialling_neighbours() {
-            return;
-        }
-        let exclude = |peer| is_excluded(&self.links, &self.fetcher, peer);
-        let found = self.contacts.seek(origin, exclude, &mut self.rng);
-        for (peer, addr) in found {
-            self.dial(peer, addr);
-        }
-    }
-
     fn on_state_changed(&mut self, manifest: ManifestHash, state: State) {
         let now = tokio::time::Instant::now();
         let reason = match state {
@@ -498,9 +436,4 @@ impl Actor {
             },
         }
     }
-}
-
-/// Whether a peer should not be dialled, because it is already connected or the fetcher avoids it.
-fn is_excluded(links: &BTreeMap<SourceId, Link>, fetcher: &Fetcher, peer: PeerId) -> bool {
-    links.values().any(|link| link.peer == peer) || fetcher.avoids(peer)
 }

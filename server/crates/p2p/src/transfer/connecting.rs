@@ -1,9 +1,7 @@
-//! Establishes transfer connections: peer selection, dial backoff and the hello exchange.
+//! Establishes transfer connections: dialling and the hello exchange.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_net::connection::bulk::{Bulk, Detached};
@@ -11,10 +9,8 @@ use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::dial::Resolver;
 use grapevine_net::pki::certificates::LeafKind;
 use grapevine_net::pki::credentials::Credentials;
-use shared::backoff::Backoff;
 use shared::content::io::SourceId;
 use shared::ids::PeerId;
-use shared::rng::Rng;
 use shared::wire::content::frame::encode;
 use shared::wire::content::{ContentHello, ContentMessage, FIRST_BYTE};
 use tokio::sync::mpsc;
@@ -23,103 +19,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fault_injection::InjectedFaults;
 use crate::transfer::inventory::BlobInventory;
+use crate::transfer::liveness::Liveness;
 use crate::transfer::reader::Reader;
 use crate::transfer::recv_buffer::RecvBuffer;
 use crate::transfer::responder::{OpenRequests, RESPONSE_QUEUE, Responder};
 use crate::transfer::session::{Event, Link, LinkError, OUTGOING_QUEUE, SentRequests};
 use crate::transfer::throttle::Throttle;
 use crate::transfer::writer::Writer;
-
-const DIAL_BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_secs(30) };
-/// Number of non-neighbours dialled at once when searching for a blob.
-const SEARCH_FANOUT: usize = 3;
-
-/// Addresses and dial state of potential blob sources.
-#[derive(Debug, Default)]
-pub(super) struct Contacts {
-    neighbours: BTreeMap<PeerId, SocketAddr>,
-    others: BTreeMap<PeerId, SocketAddr>,
-    dialling: BTreeSet<PeerId>,
-    /// Failure count and next retry time of each unreachable peer.
-    failed: BTreeMap<PeerId, (u32, Instant)>,
-}
-
-impl Contacts {
-    /// Sets a neighbour's address, or removes the neighbour if `addr` is `None`.
-    pub(super) fn set_neighbour(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
-        self.failed.remove(&peer);
-        set_addr(&mut self.neighbours, peer, addr);
-    }
-
-    /// Sets the address of a peer from the census, or removes the peer if `addr` is `None`.
-    pub(super) fn set_other(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
-        set_addr(&mut self.others, peer, addr);
-        if addr.is_none() {
-            self.failed.remove(&peer);
-        }
-    }
-
-    pub(super) fn is_dialling_neighbours(&self) -> bool {
-        self.dialling.iter().any(|peer| self.neighbours.contains_key(peer))
-    }
-
-    /// Returns the neighbours to dial now and marks them as being dialled. Skips peers that match `exclude`.
-    pub(super) fn due(&mut self, now: Instant, exclude: impl Fn(PeerId) -> bool) -> Vec<(PeerId, SocketAddr)> {
-        let is_eligible = |peer: &PeerId| {
-            let waits = self.failed.get(peer).is_some_and(|(_, at)| *at > now);
-            !self.dialling.contains(peer) && !waits && !exclude(*peer)
-        };
-        let due: Vec<_> = self.neighbours.iter().filter(|(peer, _)| is_eligible(peer)).map(|(a, b)| (*a, *b)).collect();
-        self.dialling.extend(due.iter().map(|(peer, _)| *peer));
-        due
-    }
-
-    /// Returns the earliest time at which an unreachable neighbour may be redialled.
-    pub(super) fn next_due(&self, exclude: impl Fn(PeerId) -> bool) -> Option<Instant> {
-        let is_eligible = |peer: &PeerId| self.neighbours.contains_key(peer) && !self.dialling.contains(peer);
-        let waiting = self.failed.iter().filter(|(peer, _)| is_eligible(peer) && !exclude(**peer));
-        waiting.map(|(_, (_, at))| *at).min()
-    }
-
-    /// Selects peers to dial for a blob that no neighbour has: its origin, then random peers.
-    pub(super) fn seek(
-        &mut self,
-        origin: PeerId,
-        exclude: impl Fn(PeerId) -> bool,
-        rng: &mut Rng,
-    ) -> Vec<(PeerId, SocketAddr)> {
-        let is_eligible = |peer: PeerId| !self.dialling.contains(&peer) && !exclude(peer);
-        let mut found: Vec<_> = self.others.get_key_value(&origin).into_iter().map(|(a, b)| (*a, *b)).collect();
-        found.retain(|(peer, _)| is_eligible(*peer));
-        let mut rest: Vec<_> = self.others.iter().filter(|(peer, _)| **peer != origin && is_eligible(**peer)).collect();
-        while found.len() < SEARCH_FANOUT && !rest.is_empty() {
-            let index = usize::try_from(rng.below(u64::try_from(rest.len()).unwrap_or(u64::MAX))).unwrap_or(0);
-            let (peer, addr) = rest.swap_remove(index);
-            found.push((*peer, *addr));
-        }
-        self.dialling.extend(found.iter().map(|(peer, _)| *peer));
-        found
-    }
-
-    /// Records the result of a dial and updates the peer's backoff.
-    pub(super) fn dialled(&mut self, peer: PeerId, is_reached: bool, rng: &mut Rng) {
-        self.dialling.remove(&peer);
-        if is_reached {
-            self.failed.remove(&peer);
-        } else if self.neighbours.contains_key(&peer) || self.others.contains_key(&peer) {
-            let (attempts, at) = self.failed.entry(peer).or_insert((0, Instant::now()));
-            *at = Instant::now() + DIAL_BACKOFF.delay(*attempts, rng);
-            *attempts = attempts.saturating_add(1);
-        }
-    }
-}
-
-fn set_addr(addrs: &mut BTreeMap<PeerId, SocketAddr>, peer: PeerId, addr: Option<SocketAddr>) {
-    match addr {
-        Some(addr) => drop(addrs.insert(peer, addr)),
-        None => drop(addrs.remove(&peer)),
-    }
-}
 
 #[derive(Debug, Clone)]
 pub(super) struct Context {
@@ -141,6 +47,7 @@ impl Context {
     pub(super) async fn dial(self, source: SourceId, peer: PeerId, addr: SocketAddr) {
         let opened = async {
             let connection = Connection::dial(&addr.into(), &Resolver::System, &self.credentials).await?;
+            connection.keep_alive();
             Ok::<_, LinkError>(Arc::new(connection.detach()?.attach()?))
         };
         match opened.await {
@@ -196,6 +103,8 @@ impl Context {
             outgoing,
             sent_requests: Arc::clone(&sent_requests),
             abort: abort.clone(),
+            opened_at: Instant::now(),
+            liveness: Liveness::default(),
         };
         if self.events.send(Event::Up { source, link }).await.is_err() {
             return;

@@ -20,7 +20,7 @@ pub(super) const WRITE_FAILED: &str = "failed to write to disk";
 
 /// Returns whether the reason of a [`ContentEvent::Waits`] is this machine's disk, which no other peer can resolve.
 pub(crate) fn is_disk_problem(reason: &str) -> bool {
-    reason == NO_SPACE || reason.starts_with(WRITE_FAILED)
+    reason.starts_with(NO_SPACE) || reason.starts_with(WRITE_FAILED)
 }
 
 #[derive(Debug, Clone)]
@@ -62,6 +62,8 @@ pub enum ContentEvent {
     },
     /// A peer was dropped as a download source.
     Left { peer: PeerId, fault: SourceFault },
+    /// Downloads have no source and their origin is unreachable, with the cause and remedy. `None` on recovery.
+    Unreachable(Option<String>),
 }
 
 #[derive(Clone)]

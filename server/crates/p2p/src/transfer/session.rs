@@ -12,8 +12,10 @@ use shared::wire::content::frame::ContentError;
 use shared::wire::content::{ContentHello, ContentMessage, MAX_NEAR, MAX_REASON_BYTES, Near, Run};
 use shared::wire::peer::{MAJOR, MINOR};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::transfer::liveness::Liveness;
 use crate::transfer::local_blob::LocalBlob;
 
 /// Capacity of a connection's outgoing queue; overflow aborts the connection. Exceeds the requests that both sides may
@@ -90,6 +92,8 @@ pub(super) struct Link {
     pub(super) outgoing: mpsc::Sender<ContentMessage>,
     pub(super) sent_requests: Arc<SentRequests>,
     pub(super) abort: CancellationToken,
+    pub(super) opened_at: Instant,
+    pub(super) liveness: Liveness,
 }
 
 impl Link {
@@ -98,6 +102,12 @@ impl Link {
         if self.outgoing.try_send(message).is_err() {
             self.abort.cancel();
         }
+    }
+
+    /// Like [`Self::send`], and starts the timeout for any response. `now` is the fetcher's time.
+    pub(super) fn send_tracked(&mut self, message: ContentMessage, now: shared::time::Instant) {
+        self.liveness.sent(&message, now);
+        self.send(message);
     }
 
     /// Requests chunks of a blob that is being downloaded.

@@ -1,0 +1,136 @@
+//! Opens, deduplicates and closes the actor's transfer connections.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use shared::content::fetch::Fetcher;
+use shared::content::io::{Input, SourceFault, SourceId};
+use shared::ids::{ManifestHash, PeerId};
+use shared::wire::content::ContentMessage;
+use tracing::debug;
+
+use crate::transfer::actor::Actor;
+use crate::transfer::events::ContentEvent;
+use crate::transfer::session::Link;
+
+/// Idle time after which unused outgoing connections are closed.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
+/// Two connections to one peer that open within this time count as simultaneous dials.
+const SIMULTANEOUS_WITHIN: Duration = Duration::from_secs(2);
+
+impl Actor {
+    pub(super) fn next_source(&mut self) -> SourceId {
+        self.last_source += 1;
+        SourceId(self.last_source)
+    }
+
+    pub(super) fn dial(&mut self, peer: PeerId, addr: SocketAddr) {
+        let source = self.next_source();
+        debug!(%peer, %addr, "opening a transfer connection");
+        self.tasks.spawn(self.context.clone().dial(source, peer, addr));
+    }
+
+    pub(super) fn send(&mut self, source: SourceId, message: ContentMessage) {
+        let now = self.clock();
+        if let Some(link) = self.links.get_mut(&source) {
+            link.send_tracked(message, now);
+        }
+    }
+
+    pub(super) fn mark_alive(&mut self, source: SourceId, message: Option<&ContentMessage>) {
+        if let Some(link) = self.links.get_mut(&source) {
+            link.liveness.received(message);
+        }
+    }
+
+    pub(super) fn on_neighbour_changed(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
+        self.contacts.set_neighbour(peer, addr);
+        if let Some(link) = self.links.values_mut().find(|link| link.peer == peer) {
+            link.liveness.suspect();
+        }
+    }
+
+    /// Closes the connections that have stopped responding, so that their peers are dialled again.
+    pub(super) fn close_dead(&mut self) {
+        let now = self.clock();
+        let dead = self.links.iter().filter(|(_, link)| link.liveness.is_dead(now));
+        for (source, peer) in dead.map(|(source, link)| (*source, link.peer)).collect::<Vec<_>>() {
+            self.drop_source(source, peer, SourceFault::Silent);
+            self.feed(Input::SourceDown { source });
+        }
+    }
+
+    /// Registers a connection. After simultaneous dials, both sides keep the one dialled by the smaller ID. Otherwise
+    /// the newer of two connections wins, because a peer dials only when it has lost the older one.
+    pub(super) fn on_connected(&mut self, source: SourceId, link: Link) {
+        let peer = link.peer;
+        debug!(%peer, "transfer connection opened");
+        if link.dialled.is_some() {
+            self.contacts.reached(peer);
+        }
+        let dialler = |link: &Link| if link.dialled.is_some() { self.me } else { link.peer };
+        let replaces =
+            |old: &Link| dialler(&link) <= dialler(old) || old.opened_at + SIMULTANEOUS_WITHIN < link.opened_at;
+        let other = self.links.iter().find(|(_, other)| other.peer == peer);
+        if let Some((other, is_better)) = other.map(|(other, old)| (*other, replaces(old))) {
+            if !is_better {
+                return link.close("duplicate connection");
+            }
+            self.close(other, "duplicate connection");
+        }
+        self.links.insert(source, link);
+        self.feed(Input::SourceUp { source, peer });
+    }
+
+    pub(super) fn close(&mut self, source: SourceId, reason: &str) {
+        if let Some(link) = self.links.remove(&source) {
+            link.close(reason);
+            self.announcer.closed(source);
+            self.feed(Input::SourceDown { source });
+        }
+    }
+
+    /// Closes outgoing connections that neither side is using.
+    pub(super) fn close_idle(&mut self, now: tokio::time::Instant) {
+        if now < self.busy_at + IDLE_TIMEOUT {
+            return;
+        }
+        let idle = self
+            .links
+            .iter()
+            .filter(|(source, link)| link.dialled.is_some() && !self.announcer.is_interested(**source));
+        for source in idle.map(|(source, _)| *source).collect::<Vec<_>>() {
+            self.close(source, "no downloads pending");
+        }
+    }
+
+    /// Disconnects a source that the fetcher has dropped.
+    pub(super) fn drop_source(&mut self, source: SourceId, peer: PeerId, fault: SourceFault) {
+        self.contacts.lost(peer, fault.to_string(), &mut self.rng);
+        if let Some(link) = self.links.remove(&source) {
+            link.close(&fault.to_string());
+        }
+        self.announcer.closed(source);
+        self.report(ContentEvent::Left { peer, fault });
+    }
+
+    /// Dials the origin and other peers when no connected peer has a blob. Does nothing while neighbours are being
+    /// dialled.
+    pub(super) fn seek(&mut self, manifest: ManifestHash) {
+        let Some(origin) = self.files.referring_to(manifest).next().map(|update| update.origin) else { return };
+        if self.contacts.is_dialling_neighbours() {
+            return;
+        }
+        let exclude = |peer| is_excluded(&self.links, &self.fetcher, peer);
+        let found = self.contacts.seek(origin, exclude, &mut self.rng);
+        for (peer, addr) in found {
+            self.dial(peer, addr);
+        }
+    }
+}
+
+/// Whether a peer should not be dialled, because it is already connected or the fetcher avoids it.
+pub(super) fn is_excluded(links: &BTreeMap<SourceId, Link>, fetcher: &Fetcher, peer: PeerId) -> bool {
+    links.values().any(|link| link.peer == peer) || fetcher.avoids(peer)
+}
