@@ -43,7 +43,7 @@ use crate::cli::serve::Serve;
 use crate::commands::data_dir::lock;
 use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, listen, membership,
-    start_exporter, transfer_policy,
+    start_exporter, start_scrub, transfer_policy,
 };
 
 /// Shutdown timeout for the bridge, which only has pending waits to cancel.
@@ -63,8 +63,8 @@ pub(super) async fn run(
     let accounts = AccountRegistry::at(&flags.data_dir);
     let requires_auth = accounts.now().map_err(BadInput::from)?.is_some() || flags.user_header.is_some();
     check_listeners(&flags, &cluster, requires_auth)?;
-    flags.allowed_host.extend(AllowedHost::own(flags.port));
     let certificate = load_certificate(&flags)?;
+    flags.allowed_host.extend(AllowedHost::own(flags.port));
     let scheme = if certificate.is_some() { "https" } else { "http" };
     let broker = flags.amqp_url.as_deref().map(|url| amqp(url, &flags.queue, &flags.authorities)).transpose()?;
     // Bind first, so that clients connecting during startup wait instead of being refused.
@@ -161,7 +161,8 @@ fn log_ready(scheme: &'static str, bound: SocketAddr, requires_auth: bool) {
 fn load_certificate(flags: &Serve) -> Result<Option<ServerCertificate>, BadInput> {
     if flags.tls_self_signed {
         let names = flags.allowed_host.iter().map(|host| host.name().to_owned());
-        let (certificate, key) = self_signed::files(&flags.data_dir, flags.host, names)?;
+        let own = AllowedHost::own(flags.port).into_iter().map(|host| host.name().to_owned()).collect();
+        let (certificate, key) = self_signed::files_with_host_names(&flags.data_dir, flags.host, names, own)?;
         return Ok(Some(ServerCertificate::new(&certificate, &key)?));
     }
     let files = flags.tls_cert.as_deref().zip(flags.tls_key.as_deref());
@@ -215,6 +216,10 @@ async fn open_store(flags: &Serve, hub: &Hub) -> anyhow::Result<Store> {
             | StoreError::DamagedCatalogue { .. }
             | StoreError::NewerCatalogue { .. }),
         ) => Err(BadInput::Catalogue(error).into()),
+        Ok(store) if !flags.keep_versions_given => {
+            store.keep_inherited_versions();
+            Ok(store)
+        }
         opened => opened.context("failed to open the store"),
     }
 }
@@ -256,7 +261,7 @@ async fn start_supervisor(
     };
     let fleet = Fleet::open(fleet, flags.data_dir.clone(), hub.clone(), tasks).await?;
     let name = flags.machine_name.as_deref().or(config.cluster.machine_name()).map_or_else(host_name, str::to_owned);
-    Ok(Supervisor::with_fleet(config, exporter, hub.clone(), fleet, name, tasks))
+    Ok(Supervisor::with_fleet(config, exporter, hub.clone(), fleet, name, flags.advertise, tasks))
 }
 
 fn supervisor_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SupervisorConfig {
@@ -297,11 +302,16 @@ impl PipelineParts<'_> {
         let (sender, depths) = watch::channel(None);
         let (store, hub, alone_from) = (self.store.clone(), self.hub.clone(), self.alone_from.subscribe());
         let parts = queue_monitor::QueueMonitorDeps { broker, store, hub, depths: sender, alone_from };
-        self.tasks.spawn(queue_monitor::run(parts, QueueMonitorConfig::default(), self.tasks.token().clone()));
+        let (supervisor, token) = (self.supervisor.clone(), self.tasks.token().clone());
+        let origin = move || {
+            let supervisor = supervisor.clone();
+            async move { supervisor.known().await.ok().flatten() }
+        };
+        self.tasks.spawn(queue_monitor::run_with_origin(parts, origin, QueueMonitorConfig::default(), token));
         depths
     }
 
-    /// Starts the relay, outbox depth monitor, blob repair and bridge. Returns the bridge task unless it is disabled.
+    /// Starts the relay, outbox depth monitor, scrub, repair and bridge. Returns the bridge task unless it is disabled.
     fn start<B: Broker>(&self, flags: &Serve, broker: B) -> anyhow::Result<Option<JoinHandle<()>>> {
         let (token, cluster) = (self.tasks.token(), self.supervisor.cluster().clone());
         let bridge = if flags.no_bridge {
@@ -320,6 +330,8 @@ impl PipelineParts<'_> {
         let content_at = self.supervisor.content_at();
         self.tasks.spawn(relay::run(self.store.clone(), broker, self.hub.clone(), content_at, token.clone()));
         self.tasks.spawn(outbox_depth::run(self.store.clone(), self.hub.clone(), token.clone()));
+        let (blobs, store) = (self.supervisor.shared_blobs(), self.store.clone());
+        start_scrub(&flags.contents, &flags.data_dir, blobs, Some(store), self.tasks);
         self.tasks.spawn(repair::run(self.store.clone(), self.hub.clone(), cluster, token.clone()));
         Ok(bridge)
     }

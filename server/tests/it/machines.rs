@@ -1,60 +1,13 @@
 //! Peers on two multi-homed IPv4 and IPv6 hosts, simulated by network namespaces joined with veth pairs.
 
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use shared::wire::fleet::{RolloutOut, RolloutState};
 use shared::wire::rest::FileOut;
 
 use crate::support::app::eventually;
 use crate::support::fleet::{cluster_command, states};
-use crate::support::process::Process;
-
-/// A network namespace, kept alive by a sleeping process.
-struct Machine(Child);
-
-impl Machine {
-    /// Returns `None` if this process may not create network namespaces.
-    fn new() -> Option<Self> {
-        let mut holder = Command::new("unshare");
-        holder.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep 600"]);
-        let mut child = holder.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
-        let mut line = String::new();
-        let mut output = std::io::BufReader::new(child.stdout.take()?);
-        std::io::BufRead::read_line(&mut output, &mut line).ok()?;
-        let machine = Self(child);
-        (line == "up\n").then_some(machine)
-    }
-
-    fn pid(&self) -> String {
-        self.0.id().to_string()
-    }
-
-    /// Builds a command that runs inside the namespace.
-    fn enter(&self, program: &str) -> Command {
-        let mut command = Command::new("nsenter");
-        command.args(["--target", &self.pid(), "--net", "--", program]);
-        command
-    }
-
-    fn ip(&self, args: &str) {
-        let done = self.enter("ip").args(args.split(' ')).status().unwrap();
-        assert!(done.success(), "ip {args}");
-    }
-
-    fn start(&self, args: &[&str]) -> Process {
-        let mut command = self.enter("env");
-        // Links between peers of one process are logged only at debug level.
-        command.args(["RUST_LOG=info,server::peer=debug", env!("CARGO_BIN_EXE_grapevine")]);
-        Process::start_via(command, args)
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
+use crate::support::network::Machine;
 
 /// Creates two machines joined by two veth pairs. Without the required privileges, returns `None`, or panics in CI.
 fn two_machines(test: &str) -> Option<[Machine; 2]> {

@@ -13,6 +13,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+pub mod hairpin;
+
 /// Maximum length of a host name (RFC 1035, section 2.3.4).
 const MAX_NAME_BYTES: usize = 253;
 /// Maximum addresses tried per name. Chosen to match the address limit of a peer message.
@@ -140,7 +142,7 @@ impl Resolver {
     /// Fails if the lookup fails or returns no address.
     pub async fn resolve(&self, to: &HostPort) -> io::Result<Vec<SocketAddr>> {
         let name = match &to.host {
-            Host::Addr(addr) => return Ok(vec![*addr]),
+            Host::Addr(addr) => return Ok(vec![hairpin::redirect(*addr)]),
             Host::Name(name) => name,
         };
         let found: io::Result<Vec<SocketAddr>> = match self {

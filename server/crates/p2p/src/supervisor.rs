@@ -11,7 +11,7 @@ use std::{fs, io};
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_fleet::{Fleet, FleetConfig};
-use grapevine_net::dial::{HostPort, wildcard_to_loopback};
+use grapevine_net::dial::{HostPort, hairpin, wildcard_to_loopback};
 use grapevine_net::pki::{Cluster, host_name};
 use grapevine_storage::store::Store;
 use shared::gossip::config::Config;
@@ -114,6 +114,7 @@ pub struct Supervisor {
     cluster: Cluster,
     faults: FaultInjection,
     fleet: Fleet,
+    shared_blobs: SharedBlobs,
 }
 
 type Reply<T> = oneshot::Sender<Result<T, SupervisorError>>;
@@ -136,16 +137,18 @@ impl Supervisor {
     pub fn new(config: SupervisorConfig, exporter: Option<Arc<Exporter>>, hub: Hub, tasks: &Tasks) -> Self {
         let server = config.contents.as_ref().map_or(PeerId([0; 32]), |contents| contents.store.key().peer());
         let fleet = Fleet::in_memory(FleetConfig::new(server, config.cluster.clone()), hub.clone(), tasks);
-        Self::with_fleet(config, exporter, hub, fleet, host_name(), tasks)
+        Self::with_fleet(config, exporter, hub, fleet, host_name(), None, tasks)
     }
 
-    /// Like [`Supervisor::new`], with peers that report to `fleet` under `machine_name`.
+    /// Like [`Supervisor::new`], with peers that report to `fleet` under `machine_name`. `advertise` is the external
+    /// address of the first port; the following ports map to the following external ports.
     pub fn with_fleet(
         config: SupervisorConfig,
         exporter: Option<Arc<Exporter>>,
         hub: Hub,
         fleet: Fleet,
         machine_name: String,
+        advertise: Option<SocketAddr>,
         tasks: &Tasks,
     ) -> Self {
         let probes = probe_legacy_peers(fleet.clone(), config.cluster.clone());
@@ -167,6 +170,7 @@ impl Supervisor {
             faults: faults.clone(),
             fleet: fleet.clone(),
             machine_name,
+            advertise,
             hub,
             logs,
             publisher,
@@ -177,10 +181,15 @@ impl Supervisor {
             origin_at,
             next_port,
             interner,
-            shared_blobs,
+            shared_blobs: shared_blobs.clone(),
         };
         tasks.spawn(actor.run(inbox));
-        Self { commands, entries, content_at, cluster, faults, fleet }
+        Self { commands, entries, content_at, cluster, faults, fleet, shared_blobs }
+    }
+
+    /// Returns the blob directories of the store and the local peers.
+    pub fn shared_blobs(&self) -> &SharedBlobs {
+        &self.shared_blobs
     }
 
     pub fn fleet(&self) -> &Fleet {
@@ -200,7 +209,7 @@ impl Supervisor {
         self.entries.clone()
     }
 
-    /// Watches the origin peer's address. `None` while it is not running or is bound to a wildcard address.
+    /// Watches the origin peer's address. `None` while it is not running or advertises a wildcard address.
     pub fn content_at(&self) -> watch::Receiver<Option<SocketAddr>> {
         self.content_at.clone()
     }
@@ -295,6 +304,7 @@ struct Actor {
     faults: FaultInjection,
     fleet: Fleet,
     machine_name: String,
+    advertise: Option<SocketAddr>,
     hub: Hub,
     logs: PeerLoggers,
     publisher: Arc<EventPublisher>,
@@ -388,7 +398,12 @@ impl Actor {
             }
             tried += 1;
             match bound {
-                Ok(listener) => return Ok(listener),
+                Ok(listener) => {
+                    if let Some(external) = self.external(addr) {
+                        hairpin::register(external, wildcard_to_loopback(addr));
+                    }
+                    return Ok(listener);
+                }
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse && tried < MAX_PORT_ATTEMPTS => {
                     warn!("[P2P] {addr} is in use; trying the next port");
                 }
@@ -410,7 +425,7 @@ impl Actor {
                 rules,
                 runtime,
             }),
-            ..self.peer_config("origin")
+            ..self.peer_config("origin", addr)
         };
         let observers = self.observers(Arc::new(OriginEventPublisher(self.publisher.clone(), store)));
         let status = StatusConfig { fleet: Some(self.fleet.clone()), ..StatusConfig::default() };
@@ -422,12 +437,19 @@ impl Actor {
         Ok(())
     }
 
+    /// Returns the advertised address of the peer that listens on `bound`, if there is one.
+    fn external(&self, bound: SocketAddr) -> Option<SocketAddr> {
+        let (first, offset) = (self.advertise?, bound.port().checked_sub(self.config.first_port)?);
+        Some(SocketAddr::new(first.ip(), first.port().checked_add(offset)?))
+    }
+
     /// Builds the configuration of the peer whose data directory is `name`.
-    fn peer_config(&self, name: &str) -> PeerConfig {
+    fn peer_config(&self, name: &str, bound: SocketAddr) -> PeerConfig {
         let running = self.peers.values().filter(|slot| slot.handle.is_some()).map(|slot| slot.addr);
         let first_running = running.chain(self.origin.as_ref().map(|(addr, _)| *addr)).next();
-        let first_running = first_running.map(|addr| wildcard_to_loopback(addr).into());
+        let first_running = first_running.map(|addr| self.external(addr).unwrap_or(wildcard_to_loopback(addr)).into());
         PeerConfig {
+            advertise: self.external(bound),
             contacts: first_running.into_iter().chain(self.config.contacts.iter().cloned()).collect(),
             data_dir: self.config.data_dir.as_ref().map(|dir| dir.join(name)),
             gossip: self.config.gossip.clone(),
@@ -441,7 +463,7 @@ impl Actor {
     /// Builds the transfer configuration of the peer whose data directory is `name`.
     fn transfer(&self, name: &str) -> Option<TransferConfig> {
         let (contents, dir) = (self.config.contents.as_ref()?, self.config.data_dir.as_ref()?);
-        let shared_blobs = if contents.own_copies { SharedBlobs::default() } else { self.shared_blobs.clone() };
+        let shared_blobs = if contents.own_copies { self.shared_blobs.unlinked() } else { self.shared_blobs.clone() };
         let (rules, runtime) = (contents.rules.clone(), contents.runtime.clone());
         Some(TransferConfig { dir: dir.join(name).join("contents"), depot: shared_blobs, rules, runtime })
     }
@@ -455,7 +477,7 @@ impl Actor {
     ) -> Result<PeerId, SupervisorError> {
         let addr = listener.local_addr().map_err(PeerError::Listen)?;
         let name = number.to_string();
-        let config = PeerConfig { new_identity, transfer: self.transfer(&name), ..self.peer_config(&name) };
+        let config = PeerConfig { new_identity, transfer: self.transfer(&name), ..self.peer_config(&name, addr) };
         let status = StatusConfig {
             name: Some(self.machine_name.clone()),
             servers: Vec::new(),
@@ -552,7 +574,8 @@ impl Actor {
         // Prefer the origin peer for publishing uploads: the others may be partitioned or killed.
         let origin = self.origin.iter().map(|(addr, _)| *addr);
         self.running.send_replace(origin.chain(running).map(|addr| wildcard_to_loopback(addr).into()).collect());
-        let at = self.origin.as_ref().map(|(addr, _)| *addr).filter(|addr| !addr.ip().is_unspecified());
+        let at = self.origin.as_ref().map(|(addr, _)| self.external(*addr).unwrap_or(*addr));
+        let at = at.filter(|addr| !addr.ip().is_unspecified());
         self.origin_at.send_if_modified(|known| std::mem::replace(known, at) != at);
     }
 }

@@ -1,0 +1,90 @@
+//! Machines simulated by network namespaces.
+
+use std::process::{Child, Command, Stdio};
+
+use crate::support::process::Process;
+use crate::support::rerun::{current_test, rerun_current_test};
+
+/// Environment variable that marks the child process of [`private_network`].
+const INSIDE_VAR: &str = "GRAPEVINE_TEST_NETWORK";
+
+/// A network namespace, kept alive by a sleeping process.
+pub(crate) struct Machine(Child);
+
+impl Machine {
+    /// Returns `None` if this process may not create network namespaces.
+    pub(crate) fn new() -> Option<Self> {
+        let mut holder = Command::new("unshare");
+        holder.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep 600"]);
+        let mut child = holder.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+        let mut line = String::new();
+        let mut output = std::io::BufReader::new(child.stdout.take()?);
+        std::io::BufRead::read_line(&mut output, &mut line).ok()?;
+        let machine = Self(child);
+        (line == "up\n").then_some(machine)
+    }
+
+    pub(crate) fn pid(&self) -> String {
+        self.0.id().to_string()
+    }
+
+    /// Builds a command that runs inside the namespace.
+    pub(crate) fn enter(&self, program: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args(["--target", &self.pid(), "--net", "--", program]);
+        command
+    }
+
+    pub(crate) fn ip(&self, args: &str) {
+        let done = self.enter("ip").args(args.split(' ')).status().unwrap();
+        assert!(done.success(), "ip {args}");
+    }
+
+    pub(crate) fn start(&self, args: &[&str]) -> Process {
+        let mut command = self.enter("env");
+        // Links between peers of one process are logged only at debug level.
+        command.args(["RUST_LOG=info,server::peer=debug", env!("CARGO_BIN_EXE_grapevine")]);
+        Process::start_via(command, args)
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Reruns the current test in its own network namespace at 10.77.0.1, joined by the device `cable` to a machine at
+/// 10.77.0.2. Returns that machine in the child process and `None` in the parent.
+///
+/// Without network namespaces, the test is skipped, or fails in CI.
+pub(crate) fn private_network() -> Option<Machine> {
+    if std::env::var_os(INSIDE_VAR).is_some() {
+        let remote = Machine::new().unwrap();
+        configure("ip link set lo up");
+        configure(&format!("ip link add cable up type veth peer name cable netns {}", remote.pid()));
+        configure("ip address add 10.77.0.1/24 dev cable");
+        remote.ip("address add 10.77.0.2/24 dev cable");
+        remote.ip("link set cable up");
+        return Some(remote);
+    }
+    let candidates: [&[&str]; 2] = [&["--net"], &["--net", "--map-root-user"]];
+    let works = |flags: &&[&str]| {
+        Command::new("unshare").args(*flags).arg("true").output().is_ok_and(|done| done.status.success())
+    };
+    if let Some(flags) = candidates.into_iter().find(works) {
+        let (test, path) = (std::env::current_exe().unwrap(), std::env::var("PATH").unwrap() + ":/usr/sbin");
+        rerun_current_test(Command::new("unshare").args(flags).arg(test).env(INSIDE_VAR, "1").env("PATH", path));
+    } else {
+        assert!(std::env::var_os("CI").is_none(), "CI must be allowed network namespaces");
+        eprintln!("SKIPPED {}: this process may not make network namespaces", current_test());
+    }
+    None
+}
+
+/// Runs an `ip` or `nft` command line in the namespace of [`private_network`].
+pub(crate) fn configure(command: &str) {
+    assert!(std::env::var_os(INSIDE_VAR).is_some(), "refusing to change the host's network");
+    assert!(Command::new("env").args(command.split(' ')).status().unwrap().success(), "{command}");
+}
