@@ -18,7 +18,7 @@ use crate::connection::{Connection, WRITE_TIMEOUT, encrypt_if_tls, write_all};
 use crate::pki::certificates::Member;
 
 const CIPHERTEXT_BYTES: usize = 256 * 1024;
-/// Bytes of a file encrypted at a time. Estimated to fit in the CPU cache.
+/// Bytes of a file copied at a time. Estimated to fit in the CPU cache.
 const PIECE_BYTES: u64 = 128 * 1024;
 
 /// A connection being moved from one Tokio runtime to another.
@@ -115,7 +115,7 @@ impl Bulk {
     /// Fails if the file is unreadable or too short, or for the same reasons as [`Bulk::write_all`].
     pub async fn send_file(&self, file: &File, range: Range<u64>) -> io::Result<()> {
         if self.session.is_some() {
-            return self.encrypt_file(file, range).await;
+            return self.copy_file(file, range).await;
         }
         let mut offset = range.start;
         while offset < range.end {
@@ -126,13 +126,14 @@ impl Bulk {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
+                // File systems and sandboxes refuse `sendfile` with various codes. A real error recurs in the copy.
+                Err(_) => return self.copy_file(file, offset..range.end).await,
             }
         }
         Ok(())
     }
 
-    async fn encrypt_file(&self, file: &File, mut range: Range<u64>) -> io::Result<()> {
+    async fn copy_file(&self, file: &File, mut range: Range<u64>) -> io::Result<()> {
         let mut bytes = Vec::new();
         while !range.is_empty() {
             let end = range.end.min(range.start + PIECE_BYTES);

@@ -9,11 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use grapevine_storage::blobs::damage::Inode;
-use rustix::fs::{AtFlags, CWD, copy_file_range, linkat};
+use rustix::fs::{AtFlags, CWD, linkat};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::content::Run;
+
+use crate::transfer::file_io::{copy_range, is_data_loss};
 
 const READ_BYTES: usize = 256 * 1024;
 
@@ -65,6 +67,11 @@ impl BlobFile {
         &self.file
     }
 
+    /// Whether the file was complete when it was opened.
+    pub(super) fn is_complete(&self) -> bool {
+        matches!(*self.lock(), Written::All)
+    }
+
     pub(super) fn has(&self, chunk: u32) -> bool {
         match &*self.lock() {
             Written::All => true,
@@ -91,26 +98,30 @@ impl BlobFile {
         Ok(())
     }
 
-    /// Copies a chunk from offset `from` of `other` unless it is already present. File systems with reflinks share the
-    /// blocks. Blocking.
+    /// Copies a chunk from offset `from` of `other` unless it is already present. Blocking.
     ///
     /// # Errors
     /// Fails on an I/O error or an early end of file.
-    pub(super) fn copy(&self, chunk: u32, location: &ChunkLocation, other: &File, mut from: u64) -> io::Result<()> {
-        if self.has(chunk) {
-            return Ok(());
+    pub(super) fn copy(&self, chunk: u32, location: &ChunkLocation, other: &File, from: u64) -> io::Result<()> {
+        if !self.has(chunk) {
+            copy_range(other, from, &self.file, location.offset, location.len_bytes)?;
+            self.mark_written(chunk);
         }
-        let (mut to, mut left) = (location.offset, u64::from(location.len_bytes));
-        while left > 0 {
-            let len = usize::try_from(left).unwrap_or(usize::MAX);
-            let copied = copy_file_range(other, Some(&mut from), &self.file, Some(&mut to), len)?;
-            if copied == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            left -= u64::try_from(copied).unwrap_or(left);
-        }
-        self.mark_written(chunk);
         Ok(())
+    }
+
+    /// Allows `corrupt` chunks to be written again. Returns `false` if the file is read-only.
+    pub(super) fn discard(&self, corrupt: &[Run]) -> bool {
+        let Written::Chunks(chunks) = &mut *self.lock() else { return false };
+        for chunk in corrupt.iter().flat_map(|run| run.first..run.end()) {
+            chunks.remove(chunk);
+        }
+        true
+    }
+
+    /// Makes the next [`Self::verify`] read the file again. Blocking.
+    pub(super) fn reset_verification(&self) {
+        *self.checked.lock().unwrap_or_else(PoisonError::into_inner) = false;
     }
 
     fn mark_written(&self, chunk: u32) {
@@ -166,7 +177,7 @@ impl BlobFile {
     pub(super) fn verify_chunk(&self, manifest: &Manifest, chunk: u32) -> io::Result<bool> {
         let Some(location) = manifest.chunk(chunk) else { return Ok(false) };
         match self.read(location.offset, location.len_bytes) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+            Err(error) if is_data_loss(&error) => Ok(false),
             read => read.map(|bytes| location.hash == ChunkHash(*blake3::hash(&bytes).as_bytes())),
         }
     }

@@ -1,0 +1,80 @@
+//! File operations with a Linux fast path that not every file system, kernel or sandbox supports. All of them block.
+
+use std::fs::File;
+use std::io;
+use std::num::NonZeroU64;
+use std::os::unix::fs::FileExt as _;
+
+use rustix::fs::{Advice, copy_file_range, fadvise, fstatfs, syncfs};
+use rustix::io::Errno;
+use rustix::system::uname;
+
+/// Magic numbers of ext4, XFS, Btrfs and overlayfs. Elsewhere, as on FUSE, `syncfs` can succeed without syncing.
+const SYNCFS_FILE_SYSTEMS: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x794C_7630];
+/// The first Linux release whose `syncfs` reports write errors.
+const SYNCFS_KERNEL: [u32; 2] = [5, 8];
+
+/// Copies `len_bytes` between two files at the given offsets. File systems with reflinks share the blocks.
+pub(super) fn copy_range(source: &File, from: u64, target: &File, to: u64, len_bytes: u32) -> io::Result<()> {
+    let len = len_bytes as usize;
+    let (mut read_at, mut write_at) = (from, to);
+    if copy_file_range(source, Some(&mut read_at), target, Some(&mut write_at), len) == Ok(len) {
+        return Ok(());
+    }
+    // Lack of support shows as one of many error codes, or as a short count. A real error recurs here.
+    let mut bytes = vec![0; len];
+    source.read_exact_at(&mut bytes, from)?;
+    target.write_all_at(&bytes, to)
+}
+
+/// Tries to sync the whole file system of `dir`. If this returns `false`, sync each file.
+pub(super) fn sync_file_system(dir: &File) -> bool {
+    let kind = fstatfs(dir).ok().and_then(|disk| u32::try_from(disk.f_type).ok());
+    kind.is_some_and(|kind| is_syncfs_reliable(kind, &uname().release().to_string_lossy())) && syncfs(dir).is_ok()
+}
+
+fn is_syncfs_reliable(file_system: u32, kernel: &str) -> bool {
+    let release = kernel.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
+    SYNCFS_FILE_SYSTEMS.contains(&file_system) && release.ge(SYNCFS_KERNEL)
+}
+
+/// Reads a byte range from the disk rather than the page cache, and does not leave it in the cache.
+pub(super) fn read_uncached(file: &File, offset: u64, len_bytes: u32) -> io::Result<Vec<u8>> {
+    // Only advice: the read works without it.
+    let evict = || fadvise(file, offset, NonZeroU64::new(len_bytes.into()), Advice::DontNeed).unwrap_or_default();
+    // Read-ahead would be evicted before its use.
+    fadvise(file, 0, None, Advice::Random).unwrap_or_default();
+    let mut bytes = vec![0; len_bytes as usize];
+    evict();
+    file.read_exact_at(&mut bytes, offset)?;
+    evict();
+    Ok(bytes)
+}
+
+/// Whether a read failed because the data is lost: truncation, a bad sector or a file system checksum error.
+pub(super) fn is_data_loss(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::UnexpectedEof
+        || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn syncfs_is_trusted_only_where_it_syncs_and_reports_errors() {
+        let (ext4, fuse) = (0xEF53, 0x6573_5546);
+        assert!(["5.8.0", "5.15.0-91-generic", "6.1-rc1"].iter().all(|kernel| is_syncfs_reliable(ext4, kernel)));
+        assert!(!["5.7.19", "4.18.0-553.el8", ""].iter().any(|kernel| is_syncfs_reliable(ext4, kernel)));
+        assert!(!is_syncfs_reliable(fuse, "6.1.0"));
+    }
+
+    #[test]
+    fn copy_crosses_file_systems_and_rejects_a_short_source() {
+        let (source, target) = (tempfile::tempfile().unwrap(), tempfile::tempfile_in("/dev/shm").unwrap());
+        source.write_all_at(b"grapevine", 0).unwrap();
+        copy_range(&source, 5, &target, 1, 4).unwrap();
+        assert_eq!(read_uncached(&target, 0, 5).unwrap(), b"\0vine");
+        assert!(is_data_loss(&copy_range(&source, 5, &target, 0, 5).unwrap_err()));
+    }
+}
