@@ -20,7 +20,7 @@ impl Fetcher {
         if self.transfers.contains_key(&manifest) {
             return;
         }
-        transfer.ticket = self.waiting.add(manifest, transfer.missing_bytes);
+        transfer.ticket = self.waiting.add(manifest, transfer.unallocated_bytes());
         self.transfers.insert(manifest, transfer);
         self.admit();
     }
@@ -33,6 +33,20 @@ impl Fetcher {
         }
         self.admit();
         self.fill_all();
+    }
+
+    /// Records the disk space that a transfer already occupies, such as a partial file from an earlier run. Follow it
+    /// with `Input::Room`, which starts the transfers that now fit.
+    pub fn set_allocated(&mut self, name: ManifestHash, bytes: u64) {
+        if let Some(transfer) = self.transfers.get_mut(&name) {
+            transfer.set_allocated(bytes);
+            transfer.ticket = self.waiting.resize(name, transfer.ticket, transfer.unallocated_bytes());
+        }
+    }
+
+    /// Returns the additional disk space that a transfer needs to finish.
+    pub fn space_needed(&self, name: ManifestHash) -> Option<u64> {
+        self.transfers.get(&name).map(Transfer::space_needed)
     }
 
     /// Sets the available disk space, pausing the largest transfers until the rest fit.
@@ -132,7 +146,7 @@ impl Fetcher {
     pub(super) fn admit(&mut self) {
         while let Some(name) = self.waiting.pop_due(self.now) {
             if let Some(transfer) = self.transfers.get_mut(&name) {
-                transfer.ticket = self.waiting.add(name, transfer.missing_bytes);
+                transfer.ticket = self.waiting.add(name, transfer.unallocated_bytes());
             }
         }
         while self.make_slot() {
@@ -199,7 +213,7 @@ impl Fetcher {
         self.withdraw(name);
         if let Some(transfer) = self.transfers.get_mut(&name) {
             transfer.seek = None;
-            transfer.ticket = self.waiting.add(name, transfer.missing_bytes);
+            transfer.ticket = self.waiting.add(name, transfer.unallocated_bytes());
         }
         self.set_state(name, State::NoRoom);
     }

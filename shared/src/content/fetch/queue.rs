@@ -36,6 +36,14 @@ impl TransferQueue {
         Ticket { missing_bytes, number: self.enqueued, retry_at: None }
     }
 
+    /// Changes the size of a transfer if it is queued, keeping its age.
+    pub(super) fn resize(&mut self, name: ManifestHash, ticket: Ticket, missing_bytes: u64) -> Ticket {
+        if self.by_size.remove(&(ticket.missing_bytes, name)) {
+            self.by_size.insert((missing_bytes, name));
+        }
+        Ticket { missing_bytes, ..ticket }
+    }
+
     /// Defers a transfer that had no source.
     pub(super) fn defer(&mut self, name: ManifestHash, until: Instant) -> Ticket {
         self.retry_at.insert((until, name));

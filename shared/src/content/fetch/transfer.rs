@@ -31,6 +31,8 @@ pub(super) struct Transfer {
     pub(super) size_bytes: u64,
     /// The blob is already in shared local storage, so it needs no extra space.
     is_on_disk: bool,
+    /// Disk space that the download already occupies, which can exceed the chunks in `have`.
+    allocated_bytes: u64,
     pub(super) phase: Phase,
     /// The state last reported to the driver.
     pub(super) state: State,
@@ -113,6 +115,7 @@ impl Transfer {
             content,
             size_bytes,
             is_on_disk,
+            allocated_bytes: 0,
             phase: Phase::Waiting,
             state: State::Waiting,
             manifest: None,
@@ -135,7 +138,15 @@ impl Transfer {
     }
 
     pub(super) fn space_needed(&self) -> u64 {
-        if self.is_on_disk { 0 } else { self.missing_bytes }
+        if self.is_on_disk { 0 } else { self.unallocated_bytes() }
+    }
+
+    pub(super) fn unallocated_bytes(&self) -> u64 {
+        self.missing_bytes.min(self.size_bytes.saturating_sub(self.allocated_bytes))
+    }
+
+    pub(super) fn set_allocated(&mut self, bytes: u64) {
+        (self.allocated_bytes, self.is_on_disk) = (bytes, false);
     }
 
     /// Returns the chunk count, or 0 before the manifest root arrives.

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::{free_name, hashes_in, manifests, open_file};
-use rustix::fs::{statvfs, syncfs};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
 use shared::content::scanner::Scanned;
@@ -25,6 +25,7 @@ use shared::wire::content::Run;
 
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::delta::reuse_chunks;
+use crate::transfer::file_io::sync_file_system;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::shared_blobs::SharedBlobs;
 
@@ -32,8 +33,6 @@ use crate::transfer::shared_blobs::SharedBlobs;
 const PARTIAL: &str = "partial";
 /// Extension of the file that lists the previous versions retained for a download.
 const PREVIOUS_EXTENSION: &str = "former";
-/// Upper bound of the default amount of disk space left free.
-const MAX_RESERVE_BYTES: u64 = 1 << 30;
 /// Batch size from which one `syncfs` is assumed to be cheaper than syncing each file.
 const SYNCFS_THRESHOLD: usize = 8;
 
@@ -49,7 +48,7 @@ pub(super) type PreviousVersions = BTreeMap<ManifestHash, Vec<(ManifestHash, Com
 #[derive(Debug, Clone)]
 pub(super) struct BlobDir {
     dir: Arc<Path>,
-    shared_blobs: SharedBlobs,
+    pub(super) shared_blobs: SharedBlobs,
 }
 
 impl BlobDir {
@@ -74,9 +73,10 @@ impl BlobDir {
         (found.is_file() && found.len() == size_bytes).then(|| Inode::of(&found))
     }
 
-    /// Whether any peer in this process stores or is downloading the blob.
+    /// Whether any peer in this process stores the blob on the same file system, or is downloading it.
     pub(super) fn is_local(&self, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
-        self.shared_blobs.downloading(name).is_some() || self.shared_blobs.find(content, size_bytes).is_some()
+        self.shared_blobs.downloading(name).is_some()
+            || self.shared_blobs.find(&self.dir, content, size_bytes).is_some()
     }
 
     /// Opens a complete blob. Returns `None` if it or its manifest is missing or unreadable.
@@ -108,20 +108,37 @@ impl BlobDir {
         // The directories may have been deleted.
         self.create()?;
         let resumed = load_checkpoint(&path, &manifest);
-        let near = self.shared_blobs.find(manifest.content(), manifest.size_bytes());
+        let near = self.shared_blobs.find(&self.dir, manifest.content(), manifest.size_bytes());
+        // A file under repair stays writable even if others link to it. It has every chunk, so it is written to only
+        // after it has failed verification.
+        let has_all = resumed.as_ref().is_some_and(|(_, chunks)| chunks.count() == manifest.chunks());
+        let inode = |path: &Path| path.metadata().ok().as_ref().map(Inode::of);
+        let near = near.filter(|near| !has_all || inode(near) != inode(&path));
         let blob_file = self.shared_blobs.get_or_create(name, || match (near, &resumed) {
             (Some(complete), _) => File::open(complete).map(BlobFile::complete),
             (None, Some((file, chunks))) => Ok(BlobFile::partial(file.try_clone()?, chunks.clone())),
-            (None, None) => BlobFile::create(&path.with_extension("new"), manifest.size_bytes()),
+            (None, None) => {
+                // The space budget counts on the blocks of a file that cannot be resumed.
+                remove(&path)?;
+                remove(&path.with_extension("have"))?;
+                BlobFile::create(&path.with_extension("new"), manifest.size_bytes())
+            }
         })?;
         let mut have = BitSet::default();
-        if let Some((file, chunks)) = resumed {
-            for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
-                if let Some(location) = manifest.chunk(chunk) {
-                    blob_file.copy(chunk, &location, &file, location.offset)?;
-                    have.insert(chunk);
+        match resumed {
+            Some((_, chunks)) if blob_file.is_at(&path) => {
+                blob_file.reset_verification();
+                have = chunks;
+            }
+            Some((file, chunks)) => {
+                for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
+                    if let Some(location) = manifest.chunk(chunk) {
+                        blob_file.copy(chunk, &location, &file, location.offset)?;
+                        have.insert(chunk);
+                    }
                 }
             }
+            None => {}
         }
         let near = reuse_chunks(&manifest, previous, &blob_file, &mut have)?;
         let linked = link_at(&blob_file, &path);
@@ -150,7 +167,7 @@ impl BlobDir {
     pub(super) fn commit(&self, contents: &[Arc<LocalBlob>]) -> Vec<io::Result<()>> {
         let dir = File::open(&*self.dir);
         // Without a successful `syncfs`, each file is synced separately.
-        let all = dir.as_ref().is_ok_and(|dir| contents.len() >= SYNCFS_THRESHOLD && syncfs(dir).is_ok());
+        let all = dir.as_ref().is_ok_and(|dir| contents.len() >= SYNCFS_THRESHOLD && sync_file_system(dir));
         let results = contents.iter().map(|blob| {
             if all { blob.file.check_usable() } else { blob.file.sync() }.and_then(|()| self.commit_one(blob))
         });
@@ -172,13 +189,12 @@ impl BlobDir {
         remove(&path.with_extension("have"))
     }
 
-    /// Turns a complete blob back into a partial download that lacks only the corrupt `chunk`.
-    pub(super) fn reopen_as_partial(&self, damaged: &LocalBlob, chunk: u32) -> io::Result<()> {
-        let (manifest, path) = (&damaged.manifest, self.partial_path(damaged.manifest.name()));
-        fs::rename(self.complete_path(manifest.content()), &path)?;
-        let next = chunk.saturating_add(1);
-        let runs = [Run { first: 0, count: chunk }, Run { first: next, count: manifest.chunks().saturating_sub(next) }];
-        write_checkpoint(&path, &runs)
+    /// Turns a corrupt blob back into a download that has every chunk. Its verification then finds the corrupt ones.
+    pub(super) fn reopen_as_partial(&self, name: ManifestHash, content: ContentHash) -> io::Result<()> {
+        let path = self.partial_path(name);
+        self.create()?;
+        fs::rename(self.complete_path(content), &path)?;
+        write_checkpoint(&path, &[Run { first: 0, count: u32::MAX }])
     }
 
     /// Syncs a partial blob and records which chunks it contains.
@@ -195,6 +211,7 @@ impl BlobDir {
         remove(&partial.with_extension("have"))?;
         remove(&partial.with_extension(PREVIOUS_EXTENSION))?;
         let mut gone: Vec<_> = self.move_to_trash(&partial)?.into_iter().collect();
+        gone.extend(self.move_to_trash(&partial.with_extension("new"))?);
         if let Some(content) = content {
             manifests::remove(&self.dir, content);
             gone.extend(self.move_to_trash(&self.complete_path(content))?);
@@ -232,6 +249,8 @@ impl BlobDir {
                     contents.extend(previous.iter().map(|(_, complete)| complete.content));
                     previous_versions.insert(name, previous);
                 }
+                // A crash interrupted the preparation of this file.
+                Some(_) if path.extension().is_some_and(|extension| extension == "new") => remove(&path)?,
                 Some(_) => {}
             }
         }
@@ -263,22 +282,22 @@ impl BlobDir {
         )
     }
 
-    /// Returns the free disk space minus a reserve, which defaults to 1% of the disk and at most 1 GiB.
-    pub(super) fn available_bytes(&self, reserve: Option<u64>) -> io::Result<u64> {
-        let disk = statvfs(&*self.dir)?;
-        if disk.f_blocks == 0 {
-            return Ok(u64::MAX);
-        }
-        let usual = (disk.f_blocks.saturating_mul(disk.f_frsize) / 100).min(MAX_RESERVE_BYTES);
-        let reserve = reserve.unwrap_or(usual);
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve))
+    /// Returns the disk space that each partial file occupies. Only file systems without sparse files allocate the
+    /// whole length at once.
+    pub(super) fn partial_sizes(&self) -> BTreeMap<ManifestHash, u64> {
+        let size = |entry: fs::DirEntry| {
+            let name = entry.file_name().to_str()?.trim_end_matches(".new").parse().ok()?;
+            let found = entry.metadata().ok()?;
+            Some((name, found.blocks().saturating_mul(512).min(found.len())))
+        };
+        fs::read_dir(self.dir.join(PARTIAL)).into_iter().flatten().map_while(Result::ok).filter_map(size).collect()
     }
 
-    fn complete_path(&self, content: ContentHash) -> PathBuf {
+    pub(super) fn complete_path(&self, content: ContentHash) -> PathBuf {
         self.dir.join(content.to_string())
     }
 
-    fn partial_path(&self, name: ManifestHash) -> PathBuf {
+    pub(super) fn partial_path(&self, name: ManifestHash) -> PathBuf {
         self.dir.join(PARTIAL).join(name.to_string())
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct LocalBlob {
     pub(super) file: Arc<BlobFile>,
     availability: Mutex<Availability>,
     /// For each missing chunk, similar data in a previous version to use as a delta base.
-    delta_bases: BTreeMap<u32, DeltaBase>,
+    delta_bases: Mutex<BTreeMap<u32, DeltaBase>>,
 }
 
 /// The region of a previous version that serves as the delta base for a chunk.
@@ -40,7 +40,7 @@ enum Availability {
 
 impl LocalBlob {
     pub(super) fn complete(manifest: Manifest, file: Arc<BlobFile>) -> Self {
-        Self { manifest, file, availability: Mutex::new(Availability::All), delta_bases: BTreeMap::new() }
+        Self { manifest, file, availability: Mutex::new(Availability::All), delta_bases: Mutex::default() }
     }
 
     /// Creates a partial blob with the unverified `chunks` present and delta bases for others.
@@ -51,7 +51,7 @@ impl LocalBlob {
         delta_bases: BTreeMap<u32, DeltaBase>,
     ) -> Self {
         let availability = Mutex::new(Availability::Some { chunks, checked: BitSet::default() });
-        Self { manifest, file, availability, delta_bases }
+        Self { manifest, file, availability, delta_bases: Mutex::new(delta_bases) }
     }
 
     /// Returns a checksum per 4 KiB block of the old data that `chunk` replaces, if there is any. Blocking.
@@ -64,8 +64,24 @@ impl LocalBlob {
     /// # Errors
     /// Fails if the chunk has no delta base or the read fails.
     pub(super) fn read_base(&self, chunk: u32) -> io::Result<Vec<u8>> {
-        let DeltaBase { file, offset } = self.delta_bases.get(&chunk).ok_or(io::ErrorKind::NotFound)?;
-        file.read(*offset, self.manifest.len_bytes(chunk))
+        let base = self.delta_bases.lock().unwrap_or_else(PoisonError::into_inner).get(&chunk).cloned();
+        let DeltaBase { file, offset } = base.ok_or(io::ErrorKind::NotFound)?;
+        file.read(offset, self.manifest.len_bytes(chunk))
+    }
+
+    /// Closes the previous versions, so that deleting them frees their space.
+    pub(super) fn close_bases(&self) {
+        self.delta_bases.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    /// Returns the blob without the `corrupt` chunks, to be repaired in the same file. `None` if that is read-only.
+    pub(super) fn without(&self, corrupt: &[Run]) -> Option<Self> {
+        let mut chunks = BitSet::below(self.manifest.chunks());
+        for chunk in corrupt.iter().flat_map(|run| run.first..run.end()) {
+            chunks.remove(chunk);
+        }
+        let is_writable = self.file.discard(corrupt);
+        is_writable.then(|| Self::partial(self.manifest.clone(), Arc::clone(&self.file), chunks, BTreeMap::new()))
     }
 
     /// Marks a chunk as present and verified.

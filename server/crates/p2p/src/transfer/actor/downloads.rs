@@ -18,6 +18,7 @@ use crate::transfer::actor::{Actor, MAINTENANCE_INTERVAL};
 use crate::transfer::blob_dir::{BlobDir, CompleteBlob, PreviousVersions};
 use crate::transfer::blob_refs::RefChange;
 use crate::transfer::events::{ContentEvent, WRITE_FAILED};
+use crate::transfer::file_io::is_data_loss;
 use crate::transfer::local_blob::LocalBlob;
 
 /// Maximum complete blobs waiting to be committed. Bounds open files while still allowing batched syncs.
@@ -35,8 +36,8 @@ pub(super) enum JobResult {
     Committed(Vec<(Arc<LocalBlob>, io::Result<()>)>),
     /// A download's progress was checkpointed.
     Checkpointed(ManifestHash, io::Result<()>),
-    /// A chunk reported as corrupt was rechecked. Contains the blob if the report was correct.
-    Inspected(ManifestHash, u32, Option<Arc<LocalBlob>>),
+    /// A chunk reported as corrupt was rechecked.
+    Inspected(ManifestHash),
     /// A missing manifest was rebuilt.
     ManifestRebuilt(ManifestHash, Result<(), BlobError>),
     /// The files of an unreferenced blob were deleted.
@@ -48,7 +49,7 @@ pub(super) enum Verdict {
     Valid,
     /// Every chunk matches the manifest, but the blob does not match its content hash.
     HashMismatch,
-    /// The listed chunks are corrupt. The others were copied to a new file.
+    /// The listed chunks are corrupt. The blob has the others.
     Damaged(Arc<LocalBlob>, Vec<Run>),
 }
 
@@ -132,7 +133,7 @@ impl Actor {
             self.already_stored.push(update);
         } else if let Some((None, reason)) = self.stalled.get(&name) {
             // The stall was reported before this version existed.
-            self.report(ContentEvent::Waits { update, reason: reason.clone() });
+            self.report(ContentEvent::Waits { update, reason: self.explain_stall(name, reason) });
         } else if self.fetcher.rest_bytes(name).is_none() {
             match self.inventory.partial(name) {
                 None => self.start_download(name, Vec::new()),
@@ -181,6 +182,9 @@ impl Actor {
             if self.policy.follow != Follow::Origin {
                 self.report_files(name, ContentEvent::Gone);
             }
+            // An earlier run with another filter may have started the download.
+            self.delete_files(name, None);
+            previous.extend(self.previous.remove(&name).unwrap_or_default());
             for previous in previous {
                 self.release_blob(previous);
             }
@@ -223,10 +227,12 @@ impl Actor {
         });
     }
 
-    /// Closes the file of a paused download that has no chunks yet.
+    /// Deletes the file of a paused download that has no chunks yet.
     pub(super) fn close_empty(&mut self, name: ManifestHash) {
         if self.inventory.partial(name).is_some_and(|blob| blob.runs().is_empty()) {
             self.inventory.remove(name);
+            // A leftover is replaced when the download resumes.
+            drop(std::fs::remove_file(self.inventory.blob_dir.partial_path(name)));
         }
     }
 
@@ -282,7 +288,10 @@ impl Actor {
                     warn!(%error, manifest = %name, "failed to checkpoint a download; its progress would be lost in a crash");
                 }
             }
-            JobResult::Inspected(name, chunk, damaged) => self.on_inspected(name, chunk, damaged.as_deref()),
+            JobResult::Inspected(name) => {
+                self.busy_blobs.remove(&name);
+                self.collect_damage_reports();
+            }
             JobResult::ManifestRebuilt(name, result) => self.on_manifest_rebuilt(name, &result),
             JobResult::Removed => {}
         }
@@ -330,6 +339,7 @@ impl Actor {
                     }
                     self.inventory
                         .insert_complete(name, CompleteBlob { content, size_bytes: blob.manifest.size_bytes() });
+                    self.missing.remove(&name);
                     self.report(ContentEvent::Stored(files, self.inventory.blob_dir.dir()));
                     for previous in self.previous.remove(&name).unwrap_or_default() {
                         self.release_blob(previous);
@@ -361,7 +371,7 @@ impl Actor {
         if self.retry_at.contains_key(&name) || self.files.referring_to(name).next().is_none() {
             return;
         }
-        let reason = format!("{WRITE_FAILED}: {error}");
+        let reason = format!("{WRITE_FAILED} in {}: {error}", self.inventory.blob_dir.dir().display());
         self.feed(Input::Forget { manifest: name });
         if self.inventory.partial(name).is_some_and(|blob| blob.file.check_usable().is_err()) {
             self.inventory.remove(name);
@@ -373,13 +383,20 @@ impl Actor {
 }
 
 fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob) -> io::Result<Verdict> {
-    if blob.file.verify(blob.manifest.content())? {
-        return Ok(Verdict::Valid);
-    }
+    let is_readable = match blob.file.verify(blob.manifest.content()) {
+        Ok(true) => return Ok(Verdict::Valid),
+        Ok(false) => true,
+        Err(error) if is_data_loss(&error) => false,
+        Err(error) => return Err(error),
+    };
     let corrupt = blob.file.corrupt_chunks(&blob.manifest)?;
     if corrupt.is_empty() {
-        return Ok(Verdict::HashMismatch);
+        // A peer that shares the file may have repaired it in the meantime.
+        return Ok(if blob.file.verify(blob.manifest.content())? { Verdict::Valid } else { Verdict::HashMismatch });
     }
     info!(manifest = %blob.manifest.name(), chunks = corrupt.len(), "found corrupt chunks in a downloaded blob");
-    Ok(Verdict::Damaged(Arc::new(blob_dir.salvage(blob, &corrupt)?), corrupt))
+    // Repairing in place needs no free space, but bad sectors call for a new file.
+    let in_place = if is_readable { blob.without(&corrupt) } else { None };
+    let intact = in_place.map_or_else(|| blob_dir.salvage(blob, &corrupt), Ok)?;
+    Ok(Verdict::Damaged(Arc::new(intact), corrupt))
 }

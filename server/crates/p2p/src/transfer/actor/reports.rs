@@ -22,6 +22,7 @@ impl Actor {
             }
         }
         for (name, reason) in stalled {
+            let reason = self.explain_stall(name, &reason);
             self.report_files(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
         }
     }

@@ -1,0 +1,137 @@
+//! Gives the fetcher its space budget, and frees space for downloads that do not fit.
+
+use std::collections::BTreeMap;
+
+use shared::content::io::Input;
+use shared::ids::ManifestHash;
+use shared::wire::content::ContentMessage;
+use tokio::time::Instant;
+
+use crate::transfer::actor::Actor;
+use crate::transfer::events::NO_SPACE;
+use crate::transfer::space_budget::SpaceBudget;
+
+/// The disk space that each partial file occupies.
+type PartialSizes = BTreeMap<ManifestHash, u64>;
+
+impl Actor {
+    /// Measures the partial files and the space left, and passes both to the fetcher.
+    pub(super) fn update_space_budget(&mut self, now: Instant) -> PartialSizes {
+        self.space_checked_at = Some(now);
+        let mut partials = self.inventory.blob_dir.partial_sizes();
+        // Block counts miss compressed data and files that a commit has just renamed.
+        for blob in self.inventory.all_partial() {
+            let stored_bytes = if blob.file.is_complete() {
+                blob.manifest.size_bytes()
+            } else {
+                blob.runs().into_iter().map(|run| blob.len_bytes(run)).sum()
+            };
+            let size = partials.entry(blob.manifest.name()).or_default();
+            *size = stored_bytes.max(*size);
+        }
+        for (name, bytes) in &partials {
+            self.fetcher.set_allocated(*name, *bytes);
+        }
+        let used_bytes = partials.values().copied().fold(self.inventory.size_bytes(), u64::saturating_add);
+        self.space = SpaceBudget::measure(&self.inventory.blob_dir.dir(), &self.policy, used_bytes);
+        self.feed(Input::Room { bytes: self.space.available_bytes() });
+        partials
+    }
+
+    /// Adds the current figures to the reason for a stall, if that is lack of space.
+    pub(super) fn explain_stall(&self, name: ManifestHash, reason: &str) -> String {
+        match self.fetcher.space_needed(name).filter(|_| reason == NO_SPACE) {
+            Some(needed_bytes) => self.space.explain(&self.inventory.blob_dir.dir(), needed_bytes),
+            None => reason.to_owned(),
+        }
+    }
+
+    /// Deletes the least valuable kind of data that lets a waiting download continue.
+    pub(super) fn reclaim_space(&mut self, partials: &PartialSizes) {
+        let is_short = self.stalled.values().any(|(_, reason)| reason == NO_SPACE);
+        if is_short && !self.evict_abandoned(partials) && !self.evict_paused(partials) {
+            self.evict_previous(partials);
+        }
+        self.offered.clear();
+    }
+
+    /// Deletes partial files that belong to no download. Returns whether there were any.
+    fn evict_abandoned(&mut self, partials: &PartialSizes) -> bool {
+        let is_abandoned =
+            |name: &&ManifestHash| !self.previous.contains_key(*name) && self.inventory.partial(**name).is_none();
+        let abandoned: Vec<_> = partials.keys().filter(is_abandoned).collect();
+        for name in &abandoned {
+            self.delete_files(**name, None);
+        }
+        !abandoned.is_empty()
+    }
+
+    /// Resolves a deadlock between paused downloads: discards others so that the one closest to completion fits.
+    /// Returns whether it did.
+    fn evict_paused(&mut self, partials: &PartialSizes) -> bool {
+        let mut paused: Vec<_> = partials
+            .iter()
+            .filter_map(|(name, bytes)| Some((self.fetcher.space_needed(*name)?, *name, *bytes)))
+            .filter(|(needed, _, bytes)| *needed > self.space.available_bytes() && *bytes > 0)
+            .collect();
+        paused.sort_unstable();
+        let Some(((needed, ..), others)) = paused.split_first() else { return false };
+        let mut shortfall = i128::from(*needed) - self.space.balance();
+        let first_evicted = others.iter().rposition(|(.., bytes)| {
+            shortfall -= i128::from(*bytes);
+            shortfall <= 0
+        });
+        let Some(first_evicted) = first_evicted else { return false };
+        for (_, name, _) in others.iter().skip(first_evicted) {
+            self.feed(Input::Forget { manifest: *name });
+            self.withdraw(*name);
+            self.delete_files(*name, None);
+            let previous = self.previous.remove(name).unwrap_or_default();
+            self.start_download(*name, previous);
+        }
+        true
+    }
+
+    /// Deletes previous versions early if they and the new version do not both fit, starting with incomplete ones.
+    /// Queries all connected peers first, and deletes only once one offers part of the new version.
+    fn evict_previous(&mut self, partials: &PartialSizes) {
+        let (mut balance, mut to_query, mut to_evict) = (self.space.balance(), Vec::new(), Vec::new());
+        for (name, previous) in &self.previous {
+            let needed = i128::from(self.fetcher.space_needed(*name).unwrap_or_default());
+            if needed <= balance.max(0) {
+                balance -= needed;
+                continue;
+            }
+            // A running download reads its previous versions.
+            if self.inventory.partial(*name).is_some() && !self.stalled.contains_key(name) {
+                continue;
+            }
+            let unused = previous.iter().filter(|old| self.files.referring_to(**old).next().is_none());
+            let incomplete = unused.clone().filter_map(|old| Some((*old, *partials.get(old)?)));
+            let complete = unused.filter_map(|old| Some((*old, self.inventory.complete(*old)?.size_bytes)));
+            let (mut rest, mut evicted) = (balance - needed, Vec::new());
+            for (old, bytes) in incomplete.chain(complete) {
+                if rest < 0 {
+                    rest += i128::from(bytes);
+                    evicted.push((*name, old));
+                }
+            }
+            if rest >= 0 && self.offered.contains(name) {
+                balance = rest;
+                to_evict.extend(evicted);
+            } else if rest >= 0 {
+                to_query.extend(self.links.keys().map(|source| (*source, *name)));
+            }
+        }
+        for (source, manifest) in to_query {
+            self.send(source, ContentMessage::Interest { manifest });
+        }
+        for (name, old) in to_evict {
+            if let Some(blob) = self.inventory.partial(name) {
+                blob.close_bases();
+            }
+            self.previous.entry(name).or_default().retain(|other| *other != old);
+            self.release_blob(old);
+        }
+    }
+}
