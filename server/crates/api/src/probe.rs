@@ -9,13 +9,15 @@ use grapevine_p2p::transfer::blob_client::{self, BlobClient, BlobClientError};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::content::manifest::Manifest;
 use shared::ids::PeerId;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::AppState;
 use crate::error::ApiError;
 
 /// Peers that do not respond within this time are reported as `silent`.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for peers to verify a blob and sign. Below the usual timeouts of proxies.
+pub(crate) const RECEIPT_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_CONCURRENT_QUERIES: usize = 256;
 
 pub(crate) struct PeerResponses<T> {
@@ -27,19 +29,23 @@ pub(crate) struct PeerResponses<T> {
     pub(crate) silent: usize,
 }
 
-/// Queries `peers` concurrently.
+/// Queries `peers` concurrently, for at most `limit` in total and [`TIMEOUT`] per connection attempt.
 pub(crate) async fn query_all<T, Answer>(
     state: &AppState,
     peers: Vec<(PeerId, SocketAddr)>,
+    limit: Duration,
     query: impl Fn(BlobClient) -> Answer,
 ) -> Result<PeerResponses<T>, ApiError>
 where
     Answer: Future<Output = Result<T, BlobClientError>>,
 {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + limit;
     let (asked, identity) = (peers.len(), blob_client::client_identity(state.swarm.cluster())?);
     let responses = stream::iter(peers).map(async |(peer, addr)| {
-        let response = async { query(BlobClient::open(addr, peer, &identity).await?).await };
+        let response = async {
+            let opened = timeout(TIMEOUT, BlobClient::open(addr, peer, &identity)).await;
+            query(opened.map_err(|elapsed| BlobClientError::Unreachable(elapsed.to_string()))??).await
+        };
         match timeout_at(deadline, response).await.ok()? {
             Err(BlobClientError::Lacks) => Some((peer, addr, None)),
             response => Some((peer, addr, Some(response.ok()?))),
@@ -57,7 +63,7 @@ pub(crate) async fn held_bytes(
     peers: Vec<(PeerId, SocketAddr)>,
     manifest: &Manifest,
 ) -> Result<PeerResponses<u64>, ApiError> {
-    query_all(state, peers, |mut client| async move { client.held_bytes(manifest).await }).await
+    query_all(state, peers, TIMEOUT, |mut client| async move { client.held_bytes(manifest).await }).await
 }
 
 /// Probes the online machines that are too old to report. A pruned or unchunked version cannot be probed, so their

@@ -90,7 +90,8 @@ fn peers_without_reports(state: &AppState, roster: &BTreeMap<PeerId, MachineOut>
 
 /// Collect signed receipts for a file
 ///
-/// Asks every known cluster peer for a signed statement that it holds the latest version. Waits up to one second.
+/// Asks every known cluster peer for a signed statement that it holds the latest version. Each peer verifies its
+/// copy first. A peer that needs more than 20 seconds counts as silent and continues, so repeat the request.
 /// Verify the response offline with `grapevine cluster verify`.
 #[utoipa::path(get, path = "/files/{id}/receipts", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID")),
@@ -113,7 +114,8 @@ pub(crate) async fn receipts(
     let name = manifest(&state, &file).await?.name();
     let peers = state.hub.read(|overview| overview.reachable().collect());
     let PeerResponses { responses: answers, asked, silent } =
-        probe::query_all(&state, peers, |mut client| async move { client.receipt(name).await }).await?;
+        probe::query_all(&state, peers, probe::RECEIPT_TIMEOUT, |mut client| async move { client.receipt(name).await })
+            .await?;
     let receipts = answers.iter().filter_map(|(_, _, receipt)| receipts::encode(receipt.as_ref()?)).collect();
     Ok(Json(ReceiptsOut { version: file.version.0, receipts, asked, silent }))
 }

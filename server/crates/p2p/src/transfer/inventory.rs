@@ -86,6 +86,20 @@ impl BlobInventory {
         self.lock().complete.range(range).take(count).map(|(name, info)| (*name, *info)).collect()
     }
 
+    pub(super) fn complete_where(&self, selects: impl Fn(ContentHash) -> bool) -> Vec<(ManifestHash, CompleteBlob)> {
+        self.lock()
+            .complete
+            .iter()
+            .filter(|(_, info)| selects(info.content))
+            .map(|(name, info)| (*name, *info))
+            .collect()
+    }
+
+    /// Makes the next request for a complete blob open its file again.
+    pub(super) fn close(&self, name: ManifestHash) {
+        self.lock().open.retain(|blob| blob.manifest.name() != name);
+    }
+
     pub(super) fn complete(&self, name: ManifestHash) -> Option<CompleteBlob> {
         self.lock().complete.get(&name).copied()
     }

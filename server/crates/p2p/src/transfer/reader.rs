@@ -69,7 +69,7 @@ impl Reader {
             ContentMessage::AskChunks { request, manifest, chunks, near } => {
                 self.responder.chunks(request, manifest, chunks, near)
             }
-            ContentMessage::AskReceipt { request, manifest } => self.responder.receipt(request, manifest),
+            ContentMessage::AskReceipt { request, manifest } => self.responder.receipt(request, manifest).await,
             ContentMessage::Cancel { request } => {
                 self.responder.cancel(request);
                 Ok(())

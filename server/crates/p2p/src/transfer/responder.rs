@@ -11,6 +11,7 @@ use shared::wire::content::{Blob, ContentMessage, MAX_OPEN_BYTES, MAX_OPEN_REQUE
 use shared::wire::manifest::MAX_CHUNK_BYTES;
 use shared::wire::receipts::Receipt;
 use tokio::sync::mpsc;
+use tracing::warn;
 
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::local_blob::LocalBlob;
@@ -104,14 +105,34 @@ impl Responder {
         })
     }
 
-    pub(super) fn receipt(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
-        self.respond(request, manifest, |blob| {
-            if blob.servable_runs().is_some() {
-                return Err(Refusal::Lacks);
+    /// Verifies a blob and signs a receipt for it. The connection's other requests wait meanwhile.
+    pub(super) async fn receipt(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
+        let receipt = self.verify_and_sign(manifest).await;
+        self.respond(request, manifest, |_blob| Ok((0, Response::Receipt(request, receipt?))))
+    }
+
+    async fn verify_and_sign(&self, name: ManifestHash) -> Result<Receipt, Refusal> {
+        // The receipt is for the file that is stored now, which may have replaced an open one.
+        self.inventory.close(name);
+        let blob = self.inventory.find(name).filter(|blob| blob.servable_runs().is_none()).ok_or(Refusal::Lacks)?;
+        let (content, shared) = (blob.manifest.content(), &self.inventory.blob_dir.shared_blobs);
+        let sign = || self.credentials.receipt(content, blob.manifest.size_bytes()).ok_or(Refusal::NotAllowed);
+        // A peer that cannot sign reads nothing.
+        sign()?;
+        let verified = async { shared.verifier.verify(blob.file.file().try_clone()?, content).await };
+        match verified.await {
+            Ok(true) => sign(),
+            Ok(false) => {
+                if let Some(inode) = blob.file.inode() {
+                    shared.damage.report(content, inode);
+                }
+                Err(Refusal::Damaged)
             }
-            let receipt = self.credentials.receipt(blob.manifest.content(), blob.manifest.size_bytes());
-            Ok((0, Response::Receipt(request, receipt.ok_or(Refusal::NotAllowed)?)))
-        })
+            Err(error) => {
+                warn!(%error, %content, "failed to verify a blob for a receipt");
+                Err(Refusal::Busy)
+            }
+        }
     }
 
     /// Cancels a request whose response has not been sent yet.

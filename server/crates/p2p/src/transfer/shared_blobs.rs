@@ -5,17 +5,22 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::blob_file::BlobFile;
+use crate::transfer::damage_reports::DamageReports;
+use crate::transfer::verifier::Verifier;
 
 /// Registry of the blob directories and active downloads in this process. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct SharedBlobs {
     inner: Arc<Mutex<Inner>>,
+    pub(super) damage: Arc<DamageReports>,
+    pub(super) verifier: Arc<Verifier>,
 }
 
 #[derive(Debug, Default)]
@@ -26,19 +31,27 @@ struct Inner {
 }
 
 impl SharedBlobs {
+    /// Returns a registry that shares no files with this one, but is covered by the same scrub.
+    pub(crate) fn unlinked(&self) -> Self {
+        Self { inner: Arc::default(), ..self.clone() }
+    }
+
     /// Registers a directory whose blobs other peers may hard-link.
     pub fn add(&self, dir: &Path) {
+        self.damage.register(dir);
         let mut inner = self.lock();
         if !inner.dirs.iter().any(|other| other == dir) {
             inner.dirs.push(dir.to_owned());
         }
     }
 
-    /// Finds a complete blob with this hash and size in any registered directory. Blocking.
-    pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<PathBuf> {
-        let dirs = self.lock().dirs.clone();
-        let mut paths = dirs.into_iter().map(|dir| dir.join(content.to_string()));
-        paths.find(|path| path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() == size_bytes))
+    /// Finds a complete blob with this hash and size on the file system of `target`. Blocking.
+    pub(super) fn find(&self, target: &Path, content: ContentHash, size_bytes: u64) -> Option<PathBuf> {
+        let (device, dirs) = (target.metadata().ok()?.dev(), self.lock().dirs.clone());
+        dirs.into_iter().map(|dir| dir.join(content.to_string())).find(|path| {
+            let found = path.symlink_metadata();
+            found.is_ok_and(|found| found.is_file() && found.len() == size_bytes && found.dev() == device)
+        })
     }
 
     /// Returns the blob's file if a peer in this process is downloading it.

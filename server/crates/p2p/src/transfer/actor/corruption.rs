@@ -1,0 +1,81 @@
+//! Takes corrupt blobs out of service and starts their repair.
+
+use std::sync::Arc;
+
+use grapevine_storage::blobs::damage::Inode;
+use shared::ids::ManifestHash;
+use tracing::warn;
+
+use crate::transfer::Follow;
+use crate::transfer::actor::Actor;
+use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::blob_dir::CompleteBlob;
+use crate::transfer::events::ContentEvent;
+
+/// Corruption reports are ignored while this many blobs are being rechecked or checkpointed.
+const MAX_INSPECTIONS: usize = 64;
+
+impl Actor {
+    /// Rechecks a chunk on disk after a peer reported it as corrupt.
+    pub(super) fn inspect_chunk(&mut self, name: ManifestHash, chunk: u32) {
+        if self.busy_blobs.len() >= MAX_INSPECTIONS || !self.busy_blobs.insert(name) {
+            return;
+        }
+        let inventory = Arc::clone(&self.inventory);
+        self.spawn_disk_job(move |blob_dir| {
+            // An unreadable chunk counts as corrupt.
+            if let Some(blob) = inventory.find(name).filter(|blob| blob.has(chunk))
+                && !blob.file.verify_chunk(&blob.manifest, chunk).unwrap_or(false)
+                && let Some(inode) = blob.file.inode()
+            {
+                // A good copy may have replaced the open file.
+                inventory.close(name);
+                blob_dir.shared_blobs.damage.report(blob.manifest.content(), inode);
+            }
+            JobResult::Inspected(name)
+        });
+    }
+
+    /// Handles the corruption that the scrub, a receipt or a recheck has found.
+    pub(super) fn collect_damage_reports(&mut self) {
+        let reports = self.inventory.blob_dir.shared_blobs.damage.take(&self.inventory.blob_dir.dir());
+        if reports.is_empty() {
+            return;
+        }
+        for (name, blob) in self.inventory.complete_where(|content| reports.contains_key(&content)) {
+            let stored = self.inventory.blob_dir.find(blob.content, blob.size_bytes);
+            match stored.filter(|inode| reports.get(&blob.content) == Some(inode)) {
+                Some(inode) => self.on_corrupt(name, blob, inode),
+                None => self.inventory.close(name),
+            }
+        }
+    }
+
+    pub(super) fn on_corrupt(&mut self, name: ManifestHash, blob: CompleteBlob, inode: Inode) {
+        let path = self.inventory.blob_dir.complete_path(blob.content);
+        warn!("{} is corrupt on disk and is not served until it is repaired", path.display());
+        if self.policy.follow == Follow::Origin {
+            self.missing.insert(name, Some(inode));
+            self.report(ContentEvent::Damaged {
+                updates: self.files.referring_to(name).cloned().collect(),
+                read: inode,
+            });
+        } else if let Err(error) = self.inventory.blob_dir.reopen_as_partial(name, blob.content) {
+            warn!(%error, "failed to salvage the intact chunks of {}", path.display());
+            self.missing.insert(name, Some(inode));
+        }
+        self.download_again(name, "is corrupt");
+    }
+
+    /// Withdraws a stored blob from other peers and from status, and downloads it again.
+    pub(super) fn download_again(&mut self, name: ManifestHash, problem: &str) {
+        self.withdraw(name);
+        // The store reports and repairs the origin peer's blobs. It also deletes them before the tombstone arrives.
+        if self.policy.follow != Follow::Origin {
+            let reason =
+                format!("the copy in {} {problem}; downloading it again", self.inventory.blob_dir.dir().display());
+            self.report_files(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
+        }
+        self.start_download(name, Vec::new());
+    }
+}

@@ -1,0 +1,46 @@
+//! Passes reports of corrupt blobs to every peer in this process, since any of them may link to the same file.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use grapevine_storage::blobs::damage::Inode;
+use shared::ids::ContentHash;
+
+/// Maximum uncollected reports per directory. Further damage is found again by the next scrub.
+pub(super) const MAX_REPORTS: usize = 10_000;
+
+type Reports = BTreeMap<ContentHash, Inode>;
+
+/// The uncollected reports of each blob directory.
+#[derive(Debug, Default)]
+pub(super) struct DamageReports(Mutex<BTreeMap<PathBuf, Reports>>);
+
+impl DamageReports {
+    pub(super) fn register(&self, dir: &Path) {
+        self.lock().entry(dir.to_owned()).or_default();
+    }
+
+    pub(super) fn dirs(&self) -> Vec<PathBuf> {
+        self.lock().keys().cloned().collect()
+    }
+
+    /// Reports a corrupt file to each directory that links to it. Blocking.
+    pub(super) fn report(&self, content: ContentHash, inode: Inode) {
+        for dir in self.dirs() {
+            if dir.join(content.to_string()).symlink_metadata().is_ok_and(|found| Inode::of(&found) == inode)
+                && let Some(reports) = self.lock().get_mut(&dir).filter(|reports| reports.len() < MAX_REPORTS)
+            {
+                reports.insert(content, inode);
+            }
+        }
+    }
+
+    pub(super) fn take(&self, dir: &Path) -> Reports {
+        self.lock().get_mut(dir).map(std::mem::take).unwrap_or_default()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Reports>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
