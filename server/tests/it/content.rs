@@ -20,9 +20,13 @@ use crate::support::process::Process;
 use crate::support::rabbit::Rabbit;
 
 mod bad_input;
+mod bit_rot;
 mod disks;
 mod exports;
 mod huge_blob;
+mod partial_downloads;
+mod portability;
+mod refusals;
 
 const MIB: usize = 1 << 20;
 

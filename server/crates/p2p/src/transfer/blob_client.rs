@@ -33,6 +33,10 @@ const REQUEST_BYTES: u32 = 2 << 20;
 /// Timeout for one chunk. Allows 1 MiB at 35 kB/s.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The goodbye reason of a peer that replicates metadata only. Clients match the text, so it must not change.
+pub(super) const NO_CONTENT: &str = "this peer does not store file content";
+const NO_CONTENT_0_1_0: &str = "it keeps no contents";
+
 #[derive(Debug, thiserror::Error)]
 pub enum BlobClientError {
     #[error("failed to query the peer: {0}")]
@@ -95,8 +99,9 @@ impl BlobClient {
             Ok::<_, LinkError>((Self { bulk, incoming }, found))
         };
         let (client, found) = match timeout(HELLO_TIMEOUT, opened).await.unwrap_or(Err(LinkError::NoHello)) {
-            // The peer replicates metadata only.
-            Err(LinkError::Goodbye(_)) => return Err(BlobClientError::Lacks),
+            Err(LinkError::Goodbye(reason)) if [NO_CONTENT, NO_CONTENT_0_1_0].contains(&reason.as_str()) => {
+                return Err(BlobClientError::Lacks);
+            }
             opened => opened?,
         };
         if found == peer { Ok(client) } else { Err(BlobClientError::Another) }
