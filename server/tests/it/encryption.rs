@@ -64,6 +64,29 @@ async fn amqps_traffic_is_encrypted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn abandoned_broker_handshake_releases_its_connection() {
+    let (authority, tasks) = (TestCa::new(), Tasks::default());
+    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let addr = silent.local_addr().unwrap();
+    let after_tls = authority.start_tls_proxy(addr, &tasks).await;
+    for (scheme, port) in [("amqp", addr.port()), ("amqps", addr.port()), ("amqps", after_tls)] {
+        let broker = broker(&authority, scheme, port);
+        let accepting = async {
+            let (stream, _) = silent.accept().await.unwrap();
+            stream.peek(&mut [0]).await.unwrap();
+            stream
+        };
+        let mut stream = tokio::select! {
+            connected = broker.publisher() => panic!("the handshake must hang: {connected:?}"),
+            stream = accepting => stream,
+        };
+        let closed = timeout(TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+        assert!(closed.is_ok(), "the {scheme} connection, and with it lapin's thread, was leaked");
+    }
+    tasks.shut_down(TIMEOUT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn https_traffic_is_encrypted() {
     let (app, authority, tasks) = (App::start().await, TestCa::new(), Tasks::default());
     let front = authority.start_tls_proxy(app.address, &tasks).await;
