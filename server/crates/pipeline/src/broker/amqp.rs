@@ -7,7 +7,7 @@
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use grapevine_net::tls::Trust;
@@ -32,6 +32,7 @@ pub mod inspector;
 mod message;
 mod mirror;
 pub mod publisher;
+mod sort_backoff;
 mod topology;
 mod transport;
 
@@ -56,6 +57,8 @@ pub struct Amqp {
     trust: Option<Trust>,
     /// The reason for the active resource alarm, if any.
     alarm: Arc<watch::Sender<Option<String>>>,
+    /// Shared by all connections, because a failure replaces the connection.
+    sort_backoff: Arc<Mutex<sort_backoff::SortBackoff>>,
 }
 
 impl fmt::Debug for Amqp {
@@ -77,7 +80,7 @@ impl Amqp {
         match ShortString::try_new(queue) {
             Ok(queue) if !queue.as_str().is_empty() => {
                 let alarm = Arc::new(watch::Sender::new(None));
-                Ok(Self { uri, queue, trust: None, alarm })
+                Ok(Self { uri, queue, trust: None, alarm, sort_backoff: Arc::default() })
             }
             Ok(_) | Err(_) => Err(BrokerError::QueueName),
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use shared::hybrid_clock::Stamp;
 use shared::ids::{FileId, Version};
 use tokio::time::Instant;
 
@@ -40,10 +41,18 @@ pub(super) struct LossDetector {
 #[derive(Debug)]
 struct Undelivered {
     version: Version,
+    /// An upgrade can give an existing version a later stamp.
+    stamp: Stamp,
     /// When the change was first found in neither the outbox nor the queue, since it was last published.
     missing_since: Option<Instant>,
     attempts: u32,
     lost: Option<Cause>,
+}
+
+impl Undelivered {
+    fn is_exhausted(&self, is_observable: bool) -> bool {
+        self.attempts >= if is_observable { MAX_ATTEMPTS } else { 1 }
+    }
 }
 
 impl LossDetector {
@@ -57,22 +66,37 @@ impl LossDetector {
         self.undelivered.len()
     }
 
+    /// Counts the changes that have attempts left.
+    pub(super) fn pending(&self, is_observable: bool) -> usize {
+        self.undelivered.values().filter(|change| !change.is_exhausted(is_observable)).count()
+    }
+
+    /// Evicts changes that have no attempts left while more than `limit` are tracked.
+    pub(super) fn evict_exhausted(&mut self, limit: usize, is_observable: bool) {
+        let mut excess = self.tracked().saturating_sub(limit);
+        self.undelivered.retain(|_, change| {
+            let is_evicted = excess > 0 && change.is_exhausted(is_observable);
+            excess -= usize::from(is_evicted);
+            !is_evicted
+        });
+    }
+
     /// Tracks a change, replacing any earlier version of the file.
-    pub(super) fn track(&mut self, file: FileId, version: Version) {
-        if self.undelivered.get(&file).is_none_or(|change| change.version < version) {
-            self.undelivered.insert(file, Undelivered { version, missing_since: None, attempts: 0, lost: None });
+    pub(super) fn track(&mut self, file: FileId, version: Version, stamp: Stamp) {
+        if self.undelivered.get(&file).is_none_or(|change| (change.version, change.stamp) < (version, stamp)) {
+            self.undelivered.insert(file, Undelivered { version, stamp, missing_since: None, attempts: 0, lost: None });
         }
     }
 
     /// Records that a peer has `version` of `file`.
-    pub(super) fn delivered(&mut self, file: &FileId, version: Version) {
-        if self.undelivered.get(file).is_some_and(|change| change.version <= version) {
+    pub(super) fn delivered(&mut self, file: &FileId, version: Version, stamp: Stamp) {
+        if self.undelivered.get(file).is_some_and(|change| (change.version, change.stamp) <= (version, stamp)) {
             self.undelivered.remove(file);
         }
     }
 
-    pub(super) fn forget_if(&mut self, is_delivered: impl Fn(&FileId, Version) -> bool) {
-        self.undelivered.retain(|file, change| !is_delivered(file, change.version));
+    pub(super) fn forget_if(&mut self, is_delivered: impl Fn(&FileId, Version, Stamp) -> bool) {
+        self.undelivered.retain(|file, change| !is_delivered(file, change.version, change.stamp));
     }
 
     /// Marks overdue changes as lost and returns those to republish.
@@ -137,7 +161,7 @@ mod tests {
         let start = Instant::now();
         let is_republished = |second: &u64| {
             // A rescan must not reset the attempts.
-            detector.track(file(), Version(2));
+            detector.track(file(), Version(2), Stamp(7));
             let due = detector.due(queue, |_| is_in_outbox, start + Duration::from_secs(*second));
             detector.republished(&due);
             !due.is_empty()
@@ -172,11 +196,24 @@ mod tests {
     }
 
     #[test]
-    fn older_version_is_not_a_delivery() {
+    fn exhausted_change_is_evicted_only_for_a_newer_one() {
+        for is_observable in [false, true] {
+            let (_, mut detector) = simulate(EmptyQueue { is_observable, ..CONSUMED }, false);
+            detector.evict_exhausted(1, is_observable);
+            assert_eq!((detector.tracked(), detector.pending(is_observable)), (1, 0));
+            detector.track("a".parse().unwrap(), Version(1), Stamp(8));
+            detector.evict_exhausted(1, is_observable);
+            assert_eq!((detector.tracked(), detector.pending(is_observable)), (1, 1));
+        }
+    }
+
+    #[test]
+    fn older_version_or_stamp_is_not_a_delivery() {
         let (_, mut detector) = simulate(CONSUMED, false);
-        detector.delivered(&file(), Version(1));
+        detector.delivered(&file(), Version(1), Stamp(8));
+        detector.delivered(&file(), Version(2), Stamp(6));
         assert_eq!(detector.tracked(), 1);
-        detector.delivered(&file(), Version(2));
+        detector.delivered(&file(), Version(2), Stamp(7));
         assert_eq!(detector.tracked(), 0);
     }
 }

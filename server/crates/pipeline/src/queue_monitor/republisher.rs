@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use grapevine_base::clock::now_ms;
 use grapevine_base::events::Hub;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::hybrid_clock::Stamp;
-use shared::ids::{FileId, Version};
+use shared::ids::Version;
 use shared::wire::condition::Condition;
 use shared::wire::event::{PartState, PeerState};
+use shared::wire::file_view::FileView;
 use shared::wire::overview::Overview;
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
@@ -19,7 +21,7 @@ use tracing::warn;
 use crate::broker::amqp::inspector::Depth;
 use crate::queue_monitor::loss_detector::{Cause, EmptyQueue, LossDetector};
 
-/// Maximum undelivered changes in memory. Later changes wait in the catalogue until some of these arrive.
+/// Maximum undelivered changes kept between checks. Later ones wait until some arrive or run out of attempts.
 const MAX_TRACKED: usize = 50_000;
 /// Interval between full scans. They find changes that were stamped before the cursor because the clock was set back.
 const RESCAN_INTERVAL: Duration = Duration::from_hours(1);
@@ -35,12 +37,23 @@ pub(super) struct Republisher {
     /// The last change read. Each run starts at the beginning, to find changes lost while the server was down.
     cursor: Option<Stamp>,
     scan_started: Instant,
+    /// Start of this run, in Unix milliseconds.
+    started_ms: u64,
     is_catching_up: bool,
 }
 
 impl Republisher {
     pub(super) fn new(store: Store, hub: Hub, origin: OriginCatalogue, detector: LossDetector) -> Self {
-        Self { store, hub, origin, detector, cursor: None, scan_started: Instant::now(), is_catching_up: false }
+        Self {
+            store,
+            hub,
+            origin,
+            detector,
+            cursor: None,
+            scan_started: Instant::now(),
+            started_ms: now_ms(),
+            is_catching_up: false,
+        }
     }
 
     /// Returns whether the last check stopped before the end of the catalogue.
@@ -57,17 +70,23 @@ impl Republisher {
         if queue.messages > 0 || self.hub.read(may_bridge_hold_changes) {
             return Ok(());
         }
-        self.track_new_changes().await?;
-        self.hub.read(|overview| self.detector.forget_if(|file, version| is_delivered(overview, file, version)));
+        let is_observable = self.hub.read(can_observe_delivery);
+        self.track_new_changes(is_observable).await?;
+        self.hub.read(|overview| {
+            self.detector.forget_if(|file, version, stamp| {
+                let is_from_this_run = stamp.wall_ms() >= self.started_ms;
+                overview.files.get(file).is_some_and(|view| is_delivered(view, version, is_from_this_run))
+            });
+        });
         if self.detector.tracked() == 0 {
             return Ok(());
         }
         let Some(updates) = (self.origin)().await else { return Ok(()) };
         for update in updates {
-            self.detector.delivered(&update.file, update.version);
+            self.detector.delivered(&update.file, update.version, update.stamp);
         }
         let in_outbox = self.store.outbox_files().await?;
-        let is_observable = self.hub.read(can_observe_delivery);
+        self.detector.evict_exhausted(MAX_TRACKED, is_observable);
         let queue = EmptyQueue { has_consumers: queue.consumers > 0, is_shared, is_observable };
         let due = self.detector.due(queue, |file| in_outbox.contains(file), Instant::now());
         if !due.is_empty() {
@@ -78,15 +97,15 @@ impl Republisher {
         Ok(())
     }
 
-    async fn track_new_changes(&mut self) -> Result<(), StoreError> {
+    async fn track_new_changes(&mut self, is_observable: bool) -> Result<(), StoreError> {
         if !self.is_catching_up && self.scan_started.elapsed() >= RESCAN_INTERVAL {
             (self.cursor, self.scan_started) = (None, Instant::now());
         }
-        let capacity = MAX_TRACKED.saturating_sub(self.detector.tracked());
+        let capacity = MAX_TRACKED.saturating_sub(self.detector.pending(is_observable));
         let changes = self.store.changes_after(self.cursor, u32::try_from(capacity).unwrap_or(u32::MAX)).await?;
         self.is_catching_up = capacity > 0 && changes.len() == capacity;
         for (file, version, stamp) in changes {
-            self.detector.track(file, version);
+            self.detector.track(file, version, stamp);
             self.cursor = Some(stamp);
         }
         Ok(())
@@ -106,9 +125,27 @@ fn can_observe_delivery(overview: &Overview) -> bool {
 }
 
 /// Returns whether the event hub shows that a version reached a peer. The hub omits the origin peer and older files.
-fn is_delivered(overview: &Overview, file: &FileId, version: Version) -> bool {
-    overview.files.get(file).is_some_and(|view| {
-        (view.version >= version && view.forwarded_ms.is_some())
-            || view.holders.values().any(|holding| holding.version >= version)
-    })
+/// It also omits stamps, so its holders prove nothing about an earlier run's change, which may have been restamped.
+fn is_delivered(view: &FileView, version: Version, is_from_this_run: bool) -> bool {
+    (view.version >= version && view.forwarded_ms.is_some())
+        || (is_from_this_run && view.holders.values().any(|holding| holding.version >= version))
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::ids::PeerId;
+    use shared::wire::file_view::Holding;
+
+    use super::*;
+
+    #[test]
+    fn holder_does_not_prove_delivery_of_a_change_from_an_earlier_run() {
+        let version = Version(1);
+        let mut view = FileView::new(version);
+        view.holders.insert(PeerId([1; 32]), Holding { version, since_ms: None });
+        assert!(is_delivered(&view, version, true));
+        assert!(!is_delivered(&view, version, false));
+        view.forwarded_ms = Some(1);
+        assert!(is_delivered(&view, version, false));
+    }
 }

@@ -5,8 +5,10 @@
 //! queue. A 0.1.0 server has no such queue, so its messages stay in the shared one, where it expects them.
 
 use std::io;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
+use grapevine_base::error_chain::explain;
 use lapin::message::Delivery;
 use lapin::options::{BasicAckOptions, BasicGetOptions, BasicPublishOptions};
 use lapin::types::{AMQPValue, FieldTable, ShortString};
@@ -15,6 +17,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::broker::BrokerError;
+use crate::broker::amqp::sort_backoff::SortBackoff;
 use crate::broker::amqp::topology::{self, ACCESS_REFUSED, DEAD_QUEUE, dead_letter_queue, refusal};
 use crate::broker::amqp::{Amqp, enable_confirms, failed, request};
 
@@ -29,7 +32,7 @@ const RESCAN_INTERVAL: Duration = Duration::from_mins(5);
 /// The dead letters of one bridge queue.
 pub(super) struct DeadLetters {
     channel: Channel,
-    bridge_queue: ShortString,
+    broker: Amqp,
     /// The shared queue, if the user may not declare a separate one.
     queue: ShortString,
     /// Messages in the shared queue that the current pass has yet to read.
@@ -55,15 +58,34 @@ impl DeadLetters {
         }
         let channel = request(MOVING, connection.create_channel()).await?;
         enable_confirms(&channel).await?;
-        Ok(Self { channel, bridge_queue: broker.queue.clone(), queue, unsorted: 0, left: 0, rescan_at: Instant::now() })
+        Ok(Self { channel, broker: broker.clone(), queue, unsorted: 0, left: 0, rescan_at: Instant::now() })
     }
 
     pub(super) fn queue(&self) -> &ShortString {
         &self.queue
     }
 
+    /// Sorts a batch, except during a resource alarm or the backoff after a failed move.
+    pub(super) async fn sort_unless_suspended(&mut self) -> Result<(), BrokerError> {
+        let has_alarm = self.broker.alarm.borrow().is_some();
+        let is_allowed = self.backoff().allows(has_alarm, Instant::now());
+        if is_allowed { self.sort().await } else { Ok(()) }
+    }
+
+    fn backoff(&self) -> MutexGuard<'_, SortBackoff> {
+        self.broker.sort_backoff.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn suspend(&self, error: &BrokerError) {
+        let seconds = self.backoff().failed(Instant::now()).as_secs();
+        warn!(
+            "[Broker] failed to move a message from {DEAD_QUEUE}: {}; retrying in {seconds} s, or on POST /requeue",
+            explain(error)
+        );
+    }
+
     /// Moves up to [`SORT_BATCH`] messages from the shared queue to the dead-letter queues of their bridge queues.
-    pub(super) async fn sort(&mut self) -> Result<(), BrokerError> {
+    async fn sort(&mut self) -> Result<(), BrokerError> {
         if self.unsorted == 0 {
             let depth = self.depth(DEAD_QUEUE).await?;
             if depth <= self.left && Instant::now() < self.rescan_at {
@@ -78,8 +100,10 @@ impl DeadLetters {
                 break;
             };
             let target = dead_letter_queue(&self.source_of(&letter));
-            let is_moved = self.publish(target.as_str(), &letter.data, letter.properties.clone()).await?;
-            self.settle(DEAD_QUEUE, letter, is_moved).await?;
+            let published = self.publish(target.as_str(), &letter.data, letter.properties.clone()).await;
+            let is_moved = published.inspect_err(|error| self.suspend(error))?;
+            self.settle(DEAD_QUEUE, letter, is_moved).await.inspect_err(|error| self.suspend(error))?;
+            *self.backoff() = SortBackoff::default();
             self.unsorted -= 1;
             self.left += u32::from(!is_moved);
         }
@@ -93,7 +117,7 @@ impl DeadLetters {
         while self.unsorted > 0 {
             self.sort().await?;
         }
-        let (from, to) = (self.queue.as_str(), self.bridge_queue.as_str());
+        let (from, to) = (self.queue.as_str(), self.broker.queue());
         let (mut requeued, mut refused) = (0, 0);
         for _ in 0..self.depth(from).await? {
             let Some(letter) = self.get(from).await? else { break };
@@ -118,7 +142,7 @@ impl DeadLetters {
     fn source_of(&self, letter: &Delivery) -> String {
         match letter.properties.headers().as_ref().and_then(|headers| headers.inner().get(FROM_QUEUE)) {
             Some(AMQPValue::LongString(queue)) => queue.to_string(),
-            Some(_) | None => self.bridge_queue.to_string(),
+            Some(_) | None => self.broker.queue().to_owned(),
         }
     }
 

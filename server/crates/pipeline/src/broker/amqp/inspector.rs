@@ -46,7 +46,7 @@ impl Inspector {
 
     /// Collects new dead letters, so that [`Self::depths`] counts them.
     pub(crate) async fn sort_dead_letters(&mut self) -> Result<(), BrokerError> {
-        Box::pin(self.dead_letters.sort()).await
+        Box::pin(self.dead_letters.sort_unless_suspended()).await
     }
 
     /// Returns the depths of the bridge queue and the dead-letter queue.
