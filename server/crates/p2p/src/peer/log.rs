@@ -20,7 +20,7 @@ use crate::peer::PeerError;
 use crate::peer::conditions::{self, ConditionChange, PeerConditions};
 use crate::peer::log::warning_throttle::WarningThrottle;
 use crate::peer::observer::{Observer, PeerEndpoint};
-use crate::transfer::events::ContentEvent;
+use crate::transfer::events::{ContentEvent, DOWNLOADING_AGAIN};
 
 mod warning_throttle;
 
@@ -117,6 +117,9 @@ impl Observer for PeerLogger {
                 let FileUpdate { file, version, size_bytes, .. } = &**update;
                 let duration_ms = took.as_millis();
                 info!(peer.addr = %me, size_bytes, fetched_bytes, duration_ms, "{}", Line::Holds(file, *version));
+            }
+            ContentEvent::Waits { update, reason } if reason.ends_with(DOWNLOADING_AGAIN) => {
+                warn!(peer.addr = %me, "[P2P] repairing {} v{}: {reason}", update.file, update.version);
             }
             ContentEvent::Waits { update, reason } | ContentEvent::Failed { update, reason } => {
                 warn!(peer.addr = %me, "[P2P] cannot download {} v{}: {reason}", update.file, update.version);

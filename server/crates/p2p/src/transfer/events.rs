@@ -17,6 +17,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) const NO_SPACE: &str = "not enough disk space or quota";
 pub(super) const WRITE_FAILED: &str = "failed to write to disk";
+/// Ends the reason of a [`ContentEvent::Waits`] for a stored blob that was lost.
+pub(crate) const DOWNLOADING_AGAIN: &str = "downloading it again";
 
 /// Returns whether the reason of a [`ContentEvent::Waits`] is this machine's disk, which no other peer can resolve.
 pub(crate) fn is_disk_problem(reason: &str) -> bool {

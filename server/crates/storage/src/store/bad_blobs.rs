@@ -78,8 +78,9 @@ impl BadBlobs {
             return self.hub.clear(Condition::BadContents);
         };
         let (count, more) = (known.len(), if known.len() == MAX_TRACKED { " or more" } else { "" });
+        let (subject, example) = if count == 1 { ("blob is", "namely") } else { ("blobs are", "including") };
         let detail = format!(
-            "{count}{more} blobs are missing or damaged, including {content} of {files}: {fault}. They are \
+            "{count}{more} {subject} missing or damaged, {example} {content} of {files}: {fault}. Blobs are \
              repaired automatically from peers that have a copy, or when the same content is uploaded again. \
              Run `grapevine fsck` to list them"
         );

@@ -10,7 +10,7 @@ use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::downloads::JobResult;
 use crate::transfer::blob_dir::CompleteBlob;
-use crate::transfer::events::ContentEvent;
+use crate::transfer::events::{ContentEvent, DOWNLOADING_AGAIN};
 
 /// Corruption reports are ignored while this many blobs are being rechecked or checkpointed.
 const MAX_INSPECTIONS: usize = 64;
@@ -73,7 +73,7 @@ impl Actor {
         // The store reports and repairs the origin peer's blobs. It also deletes them before the tombstone arrives.
         if self.policy.follow != Follow::Origin {
             let reason =
-                format!("the copy in {} {problem}; downloading it again", self.inventory.blob_dir.dir().display());
+                format!("the copy in {} {problem}; {DOWNLOADING_AGAIN}", self.inventory.blob_dir.dir().display());
             self.report_files(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
         }
         self.start_download(name, Vec::new());
