@@ -145,7 +145,8 @@ async fn blob_is_found_when_neighbours_store_no_content() {
     let bytes = random_bytes(2, 2 * MIB);
     let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
     peer.wait_for_file(&file, &bytes);
-    assert_eq!(server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await.peers_holding, Some(0));
+    wait_for_replicas(&server, 1, &file.id).await;
+    assert_eq!(copies(server.dir(), &file.content_hash).0, 1, "the local peer stored the blob");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -30,15 +30,15 @@ async fn wait_for_partial_mib(peer: &Node, mib: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn download_resumes_on_a_disk_too_small_for_a_second_copy() {
-    let Some(disk) = small_disk(24) else { return };
+    let Some(disk) = small_disk(10) else { return };
     let fleet = Fleet::cluster(0, &[]);
     let dir = fleet.enrol(&[]);
     std::os::unix::fs::symlink(disk, dir.path().join("contents")).unwrap();
     let mut peer = Node::peer(dir, "web", &[]);
     peer.kill();
-    let file = fleet.upload("a", &random_bytes(1, 20 * MIB)).await;
-    peer.restart_with(&["--download-limit", "4MiB"]);
-    wait_for_partial_mib(&peer, 6).await;
+    let file = fleet.upload("a", &random_bytes(1, 8 * MIB)).await;
+    peer.restart_with(&["--download-limit", "2MiB"]);
+    wait_for_partial_mib(&peer, 3).await;
     peer.kill();
     peer.restart();
     fleet.wait_for_states(&file, &[("web", Done)]).await;
