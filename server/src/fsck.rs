@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use grapevine_base::error_chain::root_cause;
+use grapevine_base::error_chain::{explain, root_cause};
 use grapevine_storage::blobs::damage::{BlobFault, Inode};
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, open_file};
@@ -329,7 +329,7 @@ fn catalogue_problems(catalogue: &Connection) -> Result<Vec<String>, DbError> {
     }
     problems.retain(|line| line != "ok");
     if problems.is_empty() {
-        problems.extend(schema::dry_run(catalogue).err().map(|error| root_cause(&error)));
+        problems.extend(schema::dry_run(catalogue).err().map(|error| explain(&error)));
     }
     let mut orphans = catalogue.prepare("SELECT DISTINCT \"table\", parent FROM pragma_foreign_key_check")?;
     let orphans = orphans.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?)))?;
