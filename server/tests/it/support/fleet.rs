@@ -47,7 +47,8 @@ impl Fleet {
         let [api, port, ..] = free_ports::<7>();
         let args = format!("serve --machine-name server --port {api} --peer-port {port} --peers {local_peers}");
         let args: Vec<&str> = args.split(' ').chain(flags.iter().copied()).collect();
-        let client = reqwest::Client::builder().timeout(TIMEOUT).build().unwrap();
+        // A pooled connection would be dead after a restart.
+        let client = reqwest::Client::builder().pool_max_idle_per_host(0).timeout(TIMEOUT).build().unwrap();
         Self {
             server: Node::start(dir, port, READY, &args),
             url: format!("http://127.0.0.1:{api}"),
