@@ -52,6 +52,8 @@ const SAMPLES: &[(&str, &str)] = &[
     ("recovery-key", "gvk1.AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"),
     ("report-to", "127.0.0.1:9"),
     ("scenario", "chaos"),
+    ("scrub-interval", "2h"),
+    ("scrub-limit", "9"),
     ("seed", "7"),
     ("since", "2026-11-28T06:00:00Z"),
     ("size", "9"),
