@@ -52,6 +52,7 @@ mod accounts;
 mod client;
 mod cluster;
 mod data_dir;
+mod export_dir;
 mod membership;
 mod peer;
 mod serve;
@@ -134,6 +135,8 @@ pub enum BadInput {
     /// A file or machine name is unknown or ambiguous.
     #[error("{0}")]
     Unresolved(String),
+    #[error("cannot export to {0}: {1}; choose another --export directory")]
+    Export(PathBuf, String),
 }
 
 fn port_in_use_hint(error: &std::io::Error) -> &'static str {
@@ -324,6 +327,9 @@ async fn start_exporter(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) ->
     let program = flags.on_held.clone().map(|path| Hook { path, limit: flags.on_held_limit });
     if flags.export.is_none() && program.is_none() {
         return Ok(None);
+    }
+    if let Some(export) = &flags.export {
+        export_dir::check(export, data_dir)?;
     }
     let (exporter, token) = (Arc::new(Exporter::new(&transfer_policy(flags))), tasks.token().clone());
     let config = ExportConfig { state: data_dir.join(export::STATE_FILE), folder: flags.export.clone(), program };

@@ -1,7 +1,7 @@
 //! The export directory follows the catalogue through name collisions, mounts, full disks and local changes.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::Path;
 use std::process::Command;
 
@@ -12,6 +12,7 @@ use shared::wire::rest::FileOut;
 use crate::support::app::eventually;
 use crate::support::disk::small_disk;
 use crate::support::fleet::{Fleet, Node};
+use crate::support::process::Process;
 
 fn exporter(fleet: &Fleet, dir: &Path, flags: &[&str]) -> Node {
     fleet.peer("web", &[&["--export", dir.to_str().unwrap()], flags].concat())
@@ -67,6 +68,7 @@ async fn vacated_name_passes_to_the_next_file_and_runs_its_hook() {
     done(&fleet, fleet.upload("b.conf", b"3").await).await;
     delete(&fleet, &first).await;
     wait_for_hook_log(&hook, "1232").await;
+    peer.process().wait_for_log("to alice/b.conf; check its owner and permissions");
     assert_eq!(fs::read(dir.path().join("alice/b.conf")).unwrap(), b"2");
     fleet.replace(&renamed(second, ".env"), b"4").await;
     wait_for_files(dir.path(), &["_.env=4", "b.conf=3"]).await;
@@ -90,10 +92,10 @@ async fn filter_selects_by_name_and_keeps_earlier_exports() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_edit_is_a_condition_until_the_file_is_restored() {
+async fn local_edit_fails_the_rollout_until_the_file_is_restored() {
     let (fleet, dir) = (Fleet::cluster(0, &[]), tempfile::tempdir().unwrap());
     let peer = exporter(&fleet, dir.path(), &[]);
-    done(&fleet, fleet.upload("a", b"1").await).await;
+    let file = done(&fleet, fleet.upload("a", b"1").await).await;
     let has_drifted = |machines: &[MachineOut]| {
         let mut conditions = machines.iter().flat_map(|machine| &machine.conditions);
         conditions.any(|condition| condition.name == "export_drift" && condition.detail.contains("alice/a"))
@@ -102,9 +104,35 @@ async fn local_edit_is_a_condition_until_the_file_is_restored() {
     fleet.wait_for_machines(has_drifted).await;
     peer.process().wait_for_log("alice/a was modified locally");
     wait_for_files(dir.path(), &["a=edit"]).await;
+    let rollout = fleet.wait_for_states(&file, &[("web", RolloutState::Failed)]).await;
+    assert!(format!("{rollout:?}").contains("default owner and permissions"), "{rollout:?}");
     fs::remove_file(dir.path().join("alice/a")).unwrap();
     fleet.wait_for_machines(|machines| !has_drifted(machines)).await;
     wait_for_files(dir.path(), &["a=1"]).await;
+    let file = done(&fleet, file).await;
+    for (content, state) in [("edit", RolloutState::Failed), ("1", RolloutState::Done)] {
+        fs::write(dir.path().join("alice/a"), content).unwrap();
+        fleet.wait_for_states(&file, &[("web", state)]).await;
+    }
+    assert_eq!(peer.process().count("permissions; retrying"), 0);
+}
+
+#[test]
+fn unusable_export_directory_is_a_usage_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    fs::write(path("file"), "").unwrap();
+    symlink("data", path("link")).unwrap();
+    for (export, cause) in [
+        ("data", "it is the data directory"),
+        ("file", "file is not a directory"),
+        ("file/out", "file is not a directory"),
+        ("link/contents/out", "reserved for blobs"),
+    ] {
+        let peer = Process::start(&["peer", "--port", "0", "--data-dir", &path("data"), "--export", &path(export)]);
+        peer.wait_for_log(cause);
+        assert_eq!(peer.wait().code(), Some(2), "{export}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,6 +169,7 @@ async fn file_that_does_not_fit_fails_alone_until_space_is_freed() {
     let big = fleet.upload("big", &vec![b'x'; 1 << 20]).await;
     let rollout = fleet.wait_for_states(&big, &[("web", RolloutState::Failed)]).await;
     assert!(format!("{rollout:?}").contains("alice/big: not enough disk space"), "{rollout:?}");
+    assert!(format!("{rollout:?}").contains("after subtracting --keep-free"), "{rollout:?}");
     fleet.upload("small", b"1").await;
     wait_for_files(&disk, &["small=1"]).await;
     fs::remove_file(disk.join("ballast")).unwrap();

@@ -133,8 +133,10 @@ impl ExportDir {
             return Ok(());
         }
         let (needed, available) = (bytes(size_bytes), bytes(available));
-        let message =
-            format!("not enough disk space ({needed} needed, {available} available); free space or lower --keep-free");
+        let message = format!(
+            "not enough disk space ({needed} needed, {available} available after subtracting --keep-free); free space \
+             or lower --keep-free"
+        );
         Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
 

@@ -28,9 +28,14 @@ impl Drift {
         self.files.get(file).map(|(_, fingerprint)| fingerprint)
     }
 
+    /// Returns the error to show in the file's rollout, if the file is modified.
+    pub(super) fn error(&self, file: &FileId) -> Option<String> {
+        self.files.get(file).map(|(path, _)| describe(path))
+    }
+
     pub(super) fn raise(&mut self, file: &FileId, path: &ExportPath, fingerprint: String) {
         if self.files.insert(file.clone(), (path.clone(), fingerprint)).is_none() {
-            warn!("[Export] {path} was modified locally; delete it to restore the published version");
+            warn!("[Export] {}", describe(path));
             self.publish();
         }
     }
@@ -48,4 +53,11 @@ impl Drift {
         let detail = format!("{count} modified locally: {}{more}", named.join(", "));
         self.results.set_drift((!named.is_empty()).then_some(detail));
     }
+}
+
+fn describe(path: &ExportPath) -> String {
+    format!(
+        "{path} was modified locally; overwrite it with the published version, or delete it to restore that version \
+         with the default owner and permissions"
+    )
 }

@@ -8,7 +8,7 @@ use grapevine_storage::sqlite::{Db, DbError};
 use rusqlite::Connection;
 use shared::ids::FileId;
 use shared::wire::update::FileUpdate;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::export::desired::{Desired, Goal, Target};
 use crate::export::directory::{ExportDir, verified_blob};
@@ -32,7 +32,7 @@ pub(super) struct Reconciler {
     /// `None` if only a hook is configured.
     dir: Option<Arc<ExportDir>>,
     has_hook: bool,
-    drift: Drift,
+    pub(super) drift: Drift,
     scan_cursor: Option<FileId>,
 }
 
@@ -151,9 +151,13 @@ impl Reconciler {
             None => self.drift.clear(file),
         }
         if is_restored {
-            info!("[Export] restored the missing file {path}");
+            warn!("[Export] restored the missing file {path} with the default owner and permissions");
         } else if let Some(reason) = path.rename_reason(update).filter(|_| recorded.path() != Some(&path)) {
             warn!("[Export] exported {:?} as {path}: {reason}", update.name);
+        }
+        let is_same_version = recorded.record.as_ref().is_some_and(|record| record.version == update.version);
+        if let Some(from) = recorded.path().filter(|from| is_same_version && **from != path) {
+            warn!("[Export] moved {from} to {path}; check its owner and permissions, which moved with it");
         }
         Ok(needs_hook)
     }

@@ -83,6 +83,7 @@ impl Worker {
         let mut reconciler = self.reconciler.lock().await;
         let Some(goal) = self.exporter.desired().goal(&file) else { return Ok(()) };
         let outcome = reconciler.reconcile(&goal).await;
+        let drift = reconciler.drift.error(&file);
         drop(reconciler);
         let result = match (outcome, &goal.target) {
             (Ok(_), Target::Pending) => return Ok(()),
@@ -90,7 +91,9 @@ impl Worker {
             (Ok(_), _) => Ok(()),
             (Err(error), _) => Err(explain(&error)),
         };
-        self.exporter.results.publish(&goal.update, result.as_ref().copied().map_err(String::as_str));
+        // Drift fails the rollout but needs no retry: the scan queues the file when it changes again.
+        let error = result.as_ref().err().or(drift.as_ref());
+        self.exporter.results.publish(&goal.update, error.map(String::as_str).map_or(Ok(()), Err));
         result.map_err(|reason| format!("v{}: {reason}", goal.update.version))
     }
 
