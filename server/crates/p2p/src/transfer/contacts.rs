@@ -44,6 +44,10 @@ impl Contacts {
         set_addr(&mut self.others, peer, addr);
     }
 
+    pub(super) fn is_neighbour(&self, peer: PeerId) -> bool {
+        self.neighbours.contains_key(&peer)
+    }
+
     /// Prefers the address of a neighbour's link, because census records can be minutes old.
     pub(super) fn addr(&self, peer: PeerId) -> Option<SocketAddr> {
         self.neighbours.get(&peer).or_else(|| self.others.get(&peer)).copied()

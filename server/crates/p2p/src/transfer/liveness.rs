@@ -23,6 +23,8 @@ pub(super) struct Liveness {
     /// Blobs offered to the remote peer that it has not finished with, at most [`MAX_INTERESTS`].
     offered: BTreeSet<ManifestHash>,
     is_suspected: bool,
+    /// Whether the remote end is known to be a peer. A blob client never responds to `Interest`.
+    is_peer: bool,
 }
 
 impl Liveness {
@@ -42,6 +44,7 @@ impl Liveness {
     /// Records a received message, or chunk data if `message` is `None`.
     pub(super) fn received(&mut self, message: Option<&ContentMessage>) {
         (self.waiting_since, self.is_suspected) = (None, false);
+        self.is_peer |= matches!(message, Some(ContentMessage::Have { .. }));
         if let Some(ContentMessage::NoInterest { manifest }) = message {
             self.offered.remove(manifest);
         }
@@ -49,13 +52,17 @@ impl Liveness {
 
     /// Applies the short timeout until data arrives, because the gossip link to the same peer was lost or replaced.
     pub(super) fn suspect(&mut self) {
-        self.is_suspected = true;
+        (self.is_suspected, self.is_peer) = (true, true);
+    }
+
+    pub(super) fn mark_as_peer(&mut self) {
+        self.is_peer = true;
     }
 
     pub(super) fn is_dead(&self, now: Instant) -> bool {
         let limit =
             if self.offered.is_empty() || self.is_suspected { RESPONSE_TIMEOUT } else { UPLOAD_RESPONSE_TIMEOUT };
-        self.waiting_since.is_some_and(|since| since + limit <= now)
+        self.is_peer && self.waiting_since.is_some_and(|since| since + limit <= now)
     }
 }
 
@@ -71,8 +78,20 @@ mod tests {
     }
 
     #[test]
+    fn blob_client_need_not_respond() {
+        let mut link = Liveness::default();
+        link.received(Some(&INTEREST));
+        link.sent(&INTEREST, at(0));
+        assert!(!link.is_dead(at(999)));
+        link.received(Some(&ContentMessage::Have { manifest: BLOB, held: Held::All }));
+        link.sent(&INTEREST, at(0));
+        assert!(link.is_dead(at(2)));
+    }
+
+    #[test]
     fn only_silence_after_an_interest_is_fatal() {
         let mut link = Liveness::default();
+        link.mark_as_peer();
         link.sent(&ContentMessage::Have { manifest: BLOB, held: Held::Runs(Vec::new()) }, at(0));
         assert!(!link.is_dead(at(500)));
         link.sent(&INTEREST, at(500));
@@ -85,6 +104,7 @@ mod tests {
     #[test]
     fn slow_downloader_gets_longer_unless_suspected_or_finished() {
         let mut link = Liveness::default();
+        link.mark_as_peer();
         link.sent(&ContentMessage::Have { manifest: BLOB, held: Held::All }, at(0));
         link.sent(&INTEREST, at(0));
         assert!(!link.is_dead(at(119)) && link.is_dead(at(120)));

@@ -54,6 +54,11 @@ impl Actor {
     /// Closes the connections that have stopped responding, so that their peers are dialled again.
     pub(super) fn close_dead(&mut self) {
         let now = self.clock();
+        for link in
+            self.links.values_mut().filter(|link| link.dialled.is_some() || self.contacts.is_neighbour(link.peer))
+        {
+            link.liveness.mark_as_peer();
+        }
         let dead = self.links.iter().filter(|(_, link)| link.liveness.is_dead(now));
         for (source, peer) in dead.map(|(source, link)| (*source, link.peer)).collect::<Vec<_>>() {
             self.drop_source(source, peer, SourceFault::Silent);
