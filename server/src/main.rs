@@ -18,7 +18,7 @@ fn main() -> ExitCode {
         match init::run() {
             Ok(status) => return status,
             Err(error) => {
-                drop(writeln!(std::io::stderr(), "grapevine: warning: cannot reap orphans as PID 1: {error}"))
+                drop(writeln!(std::io::stderr(), "grapevine: warning: cannot reap orphans as PID 1: {error}"));
             }
         }
     }

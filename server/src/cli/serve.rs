@@ -45,7 +45,8 @@ pub struct Serve {
     pub peer_port: u16,
     /// Address at which other machines reach `--peer-port`, if it differs from the listen address, as behind NAT. The
     /// other local peers and the origin peer advertise the following ports.
-    #[arg(long, value_name = "IP:PORT", value_parser = dialable, env = "GRAPEVINE_ADVERTISE", help_heading = "Local peers")]
+    #[arg(long, value_name = "IP:PORT", value_parser = dialable, env = "GRAPEVINE_SERVE_ADVERTISE",
+        help_heading = "Local peers")]
     pub advertise: Option<SocketAddr>,
     /// Maximum number of local peers running at once.
     #[arg(long, default_value_t = 32, value_name = "COUNT",

@@ -32,7 +32,7 @@ use crate::cli::peer::Peer;
 use crate::commands::data_dir::lock;
 use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, gossip_config, listen, membership, start_exporter,
-    transfer_policy,
+    start_scrub, transfer_policy,
 };
 
 pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) -> anyhow::Result<()> {
@@ -65,6 +65,9 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
         rules: transfer_policy(&flags.contents),
         runtime,
     });
+    if let Some((dir, transfer)) = data_dir.zip(transfer.as_ref()) {
+        start_scrub(&flags.contents, dir, &transfer.depot, None, &tasks);
+    }
     // Disable dashboard downloads in a cluster, where only servers know each file's permissions.
     let contents = transfer.as_ref().filter(|_| cluster.role().is_none()).map(|kept| BlobStore::at(kept.dir.clone()));
     let config = PeerConfig {

@@ -53,7 +53,10 @@ impl<'a> ConfigFile<'a> {
     /// Returns the values of `arg` for the command whose table is `table`, or `None` if the file does not set it.
     pub(super) fn values(&self, table: &str, arg: &Arg) -> Result<Option<Vec<String>>, ConfigError> {
         let flag = arg_name(arg);
-        let fallbacks = if flag == DATA_DIR { self.data_dir_tables(table) } else { &[] };
+        let fallbacks = match (table, flag) {
+            (_, DATA_DIR) | ("cluster.join", "machine-name") => self.data_dir_tables(table),
+            _ => &[],
+        };
         let mut tables = std::iter::once(&table).chain(fallbacks);
         let found = tables.find_map(|table| Some((table, self.tables.get(*table)?.get(flag)?)));
         let Some((table, value)) = found else { return Ok(None) };
